@@ -20,7 +20,7 @@ use cluster_daemon::control::probe::Probe;
 use tokio::time::{Instant, sleep};
 
 use super::address::AddressCheck;
-use super::rescued::Rescued;
+use crate::install::lost_secrets::LostSecrets;
 use eccfg_base::client::random_key;
 
 const PROGRAMS: [&str; 4] = [super::PROGRAM, "duravip", "logd", "cidr"];
@@ -38,7 +38,7 @@ pub(super) async fn report(
     let path = format!("/api/v1/nodes/{}/condition", escape(&node));
     let instance = random_key();
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let rescued = Rescued::new(&data);
+    let rescued = LostSecrets::new(&data);
     let mut address = AddressCheck::new(&node, &wc);
     let mut probe = Probe::new(vec![data, wc]);
     let mut backoff = Backoff::new(Duration::from_millis(500), REPEAT_INTERVAL);

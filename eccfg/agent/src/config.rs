@@ -1,18 +1,19 @@
 //! The node-local files `boot.toml` and `agent.toml`, resolved together with the command line's options.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cluster_api::ServerUrl;
+use cluster_api::spec::{Declarations, NodeSpec};
 use cluster_documents::recipes::system;
-use cluster_documents::schema::agent::{Agent, Service};
+use cluster_documents::schema::agent::{self, Agent};
 use cluster_documents::schema::boot::Boot;
 use cluster_documents::{Document, Files, KeyPath, LocalError, load_local};
-use cluster_plan::services::Catalog;
-use cluster_plan::templates;
+use cluster_plan::{Planner, templates};
+use eccfg_agent_core::{OwnKeys, Service};
 use repos::worktree::Ownership;
 
-use super::install::OwnKeys;
-use super::services::Services;
+use super::services::local_service;
 use eccfg_base::ownership::{self, OwnershipError};
 
 /// The node-local files, by name.
@@ -27,16 +28,13 @@ pub(crate) struct Config {
     pub(crate) boot: Boot,
     /// The owner of a working copy that the agent creates.
     pub(crate) ownership: Ownership,
-    pub(crate) services: Services,
+    pub(crate) services: Vec<Arc<Service>>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error(transparent)]
     Local(#[from] LocalError),
-    /// All patterns together exceed what a matcher can hold.
-    #[error("{path}: the patterns of the services are too many", path = .0.display())]
-    Patterns(PathBuf, #[source] globset::Error),
     #[error("{path}: owner: {reason}", path = .0.display(), reason = .1)]
     Owner(PathBuf, OwnershipError),
     #[error("no server is named, neither by --server nor by `servers` in {path}", path = .0.display())]
@@ -68,7 +66,8 @@ impl Config {
             let has = |key| written.as_ref().is_some_and(|written| written.root.get(&entry.key(key)).is_some());
             OwnKeys { mode: has("mode"), owner: has("owner") }
         };
-        let services = Services::from_document(&agent, own).map_err(|cause| ConfigError::Patterns(path, cause))?;
+        let service = |(at, document)| Arc::new(local_service(document, |entry| own(at, entry)));
+        let services = agent.services.iter().enumerate().map(service).collect();
         Ok(Config { found, boot, ownership, services })
     }
 
@@ -91,12 +90,13 @@ impl Config {
 
 /// What `services.toml` of a tree declares for the machine with the node-local files in `dir`. Empty if the machine is
 /// not managed, or the document has mistakes, which the agent reports.
-pub fn managed_services(dir: &Path, files: &dyn Files, node: &str) -> Vec<Service> {
+pub fn managed_services(dir: &Path, files: &dyn Files, node: &str) -> Vec<agent::Service> {
     if !is_managed(dir) {
         return Vec::new();
     }
-    let declared = Catalog::new(files).services(node, &system::names()).unwrap_or_default();
-    declared.entries.values().map(|entry| entry.service.clone()).collect()
+    let declarations = Declarations { services: Vec::new(), systems: Some(system::names()) };
+    let services = Planner::new(files).map(|planner| planner.services(&NodeSpec::new(node, "", declarations)));
+    services.iter().flatten().filter_map(|service| Some(service.entry.as_ref()?.service.clone())).collect()
 }
 
 pub(super) fn is_managed(dir: &Path) -> bool {

@@ -1,6 +1,6 @@
 //! Notices where the machine differs from the accepted plan in ways that no update mends, and makes symptoms of that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster_api::symptoms::Symptom;
 use cluster_api::sync::{blocking, locked};
 use cluster_documents::schema::prerequisites::Package;
-use cluster_documents::services::MaintenanceCommand;
+use eccfg_agent_core::work::node::Expected;
 use tokio::sync::watch;
 
 use super::os::packages::{self, Database, Manager};
@@ -17,27 +17,16 @@ use super::recipe_steps::{overridden_parameters, run_program};
 /// Each look may start a few programs.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the accepted plan expects of the machine, beside its files.
+/// What the machine is compared with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Expected {
-    pub(crate) is_managed: bool,
-    pub(crate) maintenance: Option<MaintenanceCommand>,
-    /// The entries of `packages` that name a version.
-    pub(crate) versions: BTreeSet<String>,
-    /// The replaced packages that have to come back.
-    pub(crate) owed: BTreeSet<String>,
-    /// The packages that the last installation has left unfinished.
-    pub(crate) broken: BTreeSet<String>,
-    /// The services whose update waits for a source of packages, each with the package manager's message.
-    pub(crate) failing_sources: BTreeMap<String, String>,
-    /// The units of the removed services that have lost files with secrets.
-    pub(crate) abandoned: BTreeMap<String, Vec<String>>,
+pub(crate) struct Watched {
+    pub(crate) expected: Expected,
     /// The installed files in `/etc/sysctl.d`.
     pub(crate) sysctl_files: BTreeSet<PathBuf>,
 }
 
 /// `None` until the agent knows its services.
-pub(crate) type Expectations = watch::Receiver<Option<Expected>>;
+pub(crate) type Expectations = watch::Receiver<Option<Watched>>;
 
 /// Keeps `found` up to date, until it is dropped.
 pub(super) async fn observe(mut expectations: Expectations, found: Arc<Mutex<Vec<Symptom>>>) {
@@ -51,14 +40,14 @@ pub(super) async fn observe(mut expectations: Expectations, found: Arc<Mutex<Vec
     }
 }
 
-impl Expected {
+impl Watched {
     /// Blocks.
     fn symptoms(&self) -> Vec<Symptom> {
         let mut found = self.of_packages();
-        for (service, why) in &self.failing_sources {
+        for (service, why) in &self.expected.failing_sources {
             found.push(Symptom::new("package-source-failing", service, format!("{service} waits: {why}")));
         }
-        for (service, units) in &self.abandoned {
+        for (service, units) in &self.expected.abandoned {
             let is_enabled = |unit: &&String| {
                 run_program(&["systemctl", "is-enabled", "--", unit])
                     .is_ok_and(|shown| shown.stdout.trim() == "enabled")
@@ -76,7 +65,7 @@ impl Expected {
     }
 
     fn of_packages(&self) -> Vec<Symptom> {
-        if self.versions.is_empty() && self.owed.is_empty() && self.broken.is_empty() {
+        if self.expected.versions.is_empty() && self.expected.owed.is_empty() && self.expected.broken.is_empty() {
             return Vec::new();
         }
         let manager = packages::manager();
@@ -85,7 +74,7 @@ impl Expected {
 
     fn compare_packages(&self, database: &Database, manager: &dyn Manager) -> Vec<Symptom> {
         let mut found = Vec::new();
-        for entry in self.versions.iter().filter(|entry| !database.has(entry, manager)) {
+        for entry in self.expected.versions.iter().filter(|entry| !database.has(entry, manager)) {
             let name = Package::of(entry).name;
             // It is being installed, or is broken.
             if database.unfinished.contains(name) {
@@ -99,11 +88,11 @@ impl Expected {
             let message = format!("services.toml names {entry}, and the installed version is {installed}");
             found.push(Symptom::new("package-differs", name, message));
         }
-        for name in self.owed.iter().filter(|name| !database.has(name, manager)) {
+        for name in self.expected.owed.iter().filter(|name| !database.has(name, manager)) {
             let message = format!("{name} has not come back, although the service that replaced it has left");
             found.push(Symptom::new("package-missing", name, message));
         }
-        for name in self.broken.intersection(&database.unfinished) {
+        for name in self.expected.broken.intersection(&database.unfinished) {
             found.push(Symptom::new("package-broken", name, format!("the package {name} is only partly installed")));
         }
         found
@@ -123,7 +112,8 @@ mod tests {
         let mut database = Database::default();
         database.versions.extend(names("mended tool").into_iter().map(|name| (name, "2".to_owned())));
         database.unfinished.extend(names("shop foreign"));
-        let found = expected.compare_packages(&database, packages::manager());
+        let watched = Watched { expected: expected.clone(), ..Watched::default() };
+        let found = watched.compare_packages(&database, packages::manager());
         found.iter().map(|symptom| format!("{} {}", symptom.code, symptom.subject)).collect()
     }
 

@@ -11,7 +11,7 @@ use cluster_daemon::identity::ReloadingIdentity;
 use cluster_daemon::os::service_manager;
 use cluster_daemon::os::watch_dir::DirWatch;
 use cluster_documents::schema::boot::Autoupdate;
-use eccfg_agent_core::{Agent as Core, Situation};
+use eccfg_agent_core::{Agent, Settings, Situation};
 use repos::worktree::{CreateOptions, Scan, WorkingCopy, WorktreeError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -23,15 +23,14 @@ use super::config::{Config, ConfigError};
 use super::control::revert::{Discard, Reverted, Reverts};
 use super::control::trial::{Trial, Trials};
 use super::damage::Stores;
+use super::effects::addresses::begin_unready;
+use super::effects::driver::{Driver, system_clock};
+use super::effects::error::UpdaterError;
+use super::effects::persistent_error::PersistentError;
+use super::effects::stored::LedgerFiles;
+use super::effects::{Effects, Shared};
 use super::report::Reporter;
 use super::servers::Cluster;
-use super::services::health::Watcher;
-use super::stop::Stop;
-use super::update::driver::{Driver, Stored, system_clock};
-use super::update::effects::Effects;
-use super::update::error::UpdaterError;
-use super::update::managed::{Machine, Settings, hold_new_machine};
-use super::update::persistent_error::PersistentError;
 
 use super::{AgentError, Options, fault, follow, verify_node};
 
@@ -39,7 +38,7 @@ use super::{AgentError, Options, fault, follow, verify_node};
 const HOLD_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 
 /// The state of the agent's loop.
-pub(super) struct Agent {
+pub(super) struct EventLoop {
     pub(super) options: Options,
     pub(super) node: String,
     /// That of the certificate at the agent's start.
@@ -61,9 +60,6 @@ pub(super) struct Agent {
     /// check whether the servers have changed.
     pub(super) poll: watch::Sender<Duration>,
     pub(super) reporter: Reporter,
-    pub(super) watcher: Watcher,
-    pub(super) facts: Arc<super::facts::Gatherer>,
-    pub(super) expected: watch::Sender<Option<super::drift::Expected>>,
     /// Changes with every SIGHUP.
     pub(super) reloads: watch::Receiver<u64>,
     /// Notified by the control command `update`.
@@ -112,11 +108,11 @@ enum Wake {
     Stop,
 }
 
-impl Agent {
-    pub(super) async fn run(mut self, stored: Stored, stop: Stop) -> Result<(), AgentError> {
-        let Some(wc) = self.open_or_create(&stored.data).await? else { return Ok(()) };
+impl EventLoop {
+    pub(super) async fn run(mut self, mut files: LedgerFiles, shared: Shared) -> Result<(), AgentError> {
+        let Some(wc) = self.open_or_create(&mut files).await? else { return Ok(()) };
         let mut stores = Stores::new(wc.clone());
-        let mut driver = self.start(wc, stored, stop).await;
+        let mut driver = self.start(wc, files, shared).await;
         let mut reverted: Option<Reverted> = None;
         let mut backoff = Backoff::default();
         let mut persistent_error = PersistentError::default();
@@ -129,7 +125,7 @@ impl Agent {
                 && stores.repair(&self.cluster, &target).await
             {
                 driver.expect_installation();
-                driver.retry_failed();
+                driver.tell(Agent::retry_failed);
             }
             let attempted = self.attempt(&mut driver).await;
             self.has_attempted = true;
@@ -148,7 +144,7 @@ impl Agent {
                 Ok(None) => {
                     backoff.reset();
                     if persistent_error.end() {
-                        driver.tell(|core| core.ledger.report_unstuck());
+                        driver.tell(|agent| agent.ledger.report_unstuck());
                     }
                     self.set_status(&driver, None);
                 }
@@ -166,14 +162,12 @@ impl Agent {
                     if let Some(target) = target.filter(|_| backoff.failures() > 1)
                         && persistent_error.has_to_report(&why)
                     {
-                        driver.tell(|core| core.ledger.report_stuck(&target, &why, error.failure()));
+                        driver.tell(|agent| agent.ledger.report_stuck(&target, &why, error.failure()));
                     }
                     self.set_status(&driver, Some(why));
                 }
             }
             wait = wait.min(driver.agent().pause(Instant::now()).unwrap_or(wait));
-            wait = wait.min(driver.effects.managed.retry_pause.unwrap_or(wait));
-            wait = wait.min(driver.effects.managed.clean_up_retry.pause(Instant::now()).unwrap_or(wait));
             wait = wait.min(stores.pause().unwrap_or(wait));
             // Concurrently with the wait: work that is done now does not delay the next update.
             let maintenance = driver.effects.tree.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));
@@ -182,11 +176,11 @@ impl Agent {
             match event {
                 Wake::Target | Wake::CutOff | Wake::Health => {}
                 Wake::Verify => {
-                    driver.tell(Core::expect_verification);
+                    driver.tell(Agent::expect_verification);
                     is_verifying = true;
                 }
                 Wake::Timer => {
-                    driver.tell(Core::retry_blocked);
+                    driver.tell(Agent::retry_blocked);
                     driver.report_edits(Scan::Full).await;
                     scan = Scan::Full;
                 }
@@ -194,13 +188,13 @@ impl Agent {
                     let reload = matches!(event, Wake::Reload).then(service_manager::Reload::begin);
                     driver.report_edits(Scan::Full).await;
                     if self.follow_config(&event, &mut driver) {
-                        driver.retry_failed();
+                        driver.tell(Agent::retry_failed);
                     }
                     if let Some(reload) = reload {
                         reload.end(locked(&self.status).settings_error.clone());
                     }
                 }
-                Wake::Retry => driver.retry_failed(),
+                Wake::Retry => driver.tell(Agent::retry_failed),
                 Wake::Revert(mut request) => {
                     if let Some(request) = request.discard.take() {
                         discard(request, &mut driver).await;
@@ -208,13 +202,13 @@ impl Agent {
                         self.retries.notify_one();
                     }
                     driver.expect_installation();
-                    driver.tell(Core::retry_blocked);
+                    driver.tell(Agent::retry_blocked);
                     reverted = Some(request);
                 }
-                Wake::Try(trial) => self.try_revisions(&mut driver, trial).await,
+                Wake::Try(trial) => trial.run(&mut driver, &self.cluster).await,
                 Wake::Update => {
                     self.follow_config(&event, &mut driver);
-                    driver.tell(Core::retry_blocked);
+                    driver.tell(Agent::retry_blocked);
                 }
                 Wake::Stop => return Ok(()),
             }
@@ -222,20 +216,13 @@ impl Agent {
     }
 
     /// Returns the driver of updates, once it has ended what the last agent has left, and has restored lost files.
-    async fn start(&mut self, wc: WorkingCopy, stored: Stored, stop: Stop) -> Driver {
-        let (mut effects, files) = Effects::new(wc, &self.node, &self.subcluster, stored, self.reporter.clone(), stop);
-        effects.commands.turns = self.watcher.turns();
-        effects.expected = self.expected.clone();
-        effects.managed.machine = Some(Machine {
-            config: self.options.config.clone(),
-            client: self.cluster.client.api().clone(),
-            facts: Arc::clone(&self.facts),
-        });
+    async fn start(&mut self, wc: WorkingCopy, files: LedgerFiles, shared: Shared) -> Driver {
+        let effects = Effects::new(wc, &self.node, &self.subcluster, shared);
         effects.tree.watch();
         let mut driver = Driver::new(files, effects);
         self.configure(&mut driver);
         // The last run may have had invalid files.
-        driver.tell(|core| core.ledger.report_config_error(None));
+        driver.tell(|agent| agent.ledger.report_config_error(None));
         self.publish_deadline(&driver);
         if let Err(error) = driver
             .attempt(Situation { only_restores: true, ..Situation::default() }, &self.cluster, &system_clock)
@@ -256,7 +243,7 @@ impl Agent {
                 biased;
                 event = &mut event => return event,
                 () = driver.effects.written() => {
-                    let is_unblocked = driver.report_edits(Scan::Watched).await && driver.tell(Core::retry_blocked);
+                    let is_unblocked = driver.report_edits(Scan::Watched).await && driver.tell(Agent::retry_blocked);
                     if driver.notice_returned().await || is_unblocked {
                         return Wake::Target;
                     }
@@ -302,16 +289,15 @@ impl Agent {
             is_cut_off: *self.cluster.cut_off.borrow_and_update(),
         };
         let attempted = driver.attempt(situation, &self.cluster, &system_clock).await;
-        if driver.effects.managed.is_on() {
-            self.watcher.watch(&driver.effects.managed.services);
+        if let Some(machine) = &driver.effects.machine {
+            machine.watcher.start_probations();
         }
-        self.watcher.start_probations();
         self.publish_deadline(driver);
         attempted
     }
 
     fn publish_deadline(&self, driver: &Driver) {
-        let deadline = driver.ledger().way_back().deadline();
+        let deadline = driver.ledger().way_back.deadline();
         self.deadline.send_if_modified(|known| std::mem::replace(known, deadline) != deadline);
     }
 
@@ -344,7 +330,7 @@ impl Agent {
             self.configure(driver);
             self.refresh_metadata(&driver.effects.tree.wc);
         }
-        driver.tell(|core| core.ledger.report_config_error(error.map(|error| Chain(&error).to_string())));
+        driver.tell(|agent| agent.ledger.report_config_error(error.map(|error| Chain(&error).to_string())));
         is_valid
     }
 
@@ -384,18 +370,22 @@ impl Agent {
 
     fn configure(&mut self, driver: &mut Driver) {
         let boot = &self.config.boot;
-        driver.effects.commands.reload = boot.reload_config_on_update;
         driver.effects.only_unchanged = boot.autoupdate == Autoupdate::IfUnchanged;
-        let local = self.config.services.clone();
-        let settings = Settings { is_managed: boot.managed, package_time: boot.package_time.get(), local };
-        driver.configure(settings, boot.autoupdate == Autoupdate::Never);
-        self.watcher.watch(&driver.effects.managed.services);
+        driver.effects.package_time = boot.package_time.get();
+        let settings = Settings {
+            node: self.node.clone(),
+            is_managed: boot.managed,
+            is_manual: boot.autoupdate == Autoupdate::Never,
+            reloads: boot.reload_config_on_update,
+            ..Settings::default()
+        };
+        driver.configure(settings, self.config.services.clone());
     }
 
     fn set_status(&self, driver: &Driver, last_error: Option<String>) {
         let mut status = locked(&self.status);
         status.target = self.target();
-        let record = driver.ledger().record();
+        let record = &driver.ledger().record;
         status.report = self.reporter.shown(record.report.as_ref());
         let report = status.report.as_ref();
         let failed = report.filter(|report| matches!(report.state, ReportState::Refused | ReportState::Failed));
@@ -409,7 +399,7 @@ impl Agent {
 
     /// Opens the working copy. At a node's first start it is created, as soon as a server has sent the target
     /// that names its repositories. `None` if the agent is stopped before that.
-    async fn open_or_create(&mut self, data: &std::path::Path) -> Result<Option<WorkingCopy>, AgentError> {
+    async fn open_or_create(&mut self, files: &mut LedgerFiles) -> Result<Option<WorkingCopy>, AgentError> {
         if let Some(above) = self.options.wc.parent() {
             cluster_daemon::os::files::create_dirs(above, 0o755).map_err(|error| AgentError::Start(Box::new(error)))?;
         }
@@ -432,7 +422,7 @@ impl Agent {
             self.targets.mark_unchanged();
             let (client, is_managed) = (self.cluster.client.api(), self.config.boot.managed);
             if let Some(target) = self.target()
-                && hold_new_machine(client, &self.node, is_managed, &self.options.config, data).await.is_ok()
+                && begin_unready(client, &self.node, is_managed, &self.options.config, files).await.is_ok()
             {
                 // The main loop has yet to act on this target.
                 self.targets.mark_changed();
@@ -516,13 +506,9 @@ impl Agent {
 
 /// Drops the edits that an operator has asked for, and answers.
 async fn discard(Discard { service, answer }: Discard, driver: &mut Driver) {
-    let found = service
-        .as_ref()
-        .map(|name| driver.effects.managed.services.named(std::slice::from_ref(name)).pop().cloned().ok_or(name));
+    let found = service.as_ref().map(|name| driver.agent().plan().get(name).cloned().ok_or(name));
     let result = match found.transpose() {
-        Ok(service) => {
-            driver.effects.discard_edits(service.as_ref()).await.map_err(|error| Failure::new(error.explain()))
-        }
+        Ok(service) => driver.discard_edits(service.as_deref()).await.map_err(|error| Failure::new(error.explain())),
         Err(name) => Err(Failure::new(format!("this node has no service {name}"))),
     };
     // The operator's command may have disconnected.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::epoch::SeenEpoch;
-use super::held::Gatekeeper;
+use super::gatekeeper::Gatekeeper;
 
 /// When an agent that has just started says that no server has answered yet. A server that is switched off
 /// does not even refuse a connection.

@@ -6,7 +6,7 @@
 //! repository may declare services too.
 //!
 //! One loop ([`event_loop`]) handles every event: a new target, a signal, a changed file, a timer. After each,
-//! [`eccfg_agent_core`] decides what is due, and [`update`] does it. That runs the commands of [`services`], and has
+//! [`eccfg_agent_core`] decides what is due, and [`effects`] does it. That runs the commands of [`services`], and has
 //! [`install`] put their files in place. [`control`] answers the requests of operators.
 
 mod address;
@@ -15,26 +15,28 @@ mod config;
 mod control;
 mod damage;
 mod drift;
+mod effects;
 mod epoch;
 mod event_loop;
 mod facts;
 pub mod fault;
 mod follow;
-mod held;
+mod gatekeeper;
 pub mod install;
 mod mask;
 mod os;
+mod output;
 pub mod recipe_steps;
 mod renewal;
 mod report;
 mod rescue;
-mod rescued;
 mod servers;
 mod services;
 #[cfg(test)]
 mod simulation;
+mod states;
 mod stop;
-mod update;
+mod unit;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -62,20 +64,20 @@ use config::Config;
 use control::revert::{self};
 use control::trial::{self};
 use control::{Commands, metrics};
+use effects::driver::system_clock;
+use effects::stored::LedgerFiles;
+use effects::uplink::Uplink;
+use effects::{Machine, Shared};
 use epoch::SeenEpoch;
-use event_loop::Agent;
+use event_loop::EventLoop;
 use install::Installer;
 use report::Reporter;
 use servers::Cluster;
-use services::activated::ActivatedServices;
+use services::command::TERM_GRACE;
 use services::health::{self, Watcher};
 use services::leftover;
-use services::step::TERM_GRACE;
 use services::turns::Turns;
 use stop::Stop;
-use update::driver::{Stored, system_clock};
-use update::stored::LedgerFiles;
-use update::uplink::Uplink;
 
 pub use config::managed_services;
 pub use services::isolate;
@@ -140,12 +142,11 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     leftover::end(&data, &options.wc, TERM_GRACE).await;
     health::end_leftovers(&data, &options.wc).await;
     let subcluster = identity.current().peer().subcluster.clone();
-    let mut ledger = LedgerFiles::open(&data, system_clock()).map_err(|error| AgentError::Record(Box::new(error)))?;
-    update::moved::follow(&data, &mut ledger, &subcluster).map_err(|error| AgentError::Record(Box::new(error)))?;
+    let local = config.services.iter().map(|service| service.name.clone()).collect();
+    let mut ledger =
+        LedgerFiles::open(&data, system_clock(), local).map_err(|error| AgentError::Record(Box::new(error)))?;
+    effects::moved::follow(&data, &mut ledger, &subcluster).map_err(|error| AgentError::Record(Box::new(error)))?;
     let accepted = ledger.record().accepted();
-    let is_new = ledger.record().applied.is_empty();
-    let running = config.services.0.iter().filter(|_| !is_new).map(|service| service.name.clone());
-    let activated = ActivatedServices::open(&data, running);
     let installer = Installer::open(&data, &[&options.config, &options.identity, &options.wc])
         .map_err(|error| AgentError::Record(Box::new(error)))?;
     let installer = Arc::new(Mutex::new(installer));
@@ -164,10 +165,10 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let requests = follow::Requests { retry: Arc::clone(&retries), commands: sender };
     let (reporter, reporting) = Reporter::new(client.clone(), node.clone(), &data);
     let guard = TargetGuard::open(client.clone(), &node, PROGRAM, &data);
-    let gatekeeper = held::Gatekeeper::new(guard, reporter.clone(), subcluster.clone());
+    let gatekeeper = gatekeeper::Gatekeeper::new(guard, reporter.clone(), subcluster.clone());
     let (targets, outage, following) =
         follow::follow(client.clone(), &node, seen, gatekeeper, polls, requests, stop.clone());
-    reporter.declare(&update::managed::declarations(&config.services, config.boot.managed));
+    reporter.declare(&effects::plans::declarations(&config.services, config.boot.managed));
     let environment = health::Environment {
         node: node.clone(),
         wc: options.wc.clone(),
@@ -224,7 +225,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     };
     let (commands, reverts) = revert::add_commands(commands.router(), Arc::clone(&installer));
     let (commands, trials) = trial::add_command(commands);
-    let (expected, expectations) = watch::channel(None);
+    let (watched, expectations) = watch::channel(None);
     let commands = control::maintenance::add_commands(commands, &data, expectations.clone(), watcher.prober());
     let drifts = Arc::default();
     tokio::spawn(stop.clone().run_until_cancelled_owned(drift::observe(expectations, Arc::clone(&drifts))));
@@ -244,7 +245,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let ((deadline, deadlines), (is_cut_off, cut_off)) = (watch::channel(None), watch::channel(false));
     shutdown.spawn(servers::listen(uplink.clone(), targets.clone(), deadlines, is_cut_off));
     let client = ConfigClient::new(client, identity.current().ca_pem().to_owned());
-    let agent = Agent {
+    let machine = Some(Machine { config: options.config.clone(), facts, watcher, watched });
+    let event_loop = EventLoop {
         rescue: rescue::Rescue::open(&data, &node, Arc::clone(&installer)),
         node,
         subcluster,
@@ -257,10 +259,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         targets,
         retries,
         poll,
-        reporter,
-        watcher,
-        facts,
-        expected,
+        reporter: reporter.clone(),
         reloads: shutdown.reloads(),
         updates,
         reverts,
@@ -272,7 +271,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         restored,
         options,
     };
-    agent.run(Stored { data, ledger, activated, installer, uplink }, Stop::new(&shutdown)).await
+    event_loop.run(ledger, Shared { data, installer, reporter, uplink, stop: Stop::new(&shutdown), machine }).await
 }
 
 /// Locks the data directory. The lock of an agent that was killed a moment ago may still be held by a command

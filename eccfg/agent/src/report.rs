@@ -22,9 +22,10 @@ use cluster_api::{ClientError, FailureCause, NodeReport, ReportState};
 use cluster_daemon::client::{ApiClient, Call, escape};
 use cluster_daemon::continuity::Withheld;
 use cluster_daemon::control::{self, ControlError};
+use eccfg_agent_core::AgentReport;
 use tokio::sync::watch;
 
-use super::services::states::{States, StatesFile};
+use crate::states::{States, StatesFile};
 use eccfg_base::client::random_key;
 
 /// The daemons that read the working copy.
@@ -42,7 +43,7 @@ pub(crate) struct Reporter {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
-    newest: Option<NodeReport>,
+    newest: Option<AgentReport>,
     /// What the node runs, if that is a part of a target.
     partial: Option<Partial>,
     /// The node's services. Only the servers get them.
@@ -58,7 +59,7 @@ impl Outbox {
         let mut recorded = self.newest.clone()?;
         let was_healthy = recorded.state == ReportState::Healthy;
         self.states.amend(&mut recorded);
-        let mut report = Report::from_old_form(recorded);
+        let mut report = recorded.for_servers();
         report.partial.clone_from(&self.partial);
         if was_healthy && report.progress.state == ReportState::Failed {
             report.partial = Some(Partial { revisions: report.progress.repos.clone(), ..Partial::default() });
@@ -75,9 +76,7 @@ impl Outbox {
         for (name, probation) in &self.states.probations {
             report.probations.insert(name.clone(), probation.reported.clone());
         }
-        if !self.declarations.is_empty() {
-            report.declarations.clone_from(&self.declarations);
-        }
+        report.declarations.clone_from(&self.declarations);
         Some(report)
     }
 }
@@ -97,7 +96,7 @@ impl Reporter {
     }
 
     /// Queues a report; it replaces one that was not delivered yet.
-    pub(crate) fn send(&self, report: NodeReport, partial: Option<Partial>) {
+    pub(crate) fn send(&self, report: AgentReport, partial: Option<Partial>) {
         self.outbox.send_modify(|outbox| {
             outbox.newest = Some(report);
             outbox.partial = partial;
@@ -133,11 +132,11 @@ impl Reporter {
     }
 
     /// A recorded report as it holds now, for the control socket.
-    pub(crate) fn shown(&self, recorded: Option<&NodeReport>) -> Option<NodeReport> {
+    pub(crate) fn shown(&self, recorded: Option<&AgentReport>) -> Option<NodeReport> {
         let mut report = recorded?.clone();
         self.states().amend(&mut report);
-        report.steps.retain(|step| !step.is_fact());
-        Some(report)
+        let declarations = self.outbox.borrow().declarations.clone();
+        Some(Report { declarations, ..report.for_servers() }.for_clients())
     }
 
     /// Sends these services with every report. If they have changed, the newest one is sent again.

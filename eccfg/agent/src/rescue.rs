@@ -1,7 +1,7 @@
 //! Saves the values that a restore of the cluster has lost, before the node follows the restored cluster.
 //!
 //! Invariants:
-//! * No target of another [epoch] is admitted before those values are [on disk](Rescued).
+//! * No target of another [epoch] is admitted before those values are [on disk](LostSecrets).
 //! * The rescue needs no server. Without an answer it saves all values, and removes the needless copies later.
 //!
 //! `rescue-epoch` in the agent's data directory has the last epoch for which that was done.
@@ -19,8 +19,8 @@ use cluster_daemon::os::files::{self, FileError};
 use eccfg_agent_core::Followed;
 
 use super::install::Installer;
-use super::rescued::Rescued;
 use super::servers::Cluster;
+use crate::install::lost_secrets::LostSecrets;
 use eccfg_base::client::{ConfigClient, random_key};
 
 const EPOCH_FILE: &str = "rescue-epoch";
@@ -56,7 +56,7 @@ pub(super) struct Question<'a> {
 pub(super) struct Rescue {
     node: String,
     installer: Arc<Mutex<Installer>>,
-    rescued: Rescued,
+    rescued: LostSecrets,
     epoch_file: PathBuf,
     /// The epoch whose targets are admitted.
     epoch: u64,
@@ -69,7 +69,7 @@ impl Rescue {
     pub(super) fn open(data: &Path, node: &str, installer: Arc<Mutex<Installer>>) -> Self {
         let epoch_file = data.join(EPOCH_FILE);
         let epoch = std::fs::read_to_string(&epoch_file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-        Self { node: node.to_owned(), installer, rescued: Rescued::new(data), epoch_file, epoch, compared: None }
+        Self { node: node.to_owned(), installer, rescued: LostSecrets::new(data), epoch_file, epoch, compared: None }
     }
 
     /// Returns the newest target, or `None` if the values that it may erase cannot be saved. The node then does what it

@@ -4,26 +4,27 @@ use std::time::{Duration, Instant};
 
 use cluster_api::changes::{ChangesRequest, NodeChanges};
 use cluster_api::error::Chain;
+use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
 use cluster_api::version::Feature;
-use cluster_api::{ClientError, Revert, SecretBytes, SecretFetch, Target};
+use cluster_api::{ClientError, Revert, RevisionSpec, SecretBytes, SecretFetch, Target};
 use cluster_daemon::client::escape;
 use eccfg_agent_core::{GRACE, is_owed};
 use repos::worktree::{Targets, WorkingCopy};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::effects::driver::Servers;
+use super::effects::uplink::Uplink;
 use super::follow;
-use super::update::driver::Servers;
-use super::update::uplink::Uplink;
 use eccfg_base::client::{ConfigClient, random_key};
 use eccfg_base::update::{self, UpdateError};
 
 /// Between two questions for the leader, once a deadline has passed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The report of a failure waits this long for the servers to say what else may go on.
+/// An update, and the report of a failure, wait this long for the servers to say what ties the services.
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     pub(super) client: ConfigClient,
     pub(super) stop: CancellationToken,
     /// True once the node has heard no leader for [`GRACE`] after a deadline.
@@ -53,6 +54,20 @@ impl Servers for Cluster {
             true => Ok(self.client.reverts(repo, after, upto).await?),
             false => Ok(Vec::new()),
         }
+    }
+
+    async fn commit(&self, repo: &str, revision: u64) -> Result<String, UpdateError> {
+        Ok(self.client.commit(repo, &RevisionSpec::Number(revision)).await?.commit.commit)
+    }
+
+    async fn clearance(&self, node: &str, request: &ClearanceRequest) -> Result<Clearance, ClientError> {
+        let path = format!("/api/v1/nodes/{}/clearance", escape(node));
+        self.client.api().post_json_idempotent(&path, request, &random_key()).await
+    }
+
+    async fn send_facts(&self, node: &str, facts: &FirstFacts) -> Result<bool, ClientError> {
+        let path = format!("/api/v1/nodes/{}/facts", escape(node));
+        self.client.api().post_json_idempotent(&path, facts, &random_key()).await
     }
 
     async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
+use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
 use cluster_documents::schema::agent::{Agent, Install, Service};
 use cluster_documents::schema::values::FileMode;
 use cluster_documents::{Checkout, ConfError, DocumentKind, Files, load_local};
@@ -12,13 +13,16 @@ use repos::worktree::WorkingCopy;
 use serde_json::json;
 
 use super::commit;
-use crate::agent::install::{AdoptedFile, DeletedFile, Found, OwnKeys, Selection, Target, deleted, find, wanted_files};
+use crate::agent::install::{
+    AdoptedFile, DeletedFile, Found, InstallEntry, OwnKeys, Selection, deleted, find, wanted_files,
+};
 use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::local_agent;
 use crate::settings::SettingsError;
 use crate::trees::CommittedFiles;
 use crate::working_copy::CopyMetadata;
+use cluster_plan::declare_directory;
 use cluster_plan::preview::Content;
 
 /// Commit the files that a service has on this machine
@@ -66,15 +70,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     managed.retain(|service| services.iter().all(|own| own.name != service.name));
     services.extend(managed);
     let from = args.from.as_ref().map(|dir| cx.environment.absolute(dir));
-    let targets = targets(args, &services, from.as_deref(), &file)?;
-    let directories: Vec<&str> = targets.iter().map(|target| target.install.to.as_str()).collect();
+    let entries = entries(args, &services, from.as_deref(), &file)?;
+    let directories: Vec<&str> = entries.iter().map(|entry| entry.install.to.as_str()).collect();
     let named = args.files.iter().map(|file| named(&cx.environment.absolute(file), &directories));
     let named = named.collect::<Result<_, _>>()?;
     let selection = Selection { known: local_agent::known(&directories).await, named, layer: args.layer.clone() };
     let (copy, of_node) = (wc.clone(), node.clone());
     let mut found = blocking(move || {
-        let all: Vec<Target> = services.iter().flat_map(all_targets).collect();
-        let found = search(&copy, &of_node, subcluster.as_deref(), &targets, &all, &selection)?;
+        let all: Vec<InstallEntry> = services.iter().flat_map(all_entries).collect();
+        let found = search(&copy, &of_node, subcluster.as_deref(), &entries, &all, &selection)?;
         without_copy_edits(&copy, found)
     })
     .await?;
@@ -133,7 +137,7 @@ async fn commit_found(
     let on_machine: Vec<String> = found.files.iter().map(|file| file.path.clone()).chain(deleted).collect();
     let copy = wc.clone();
     let (paths, earlier) = blocking(move || write(&copy, &found)).await?;
-    // Before the commit, whose target may reach the agent at once.
+    // Before the commit, whose entry may reach the agent at once.
     local_agent::mark_adopted(&on_machine, true).await;
     let committed = commit::run(&commit::Args::of_files(paths, message, wait), cx).await;
     match committed {
@@ -154,9 +158,14 @@ async fn commit_found(
 }
 
 /// The directories to read.
-fn targets(args: &Args, services: &[Service], from: Option<&Path>, file: &Path) -> Result<Vec<Target>, CommandError> {
+fn entries(
+    args: &Args,
+    services: &[Service],
+    from: Option<&Path>,
+    file: &Path,
+) -> Result<Vec<InstallEntry>, CommandError> {
     let service = services.iter().find(|service| service.name == args.service);
-    let configured: Vec<Target> = service.map(all_targets).unwrap_or_default();
+    let configured: Vec<InstallEntry> = service.map(all_entries).unwrap_or_default();
     let Some(from) = from else {
         if configured.is_empty() {
             let message = format!("{} has no service {} that installs files", file.display(), args.service);
@@ -169,11 +178,11 @@ fn targets(args: &Args, services: &[Service], from: Option<&Path>, file: &Path) 
     if from.is_empty() {
         return Err(CommandError::failed("/ is not the directory of a service"));
     }
-    if let Some(target) = configured.iter().find(|target| target.install.to == from) {
-        return Ok(vec![target.clone()]);
+    if let Some(entry) = configured.iter().find(|entry| entry.install.to == from) {
+        return Ok(vec![entry.clone()]);
     }
     // Only its paths matter here.
-    let directory = configured.first().map_or_else(|| args.service.clone(), |target| target.install.from.clone());
+    let directory = configured.first().map_or_else(|| args.service.clone(), |entry| entry.install.from.clone());
     let install = Install {
         from: directory,
         to: from.to_owned(),
@@ -183,34 +192,43 @@ fn targets(args: &Args, services: &[Service], from: Option<&Path>, file: &Path) 
         whole: false,
         local: Vec::new(),
     };
-    Ok(vec![Target { service: args.service.clone(), install, own: OwnKeys::default() }])
+    Ok(vec![InstallEntry { service: args.service.clone(), install, own: OwnKeys::default() }])
 }
 
-fn all_targets(service: &Service) -> Vec<Target> {
-    let target =
-        |install: &Install| Target { service: service.name.clone(), install: install.clone(), own: OwnKeys::default() };
-    service.install.iter().map(target).collect()
+fn all_entries(service: &Service) -> Vec<InstallEntry> {
+    let entry = |install: &Install| InstallEntry {
+        service: service.name.clone(),
+        install: install.clone(),
+        own: OwnKeys::default(),
+    };
+    service.install.iter().map(entry).collect()
 }
 
 fn search(
     wc: &WorkingCopy,
     node: &str,
     subcluster: Option<&str>,
-    targets: &[Target],
-    all: &[Target],
+    entries: &[InstallEntry],
+    all: &[InstallEntry],
     selection: &Selection,
 ) -> Result<Found, CommandError> {
     // Others may install into the same directories.
-    let others = all.iter().filter(|other| !targets.contains(other)).cloned();
-    let every: Vec<Target> = targets.iter().cloned().chain(others).collect();
-    let wanted = wanted_files(&CommittedFiles::open(wc)?, node, subcluster, &every)
+    let others = all.iter().filter(|other| !entries.contains(other)).cloned();
+    let every: Vec<InstallEntry> = entries.iter().cloned().chain(others).collect();
+    let declare = |entry: &InstallEntry| DeclaredService {
+        name: entry.service.clone(),
+        directories: vec![declare_directory(&entry.install, false)],
+        ..DeclaredService::default()
+    };
+    // `--from` may name a directory that no service of the node has.
+    let declarations = Declarations { services: every.iter().map(declare).collect(), systems: None };
+    let spec = NodeSpec::new(node, subcluster.unwrap_or("default"), declarations);
+    let wanted = wanted_files(&CommittedFiles::open(wc)?, &spec, &every)
         .map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-    let mut found = Found::of_deleted(deleted(selection, targets, &wanted), &wanted);
-    for target in targets {
-        let inner =
-            find(target, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-        let inner =
-            inner.ok_or_else(|| CommandError::failed(format!("there is no directory {}", target.install.to)))?;
+    let mut found = Found::of_deleted(deleted(selection, entries, &wanted), &wanted);
+    for entry in entries {
+        let inner = find(entry, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
+        let inner = inner.ok_or_else(|| CommandError::failed(format!("there is no directory {}", entry.install.to)))?;
         found.files.extend(inner.files);
         found.left_out.extend(inner.left_out);
         found.misses_edit |= inner.misses_edit;

@@ -10,30 +10,39 @@
 //! It makes no difference what has moved the working copy. A revision that was pulled or committed on this node goes
 //! through the same services, because the agent compares with the plan that it has accepted.
 
+mod chores;
 mod endings;
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_api::changes::CommitEffect;
-use cluster_api::{Fact, FailureCause, NodeFailure, ReportState, StepReport, Target};
+use cluster_api::{FailureCause, ReportState, StepReport, Target};
 
+use self::chores::Settled;
 use crate::entry::verified_by;
-use crate::plan::target_at;
+use crate::failed_plans::Affected;
 use crate::pursuit::{Next, Pursuit};
+use crate::refusal::blame;
 use crate::returns::Return;
-use crate::running::{Progress, Restraints, Running};
+use crate::revisions::target_at;
+use crate::steps::{self, Context, End, Memory, Run, Step};
+use crate::ties::Split;
+use crate::transition::{Course, Transition};
+use crate::work::files::FileWork;
+use crate::work::queries::Query;
 use crate::{
-    Action, Affected, Course, Ending, Entry, Event, Failure, Followed, Heads, Ledger, NodePlan, Observed,
-    PendingUpdate, Refusal, Rest, Situation, Transition,
+    Action, Entry, Event, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, PendingUpdate, Plan, Refusal,
+    Rest, Settings, Situation, TrialResult,
 };
 
-#[derive(Debug)]
 pub struct Agent {
     pub ledger: Ledger,
+    memory: Memory,
     attempt: Attempt,
-    awaited: Awaited,
+    running: Option<(Purpose, Box<Run>)>,
     pursuit: Option<Pursuit>,
-    restraints: Restraints,
     /// The services that the last accepted update has changed.
     loaded: Vec<Affected>,
     /// The revisions whose plan the installed files are known to be, with the present `agent.toml`.
@@ -56,37 +65,42 @@ struct Attempt {
     is_repairing: bool,
     /// The services of the update that is being rolled back.
     tried: Vec<Affected>,
+    /// The services that were healthy when the pending update began.
+    healthy: Option<BTreeSet<String>>,
     has_recovered: bool,
     /// The commits that the running try leaves out.
     held_commits: Vec<CommitEffect>,
-    /// The steps and remarks of the stages so far, for the report about the last one.
-    staged_steps: Vec<StepReport>,
-    staged_remarks: Vec<String>,
+    /// The steps and remarks of the interims so far, for the report about the whole update.
+    earlier_steps: Vec<StepReport>,
+    earlier_remarks: Vec<String>,
 }
 
-/// The action whose result comes next.
-#[derive(Debug, Default)]
-enum Awaited {
-    /// One whose result decides nothing.
-    #[default]
+/// What the running list is for.
+#[derive(Debug)]
+enum Purpose {
+    Transition,
+    /// Its result decides nothing.
     Chore,
+    /// The recorded report is sent afterwards: a client that waits for "healthy" finds an agent that has finished.
     Settle,
     Fetch,
     Survey,
     DropEdits(String),
-    Reverify(Box<Entry>, Target),
-    Transition(Box<Running>),
+    VerifyAgain(Box<Entry>, Target),
+    Close(Rest),
 }
 
 impl Agent {
     /// Returns an agent at its start. A rejected target gets another try.
-    pub fn new(ledger: Ledger) -> Self {
+    pub fn new(mut ledger: Ledger) -> Self {
+        let pending = ledger.record.pending.as_ref();
+        ledger.progress.take_if(|progress| pending.is_none_or(|pending| !progress.belongs_to(pending)));
         let mut agent = Self {
             ledger,
+            memory: Memory::default(),
             attempt: Attempt::default(),
-            awaited: Awaited::Chore,
+            running: None,
             pursuit: None,
-            restraints: Restraints::default(),
             loaded: Vec::new(),
             planned_at: None,
             is_install_due: false,
@@ -100,53 +114,60 @@ impl Agent {
     /// Begins an attempt to take the node to its newest target.
     pub fn start(&mut self, situation: Situation, seen: &Observed) -> Action {
         self.attempt = Attempt { situation, ..Attempt::default() };
-        self.awaited = Awaited::Chore;
-        self.handle(Event::Done, seen)
+        self.chore(Purpose::Chore, Vec::new(), seen)
     }
 
-    /// Takes the result of the last action, and returns the next one.
-    pub fn handle(&mut self, event: Event, seen: &Observed) -> Action {
-        self.ledger.installs.clone_from(&seen.installs);
-        match (std::mem::take(&mut self.awaited), event) {
-            (Awaited::Transition(running), event) => return self.advance(running, event, seen),
-            (_, Event::Interrupted) => return self.rest(Rest::Interrupted),
-            (_, Event::Postponed(wait)) => return self.rest(Rest::Postponed(wait)),
-            (Awaited::Chore, _) => {}
-            // Only now: a client that waits for "healthy" finds an agent that has finished.
-            (Awaited::Settle, _) => self.ledger.publish(),
-            (Awaited::Fetch, Event::Fetched(reverted)) => self.pursuit().reverted = Some(reverted),
-            (Awaited::Survey, Event::Surveyed(survey)) => self.pursuit().set_survey(survey, seen.now.instant),
-            (Awaited::DropEdits(service), Event::EditsDropped(has_dropped)) => {
-                self.restraints.failed_plans.retain(|name| !has_dropped || name != service);
-                self.pursuit().note_dropped_edits(service, has_dropped);
-            }
-            (Awaited::Reverify(entry, target), Event::Ran { steps, failure }) => match failure {
-                Some(why) => self.fail_in_hold(*entry, target, &why, steps, seen),
-                // It had failed for a moment.
-                None if !steps.is_empty() => self.ledger.publish(),
-                None => {}
-            },
-            (awaited, event) => unreachable!("{event:?} is no answer to {awaited:?}"),
+    /// Begins a trial run, unless an update has not ended.
+    pub fn start_trial(&mut self, heads: Heads, seen: &Observed) -> Action {
+        if !self.ledger.is_between_updates() {
+            return Action::Answer(TrialResult::Busy);
         }
-        self.decide(seen)
+        let trial = self.transition(Course::Trial, self.ledger.record.applied_serial, NodeRevisions::whole(heads));
+        self.begin(list_of(trial), seen)
     }
 
-    /// Ends an attempt whose last action has failed with an error. The next attempt goes on from the ledger.
+    /// Returns the reports of the running list's commands so far. A trial run shows them one by one.
+    pub fn reports(&self) -> &[StepReport] {
+        self.running.as_ref().map_or(&[], |(_, run)| &run.reports)
+    }
+
+    /// Takes the answer to the last work, and returns the next action.
+    pub fn handle(&mut self, event: Event, seen: &Observed) -> Action {
+        let (purpose, mut run) = self.running.take().expect("work was asked for");
+        let mut context = Context { run: &mut run, ledger: &mut self.ledger, memory: &mut self.memory, seen };
+        match context.advance(event) {
+            steps::Next::Perform(work) => {
+                self.running = Some((purpose, run));
+                Action::Perform(work)
+            }
+            steps::Next::End(end) => self.end_list(purpose, *run, end, seen),
+        }
+    }
+
+    /// Drops the list whose last work has failed with an error. The next attempt goes on from the ledger.
     pub fn abort(&mut self) {
-        if matches!(std::mem::take(&mut self.awaited), Awaited::Transition(running) if running.is_beginning()) {
+        if self.running.take().is_some_and(|(_, run)| run.course().can_fail() && !run.has_begun) {
             self.forget_unbegun();
         }
         self.pursuit.take_if(|pursuit| !pursuit.has_refusal());
     }
 
-    /// Forgets a recorded update whose journal has not begun. It has changed nothing.
-    pub fn forget_unbegun(&mut self) {
-        self.ledger.record.pending.take_if(|pending| pending.failure.is_none());
+    /// Returns the accepted plan, as the last list has read it.
+    pub fn plan(&self) -> &Arc<Plan> {
+        &self.memory.plan
     }
 
-    /// Says whether only an operator moves the working copy.
-    pub fn set_manual(&mut self, is_manual: bool) {
-        self.ledger.is_manual = is_manual;
+    /// Forgets a recorded update whose journal has not begun. It has changed nothing.
+    pub fn forget_unbegun(&mut self) {
+        if self.ledger.record.pending.as_ref().is_some_and(|pending| pending.failure.is_none()) {
+            self.ledger.end_update();
+        }
+    }
+
+    pub fn configure(&mut self, settings: Settings) {
+        self.ledger.footprint.configure(settings.is_managed, settings.local.clone());
+        self.ledger.reporting.is_manual = settings.is_manual;
+        self.memory.settings = settings;
     }
 
     /// Lets the next attempt compare all installed files, if the node has any or should have.
@@ -165,11 +186,13 @@ impl Agent {
         self.is_verify_due = true;
     }
 
-    /// Gives the rejected target and every failed plan another try.
+    /// Gives the rejected target, every failed plan and the services whose rollback has failed another try.
     pub fn retry_failed(&mut self) {
-        self.ledger.record.rejected = None;
-        self.pursuit = None;
-        self.restraints.failed_plans.clear();
+        self.forget_failures();
+        for service in self.ledger.unverified.values_mut() {
+            service.needs_reload = true;
+            service.tried_at = None;
+        }
     }
 
     /// Gives a target another try whose obstacle may have gone. Returns false if there is none.
@@ -183,36 +206,59 @@ impl Agent {
 
     /// Returns how long it is until the agent has work without any event.
     pub fn pause(&self, now: Instant) -> Option<Duration> {
-        self.pursuit.as_ref()?.paused_until()?.checked_duration_since(now)
+        let clean_up = self.memory.clean_up_retry.map(|(due, _)| due);
+        // What is overdue waits for the next attempt, and so causes no busy loop.
+        let due = self.pursuit.as_ref().and_then(Pursuit::paused_until).into_iter().chain(clean_up);
+        due.filter_map(|due| due.checked_duration_since(now)).chain(self.memory.retry_pause).min()
     }
 
-    /// Whether the machine may differ from the accepted plan for other reasons than commits.
-    pub fn is_install_due(&self) -> bool {
-        self.is_install_due
+    fn forget_failures(&mut self) {
+        self.ledger.record.rejected = None;
+        self.pursuit = None;
+        self.memory.failed_plans.clear();
     }
 
     /// Whether all services have accepted their files.
-    pub fn is_complete(&self) -> bool {
+    fn is_complete(&self) -> bool {
         let record = &self.ledger.record;
         !self.is_install_due && !record.applied.is_empty() && record.partial.is_none()
     }
 
     /// Whether no update is due, and none can be taken back.
-    pub fn is_at_rest(&self, seen: &Observed) -> bool {
+    fn is_at_rest(&self, seen: &Observed) -> bool {
         let Some(newest) = &self.attempt.situation.newest else { return false };
-        let is_due = !self.ledger.is_manual && self.needs_update(&newest.target, seen);
+        let is_due = !self.memory.settings.is_manual && self.needs_update(&newest.target, seen);
         !is_due && self.ledger.way_back.entries().is_empty()
     }
 
-    /// Returns the transition of a trial run, unless an update has not ended.
-    pub fn trial(&self, heads: Heads) -> Option<Transition> {
-        let to = NodePlan::whole(heads);
-        self.ledger.is_between_updates().then(|| self.transition(Course::Trial, self.ledger.record.applied_serial, to))
+    fn end_list(&mut self, purpose: Purpose, run: Run, end: End, seen: &Observed) -> Action {
+        match (purpose, end) {
+            (Purpose::Transition, end) => return self.end_transition(run, end, seen),
+            (Purpose::Close(rest), _) => return Action::Rest(rest),
+            (_, End::Interrupted) => return self.close(Rest::Interrupted, seen),
+            (_, End::Postponed(wait)) => return self.close(Rest::Postponed(wait), seen),
+            (Purpose::Chore, _) => {}
+            (Purpose::Settle, _) => self.ledger.publish(),
+            (Purpose::Fetch, _) => self.pursuit().reverted = run.answer.and_then(|answer| answer.try_into().ok()),
+            (Purpose::Survey, _) => self.pursuit().set_survey(run.survey, seen.now.instant),
+            (Purpose::DropEdits(service), _) => {
+                let has_dropped = matches!(run.answer, Some(Event::Answer(true)));
+                self.memory.failed_plans.retain(|name| !has_dropped || name != service);
+                self.pursuit().note_dropped_edits(service, has_dropped);
+            }
+            (Purpose::VerifyAgain(entry, target), End::Failed(failure)) => {
+                self.fail_in_hold(*entry, target, failure, seen)
+            }
+            // It had failed for a moment.
+            (Purpose::VerifyAgain(..), _) if !run.reports.is_empty() => self.ledger.publish(),
+            (Purpose::VerifyAgain(..), _) => {}
+        }
+        self.decide(seen)
     }
 
     fn decide(&mut self, seen: &Observed) -> Action {
         if let Some(returning) = self.ledger.way_back.returning().cloned() {
-            return self.go_back(returning);
+            return self.go_back(returning, seen);
         }
         if let Some(pending) = self.ledger.record.pending.clone() {
             return self.finish_pending(pending, seen);
@@ -221,30 +267,30 @@ impl Agent {
             return self.tidy(seen);
         }
         if std::mem::take(&mut self.is_restore_due) && !self.ledger.accepted().is_empty() {
-            return self.restore();
+            return self.restore(seen);
         }
         if self.attempt.situation.only_restores {
-            return self.rest(Rest::Ended);
+            return self.close(Rest::Ended, seen);
         }
         if self.attempt.situation.is_cut_off && self.take_back_overdue(seen) {
             return self.decide(seen);
         }
         if self.ledger.way_back.stays_back(self.attempt.situation.newest.as_ref().map(|newest| &newest.timers)) {
-            return self.rest(Rest::Ended);
+            return self.close(Rest::Ended, seen);
         }
         if let Some(action) = self.watch_hold(seen) {
             return action;
         }
-        let Some(target) = self.target(seen) else { return self.rest(Rest::Ended) };
+        let Some(target) = self.target(seen) else { return self.close(Rest::Ended, seen) };
         if let Some(action) = self.pursue(seen) {
             return action;
         }
         if self.is_repair_due(&target, seen) {
             self.attempt.is_repairing = true;
             let repair = self.transition(Course::Repair, self.ledger.record.applied_serial, self.ledger.accepted());
-            return self.run(Running::new(repair));
+            return self.begin(list_of(repair), seen);
         }
-        self.end_attempt(&target)
+        self.end_attempt(&target, seen)
     }
 
     fn tidy(&mut self, seen: &Observed) -> Action {
@@ -254,45 +300,88 @@ impl Agent {
             self.ledger.way_back.follow(newest, seen.now);
             self.ledger.report_mode(newest.target.serial, &seen.tree);
         }
-        Action::Tidy
+        self.chore(Purpose::Chore, self.tidying(), seen)
     }
 
-    fn restore(&mut self) -> Action {
+    fn restore(&mut self, seen: &Observed) -> Action {
         let plan = self.ledger.way_back.running(self.ledger.accepted());
         let restore = self.transition(Course::Restore, self.ledger.record.applied_serial, plan.clone());
-        self.run(Running::new(Transition { from: plan, tree: None, ..restore }))
+        self.begin(list_of(Transition { from: plan, ..restore }), seen)
     }
 
     /// Goes on with an update that was interrupted, or rolls it back.
     fn finish_pending(&mut self, pending: PendingUpdate, seen: &Observed) -> Action {
-        let plan = pending.plan();
-        let has_switched = seen.tree == *plan.tree();
-        if has_switched && pending.failure.is_none() {
-            tracing::info!(serial = pending.serial, "finishing an update that was interrupted");
-            let resume = self.transition(Course::Resume, pending.serial, plan);
-            return self.run(Running::new(Transition { tree: None, services: pending.services, ..resume }));
+        if seen.tree == *pending.revisions().tree() && pending.failure.is_none() {
+            return self.resume(pending, seen);
         }
+        let mut rollback = match self.rest_of(&pending, seen) {
+            Some(rest) => self.partial_rollback(&pending, rest, seen),
+            None => self.whole_rollback(&pending, seen),
+        };
+        if let Some(failure) = pending.failure {
+            tracing::warn!(serial = pending.serial, why = failure.message, "rolling back to the previous revisions");
+            rollback.reports = failure.steps;
+        }
+        self.begin(rollback, seen)
+    }
+
+    fn resume(&mut self, pending: PendingUpdate, seen: &Observed) -> Action {
+        tracing::info!(serial = pending.serial, "finishing an update that has begun");
+        let mut resume = list_of(self.transition(Course::Resume, pending.serial, pending.revisions()));
+        let transition = &mut resume.transition;
+        transition.services = pending.services;
+        if let Some(pursuit) = self.pursuit.as_ref().filter(|pursuit| pursuit.target.repos == pending.to) {
+            transition.reverted = pursuit.reverted.clone().unwrap_or_default();
+        }
+        if let Some(progress) = &self.ledger.progress {
+            let is_moving = |name: &String| !transition.to.held.contains_key(name);
+            transition.services = progress.affected.iter().filter(|name| is_moving(name)).cloned().collect();
+            let passed = progress.passed.iter().filter(|(name, _)| is_moving(name));
+            resume.reports = passed.flat_map(|(_, reports)| reports.clone()).collect();
+        }
+        self.begin(resume, seen)
+    }
+
+    /// Returns what may stay of an update in which one service has failed.
+    fn rest_of(&self, pending: &PendingUpdate, seen: &Observed) -> Option<Split> {
+        let present = pending.revisions();
+        let rest = self.ledger.progress.as_ref()?.without(pending.failure.as_ref()?, &present)?;
+        // Otherwise an operator has moved the working copy.
+        [present.tree(), rest.revisions.tree()].contains(&&seen.tree).then_some(rest)
+    }
+
+    fn partial_rollback(&mut self, pending: &PendingUpdate, rest: Split, seen: &Observed) -> Run {
+        self.ledger.way_back.narrow(&rest);
+        let to = rest.revisions;
+        list_of(Transition {
+            course: Course::Rollback,
+            serial: self.ledger.record.applied_serial,
+            from: pending.revisions(),
+            tree: Some(to.tree().clone()).filter(|tree| *tree != seen.tree),
+            services: pending.services.iter().filter(|name| to.held.contains_key(*name)).cloned().collect(),
+            is_partial: true,
+            to,
+            ..Transition::default()
+        })
+    }
+
+    fn whole_rollback(&self, pending: &PendingUpdate, seen: &Observed) -> Run {
         let accepted = self.ledger.accepted();
         let mut rollback = Transition {
             course: Course::Rollback,
             serial: self.ledger.record.applied_serial,
-            from: plan,
-            to: if accepted.is_empty() { NodePlan::whole(pending.from.clone()) } else { accepted },
+            from: pending.revisions(),
+            to: if accepted.is_empty() { NodeRevisions::whole(pending.from.clone()) } else { accepted },
             ..Transition::default()
         };
-        if has_switched && !pending.from.is_empty() && pending.from != seen.tree {
+        if seen.tree == *rollback.from.tree() && !pending.from.is_empty() && pending.from != seen.tree {
             rollback.tree = Some(pending.from.clone());
         }
         // Without a failure, the services have loaded nothing, unless an operator has moved the working copy since.
         if pending.failure.is_some() || seen.tree != pending.from {
-            rollback.services = pending.services;
+            rollback.services.clone_from(&pending.services);
         }
-        let mut running = Running::new(rollback);
-        if let Some(failure) = pending.failure {
-            tracing::warn!(serial = pending.serial, why = failure.message, "rolling back to the previous revisions");
-            running.steps = failure.steps;
-        }
-        self.run(running)
+        list_of(rollback)
     }
 
     /// Begins the return from the newest overdue update. Returns false if there is none.
@@ -303,7 +392,7 @@ impl Agent {
         let message =
             format!("{} was not confirmed, and this node heard no leader that could revert it", names.join(" and "));
         self.pursuit = None;
-        self.begin_return(entry, Failure { message, steps: Vec::new() }, None);
+        self.begin_return(entry, Failure { message, ..Failure::default() }, None);
         true
     }
 
@@ -314,12 +403,13 @@ impl Agent {
         let accepted = self.ledger.accepted();
         let is_its = |entry: &&Entry| entry.in_rings && entry.to == target.repos && entry.to == accepted.revisions;
         let entries: Vec<Entry> = self.ledger.way_back.entries().iter().filter(is_its).cloned().collect();
+        let mut failing = seen.failing.clone();
+        failing.retain(|name, _| self.memory.plan.get(name).is_none_or(|service| !service.health_depends_on_users));
         for entry in entries.iter().rev().filter(|_| timers.hold_ms.is_some()) {
-            let Some((service, reason)) = entry.broken_service(&seen.failing) else { continue };
-            let why = format!("health of {service} failed: {reason}");
-            // What has come after a stage goes back before it.
-            let entry = entries.last().filter(|_| entry.after().is_stage()).unwrap_or(entry);
-            self.fail_in_hold(entry.clone(), target, &why, failed_health(service, &reason), seen);
+            let Some((service, reason)) = entry.broken_service(&failing) else { continue };
+            // What has come after an interim goes back before it.
+            let entry = entries.last().filter(|_| entry.after().is_interim()).unwrap_or(entry);
+            self.fail_in_hold(entry.clone(), target, failed_health(service, reason), seen);
             return Some(self.decide(seen));
         }
 
@@ -327,14 +417,15 @@ impl Agent {
         // A released agent has left the verified services only in its report.
         let services =
             entry.verified.clone().or_else(|| Some(verified_by(&self.ledger.record.report.as_ref()?.steps)))?;
-        self.awaited = Awaited::Reverify(Box::new(entry), target.clone());
-        Some(Action::Reverify(target, services))
+        let about = target.clone();
+        let steps = vec![Step::listing("", move |cx| steps::verify_again(cx, &services, &about))];
+        Some(self.chore_at(target.serial, Purpose::VerifyAgain(Box::new(entry), target), steps, seen))
     }
 
-    fn fail_in_hold(&mut self, entry: Entry, target: Target, why: &str, steps: Vec<StepReport>, seen: &Observed) {
-        let failure = Failure { message: format!("during the hold, {why}"), steps };
+    fn fail_in_hold(&mut self, entry: Entry, target: Target, mut failure: Failure, seen: &Observed) {
+        failure.message.insert_str(0, "during the hold, ");
         let refusal = Refusal { state: ReportState::Failed, ..failure.clone().into() };
-        self.restraints.failed_plans.remember(&refusal, &self.loaded);
+        self.memory.failed_plans.remember(&refusal, &self.loaded);
         // If the rollout goes on without this node, its other services get their changes again.
         self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal, seen));
         self.begin_return(entry, failure, Some(target));
@@ -347,24 +438,24 @@ impl Agent {
         self.ledger.way_back.begin_return(returning);
     }
 
-    fn go_back(&mut self, returning: Return) -> Action {
+    fn go_back(&mut self, returning: Return, seen: &Observed) -> Action {
         self.planned_at = None;
-        let plan = returning.plan();
+        let plan = returning.revisions();
         let is_first_installation = returning.is_unrecorded() && returning.entry.from.is_empty();
-        let mut running = Running::new(Transition {
+        let mut running = list_of(Transition {
             course: Course::Return,
             serial: self.ledger.record.applied_serial,
             from: self.ledger.accepted(),
             tree: returning.moves_tree.then(|| plan.tree().clone()),
-            to: if is_first_installation { NodePlan::default() } else { plan },
+            to: if is_first_installation { NodeRevisions::default() } else { plan },
             services: returning.entry.services,
             way_back: Some(returning.entry.number),
             ..Transition::default()
         });
         running.transition.reverted.after =
             returning.entry.from.iter().map(|(repo, head)| (repo.clone(), head.revision)).collect();
-        running.steps = returning.failure.steps;
-        self.run(running)
+        running.reports = returning.failure.steps;
+        self.begin(running, seen)
     }
 
     /// Returns the target of this attempt. When it is chosen, its pursuit begins if the node lacks it.
@@ -379,7 +470,7 @@ impl Agent {
         } else if self.needs_update(&target, seen) {
             tracing::debug!(serial = target.serial, "a new target");
             if self.has_rejected(&target) {
-                self.retry_failed();
+                self.forget_failures();
             }
             self.pursuit = Some(Pursuit::new(target.clone()));
         }
@@ -398,12 +489,12 @@ impl Agent {
         // Without a server the installed files follow what is here.
         let is_offline = self.is_install_due && *has_waited;
         let serial = newest.as_ref().map_or(self.ledger.record.applied_serial, |newest| newest.target.serial);
-        ((self.ledger.is_manual || is_offline) && !seen.tree.is_empty()).then(|| target_at(serial, &seen.tree))
+        ((self.memory.settings.is_manual || is_offline) && !seen.tree.is_empty()).then(|| target_at(serial, &seen.tree))
     }
 
     /// Returns what the servers have said, unless only an operator moves this node.
     fn followed(&self) -> Option<&Followed> {
-        self.attempt.situation.newest.as_ref().filter(|_| !self.ledger.is_manual)
+        self.attempt.situation.newest.as_ref().filter(|_| !self.memory.settings.is_manual)
     }
 
     /// False when the node has this target, or when the target was rejected and nothing has changed since.
@@ -416,7 +507,9 @@ impl Agent {
         }
         match &record.partial {
             // Without a server nothing says whether the held services may follow the working copy.
-            Some(partial) => self.followed().is_some() || self.ledger.is_manual || seen.tree != *partial.tree(),
+            Some(partial) => {
+                self.followed().is_some() || self.memory.settings.is_manual || seen.tree != *partial.tree()
+            }
             None => record.applied != target.repos || !is_tree_there || self.is_install_due,
         }
     }
@@ -431,17 +524,16 @@ impl Agent {
         let target = pursuit.target.clone();
         Some(match pursuit.next(&self.ledger, self.followed(), seen) {
             Next::Fetch => {
-                self.awaited = Awaited::Fetch;
-                Action::Fetch { from: self.ledger.accepted(), to: target }
+                let applied_serial = self.ledger.record.applied_serial;
+                let ways_back = self.ledger.way_back.entries().to_vec();
+                let fetch = Query::Fetch { from: self.ledger.accepted(), to: target, applied_serial, ways_back };
+                self.ask(Purpose::Fetch, fetch.into(), seen)
             }
             Next::DropEdits(service) => {
-                self.awaited = Awaited::DropEdits(service.clone());
-                Action::DropEdits(service)
+                let entries = self.memory.plan.get(&service).map(|service| service.install.clone()).unwrap_or_default();
+                self.ask(Purpose::DropEdits(service), FileWork::DropEdits(entries).into(), seen)
             }
-            Next::Survey(request) => {
-                self.awaited = Awaited::Survey;
-                Action::Survey(request, target.repos)
-            }
+            Next::Survey => self.chore(Purpose::Survey, steps::survey(target.repos), seen),
             Next::Try(plan, held_commits) => {
                 self.attempt.held_commits = held_commits;
                 self.update(target.serial, plan, seen)
@@ -450,7 +542,7 @@ impl Agent {
                 self.accept(target.serial, plan, Vec::new(), Vec::new());
                 // Only the servers' list of commits has said that no other file changes.
                 self.is_install_due = true;
-                self.settle(Ending::Rejected)
+                self.settle(Settled::Rejected, seen)
             }
             Next::GoBack(entry, failure) => {
                 self.begin_return(*entry, failure, Some(target));
@@ -459,7 +551,7 @@ impl Agent {
             }
             Next::Reject(refusal) => {
                 self.pursuit().note_rejection();
-                self.reject(&target, refusal)
+                self.reject(&target, refusal, seen)
             }
             Next::Wait => return None,
             Next::End => {
@@ -469,11 +561,11 @@ impl Agent {
         })
     }
 
-    fn update(&mut self, serial: u64, to: NodePlan, seen: &Observed) -> Action {
-        let mut running = Running::new(self.transition(Course::Update, serial, to));
+    fn update(&mut self, serial: u64, to: NodeRevisions, seen: &Observed) -> Action {
+        let mut running = list_of(self.transition(Course::Update, serial, to));
         let pursuit = self.pursuit();
         running.transition.reverted = pursuit.reverted.clone().unwrap_or_default();
-        running.skips_debounce = pursuit.has_tried;
+        running.transition.skips_debounce = pursuit.has_tried;
         if let Some(mut newest) = self.followed().cloned() {
             // The deadline of a commit that stays out must not take back others.
             for part in self.attempt.held_commits.iter().flat_map(|commit| &commit.parts) {
@@ -485,8 +577,9 @@ impl Agent {
             running.entry = self.ledger.way_back.offer(from, &running.transition.to, forked, &newest, seen.now);
             running.transition.way_back = running.entry.as_ref().map(|entry| entry.number);
             running.transition.in_rings = newest.timers.in_rings;
+            running.transition.follows_servers = true;
         }
-        self.run(running)
+        self.begin(running, seen)
     }
 
     /// Whether the installed files have to be compared with the accepted plan, because no update has done that.
@@ -499,8 +592,8 @@ impl Agent {
         self.is_install_due && is_behind && is_known && !has_gone_back && seen.tree == *accepted.tree()
     }
 
-    fn end_attempt(&mut self, target: &Target) -> Action {
-        if !self.ledger.is_manual {
+    fn end_attempt(&mut self, target: &Target, seen: &Observed) -> Action {
+        if !self.memory.settings.is_manual {
             self.ledger.acknowledge(target);
         }
         // A pursuit that has not seen the target's reverts may still need a way back.
@@ -510,20 +603,21 @@ impl Agent {
         }
         let healthy = self.ledger.record.report.as_ref().filter(|report| report.state == ReportState::Healthy);
         match healthy {
-            Some(report) if !std::mem::replace(&mut self.attempt.has_recovered, true) => {
-                Action::Recover(target_at(report.serial, &report.repos))
+            Some(report) if !self.ledger.unverified.is_empty() && !self.attempt.has_recovered => {
+                self.attempt.has_recovered = true;
+                self.chore_at(report.serial, Purpose::Chore, steps::list(&[steps::recover]), seen)
             }
-            _ => self.rest(Rest::Ended),
+            _ => self.close(Rest::Ended, seen),
         }
     }
 
-    /// Returns a transition from the accepted plan that moves the working copy along.
-    fn transition(&self, course: Course, serial: u64, to: NodePlan) -> Transition {
+    /// Returns a transition from the accepted revisions.
+    fn transition(&self, course: Course, serial: u64, to: NodeRevisions) -> Transition {
         let from = self.ledger.accepted();
         Transition {
             course,
             serial,
-            tree: Some(to.tree().clone()),
+            is_install_due: self.is_install_due,
             is_limited: from.is_whole() && to.is_whole() && self.planned_at.as_ref() == Some(&from.revisions),
             guards_all: !self.ledger.way_back.went_back().is_empty(),
             from,
@@ -532,33 +626,13 @@ impl Agent {
         }
     }
 
-    fn run(&mut self, running: Running) -> Action {
-        let action = Action::Prepare(Box::new(running.transition.clone()));
-        self.awaited = Awaited::Transition(Box::new(running));
-        action
-    }
-
-    fn advance(&mut self, mut running: Box<Running>, event: Event, seen: &Observed) -> Action {
-        match running.advance(event, seen, &mut self.ledger, &mut self.restraints) {
-            Progress::Act(action) => {
-                self.awaited = Awaited::Transition(running);
-                action
-            }
-            Progress::End(end) => self.end_transition(*running, end, seen),
+    fn begin(&mut self, mut run: Run, seen: &Observed) -> Action {
+        if self.ledger.record.pending.is_none() {
+            self.attempt.healthy = None;
         }
-    }
-
-    fn settle(&mut self, ending: Ending) -> Action {
-        // After a stage, the recorded report is still that of an earlier try.
-        let is_stage = ending != Ending::Rejected && self.ledger.accepted().is_stage();
-        self.awaited = if is_stage { Awaited::Chore } else { Awaited::Settle };
-        Action::Settle(ending)
-    }
-
-    /// A pursuit without a refusal has nothing that the next attempt could not find out again.
-    fn rest(&mut self, rest: Rest) -> Action {
-        self.pursuit.take_if(|pursuit| !pursuit.has_refusal());
-        Action::Rest(rest)
+        run.healthy = self.attempt.healthy.get_or_insert_with(|| seen.healthy.clone()).clone();
+        self.running = Some((Purpose::Transition, Box::new(run)));
+        self.handle(Event::Done, seen)
     }
 
     fn pursuit(&mut self) -> &mut Pursuit {
@@ -566,16 +640,21 @@ impl Agent {
     }
 }
 
-/// Returns the steps of a report about a service whose probes fail.
-fn failed_health(service: &str, reason: &str) -> Vec<StepReport> {
+fn list_of(transition: Transition) -> Run {
+    let steps = steps::of(transition.course);
+    Run::new(transition, steps)
+}
+
+/// Returns the failure of a service whose probes fail.
+fn failed_health(service: &str, reason: String) -> Failure {
+    let message = format!("health of {service} failed: {reason}");
     let step = StepReport {
         service: service.to_owned(),
         step: "health".into(),
         ok: false,
         exit: None,
         duration_ms: 0,
-        output: reason.to_owned(),
+        output: reason,
     };
-    let cause = NodeFailure { service: Some(service.to_owned()), ..FailureCause::Change.into() };
-    vec![step, Fact::Failure(cause).into()]
+    Failure { message, steps: vec![step], stated: Some(blame(service, FailureCause::Change)) }
 }

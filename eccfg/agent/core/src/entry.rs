@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cluster_api::{StepReport, Target, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
-use crate::{Heads, NodePlan, Now};
+use crate::{Heads, NodeRevisions, Now};
 
 /// An update that may be taken back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,8 +39,8 @@ pub struct Entry {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plans {
-    pub(crate) before: NodePlan,
-    pub(crate) after: NodePlan,
+    pub(crate) before: NodeRevisions,
+    pub(crate) after: NodeRevisions,
 }
 
 /// When the cluster reverts a revision.
@@ -69,12 +69,12 @@ impl Deadline {
 
 impl Entry {
     /// Returns the plan before the update.
-    pub fn before(&self) -> NodePlan {
-        self.partial.as_ref().map_or_else(|| NodePlan::whole(self.from.clone()), |plans| plans.before.clone())
+    pub fn before(&self) -> NodeRevisions {
+        self.partial.as_ref().map_or_else(|| NodeRevisions::whole(self.from.clone()), |plans| plans.before.clone())
     }
 
-    pub(crate) fn after(&self) -> NodePlan {
-        self.partial.as_ref().map_or_else(|| NodePlan::whole(self.to.clone()), |plans| plans.after.clone())
+    pub(crate) fn after(&self) -> NodeRevisions {
+        self.partial.as_ref().map_or_else(|| NodeRevisions::whole(self.to.clone()), |plans| plans.after.clone())
     }
 
     /// Whether the cluster may still take it back.

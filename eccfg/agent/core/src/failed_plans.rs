@@ -1,36 +1,45 @@
-//! The plans that services have loaded and then failed with. Loading one again would only repeat the outage.
+//! The plans whose commands have failed in a way that costs something. Loading one again would only repeat the outage,
+//! and a `check` that has hung would delay the other services again.
 //!
 //! This is kept in memory: a start of the agent gives every plan another try.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::{Affected, Refusal};
+use crate::{Refusal, Service};
+
+/// A service whose plan a transition changes. Equal for equal changes of the same accepted plan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Affected {
+    pub(crate) service: Arc<Service>,
+    /// The digest of the files that it gets anew.
+    pub(crate) files: u64,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct FailedPlans(BTreeMap<String, FailedPlan>);
 
 #[derive(Debug)]
 struct FailedPlan {
-    /// The fingerprints of all services that changed in that transition.
-    changes: BTreeMap<String, u64>,
+    /// All services that changed in that transition.
+    changes: Vec<Affected>,
     refusal: Refusal,
 }
 
 impl FailedPlans {
-    /// Records a failure of a service's commands after the services `loaded` have got their files.
-    pub(crate) fn remember(&mut self, refusal: &Refusal, loaded: &[Affected]) {
+    /// Records the failure of a service's command in a transition of these services.
+    pub(crate) fn remember(&mut self, refusal: &Refusal, changes: &[Affected]) {
         let Some(step) = refusal.failure.failed_command() else { return };
-        let changes = loaded.iter().map(|service| (service.name.clone(), service.fingerprint)).collect();
-        self.0.insert(step.service.clone(), FailedPlan { changes, refusal: refusal.clone() });
+        self.0.insert(step.service.clone(), FailedPlan { changes: changes.to_vec(), refusal: refusal.clone() });
     }
 
     /// Returns the failure that a transition of these services would repeat.
     pub(crate) fn repeated_by(&self, affected: &[Affected]) -> Option<&Refusal> {
-        for service in affected {
+        for Affected { service, .. } in affected {
             let Some(failed) = self.0.get(&service.name) else { continue };
-            let mut relevant =
-                affected.iter().filter(|other| other.name == service.name || service.after.contains(&other.name));
-            if relevant.all(|other| failed.changes.get(&other.name) == Some(&other.fingerprint)) {
+            let is_relevant =
+                |other: &&Affected| other.service.name == service.name || service.after.contains(&other.service.name);
+            if affected.iter().filter(is_relevant).all(|other| failed.changes.contains(other)) {
                 return Some(&failed.refusal);
             }
         }
@@ -54,9 +63,9 @@ mod tests {
     use super::*;
     use crate::Failure;
 
-    fn changed(name: &str, fingerprint: u64) -> Affected {
+    fn changed(name: &str, files: u64) -> Affected {
         let after = if name == "app" { vec!["db".to_owned()] } else { Vec::new() };
-        Affected { name: name.into(), after, fingerprint, ..Affected::default() }
+        Affected { service: Arc::new(Service { name: name.into(), after, ..Service::default() }), files }
     }
 
     #[test]
@@ -71,7 +80,7 @@ mod tests {
             output,
         };
         let mut failed = FailedPlans::default();
-        let refusal = Failure { message: "dead".into(), steps: vec![step] }.into();
+        let refusal = Failure::of_commands("dead".into(), vec![step]).into();
         failed.remember(&refusal, &[changed("db", 1), changed("app", 2)]);
         for (affected, is_repeated) in [
             (vec![changed("db", 1), changed("app", 2)], true),

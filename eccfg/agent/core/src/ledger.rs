@@ -1,47 +1,53 @@
-//! The agent's durable state, and the reports that follow from it.
-//!
-//! Edits by hand, the manual mode and mistakes in the node's own files travel as steps of a report, because released
-//! servers refuse a field that they do not know.
+//! All that the agent has to know after a crash, beside the installer's journal, and the reports that follow from it.
 
-use cluster_api::{
-    EDITS_STEP, Fact, INSTALLS_STEP, MANUAL_STEP, NodeFailure, NodeReport, ReportState, StepReport, Target,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::plan::target_at;
-use crate::{Heads, NodePlan, Record, WayBack};
+use cluster_api::report::RolledBack;
+use cluster_api::{NodeFailure, ReportState, StepReport, Target};
+use serde::{Deserialize, Serialize};
 
-/// Shown like a command that has failed.
-const CONFIG_STEP: &str = "configure";
+use crate::revisions::target_at;
+use crate::{AgentReport, Failure, Footprint, Heads, NodeRevisions, Progress, Record, WayBack};
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    pub(crate) record: Record,
-    pub(crate) way_back: WayBack,
-    /// True when only an operator moves the working copy (`autoupdate = false`).
+    pub record: Record,
+    pub way_back: WayBack,
+    pub footprint: Footprint,
+    /// That of the pending update, if its services can fail one by one.
+    pub progress: Option<Progress>,
+    /// The services that the agent has reloaded once. A unit of any other service is started if it does not run.
+    pub activated: BTreeSet<String>,
+    /// The services whose rollback has failed.
+    pub unverified: BTreeMap<String, Unverified>,
+    /// Not stored.
+    pub(crate) reporting: Reporting,
+}
+
+/// A service that has failed with files which it had accepted. Its node stays failed until it passes its set-up and
+/// `verify`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unverified {
+    pub why: String,
+    /// True if its next try begins with `reload`, and not only with `verify`.
+    pub needs_reload: bool,
+    /// The serial of the target at its last try. `None` if another one was asked for.
+    pub tried_at: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reporting {
     pub(crate) is_manual: bool,
-    pub(crate) installs: Option<StepReport>,
-    config_error: Option<StepReport>,
-    /// True while the newest report says what keeps the node from its target. The progress of further
-    /// attempts would hide that.
+    config_error: Option<String>,
+    /// True while the newest report says what keeps the node from its target. The progress of further attempts would
+    /// hide that.
     is_stuck: bool,
     /// The report that the driver has yet to send.
-    outgoing: Option<NodeReport>,
+    outgoing: Option<AgentReport>,
 }
 
 impl Ledger {
-    pub fn new(record: Record, way_back: WayBack) -> Self {
-        Self { record, way_back, ..Self::default() }
-    }
-
-    pub fn record(&self) -> &Record {
-        &self.record
-    }
-
-    pub fn way_back(&self) -> &WayBack {
-        &self.way_back
-    }
-
-    pub fn accepted(&self) -> NodePlan {
+    pub fn accepted(&self) -> NodeRevisions {
         self.record.accepted()
     }
 
@@ -51,58 +57,41 @@ impl Ledger {
     }
 
     /// Returns the report to send, after the state has been stored.
-    pub fn take_report(&mut self) -> Option<NodeReport> {
-        self.outgoing.take()
-    }
-
-    /// Returns a report about an update that has not ended, unless it would hide an error. It is not recorded.
-    pub fn progress(
-        &self,
-        target: &Target,
-        state: ReportState,
-        detail: String,
-        steps: Vec<StepReport>,
-    ) -> Option<NodeReport> {
-        (!self.is_stuck).then(|| self.report(target, state, detail, steps))
+    pub fn take_report(&mut self) -> Option<AgentReport> {
+        self.reporting.outgoing.take()
     }
 
     /// Reports an error that keeps the node from its target until the error is gone.
     pub fn report_stuck(&mut self, target: &Target, why: &str, failure: NodeFailure) {
-        let detail = format!("{why}; the update is tried again");
-        self.outgoing = Some(self.report(target, ReportState::Refused, detail, vec![Fact::Failure(failure).into()]));
-        self.is_stuck = true;
+        let report = self.report(target, ReportState::Refused, format!("{why}; the update is tried again"));
+        self.reporting.outgoing = Some(AgentReport { failure: Some(failure), ..report });
+        self.reporting.is_stuck = true;
     }
 
     /// Reports the last result again, after [`report_stuck`](Self::report_stuck).
     pub fn report_unstuck(&mut self) {
-        self.is_stuck = false;
+        self.reporting.is_stuck = false;
         self.publish();
     }
 
     /// Reports which files are edited by hand, one path to a line. Returns true if that has changed.
     pub fn report_edits(&mut self, paths: Option<String>) -> bool {
-        self.replace_step(EDITS_STEP, paths.map(|paths| remark(EDITS_STEP, paths)))
+        self.amend(|report| report.edits = paths)
     }
 
     /// Reports why `boot.toml` and `agent.toml` are not used as they are, until they are.
     pub fn report_config_error(&mut self, error: Option<String>) {
-        self.config_error =
-            error.map(|error| StepReport { service: "agent".into(), ok: false, ..remark(CONFIG_STEP, error) });
-        self.replace_step(CONFIG_STEP, self.config_error.clone());
-    }
-
-    /// Reports which directories of the layers are installed here.
-    pub fn report_installs(&mut self, step: Option<StepReport>) {
-        self.installs.clone_from(&step);
-        self.replace_step(INSTALLS_STEP, step);
+        self.reporting.config_error.clone_from(&error);
+        self.amend(|report| report.config_error = error);
     }
 
     /// Reports whether the working copy moves only by hand. `serial` is the target's.
     pub(crate) fn report_mode(&mut self, serial: u64, tree: &Heads) {
+        let is_manual = self.reporting.is_manual;
         if self.record.report.is_some() {
-            self.replace_step(MANUAL_STEP, self.mode());
-        } else if self.is_manual {
-            self.conclude(&target_at(serial, tree), ReportState::Healthy, String::new(), Vec::new());
+            self.amend(|report| report.is_manual = is_manual);
+        } else if is_manual {
+            self.conclude_healthy(&target_at(serial, tree), String::new(), Vec::new());
             self.publish();
         }
     }
@@ -117,7 +106,7 @@ impl Ledger {
         if last.state == ReportState::Healthy {
             last.serial = target.serial;
         } else if last.repos != target.repos {
-            self.conclude(target, ReportState::Healthy, String::new(), Vec::new());
+            self.conclude_healthy(target, String::new(), Vec::new());
         } else {
             return;
         }
@@ -126,67 +115,61 @@ impl Ledger {
     }
 
     /// Records a final report. It is sent by [`publish`](Self::publish).
-    pub(crate) fn conclude(&mut self, target: &Target, state: ReportState, detail: String, steps: Vec<StepReport>) {
-        self.record.report = Some(self.report(target, state, detail, steps));
+    pub(crate) fn conclude_healthy(&mut self, target: &Target, detail: String, steps: Vec<StepReport>) {
+        self.record.report = Some(AgentReport { steps, ..self.report(target, ReportState::Healthy, detail) });
+    }
+
+    /// Records the final report about a failure. It is sent by [`publish`](Self::publish).
+    pub(crate) fn conclude(&mut self, target: &Target, state: ReportState, failure: Failure) {
+        let report = self.report(target, state, failure.message);
+        self.record.report = Some(AgentReport { steps: failure.steps, failure: failure.stated, ..report });
     }
 
     /// Has the recorded report sent.
     pub(crate) fn publish(&mut self) {
-        self.outgoing.clone_from(&self.record.report);
+        self.reporting.outgoing.clone_from(&self.record.report);
     }
 
-    pub(crate) fn announce(&mut self, target: &Target, state: ReportState, steps: Vec<StepReport>) {
-        self.outgoing = self.progress(target, state, String::new(), steps);
-    }
-
-    fn report(&self, target: &Target, state: ReportState, detail: String, mut steps: Vec<StepReport>) -> NodeReport {
-        // The edits of an earlier report are true until the working copy is scanned again.
-        steps.extend(self.record.report.as_ref().and_then(|report| find(report, EDITS_STEP)).cloned());
-        steps.extend(self.mode());
-        steps.extend(self.installs.clone());
-        steps.extend(StepReport::went_back(self.way_back.went_back()));
-        steps.extend(self.config_error.clone());
-        if state != ReportState::Healthy {
-            steps.push(Fact::Runs(self.record.common_revisions()).into());
+    /// Reports on an update that has not ended, unless that would hide an error. It is not recorded.
+    pub(crate) fn announce(&mut self, target: &Target, state: ReportState, detail: String, steps: Vec<StepReport>) {
+        if !self.reporting.is_stuck {
+            self.reporting.outgoing = Some(AgentReport { steps, ..self.report(target, state, detail) });
         }
-        NodeReport {
-            program: "agent".into(),
+    }
+
+    /// Ends the pending update.
+    pub(crate) fn end_update(&mut self) {
+        self.record.pending = None;
+        self.progress = None;
+    }
+
+    fn report(&self, target: &Target, state: ReportState, detail: String) -> AgentReport {
+        let went_back = self.way_back.went_back().iter().cloned();
+        AgentReport {
             serial: target.serial,
             repos: target.repos.clone(),
             state,
             detail,
-            steps,
-            search_path: None,
-            // Completed when it is sent: another build may send what this one has recorded.
-            version: env!("CARGO_PKG_VERSION").into(),
-            time: None,
+            steps: Vec::new(),
+            failure: None,
+            runs: if state == ReportState::Healthy { Heads::new() } else { self.record.common_revisions() },
+            went_back: went_back.map(|(repo, revision)| RolledBack { repo, revision }).collect(),
+            // The edits of an earlier report are true until the working copy is scanned again.
+            edits: self.record.report.as_ref().and_then(|report| report.edits.clone()),
+            is_manual: self.reporting.is_manual,
+            config_error: self.reporting.config_error.clone(),
         }
     }
 
-    fn mode(&self) -> Option<StepReport> {
-        self.is_manual.then(|| remark(MANUAL_STEP, String::new()))
-    }
-
-    /// Reports the last result again with another step `name`, later if the node is stuck. Returns false if
-    /// that is what it has already.
-    fn replace_step(&mut self, name: &str, step: Option<StepReport>) -> bool {
+    /// Reports the last result again with a change, later if the node is stuck. Returns false if that changes nothing.
+    fn amend(&mut self, change: impl FnOnce(&mut AgentReport)) -> bool {
         let Some(report) = &mut self.record.report else { return false };
-        if find(report, name) == step.as_ref() {
-            return false;
-        }
-        report.steps.retain(|known| known.step != name || known.is_fact());
-        report.steps.extend(step);
-        if !self.is_stuck {
+        let before = report.clone();
+        change(report);
+        let has_changed = *report != before;
+        if has_changed && !self.reporting.is_stuck {
             self.publish();
         }
-        true
+        has_changed
     }
-}
-
-fn remark(name: &str, output: String) -> StepReport {
-    StepReport { service: "working copy".into(), step: name.into(), ok: true, exit: None, duration_ms: 0, output }
-}
-
-fn find<'a>(report: &'a NodeReport, name: &str) -> Option<&'a StepReport> {
-    report.steps.iter().find(|step| step.step == name && !step.is_fact())
 }

@@ -1,38 +1,55 @@
 //! Decides what the node agent does next. State and an [`Event`] go in, and one [`Action`] comes out.
 //!
-//! A node has an accepted [`NodePlan`]: the revisions that each of its services runs. Every change of the machine is a
-//! [`Transition`] from one such plan to another, whether it leads forward or back. The [`Agent`] chooses the next
-//! transition. Its driver stores the [`Ledger`], sends the report, performs the action, and returns the result.
+//! A node has accepted [`NodeRevisions`]: the revisions that each of its services runs. They give it a [`Plan`]. Every
+//! change of the machine leads from one plan to another, forward or back, by a list of steps. The [`Agent`] chooses the
+//! next list, and `steps/mod.rs` has the lists. The driver stores the [`Ledger`], sends the report, performs the [`Work`]
+//! of one step, and returns what it has found.
 //!
 //! Invariants:
 //! * The files of a service are always those of one target.
-//! * A failed service holds back only what is tied to it. `holds.rs` has the ties.
-//! * A transition that may be seen by a service is in the ledger before it changes a file.
+//! * A failed service holds back, and rolls back, only what is tied to it. `ties.rs` has the ties.
+//! * What the agent does to the machine is in the ledger before it does it, and it undoes nothing else.
 //!
-//! Non-goals: this crate reads no disk and no clock, starts no process, and knows no content of a file.
+//! Non-goals: this crate reads no disk and no clock, starts no process, and interprets no content of a file.
 
 mod agent;
+mod difference;
 mod entry;
 mod failed_plans;
-mod holds;
+mod footprint;
 mod ledger;
+mod paths;
 mod plan;
+mod progress;
 mod protocol;
 mod pursuit;
 mod record;
+mod refusal;
+mod report;
 mod returns;
-mod running;
+mod revisions;
+#[cfg(test)]
+mod simulation;
+mod steps;
+mod ties;
+mod time;
 mod transition;
 mod way_back;
+pub mod work;
 
 pub use agent::Agent;
 pub use entry::{Entry, is_owed};
-pub use ledger::Ledger;
-pub use plan::{Heads, NodePlan, Revisions};
-pub use protocol::{
-    Action, Affected, Ending, Event, Followed, Now, Observed, Planned, Refusal, Rest, ServiceTies, Situation, Survey,
-    Switched,
-};
-pub use record::{Failure, PendingUpdate, Record, RejectedTarget};
-pub use transition::{Course, Reverted, ServiceRevert, Transition};
+pub use footprint::{Footprint, Installation};
+pub use ledger::{Ledger, Unverified};
+pub use paths::{MachinePath, TreePath};
+pub use plan::{InstallEntry, OwnKeys, Plan, Service};
+pub use progress::Progress;
+pub use protocol::{Action, Followed, Observed, Rest, Settings, Situation, TrialResult};
+pub use record::{PendingUpdate, Record, RejectedTarget};
+pub use refusal::{Failure, Refusal};
+pub use report::AgentReport;
+pub use revisions::{Heads, NodeRevisions, Revisions};
+pub use time::Now;
+pub use transition::{Reverted, ServiceRevert};
 pub use way_back::{GRACE, WayBack};
+pub use work::{Event, Work};

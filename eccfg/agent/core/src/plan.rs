@@ -1,98 +1,208 @@
-//! Which revisions each service of a node runs, or is going to run.
+//! What a node gets from its revisions, as far as the steps depend on it. The planner makes it from the node's spec. The
+//! contents of files stay with the installer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_api::changes::WORKING_COPY;
-use cluster_api::report::{HeldService, Partial};
-use cluster_api::{Head, Target};
-use serde::{Deserialize, Serialize};
+use cluster_api::spec::{DeclaredBy, DeclaredService};
+use cluster_documents::schema::agent::{Install, Watch};
+use cluster_documents::schema::prerequisites::{Package, Prerequisites};
+use cluster_documents::schema::service_order;
+use cluster_documents::schema::values::PathGlob;
+use cluster_documents::services::{MaintenanceCommand, Metrics};
 
-/// Revision and commit by repository.
-pub type Heads = BTreeMap<String, Head>;
+use crate::TreePath;
 
-/// Revision numbers by repository.
-pub type Revisions = BTreeMap<String, u64>;
-
-/// The revisions that the files of a node come from.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodePlan {
-    /// Those of all services that are not held. Empty on a new node.
-    pub revisions: Heads,
-    /// The services that stay behind, by name. The working copy is among them as [`WORKING_COPY`].
-    pub held: BTreeMap<String, HeldService>,
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// In the order of their reloads.
+    services: Vec<Arc<Service>>,
+    /// The node's layers in each tree that a service of `services.toml` comes from.
+    pub layers: BTreeSet<Vec<String>>,
+    pub metrics: Metrics,
+    pub maintenance: Option<MaintenanceCommand>,
 }
 
-impl NodePlan {
-    /// Returns the plan in which all services run the same revisions.
-    pub fn whole(revisions: Heads) -> Self {
-        Self { revisions, held: BTreeMap::new() }
+/// An entry of `agent.toml` or `services.toml`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Service {
+    pub name: String,
+    /// What the planner and the servers know of it.
+    pub declaration: DeclaredService,
+    /// The paths of the working copy that it reads.
+    pub paths: Vec<PathGlob>,
+    pub install: Vec<InstallEntry>,
+    /// Each command is empty if the service has none.
+    pub check: Vec<String>,
+    pub reload: Vec<String>,
+    pub verify: Vec<String>,
+    /// The units that `reload` names.
+    pub reloaded_units: Vec<String>,
+    /// `None` if it is not watched between changes.
+    pub watch: Option<Watch>,
+    /// A user without rights can make `health` fail, by changing their own home. Such a failure is never blamed on a
+    /// commit, or that user could have the cluster revert another one's departure.
+    pub health_depends_on_users: bool,
+    /// After the reload the node must still reach a server that it reached before.
+    pub stay_connected: bool,
+    /// How long `verify` has to hold. With 0 it runs once.
+    pub settle: Duration,
+    /// When a command is killed.
+    pub timeout: Duration,
+    /// The minimum time between two updates that affect the service.
+    pub debounce: Duration,
+    /// The services that reload before it.
+    pub after: Vec<String>,
+
+    // Only a service of `services.toml` has the rest.
+    pub packages: Vec<String>,
+    /// The units that the agent starts and enables.
+    pub units: Vec<String>,
+    pub prerequisites: Prerequisites,
+    /// What the planner knows of its `sources`.
+    pub sources: Option<DeclaredService>,
+    /// `on_removal = "retire"`.
+    pub retires: bool,
+    /// It installs directories, and the plan has no file for it. So it must not be started.
+    pub is_idle: bool,
+}
+
+/// An entry of a service's `install`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InstallEntry {
+    pub service: String,
+    pub install: Install,
+    pub own: OwnKeys,
+}
+
+/// Which keys the service's own entry sets, and not its recipe or a default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OwnKeys {
+    pub mode: bool,
+    pub owner: bool,
+}
+
+impl Plan {
+    /// Orders the services as `after` asks. A cycle across `agent.toml` and `services.toml` keeps the given order.
+    pub fn new(services: Vec<Arc<Service>>) -> Self {
+        let keys: Vec<_> = services.iter().map(|service| (service.name.as_str(), service.after.as_slice())).collect();
+        let (ordered, stuck) = service_order::order(&keys);
+        let services = ordered.into_iter().chain(stuck).map(|at| Arc::clone(&services[at])).collect();
+        Self { services, ..Self::default() }
     }
 
-    pub fn is_whole(&self) -> bool {
-        self.held.is_empty()
+    pub fn services(&self) -> &[Arc<Service>] {
+        &self.services
     }
 
-    /// Whether the node has never accepted anything.
-    pub fn is_empty(&self) -> bool {
-        self.revisions.is_empty()
+    pub fn get(&self, name: &str) -> Option<&Arc<Service>> {
+        self.services.iter().find(|service| service.name == name)
     }
 
-    /// Whether it is a stage on the way to its revisions: services wait for one that has not failed.
-    pub fn is_stage(&self) -> bool {
-        self.held.values().filter_map(|held| held.behind.as_ref()).any(|cause| !self.held.contains_key(cause))
+    /// Returns the entries of `install` of all services.
+    pub fn entries(&self) -> Vec<InstallEntry> {
+        self.services.iter().flat_map(|service| service.install.clone()).collect()
     }
 
-    /// Returns the revisions of a service. They are empty if it was never installed.
-    pub fn of(&self, service: &str) -> &Heads {
-        self.held.get(service).map_or(&self.revisions, |held| &held.runs)
-    }
-
-    /// Returns the revisions of the working copy.
-    pub fn tree(&self) -> &Heads {
-        self.of(WORKING_COPY)
-    }
-
-    /// Returns each set of revisions that something runs, once.
-    pub fn distinct(&self) -> Vec<&Heads> {
-        let mut found: Vec<&Heads> = Vec::new();
-        for heads in [&self.revisions].into_iter().chain(self.held.values().map(|held| &held.runs)) {
-            if !heads.is_empty() && !found.contains(&heads) {
-                found.push(heads);
-            }
+    /// Returns this plan with one service as another tree has it. The working copy stands for the other tables.
+    #[must_use]
+    pub fn with_held(&self, name: &str, other: &Self) -> Self {
+        if name == WORKING_COPY {
+            return Self { metrics: other.metrics, maintenance: other.maintenance.clone(), ..self.clone() };
         }
-        found
+        if self.get(name).is_some_and(|service| !service.is_managed()) {
+            return self.clone();
+        }
+        let mut services = self.services.clone();
+        services.retain(|service| service.name != name);
+        services.extend(other.get(name).cloned());
+        let mut plan = self.with_services(services);
+        if other.get(name).is_some() {
+            plan.layers.extend(other.layers.iter().cloned());
+        }
+        plan
     }
 
-    /// Returns the revisions before and after, for each service that either plan holds and for all others.
-    pub(crate) fn moves_to<'a>(&'a self, other: &'a Self) -> Vec<(&'a Heads, &'a Heads)> {
-        let names: BTreeSet<&String> = self.held.keys().chain(other.held.keys()).collect();
-        let mut moves = vec![(&self.revisions, &other.revisions)];
-        moves.extend(names.into_iter().map(|name| (self.of(name), other.of(name))));
-        moves
+    pub(crate) fn with_services(&self, services: Vec<Arc<Service>>) -> Self {
+        Self { services: Self::new(services).services, ..self.clone() }
     }
 
-    /// Whether every service runs the same revisions in both plans.
-    pub(crate) fn runs_like(&self, other: &Self) -> bool {
-        self.moves_to(other).iter().all(|(before, after)| before == after)
+    /// Returns the services of `services.toml`.
+    pub(crate) fn managed(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.services.iter().filter(|service| service.is_managed())
     }
 
-    /// Returns what a report says about a plan that is not whole. Nothing has failed in a stage.
-    pub fn partial(&self) -> Option<Partial> {
-        (!self.is_whole() && !self.is_stage())
-            .then(|| Partial { revisions: self.revisions.clone(), held: self.held.clone() })
+    /// Returns the services that are not idle.
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.services.iter().filter(|service| !service.is_idle)
+    }
+
+    pub(crate) fn runs(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|service| !service.is_idle)
+    }
+
+    /// Whether the services and the other tables are the same in every key.
+    pub(crate) fn is_declared_like(&self, other: &Self) -> bool {
+        let is_same = |service: &Arc<Service>| {
+            let Some(its) = other.get(&service.name) else { return false };
+            **its == Service { is_idle: its.is_idle, ..Service::clone(service) }
+        };
+        let has_same_tables = self.metrics == other.metrics && self.maintenance == other.maintenance;
+        has_same_tables && self.services.len() == other.services.len() && self.services.iter().all(is_same)
+    }
+
+    /// Whether nothing in it comes from `services.toml`.
+    pub(crate) fn is_all_local(&self) -> bool {
+        self.managed().next().is_none() && self.metrics == Metrics::default() && self.maintenance.is_none()
+    }
+
+    /// Returns the names of the packages that its services name.
+    pub(crate) fn packages(&self) -> BTreeSet<String> {
+        self.services.iter().flat_map(|service| service.package_names()).map(str::to_owned).collect()
     }
 }
 
-pub(crate) fn target_at(serial: u64, repos: &Heads) -> Target {
-    Target { serial, repos: repos.clone(), frozen: Vec::new() }
+impl Service {
+    /// Whether `services.toml` declares it.
+    pub fn is_managed(&self) -> bool {
+        self.declaration.origin == DeclaredBy::Repository
+    }
+
+    pub fn reads(&self, path: &TreePath) -> bool {
+        self.paths.iter().any(|pattern| pattern.matches(path))
+    }
+
+    /// Whether it installs the same directory of the layers at the same place.
+    pub(crate) fn has_directory(&self, other: &InstallEntry) -> bool {
+        self.install.iter().any(|own| own.install.from == other.install.from && own.install.to == other.install.to)
+    }
+
+    /// Whether it has steps after the installation. They must run even if the agent is restarted in between.
+    pub fn loads(&self) -> bool {
+        let starts_units = !self.units.is_empty() || !self.packages.is_empty();
+        !self.reload.is_empty() || !self.verify.is_empty() || starts_units || !self.prerequisites.is_empty()
+    }
+
+    /// Whether it has the same places, commands and prerequisites. Keys such as `health` need no reload.
+    pub(crate) fn loads_like(&self, other: &Self) -> bool {
+        let has_same_commands = self.check == other.check && self.reload == other.reload && self.verify == other.verify;
+        let has_same_places = self.install == other.install && self.paths == other.paths;
+        has_same_commands && has_same_places && self.units == other.units && self.needs_like(other)
+    }
+
+    /// Whether it needs the same of the machine.
+    pub(crate) fn needs_like(&self, other: &Self) -> bool {
+        self.packages == other.packages && self.prerequisites == other.prerequisites && self.is_idle == other.is_idle
+    }
+
+    pub(crate) fn package_names(&self) -> impl Iterator<Item = &str> {
+        self.packages.iter().map(|entry| Package::of(entry).name)
+    }
 }
 
-/// Returns the revision of one repository, or 0.
-pub(crate) fn revision_in(heads: &Heads, repo: &str) -> u64 {
-    heads.get(repo).map_or(0, |head| head.revision)
-}
-
-#[cfg(test)]
-pub(crate) fn heads(revision: u64) -> Heads {
-    Heads::from([("default".to_owned(), Head { revision, commit: format!("c{revision}") })])
+/// A name without a type is that of a service.
+pub(crate) fn is_same_unit(one: &str, other: &str) -> bool {
+    one.strip_suffix(".service").unwrap_or(one) == other.strip_suffix(".service").unwrap_or(other)
 }

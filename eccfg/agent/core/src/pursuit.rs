@@ -1,15 +1,16 @@
 //! The work on one target: first the whole of it, and after each refusal the part that is left.
 //!
-//! Each further try leaves out at least one more service, so the tries end.
+//! Each further try leaves out at least one more service, so the tries end. An update that has begun needs no further
+//! try: it rolls back only the failed service and its ties, and goes on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cluster_api::changes::{ChangesRequest, CommitEffect, WORKING_COPY};
-use cluster_api::{Fact, ReportState, StepReport, Target, Timers};
+use cluster_api::changes::{CommitEffect, WORKING_COPY};
+use cluster_api::{ReportState, StepReport, Target, Timers};
 
-use crate::holds::{self, Holds, Split};
-use crate::{Entry, Failure, Followed, Heads, Ledger, NodePlan, Observed, Refusal, Reverted, Survey, is_owed};
+use crate::ties::{Refusals, Split, Survey, Ties};
+use crate::{Entry, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, Refusal, Reverted, is_owed};
 
 /// The pause before the servers are asked again what ties the services. It doubles with each question without an answer.
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
@@ -43,11 +44,11 @@ pub(crate) struct Pursuit {
 pub(crate) enum Next {
     Fetch,
     DropEdits(String),
-    Survey(ChangesRequest),
+    Survey,
     /// With the commits that stay out.
-    Try(NodePlan, Vec<CommitEffect>),
+    Try(NodeRevisions, Vec<CommitEffect>),
     /// The machine has this part already.
-    Accept(NodePlan),
+    Accept(NodeRevisions),
     /// The revert of this update cannot arrive, so the node takes it back by itself.
     GoBack(Box<Entry>, Failure),
     Reject(Refusal),
@@ -87,25 +88,21 @@ impl Pursuit {
         let is_paused = self.paused_until.is_some_and(|until| seen.now.instant < until);
         let Some(reverted) = &self.reverted else { return if is_paused { Next::Wait } else { Next::Fetch } };
         let Some(first) = self.refusals.first() else {
-            return Next::Try(NodePlan::whole(self.target.repos.clone()), Vec::new());
+            return Next::Try(NodeRevisions::whole(self.target.repos.clone()), Vec::new());
         };
-        // An edit may be what the commands of a service refuse, and no edit may keep out its own revert.
-        if let Some(service) = self.refusals.last().and_then(Refusal::service)
-            && reverted.services.contains_key(&service)
-            && !self.without_edits.contains(&service)
-        {
+        if let Some(service) = self.needs_edits_dropped() {
             return Next::DropEdits(service);
         }
 
         let running = ledger.way_back.running(ledger.accepted());
         let can_split = newest.is_some() && self.can_split(&running, seen);
         if can_split && self.survey.is_none() && !is_paused {
-            return Next::Survey(holds::request(&running, &self.target.repos));
+            return Next::Survey;
         }
         let split = if can_split { self.split(&running) } else { None };
         let mut overtaken = newest.map(|newest| self.overtaken(ledger, reverted, &newest.timers)).unwrap_or_default();
         let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
-        if let Some(Split { plan, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
+        if let Some(Split { revisions: plan, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
             overtaken.retain(|entry| keeps_revert_out(&plan, entry, reverted));
             return match overtaken.pop() {
                 Some(entry) => go_back(entry, first),
@@ -122,6 +119,21 @@ impl Pursuit {
             None if can_split && self.survey.is_none() => Next::Wait,
             None => Next::End,
         }
+    }
+
+    /// Whether a revert may still get through to a service that these accepted revisions hold.
+    pub(crate) fn has_revert_for(&self, accepted: &NodeRevisions, ledger: &Ledger, newest: Option<&Followed>) -> bool {
+        let Some((reverted, newest)) = self.reverted.as_ref().zip(newest) else { return false };
+        let overtaken = self.overtaken(ledger, reverted, &newest.timers);
+        self.needs_edits_dropped().is_some()
+            || overtaken.iter().any(|entry| keeps_revert_out(accepted, entry, reverted))
+    }
+
+    /// An edit may be what the commands of a service refuse, and no edit may keep out its own revert.
+    fn needs_edits_dropped(&self) -> Option<String> {
+        let reverted = self.reverted.as_ref()?;
+        let mut failed = self.refusals.iter().filter_map(Refusal::service);
+        failed.find(|service| reverted.services.contains_key(service) && !self.without_edits.contains(service))
     }
 
     pub(crate) fn allows_partial(&self) -> bool {
@@ -148,13 +160,15 @@ impl Pursuit {
         self.is_rejected = false;
     }
 
-    /// With `has_dropped`, the last refusal no longer holds.
+    /// With `has_dropped`, the refusal of this service no longer holds.
     pub(crate) fn note_dropped_edits(&mut self, service: String, has_dropped: bool) {
-        self.without_edits.insert(service);
         if has_dropped {
-            self.refusals.pop();
+            let concerns =
+                |refusal: &Refusal| [refusal.service(), refusal.behind.clone()].contains(&Some(service.clone()));
+            self.refusals.retain(|refusal| !concerns(refusal));
             self.is_rejected = false;
         }
+        self.without_edits.insert(service);
     }
 
     /// Takes the servers' answer. Without one, it pauses.
@@ -168,8 +182,8 @@ impl Pursuit {
         self.is_rejected = true;
     }
 
-    /// After a stage, services run later revisions than those that the servers were asked about. The rest follows at once.
-    pub(crate) fn after_stage(self) -> Self {
+    /// After an interim, services run later revisions than those that the servers were asked about. The rest follows at once.
+    pub(crate) fn after_interim(self) -> Self {
         Self { survey: None, has_tried: true, ..self }
     }
 
@@ -181,34 +195,34 @@ impl Pursuit {
         }
     }
 
-    /// Returns the state and the steps of the report about a part, whose own transition has had these steps.
-    pub(crate) fn account(&self, plan: &NodePlan, own: Vec<StepReport>) -> (ReportState, Vec<StepReport>) {
+    /// Returns what the report about a part says, whose own transition has had these steps.
+    pub(crate) fn account(&self, plan: &NodeRevisions, own: Vec<StepReport>) -> (ReportState, Failure) {
         let mut steps = Vec::new();
         for refusal in &self.refusals {
             let held = refusal.failure.steps.iter().filter(|step| plan.held.contains_key(&step.service));
             steps.extend(held.cloned());
         }
         steps.extend(own);
-        steps.extend(self.refusals.first().map(|first| Fact::Failure(first.failure.cause()).into()));
+        let stated = self.refusals.first().map(|first| first.failure.cause());
         let has_loaded = self.refusals.iter().any(|refusal| refusal.state == ReportState::Failed);
-        (if has_loaded { ReportState::Failed } else { ReportState::Refused }, steps)
+        let state = if has_loaded { ReportState::Failed } else { ReportState::Refused };
+        (state, Failure { message: describe(plan), steps, stated })
     }
 
     /// Whether the refusals are those of single services.
-    fn can_split(&self, running: &NodePlan, seen: &Observed) -> bool {
+    fn can_split(&self, running: &NodeRevisions, seen: &Observed) -> bool {
         // Local edits have kept a rollback from moving the working copy.
         let is_tree_stuck = seen.tree == self.target.repos && !running.is_empty() && seen.tree != *running.tree();
         self.by_service().len() == self.refusals.len() && !is_tree_stuck
     }
 
-    fn by_service(&self) -> BTreeMap<String, &Refusal> {
+    fn by_service(&self) -> Refusals<'_> {
         self.refusals.iter().filter_map(|refusal| Some((refusal.service()?, refusal))).collect()
     }
 
-    fn split(&self, running: &NodePlan) -> Option<Split> {
-        let refusals = &self.by_service();
-        Holds { running, target: &self.target.repos, refusals, affected: &self.affected, survey: self.survey.as_ref()? }
-            .split()
+    fn split(&self, running: &NodeRevisions) -> Option<Split> {
+        let ties = Ties { running, target: &self.target.repos, survey: self.survey.as_ref()? };
+        ties.split(&self.by_service(), &self.affected)
     }
 
     /// Returns the accepted updates that the target reverts, oldest first.
@@ -233,7 +247,7 @@ impl Pursuit {
 }
 
 /// Whether a plan holds something back that an update has changed, and that a revert changes again.
-fn keeps_revert_out(plan: &NodePlan, entry: &Entry, reverted: &Reverted) -> bool {
+fn keeps_revert_out(plan: &NodeRevisions, entry: &Entry, reverted: &Reverted) -> bool {
     if entry.needs_tree && plan.held.contains_key(WORKING_COPY) && !reverted.paths.is_empty() {
         return true;
     }
@@ -245,7 +259,7 @@ fn go_back(entry: &Entry, cause: &Refusal) -> Next {
 }
 
 /// Says which services of a partial plan have failed, and what waits behind them.
-pub(crate) fn describe(plan: &NodePlan) -> String {
+pub(crate) fn describe(plan: &NodeRevisions) -> String {
     let mut parts = Vec::new();
     let mut waiting = Vec::new();
     for (name, held) in &plan.held {

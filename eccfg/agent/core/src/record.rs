@@ -3,11 +3,9 @@
 //! Losing it costs a repeated reload, never a wrong tree. Released agents refuse unknown fields, so the fields of partial
 //! updates are absent unless the node has one.
 
-use cluster_api::report::Report;
-use cluster_api::{FailureCause, NodeFailure, NodeReport, ReportState, StepReport};
 use serde::{Deserialize, Serialize};
 
-use crate::{Heads, NodePlan};
+use crate::{AgentReport, Failure, Heads, NodeRevisions};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -20,14 +18,14 @@ pub struct Record {
     pub applied_serial: u64,
     /// Present while the node has a part of a later target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub partial: Option<NodePlan>,
+    pub partial: Option<NodeRevisions>,
     #[serde(rename = "underway", default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<PendingUpdate>,
     #[serde(rename = "given_up", default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<RejectedTarget>,
     /// The newest final report. It may not have reached a server, so the next start sends it again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub report: Option<NodeReport>,
+    pub report: Option<AgentReport>,
 }
 
 /// An update between its first change of a file and the end of its services. The next start finishes it.
@@ -39,7 +37,7 @@ pub struct PendingUpdate {
     pub to: Heads,
     /// Present if only some services get `to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub partial: Option<NodePlan>,
+    pub partial: Option<NodeRevisions>,
     /// What the working copy is rolled back to when a service fails.
     pub from: Heads,
     /// The services that have to reload and verify, in order.
@@ -47,16 +45,6 @@ pub struct PendingUpdate {
     /// Set once the update has failed. From then on it is only rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
-}
-
-/// What made an update fail.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Failure {
-    #[serde(rename = "why")]
-    pub message: String,
-    /// The steps that ran before the failure, and the failed one.
-    pub steps: Vec<StepReport>,
 }
 
 /// A target that has failed on this node, as a whole or in a part. It is not tried again until it changes.
@@ -74,14 +62,14 @@ pub struct RejectedTarget {
 
 impl Record {
     /// Returns what the services have accepted.
-    pub fn accepted(&self) -> NodePlan {
-        self.partial.clone().unwrap_or_else(|| NodePlan::whole(self.applied.clone()))
+    pub fn accepted(&self) -> NodeRevisions {
+        self.partial.clone().unwrap_or_else(|| NodeRevisions::whole(self.applied.clone()))
     }
 
     /// Returns the last revisions that the node had whole, without those that a service has left since.
     pub(crate) fn common_revisions(&self) -> Heads {
         let mut common = self.applied.clone();
-        for (repo, head) in self.partial.iter().flat_map(NodePlan::distinct).flatten() {
+        for (repo, head) in self.partial.iter().flat_map(NodeRevisions::distinct).flatten() {
             if common.get(repo).is_some_and(|whole| head.revision < whole.revision) {
                 common.insert(repo.clone(), head.clone());
             }
@@ -89,12 +77,12 @@ impl Record {
         common
     }
 
-    pub(crate) fn accept(&mut self, plan: NodePlan) {
-        if plan.is_whole() {
-            self.applied = plan.revisions;
+    pub(crate) fn accept(&mut self, accepted: NodeRevisions) {
+        if accepted.is_whole() {
+            self.applied = accepted.revisions;
             self.partial = None;
         } else {
-            self.partial = Some(plan);
+            self.partial = Some(accepted);
         }
     }
 
@@ -105,36 +93,8 @@ impl Record {
 }
 
 impl PendingUpdate {
-    pub(crate) fn plan(&self) -> NodePlan {
-        self.partial.clone().unwrap_or_else(|| NodePlan::whole(self.to.clone()))
-    }
-}
-
-impl Failure {
-    /// Returns the cause that the steps state, or else that of the first command which has failed.
-    pub fn cause(&self) -> NodeFailure {
-        let report = NodeReport {
-            program: String::new(),
-            serial: 0,
-            repos: Heads::new(),
-            state: ReportState::Failed,
-            detail: String::new(),
-            steps: self.steps.clone(),
-            search_path: None,
-            version: String::new(),
-            time: None,
-        };
-        if let Some(stated) = Report::from_old_form(report).failure {
-            return stated;
-        }
-        let Some(step) = self.failed_command() else { return FailureCause::Other.into() };
-        let is_missing = step.exit == Some(cluster_api::NOT_FOUND_STATUS);
-        let cause = if is_missing { FailureCause::MissingProgram } else { FailureCause::Change };
-        NodeFailure { service: Some(step.service.clone()), ..cause.into() }
-    }
-
-    pub(crate) fn failed_command(&self) -> Option<&StepReport> {
-        self.steps.iter().find(|step| !step.ok && step.is_command())
+    pub(crate) fn revisions(&self) -> NodeRevisions {
+        self.partial.clone().unwrap_or_else(|| NodeRevisions::whole(self.to.clone()))
     }
 }
 
@@ -144,14 +104,14 @@ mod tests {
     use cluster_api::report::HeldService;
 
     use super::*;
-    use crate::plan::heads;
+    use crate::revisions::heads;
 
     #[test]
     fn revision_that_a_service_has_left_is_not_common() {
         for (runs, common) in [(4, 4), (6, 5)] {
             let mut record = Record { applied: heads(5), ..Record::default() };
             let held = HeldService { runs: heads(runs), ..HeldService::default() };
-            record.accept(NodePlan { revisions: heads(7), held: [("web".to_owned(), held)].into() });
+            record.accept(NodeRevisions { revisions: heads(7), held: [("web".to_owned(), held)].into() });
             assert_eq!(record.common_revisions(), heads(common));
         }
     }
@@ -166,7 +126,7 @@ mod tests {
                 partial: None,
                 from: Heads::new(),
                 services: Vec::new(),
-                failure: Some(Failure { message: "bad".into(), steps: Vec::new() }),
+                failure: Some(Failure::of_commands("bad".into(), Vec::new())),
             }),
             rejected: Some(RejectedTarget { repos: Heads::new(), is_transient: true, left_at: Heads::new() }),
             ..Record::default()

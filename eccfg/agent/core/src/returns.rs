@@ -7,11 +7,12 @@
 //! newest or has changed what services or daemons read there.
 
 use cluster_api::report::HeldService;
-use cluster_api::{FailureCause, NodeFailure, Target};
+use cluster_api::{FailureCause, Target};
 use serde::{Deserialize, Serialize};
 
-use crate::plan::revision_in;
-use crate::{Entry, Failure, Heads, NodePlan};
+use crate::refusal::blame;
+use crate::revisions::revision_in;
+use crate::{Entry, Failure, Heads, NodeRevisions};
 
 /// An entry that is being taken back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,14 +27,14 @@ pub(crate) struct Return {
     /// The plan afterwards, on a node that takes partial updates. The record of other nodes can only say that all
     /// services have gone back, or none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    partial: Option<NodePlan>,
+    partial: Option<NodeRevisions>,
 }
 
 impl Return {
     /// `allows_partial`: the servers have said that this node takes partial updates.
     pub(crate) fn new(
         entry: Entry,
-        accepted: &NodePlan,
+        accepted: &NodeRevisions,
         failure: Failure,
         rejects: Option<Target>,
         allows_partial: bool,
@@ -58,12 +59,12 @@ impl Return {
         Self { entry, failure, left: accepted.revisions.clone(), moves_tree, rejects, partial }
     }
 
-    /// Returns the plan that the record has afterwards.
-    pub(crate) fn plan(&self) -> NodePlan {
+    /// Returns the revisions that the record has afterwards.
+    pub(crate) fn revisions(&self) -> NodeRevisions {
         match &self.partial {
             Some(plan) => plan.clone(),
             None if self.moves_tree => self.entry.before(),
-            None => NodePlan::whole(self.left.clone()),
+            None => NodeRevisions::whole(self.left.clone()),
         }
     }
 
@@ -83,14 +84,14 @@ fn is_earlier(heads: &Heads, other: &Heads) -> bool {
 }
 
 /// Returns the accepted plan, with the services of an entry at their former revisions.
-fn without_update(accepted: &NodePlan, entry: &Entry) -> NodePlan {
+fn without_update(accepted: &NodeRevisions, entry: &Entry) -> NodeRevisions {
     let before = entry.before();
     let mut plan = accepted.clone();
     for name in &entry.services {
         let held = HeldService {
             runs: before.of(name).clone(),
             behind: None,
-            failure: Some(NodeFailure { service: Some(name.clone()), ..FailureCause::WentBack.into() }),
+            failure: Some(blame(name, FailureCause::WentBack)),
             reason: "this node went back by itself".to_owned(),
         };
         plan.held.insert(name.clone(), held);

@@ -11,9 +11,10 @@ use cluster_api::{StepReport, Target, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Deadline, Entry, Plans, timer, verified_by};
-use crate::plan::revision_in;
 use crate::returns::Return;
-use crate::{Followed, Heads, NodePlan, Now};
+use crate::revisions::revision_in;
+use crate::ties::Split;
+use crate::{Followed, Heads, NodeRevisions, Now};
 
 /// How long after the cluster's deadline a node goes back that hears no leader. A cluster that works has sent its revert
 /// by then.
@@ -67,8 +68,8 @@ impl WayBack {
     /// is [`Reverted::forked`](crate::Reverted::forked).
     pub(crate) fn offer(
         &self,
-        from: &NodePlan,
-        to: &NodePlan,
+        from: &NodeRevisions,
+        to: &NodeRevisions,
         forked: &BTreeSet<String>,
         newest: &Followed,
         now: Now,
@@ -107,6 +108,22 @@ impl WayBack {
         self.entries.push(entry);
     }
 
+    /// Takes the services and commits out of the pending update's entry that a rollback has held back. Idempotent.
+    pub(crate) fn narrow(&mut self, rest: &Split) {
+        let is_held = |name: &String| rest.revisions.held.contains_key(name);
+        let parts: Vec<_> = rest.held_commits.iter().flat_map(|commit| &commit.parts).collect();
+        for entry in self.entries.iter_mut().filter(|entry| !entry.is_accepted) {
+            entry.partial = Some(Plans { before: entry.before(), after: rest.revisions.clone() });
+            entry.services.retain(|name| !is_held(name));
+            entry.worked.retain(|name| !is_held(name));
+            entry.dependants.retain(|_, cause| !is_held(cause));
+            // The deadline of a commit that stays out must not take back others.
+            entry
+                .unconfirmed
+                .retain(|one| parts.iter().all(|part| part.repo != one.repo || part.revision != one.revision));
+        }
+    }
+
     /// Takes the steps of the update that is about to be accepted.
     pub(crate) fn note_verified(&mut self, steps: &[StepReport]) {
         for entry in self.entries.iter_mut().filter(|entry| !entry.is_accepted) {
@@ -115,8 +132,8 @@ impl WayBack {
     }
 
     /// Keeps the entry of an update that has ended at this plan, and drops that of any other.
-    pub(crate) fn settle(&mut self, accepted: &NodePlan) {
-        self.entries.retain(|entry| entry.is_accepted || entry.after() == *accepted);
+    pub(crate) fn settle(&mut self, accepted: &NodeRevisions) {
+        self.entries.retain(|entry| entry.is_accepted || entry.after().runs_like(accepted));
         for entry in &mut self.entries {
             entry.is_accepted = true;
         }
@@ -177,7 +194,7 @@ impl WayBack {
     }
 
     /// Corrects the accepted plan by the services that have gone back.
-    pub(crate) fn running(&self, mut accepted: NodePlan) -> NodePlan {
+    pub(crate) fn running(&self, mut accepted: NodeRevisions) -> NodeRevisions {
         for (name, runs) in &self.returned {
             accepted.held.entry(name.clone()).or_default().runs = runs.clone();
         }
@@ -213,10 +230,10 @@ mod tests {
     use cluster_api::report::HeldService;
 
     use super::*;
-    use crate::plan::heads;
+    use crate::revisions::heads;
 
-    fn whole(revision: u64) -> NodePlan {
-        NodePlan::whole(heads(revision))
+    fn whole(revision: u64) -> NodeRevisions {
+        NodeRevisions::whole(heads(revision))
     }
 
     /// The target r5, which waits for a confirmation.
@@ -274,8 +291,8 @@ mod tests {
         let now = now();
         let newest = unconfirmed(Some(1), now.instant);
         let entry = WayBack::default().offer(&whole(7), &whole(5), &forked(), &newest, now).unwrap();
-        let failure = crate::Failure { message: String::new(), steps: Vec::new() };
-        assert_eq!(Return::new(entry, &whole(5), failure, None, false).plan(), whole(7));
+        let failure = crate::Failure::default();
+        assert_eq!(Return::new(entry, &whole(5), failure, None, false).revisions(), whole(7));
     }
 
     #[test]

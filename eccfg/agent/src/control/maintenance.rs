@@ -21,11 +21,12 @@ use dir_lock::boot_id;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::drift::{Expectations, Expected};
+use crate::drift::Expectations;
 use crate::os::{self, packages};
+use crate::output::shown_output;
 use crate::recipe_steps::run_program;
 use crate::services::health::Prober;
-use crate::services::step::shown_output;
+use eccfg_agent_core::work::node::Expected;
 
 /// In the data directory. Beside the record and the script it has the script's `pid`, `output` and `status`.
 const DIRECTORY: &str = "maintenance";
@@ -134,7 +135,8 @@ impl Machine {
     }
 
     fn expected(&self) -> Result<Expected, Failure> {
-        self.expectations.borrow().clone().ok_or_else(|| Failure::new("the agent is starting").code("busy"))
+        let expected = self.expectations.borrow().as_ref().map(|watched| watched.expected.clone());
+        expected.ok_or_else(|| Failure::new("the agent is starting").code("busy"))
     }
 }
 

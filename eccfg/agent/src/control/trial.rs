@@ -10,17 +10,16 @@ use std::pin::pin;
 
 use cluster_api::error::Failure;
 use cluster_daemon::control::{Parts, Router, programs};
-use cluster_daemon::delegation::trial::{BadRevisions, Revisions};
-use eccfg_agent_core::Heads;
+use cluster_daemon::delegation::trial::{Accepted, BadRevisions, REFUSED, Revisions};
+use eccfg_agent_core::{Heads, TrialResult};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::Agent;
+use crate::effects::driver::Driver;
+use crate::effects::error::UpdaterError;
+use crate::servers::Cluster;
 use crate::stop::Stop;
-use crate::update::driver::Driver;
-use crate::update::error::UpdaterError;
-use crate::update::trial::stopping;
 use eccfg_base::update;
 use eccfg_base::update::UpdateError;
 
@@ -59,17 +58,17 @@ pub(crate) fn add_command(router: Router) -> (Router, Trials) {
     (router, trials)
 }
 
-impl Agent {
-    pub(crate) async fn try_revisions(&self, driver: &mut Driver, trial: Trial) {
-        let Trial { revisions, parts, mut answer } = trial;
+impl Trial {
+    pub(crate) async fn run(self, driver: &mut Driver, cluster: &Cluster) {
+        let Trial { revisions, parts, mut answer } = self;
         // The time for the answers is over, as after a long update.
         if answer.is_closed() {
             return;
         }
         tracing::info!(%revisions, "a trial run");
-        let stop = driver.effects.commands.stop.child();
+        let stop = driver.effects.stop.child();
         let outcome = {
-            let mut running = pin!(self.run_trial(driver, &revisions, &parts, &stop));
+            let mut running = pin!(rehearse(driver, cluster, &revisions, &parts, &stop));
             tokio::select! {
                 outcome = &mut running => outcome,
                 () = answer.closed() => {
@@ -80,26 +79,41 @@ impl Agent {
             }
         };
         // After a cancellation nothing receives it.
-        let _ = answer.send(outcome.unwrap_or_else(|error| Err(Failure::new(error.explain()))));
+        let _ = answer.send(outcome.map_or_else(|error| Err(Failure::new(error.explain())), answer_of));
     }
+}
 
-    async fn run_trial(
-        &self,
-        driver: &mut Driver,
-        revisions: &Revisions,
-        parts: &Parts,
-        stop: &Stop,
-    ) -> Result<Answer, UpdaterError> {
-        let mut heads = Heads::new();
-        for mount in driver.effects.tree.wc.mounts() {
-            let head = match revisions.0.get(&mount.name) {
-                Some(head) => head.clone(),
-                None => self.cluster.client.head(&mount.name).await.map_err(UpdateError::from)?,
-            };
-            heads.insert(mount.name.clone(), head);
-        }
-        let targets = update::targets_of(&driver.effects.tree.wc, &heads)?;
-        update::fetch(&self.cluster.client, &driver.effects.tree.wc, &targets).await?;
-        driver.rehearse(heads, parts, stop).await
+async fn rehearse(
+    driver: &mut Driver,
+    cluster: &Cluster,
+    revisions: &Revisions,
+    parts: &Parts,
+    stop: &Stop,
+) -> Result<TrialResult, UpdaterError> {
+    let wc = driver.effects.tree.wc.clone();
+    let mut heads = Heads::new();
+    for mount in wc.mounts() {
+        let head = match revisions.0.get(&mount.name) {
+            Some(head) => head.clone(),
+            None => cluster.client.head(&mount.name).await.map_err(UpdateError::from)?,
+        };
+        heads.insert(mount.name.clone(), head);
     }
+    update::fetch(&cluster.client, &wc, &update::targets_of(&wc, &heads)?).await?;
+    driver.rehearse(heads, cluster, parts, stop).await
+}
+
+fn answer_of(result: TrialResult) -> Answer {
+    match result {
+        TrialResult::Accepted(services) => Ok(json!(Accepted { services })),
+        TrialResult::Refused(why) => Err(Failure::new(why).code(REFUSED)),
+        TrialResult::Busy => {
+            Err(Failure::new("an update of this node has not ended").hint("try again later").code("busy"))
+        }
+        TrialResult::Interrupted => Err(stopping()),
+    }
+}
+
+fn stopping() -> Failure {
+    Failure::new("the agent stops, or has no working copy yet").code("stopping")
 }

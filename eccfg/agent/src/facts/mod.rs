@@ -77,8 +77,8 @@ impl Gatherer {
     }
 
     pub(crate) fn gather(&self) -> Facts {
-        let targets = Config::load(&self.config).map(|config| config.services.declarations()).unwrap_or_default();
-        let services = targets.iter().flat_map(|service| service.sources().chain([service.name.as_str()]));
+        let local = Config::load(&self.config).map(|config| config.services).unwrap_or_default();
+        let services = local.iter().flat_map(|service| service.declaration.sources().chain([service.name.as_str()]));
         let mut services: Vec<String> = services.map(str::to_owned).collect();
         for service in managed_services(&self.config, &Checkout::new(&self.wc), &self.node) {
             services.extend(

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use eccfg_agent_core::InstallEntry;
 use rustix::fs::{self, FileType};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{self, AccessError, FileState, Kind, NewDirectory, Ownership};
 use super::change::is_within;
 use super::inventory::below;
-use super::wanted::{Target, WantedFile};
+use super::wanted::WantedFile;
 use cluster_plan::preview::Content;
 use cluster_plan::stays_inside;
 
@@ -185,31 +186,35 @@ fn from_template(template: &str) -> String {
 
 /// Compares the directory of a target with what the layers give, `wanted`.
 pub fn find(
-    target: &Target,
+    entry: &InstallEntry,
     wanted: &BTreeMap<String, WantedFile>,
     selection: &Selection,
 ) -> Result<Option<Found>, AccessError> {
-    let to = &target.install.to;
+    let to = &entry.install.to;
     if access::directory(to)?.is_none() {
         return Ok(None);
     }
-    let mut search = Search { target, wanted, selection, is_shared: is_shared(to), found: Found::default() };
+    let mut search = Search { entry, wanted, selection, is_shared: is_shared(to), found: Found::default() };
     let mut is_open = true;
     for (end, _) in to.match_indices('/').skip(1) {
         is_open &= is_enterable(&to[..end])?;
     }
     search.walk(to, is_open)?;
     if search.is_shared && !search.is_given(to) {
-        let why = format!("most files there belong to other programs; name those of {}", target.service);
+        let why = format!("most files there belong to other programs; name those of {}", entry.service);
         search.leave_out(to, why);
     }
     Ok(Some(search.found))
 }
 
-/// The installed files that were deleted by hand in the directories of these targets.
-pub fn deleted(selection: &Selection, targets: &[Target], wanted: &BTreeMap<String, WantedFile>) -> Vec<DeletedFile> {
+/// The installed files that were deleted by hand in the directories of these entries.
+pub fn deleted(
+    selection: &Selection,
+    entries: &[InstallEntry],
+    wanted: &BTreeMap<String, WantedFile>,
+) -> Vec<DeletedFile> {
     let is_theirs =
-        |file: &WantedFile| targets.iter().any(|target| target.service == file.service && target.install.to == file.to);
+        |file: &WantedFile| entries.iter().any(|entry| entry.service == file.service && entry.install.to == file.to);
     let edited = selection.known.iter().flat_map(|known| known.edited.keys()).filter(|path| selection.includes(path));
     let files = edited.filter_map(|path| wanted.get_key_value(path));
     let missing = files.filter(|(path, file)| is_theirs(file) && matches!(access::state(path), Ok(None)));
@@ -228,7 +233,7 @@ fn is_enterable(path: &str) -> Result<bool, AccessError> {
 }
 
 struct Search<'a> {
-    target: &'a Target,
+    entry: &'a InstallEntry,
     wanted: &'a BTreeMap<String, WantedFile>,
     selection: &'a Selection,
     /// Files that the layers do not give are left alone.
@@ -270,7 +275,7 @@ impl Search<'_> {
     /// True if the layers give the service this file, or one below this directory, or the user names one.
     fn is_given(&self, path: &str) -> bool {
         let mut given = self.wanted.get(path).into_iter().chain(below(self.wanted, path).map(|(_, file)| file));
-        given.any(|file| file.service == self.target.service)
+        given.any(|file| file.service == self.entry.service)
             || self.selection.named.iter().any(|named| is_within(named, path))
     }
 
@@ -285,9 +290,9 @@ impl Search<'_> {
     }
 
     fn examine(&mut self, path: &str, is_open: bool) -> Result<(), AccessError> {
-        if !self.target.install.covers(path) {
+        if !self.entry.install.covers(path) {
             if self.selection.names(path) && !self.wanted.contains_key(path) {
-                self.leave_out(path, format!("`files` of {} does not name it", self.target.service));
+                self.leave_out(path, format!("`files` of {} does not name it", self.entry.service));
             }
             return Ok(());
         }
@@ -305,13 +310,13 @@ impl Search<'_> {
                 None => return Ok(()),
             },
         };
-        let (from, to) = (&self.target.install.from, &self.target.install.to);
+        let (from, to) = (&self.entry.install.from, &self.entry.install.to);
         let name = &path[to.len() + 1..];
         if let Kind::Link { target } = &mut state.kind {
             *target = relative(target, name, to);
         }
         let wanted = self.wanted.get(path);
-        if wanted.is_some_and(|wanted| wanted.service != self.target.service) {
+        if wanted.is_some_and(|wanted| wanted.service != self.entry.service) {
             return Ok(());
         }
         let template = wanted.filter(|wanted| wanted.is_template && !is_same(path, &wanted.state, &state));
@@ -371,7 +376,7 @@ impl Search<'_> {
         let accepted = known.and_then(|known| known.edited.get(path));
         let is_installed = known.is_some_and(|known| known.installed.contains(path));
         let is_private = matches!(state.kind, Kind::File { mode, .. } if !is_open || mode & 0o004 == 0);
-        let install = &self.target.install;
+        let install = &self.entry.install;
         let is_local = install.local.iter().any(|glob| glob.matches(&path[install.to.len() + 1..]));
         let why = match (wanted, accepted) {
             (Some(wanted), Some(accepted)) if is_same(path, &wanted.state, state) && is_same(path, accepted, state) => {

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use cluster_api::{FailureCause, NodeFailure};
 use cluster_daemon::os::files::FileError;
+use eccfg_agent_core::InstallEntry;
 
 use super::access::AccessError;
 use super::change::is_within;
 use super::journal::JournalError;
-use super::{InstallError, Refusal, Target};
+use super::{InstallError, NotInstallable};
 
 /// The failure of a write at this path, if its disk is the cause.
 pub(crate) fn of_disk(error: &(dyn Error + 'static), path: Option<&Path>) -> Option<NodeFailure> {
@@ -43,21 +44,21 @@ impl AccessError {
         path
     }
 
-    pub(crate) fn failure(&self, targets: &[Target]) -> NodeFailure {
+    pub(crate) fn failure(&self, entries: &[InstallEntry]) -> NodeFailure {
         let failure = of_disk(self, Path::new(self.path()).parent()).unwrap_or_else(|| FailureCause::Other.into());
-        NodeFailure { service: service_at(self.path(), targets), ..failure }
+        NodeFailure { service: service_at(self.path(), entries), ..failure }
     }
 }
 
-impl Refusal {
-    pub(crate) fn failure(&self, targets: &[Target]) -> NodeFailure {
-        let at = |cause: FailureCause, path: &str| NodeFailure { service: service_at(path, targets), ..cause.into() };
+impl NotInstallable {
+    pub(crate) fn failure(&self, entries: &[InstallEntry]) -> NodeFailure {
+        let at = |cause: FailureCause, path: &str| NodeFailure { service: service_at(path, entries), ..cause.into() };
         match self {
             Self::Edited { service, .. } => {
                 NodeFailure { service: Some(service.clone()), ..FailureCause::Edits.into() }
             }
             Self::Immutable(path) => NodeFailure { path: Some(path.clone()), ..at(FailureCause::ImmutableFile, path) },
-            Self::NothingLeft { service } | Self::NothingLeftByRevert { service } | Self::Taken { service, .. } => {
+            Self::Taken { service, .. } => {
                 NodeFailure { service: Some(service.clone()), ..FailureCause::Change.into() }
             }
             Self::Occupied { path, .. }
@@ -67,15 +68,15 @@ impl Refusal {
             Self::Wanted(error) => {
                 NodeFailure { service: error.service().map(str::to_owned), ..FailureCause::Change.into() }
             }
-            Self::Access(error) => error.failure(targets),
+            Self::Access(error) => error.failure(entries),
         }
     }
 }
 
 /// The service that installs into the nearest directory above a path. `None` if several do.
-fn service_at(path: &str, targets: &[Target]) -> Option<String> {
-    let above = || targets.iter().filter(|target| is_within(path, &target.install.to));
-    let nearest = above().max_by_key(|target| target.install.to.len())?;
+fn service_at(path: &str, entries: &[InstallEntry]) -> Option<String> {
+    let above = || entries.iter().filter(|entry| is_within(path, &entry.install.to));
+    let nearest = above().max_by_key(|entry| entry.install.to.len())?;
     let is_shared = above().any(|other| other.install.to == nearest.install.to && other.service != nearest.service);
     (!is_shared).then(|| nearest.service.clone())
 }

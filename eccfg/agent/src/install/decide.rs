@@ -18,17 +18,18 @@ mod obstacles;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eccfg_agent_core::Revisions;
+use eccfg_agent_core::work::files::Undone;
+use eccfg_agent_core::{InstallEntry, Revisions};
 
 use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
 use super::former::{Former, narrowed};
 use super::inventory::{InstalledFile, Inventory, above, below};
 use super::mounts;
-use super::plan::{Change, Plan, Refusal};
+use super::plan::{Change, NotInstallable, Plan};
 use super::saved::Saved;
-use super::undone::Undone;
-use super::wanted::{Target, Wanted, WantedFile};
+use super::undone::brings_back;
+use super::wanted::{Wanted, WantedFile};
 
 /// A reboot empties these, so a missing file there is no edit.
 const VOLATILE: [&str; 2] = ["/run", "/var/run"];
@@ -38,7 +39,7 @@ const VOLATILE: [&str; 2] = ["/run", "/var/run"];
 pub(super) struct Facts<'a> {
     pub(super) wanted: &'a Wanted,
     pub(super) inventory: &'a Inventory,
-    pub(super) targets: &'a [Target],
+    pub(super) entries: &'a [InstallEntry],
     /// The agent's directories.
     pub(super) own: &'a [String],
     /// Paths whose edits an operator has discarded.
@@ -57,17 +58,17 @@ struct Decision<'a> {
     edited: BTreeMap<String, String>,
     removed: BTreeSet<String>,
     /// The paths that are written, each with its entry of `agent.toml`.
-    written: Vec<(String, &'a Target)>,
+    written: Vec<(String, &'a InstallEntry)>,
     /// The contents of former files that come back.
     restored: Vec<Vec<u8>>,
 }
 
 /// Returns the plan, and the contents that it needs beside those of the wanted files.
-pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> {
+pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), NotInstallable> {
     // Also a link above one of the directories, which a file could replace.
     let is_own = |path: &&String| facts.own.iter().any(|own| is_within(path, own) || is_within(own, path));
     if let Some(path) = facts.wanted.files.keys().chain(facts.wanted.absent.keys()).find(is_own) {
-        return Err(Refusal::Own(path.clone()));
+        return Err(NotInstallable::Own(path.clone()));
     }
     let (plan, edited, removed, written, restored) = Default::default();
     let mut decision = Decision { facts, plan, edited, removed, written, restored };
@@ -76,7 +77,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> 
     for (path, installed) in &leaving {
         decision.remove(path, installed)?;
     }
-    decision.check_emptied()?;
+    decision.note_emptied();
     decision.keep_absent()?;
     for (path, installed) in leaving.iter().filter(|(path, _)| facts.undone.covers(path)) {
         decision.restore_above(path, installed)?;
@@ -85,7 +86,6 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> 
     for (path, file) in &facts.wanted.files {
         decision.install(path, file)?;
     }
-    decision.note_files_since();
     decision.finish()
 }
 
@@ -101,12 +101,12 @@ impl<'a> Facts<'a> {
         }
     }
 
-    fn target_of(self, installed: &InstalledFile) -> Option<&'a Target> {
-        self.targets.iter().find(|target| installed.belongs_to(target))
+    fn entry_of(self, installed: &InstalledFile) -> Option<&'a InstallEntry> {
+        self.entries.iter().find(|entry| installed.belongs_to(entry))
     }
 
     fn is_of_service(self, installed: &InstalledFile, service: &str) -> bool {
-        self.target_of(installed).is_some_and(|target| target.service == service)
+        self.entry_of(installed).is_some_and(|entry| entry.service == service)
     }
 
     /// Whether the desired plan has a file above or below a path.
@@ -118,34 +118,34 @@ impl<'a> Facts<'a> {
     }
 
     /// Whether an edit gives way to a change of the plan. None may block a service for which the update has a revert.
-    fn may_replace(self, target: &Target, path: &str, there: Option<&FileState>) -> bool {
+    fn may_replace(self, entry: &InstallEntry, path: &str, there: Option<&FileState>) -> bool {
         let is_adopted = self.inventory.adopted.get(path).is_some_and(|adopted| adopted.as_ref() == there);
-        self.discarded.contains(path) || self.undone.concerns(&target.service) || is_adopted
+        self.discarded.contains(path) || self.undone.concerns(&entry.service) || is_adopted
     }
 }
 
 impl<'a> Decision<'a> {
-    fn remove(&mut self, path: &str, installed: &InstalledFile) -> Result<(), Refusal> {
+    fn remove(&mut self, path: &str, installed: &InstalledFile) -> Result<(), NotInstallable> {
         self.plan.earlier.files.insert(path.to_owned(), installed.clone());
-        let is_its = |target: &&Target| installed.belongs_to(target) && target.install.covers(path);
-        let Some(target) = self.facts.targets.iter().find(is_its) else {
+        let is_its = |entry: &&InstallEntry| installed.belongs_to(entry) && entry.install.covers(path);
+        let Some(entry) = self.facts.entries.iter().find(is_its) else {
             self.set_former(path, None);
             return Ok(());
         };
-        self.note(target, path);
+        self.note(entry, path);
         // What an operator has put in the file's place stays.
         let there = match access::state(path) {
             Err(error) if error.is_obstacle() => return Ok(()),
             there => there?,
         };
         let is_edited = there.is_some() && !is_same(path, there.as_ref(), Some(&installed.state));
-        if is_edited && !self.facts.may_replace(target, path, there.as_ref()) {
-            self.edited.insert(path.to_owned(), target.service.clone());
+        if is_edited && !self.facts.may_replace(entry, path, there.as_ref()) {
+            self.edited.insert(path.to_owned(), entry.service.clone());
             return Ok(());
         }
         match self.returning(path).filter(|_| self.facts.undone.covers(path)) {
-            Some(former) => self.restore(target, path, there, former, is_edited),
-            None => self.change(target, path, there, None, is_edited),
+            Some(former) => self.restore(entry, path, there, former, is_edited),
+            None => self.change(entry, path, there, None, is_edited),
         }
         let facts = self.facts;
         if !facts.undone.covers(path) {
@@ -166,10 +166,17 @@ impl<'a> Decision<'a> {
     /// The former file of a path, if the update brings it back.
     fn returning(&self, path: &str) -> Option<&'a Former> {
         let former = self.facts.inventory.former.get(path).filter(|_| !self.facts.wanted.absent.contains_key(path))?;
-        (self.facts.undone.brings_back(former) && !self.facts.is_needed_otherwise(path)).then_some(former)
+        (brings_back(self.facts.undone, former) && !self.facts.is_needed_otherwise(path)).then_some(former)
     }
 
-    fn restore(&mut self, target: &'a Target, path: &str, there: Option<FileState>, former: &Former, is_edited: bool) {
+    fn restore(
+        &mut self,
+        entry: &'a InstallEntry,
+        path: &str,
+        there: Option<FileState>,
+        former: &Former,
+        is_edited: bool,
+    ) {
         self.set_former(path, None);
         if there.as_ref() == Some(&former.state) {
             return;
@@ -182,97 +189,63 @@ impl<'a> Decision<'a> {
             );
         };
         self.restored.push(data);
-        self.change(target, path, there, Some(former.state.clone()), is_edited);
+        self.change(entry, path, there, Some(former.state.clone()), is_edited);
     }
 
     /// Restores a former file whose place a directory of this path has taken.
-    fn restore_above(&mut self, path: &str, installed: &InstalledFile) -> Result<(), Refusal> {
-        let Some(target) = self.facts.target_of(installed) else { return Ok(()) };
+    fn restore_above(&mut self, path: &str, installed: &InstalledFile) -> Result<(), NotInstallable> {
+        let Some(entry) = self.facts.entry_of(installed) else { return Ok(()) };
         let is_open = |directory: &&str| {
             !self.plan.earlier.former.contains_key(*directory) && !self.facts.wanted.files.contains_key(*directory)
         };
         let found = above(path).filter(is_open).find_map(|directory| Some((directory, self.returning(directory)?)));
         let Some((directory, former)) = found else { return Ok(()) };
-        let there = self.make_way(target, directory, true)?;
-        self.restore(target, directory, there, former, true);
+        let there = self.make_way(entry, directory, true)?;
+        self.restore(entry, directory, there, former, true);
         Ok(())
     }
 
     /// Restores the former files of a directory whose place the file of this path has taken.
     fn restore_below(&mut self, path: &str, installed: &InstalledFile) {
         let facts = self.facts;
-        let Some(target) = facts.target_of(installed).filter(|_| self.removed.contains(path)) else { return };
+        let Some(entry) = facts.entry_of(installed).filter(|_| self.removed.contains(path)) else { return };
         for (inner, _) in below(&facts.inventory.former, path) {
             if let Some(former) = self.returning(inner).filter(|_| !facts.wanted.files.contains_key(inner)) {
-                self.restore(target, inner, None, former, false);
+                self.restore(entry, inner, None, former, false);
             }
         }
     }
 
-    /// A service whose last file a commit removes would fail, or run with defaults. One that never had a file is not
-    /// configured here, and after the revert of its first file it is so again.
-    fn check_emptied(&mut self) -> Result<(), Refusal> {
-        let Facts { wanted, inventory, undone, .. } = self.facts;
-        for (service, removed) in &self.plan.services {
+    /// Follows the removal of the installed files that leave.
+    fn note_emptied(&mut self) {
+        let Facts { wanted, inventory, .. } = self.facts;
+        for service in self.plan.services.keys() {
             let is_its = |installed| self.facts.is_of_service(installed, service);
             let has_files = wanted.files.values().any(|file| file.service == *service)
                 || inventory.files.iter().any(|(path, installed)| !wanted.covers(path) && is_its(installed));
-            if has_files {
-                continue;
+            if !has_files {
+                self.plan.emptied.insert(service.clone());
             }
-            if !removed.iter().all(|path| undone.covers(path)) {
-                return Err(Refusal::NothingLeft { service: service.clone() });
-            }
-            if !undone.precedes_files_of(service, inventory) {
-                return Err(Refusal::NothingLeftByRevert { service: service.clone() });
-            }
-            self.plan.emptied.insert(service.clone());
-        }
-        Ok(())
-    }
-
-    /// Lets the time for which a service has had files begin with this update, unless an earlier beginning holds.
-    fn note_files_since(&mut self) {
-        let Facts { wanted, inventory, undone, revisions, .. } = self.facts;
-        let services: BTreeSet<&String> = wanted.files.values().map(|file| &file.service).collect();
-        for service in services {
-            if let Some(since) = inventory.has_files_since.get(service) {
-                // A node that has moved has other repositories.
-                let is_comparable = since.keys().eq(revisions.keys());
-                let is_reverted = undone.concerns(service) && undone.reaches_before(since);
-                if is_comparable && !is_reverted && self.has_had_files(service) {
-                    continue;
-                }
-                self.plan.earlier.has_files_since.insert(service.clone(), since.clone());
-            }
-            self.plan.inventory.has_files_since.insert(service.clone(), revisions.clone());
         }
     }
 
-    fn has_had_files(&self, service: &str) -> bool {
-        let Facts { wanted, inventory, .. } = self.facts;
-        // The first search is the short one.
-        wanted.files.iter().any(|(path, file)| file.service == service && inventory.files.contains_key(path))
-            || inventory.files.values().any(|installed| self.facts.is_of_service(installed, service))
-    }
-
-    fn install(&mut self, path: &str, file: &WantedFile) -> Result<(), Refusal> {
+    fn install(&mut self, path: &str, file: &WantedFile) -> Result<(), NotInstallable> {
         let facts = self.facts;
-        let is_its = |target: &&Target| {
-            (&target.install.from, &target.install.to) == (&file.from, &file.to) && target.install.covers(path)
+        let is_its = |entry: &&InstallEntry| {
+            (&entry.install.from, &entry.install.to) == (&file.from, &file.to) && entry.install.covers(path)
         };
-        let target = facts.targets.iter().find(is_its).expect("each file belongs to a target");
-        let Some(installed) = facts.inventory.files.get(path) else { return self.install_first(target, path, file) };
-        let desired = self.desired(target, path, file);
+        let entry = facts.entries.iter().find(is_its).expect("each file belongs to a entry");
+        let Some(installed) = facts.inventory.files.get(path) else { return self.install_first(entry, path, file) };
+        let desired = self.desired(entry, path, file);
         let is_accepted = installed.state.is_same(&desired, path);
-        let entry = file.installed(desired.clone());
-        if entry != *installed {
+        let record = file.installed(desired.clone());
+        if record != *installed {
             self.plan.earlier.files.insert(path.to_owned(), installed.clone());
-            self.plan.inventory.files.insert(path.to_owned(), entry);
+            self.plan.inventory.files.insert(path.to_owned(), record);
         }
         // Another version is another plan, even with the same value.
         if !is_accepted || installed.secrets != file.secrets {
-            self.note(target, path);
+            self.note(entry, path);
         }
         // `None` is an obstacle, which is an edit, too.
         let there = match access::state(path) {
@@ -285,22 +258,22 @@ impl<'a> Decision<'a> {
         if is(&desired) || (is_edited && is_accepted && !facts.discarded.contains(path)) {
             return Ok(());
         }
-        if is_edited && !facts.may_replace(target, path, there.as_ref().and_then(Option::as_ref)) {
-            self.edited.insert(path.to_owned(), target.service.clone());
+        if is_edited && !facts.may_replace(entry, path, there.as_ref().and_then(Option::as_ref)) {
+            self.edited.insert(path.to_owned(), entry.service.clone());
             return Ok(());
         }
-        let there = there.map_or_else(|| self.make_way(target, path, true), Ok)?;
-        self.change(target, path, there, Some(desired), is_edited);
+        let there = there.map_or_else(|| self.make_way(entry, path, true), Ok)?;
+        self.change(entry, path, there, Some(desired), is_edited);
         Ok(())
     }
 
     /// Installs a file at a path that the accepted plan does not have.
-    fn install_first(&mut self, target: &'a Target, path: &str, file: &WantedFile) -> Result<(), Refusal> {
+    fn install_first(&mut self, entry: &'a InstallEntry, path: &str, file: &WantedFile) -> Result<(), NotInstallable> {
         let (is_revert, first_change) = (self.facts.undone.covers(path), self.plan.changes.len());
         if is_revert {
             above(path).chain([path]).for_each(|path| self.set_deleted(path, false));
         }
-        let there = self.make_way(target, path, is_revert)?;
+        let there = self.make_way(entry, path, is_revert)?;
         // Whatever gives way to it here is the machine's.
         let displaced =
             self.plan.changes[first_change..].iter().map(|change| (change.path.clone(), change.before.clone()));
@@ -309,23 +282,23 @@ impl<'a> Decision<'a> {
                 self.set_former(&path, state.as_ref());
             }
         }
-        let desired = self.desired(target, path, file);
+        let desired = self.desired(entry, path, file);
         if let Kind::File { mode, .. } = desired.kind
             && desired != file.state
         {
             self.plan.narrowed.insert(path.to_owned(), mode);
         }
         self.plan.inventory.files.insert(path.to_owned(), file.installed(desired.clone()));
-        self.note(target, path);
+        self.note(entry, path);
         if !is_same(path, there.as_ref(), Some(&desired)) {
-            self.change(target, path, there, Some(desired), true);
+            self.change(entry, path, there, Some(desired), true);
         }
         Ok(())
     }
 
-    fn desired(&self, target: &Target, path: &str, file: &WantedFile) -> FileState {
+    fn desired(&self, entry: &InstallEntry, path: &str, file: &WantedFile) -> FileState {
         let former = self.plan.inventory.former.get(path).or(self.facts.inventory.former.get(path));
-        former.map_or_else(|| file.state.clone(), |former| narrowed(&file.state, &former.state, target.own))
+        former.map_or_else(|| file.state.clone(), |former| narrowed(&file.state, &former.state, entry.own))
     }
 
     fn set_former(&mut self, path: &str, state: Option<&FileState>) {
@@ -341,7 +314,7 @@ impl<'a> Decision<'a> {
     /// `is_foreign`: the agent has not installed what is there.
     fn change(
         &mut self,
-        target: &'a Target,
+        entry: &'a InstallEntry,
         path: &str,
         before: Option<FileState>,
         after: Option<FileState>,
@@ -351,38 +324,38 @@ impl<'a> Decision<'a> {
             return;
         }
         match after {
-            Some(_) => self.written.push((path.to_owned(), target)),
+            Some(_) => self.written.push((path.to_owned(), entry)),
             None => drop(self.removed.insert(path.to_owned())),
         }
-        self.note(target, path);
-        self.plan.roots.insert(target.install.to.clone());
+        self.note(entry, path);
+        self.plan.roots.insert(entry.install.to.clone());
         // A former file that was equal to the first installed one has not been saved yet.
         let is_former = self.facts.inventory.former.get(path).map(|former| &former.state) == before.as_ref();
         let is_foreign = before.is_some() && (is_foreign || is_former);
         self.plan.changes.push(Change { path: path.to_owned(), before, after, is_foreign });
     }
 
-    fn note(&mut self, target: &Target, path: &str) {
-        self.plan.services.entry(target.service.clone()).or_default().insert(path.to_owned());
+    fn note(&mut self, entry: &InstallEntry, path: &str) {
+        self.plan.services.entry(entry.service.clone()).or_default().insert(path.to_owned());
     }
 
-    fn finish(mut self) -> Result<(Plan, Vec<Vec<u8>>), Refusal> {
+    fn finish(mut self) -> Result<(Plan, Vec<Vec<u8>>), NotInstallable> {
         if let Some(service) = self.edited.values().next().cloned() {
             self.edited.retain(|_, other| *other == service);
-            return Err(Refusal::Edited { paths: self.edited.into_keys().collect(), service });
+            return Err(NotInstallable::Edited { paths: self.edited.into_keys().collect(), service });
         }
         self.plan.directories = self.missing_directories()?;
         self.record_directories();
-        let (Facts { targets, own, .. }, mut plan) = (self.facts, self.plan);
+        let (Facts { entries, own, .. }, mut plan) = (self.facts, self.plan);
         for root in &plan.roots {
             let mounts = mounts::at_or_below(root).map_err(AccessError::io("read", mounts::TABLE))?;
             if let Some(change) = plan.changes.iter().find(|change| mounts.contains(&change.path)) {
-                return Err(Refusal::MountedFile(change.path.clone()));
+                return Err(NotInstallable::MountedFile(change.path.clone()));
             }
         }
-        plan.whole = whole_directories(&plan.roots, targets)?;
+        plan.whole = whole_directories(&plan.roots, entries)?;
         if let Some(directory) = own.iter().find(|own| plan.whole.iter().any(|root| is_within(own, root))) {
-            return Err(Refusal::Own(directory.clone()));
+            return Err(NotInstallable::Own(directory.clone()));
         }
         Ok((plan, self.restored))
     }
@@ -401,16 +374,16 @@ fn is_same(path: &str, one: Option<&FileState>, other: Option<&FileState>) -> bo
 
 /// The directories that are exchanged as a whole. One that does not exist yet has nothing to be exchanged
 /// with.
-fn whole_directories(roots: &BTreeSet<String>, targets: &[Target]) -> Result<BTreeSet<String>, Refusal> {
+fn whole_directories(roots: &BTreeSet<String>, entries: &[InstallEntry]) -> Result<BTreeSet<String>, NotInstallable> {
     let mut whole = BTreeSet::new();
-    for target in targets.iter().filter(|target| target.install.whole && roots.contains(&target.install.to)) {
-        let to = &target.install.to;
+    for entry in entries.iter().filter(|entry| entry.install.whole && roots.contains(&entry.install.to)) {
+        let to = &entry.install.to;
         if access::directory(to)?.is_none() {
             continue;
         }
         if let Some(mount) = mounts::at_or_below(to).map_err(AccessError::io("read", mounts::TABLE))?.into_iter().next()
         {
-            return Err(Refusal::MountPoint { to: to.clone(), mount });
+            return Err(NotInstallable::MountPoint { to: to.clone(), mount });
         }
         whole.insert(to.clone());
     }

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use eccfg_agent_core::InstallEntry;
+
 use super::adopt::Known;
 use super::inventory::below;
-use super::{InstallError, Installer, Target, access, change, decide};
+use super::{InstallError, Installer, access, change, decide};
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Returned(Vec<access::Stamp>);
@@ -74,10 +76,10 @@ impl Installer {
     }
 
     /// Lets the next plan replace the edits of the files that these entries install. Returns the edited files.
-    pub(crate) fn discard_edits_of(&mut self, targets: &[Target]) -> Vec<String> {
+    pub(crate) fn discard_edits_of(&mut self, entries: &[InstallEntry]) -> Vec<String> {
         let mut edited = self.edited();
         edited.retain(|path| {
-            targets.iter().any(|target| self.inventory.files[path].belongs_to(target) && target.install.covers(path))
+            entries.iter().any(|entry| self.inventory.files[path].belongs_to(entry) && entry.install.covers(path))
         });
         self.discarded.extend(edited.iter().cloned());
         edited

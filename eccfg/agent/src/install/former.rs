@@ -3,12 +3,11 @@
 //! Invariants: a revert of the commit that displaced such a file brings it back, with its owner and mode. Its
 //! successors are readable for no more users than it was, unless the service's own entry sets `mode`.
 
-use eccfg_agent_core::Revisions;
+use eccfg_agent_core::{OwnKeys, Revisions};
 use nix::unistd::{Gid, getegid, geteuid, getgroups};
 use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, Kind};
-use super::wanted::OwnKeys;
 
 /// A file or link of the machine. Its content is among the [saved](super::saved) files once it was replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

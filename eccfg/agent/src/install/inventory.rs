@@ -9,12 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::Path;
 
-use eccfg_agent_core::Revisions;
+use eccfg_agent_core::InstallEntry;
 use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, NewDirectory};
 use super::former::Former;
-use super::wanted::Target;
 
 pub(super) const FILE: &str = "installed.json";
 
@@ -42,9 +41,6 @@ pub(crate) struct Inventory {
     /// Files with secrets that no service has any more. They are removed when no way back needs them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) abandoned: BTreeSet<String>,
-    /// For each service, revisions since which it has had files without a break. Released agents have recorded none.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) has_files_since: BTreeMap<String, Revisions>,
 }
 
 /// The entry of `install` that an absent file belongs to.
@@ -55,8 +51,8 @@ pub(crate) struct AbsentFile {
 }
 
 impl AbsentFile {
-    pub(crate) fn belongs_to(&self, target: &Target) -> bool {
-        self.from == target.install.from && self.to == target.install.to
+    pub(crate) fn belongs_to(&self, entry: &InstallEntry) -> bool {
+        self.from == entry.install.from && self.to == entry.install.to
     }
 }
 
@@ -84,8 +80,8 @@ pub(crate) struct Displaced {
 
 impl InstalledFile {
     /// True if `agent.toml` still has the entry.
-    pub(crate) fn belongs_to(&self, target: &Target) -> bool {
-        (&self.from, &self.to) == (&target.install.from, &target.install.to)
+    pub(crate) fn belongs_to(&self, entry: &InstallEntry) -> bool {
+        (&self.from, &self.to) == (&entry.install.from, &entry.install.to)
     }
 }
 
@@ -108,10 +104,10 @@ impl Inventory {
     }
 
     /// Returns the paths at which an entry of `install` has a file, or allows none.
-    pub(super) fn paths_of<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a String> {
-        let files = self.files.iter().filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
-        let absent = self.absent.iter().filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
-        files.chain(absent).filter(|path| target.install.covers(path))
+    pub(super) fn paths_of<'a>(&'a self, entry: &'a InstallEntry) -> impl Iterator<Item = &'a String> {
+        let files = self.files.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
+        let absent = self.absent.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
+        files.chain(absent).filter(|path| entry.install.covers(path))
     }
 
     /// Replaces the entries of one part of the inventory by those of another. Returns false if that changes nothing.
@@ -124,7 +120,6 @@ impl Inventory {
             | replace(&mut self.absent, &old.absent, &new.absent)
             | replace(&mut self.former, &old.former, &new.former)
             | replace(&mut self.displaced, &old.displaced, &new.displaced)
-            | replace(&mut self.has_files_since, &old.has_files_since, &new.has_files_since)
     }
 
     pub(super) fn store(&self, data: &Path) -> Result<(), cluster_daemon::os::files::FileError> {

@@ -79,6 +79,17 @@ impl Journal {
         Ok(Journal { plan, contents })
     }
 
+    /// Returns the journal of a part of its plan.
+    pub(super) fn with_plan(&self, plan: Plan) -> Journal {
+        let mut contents = BTreeMap::new();
+        for state in plan.changes.iter().flat_map(|change| change.before.iter().chain(&change.after)) {
+            if let Kind::File { sha256, .. } = &state.kind {
+                contents.insert(sha256.clone(), self.content(state).to_vec());
+            }
+        }
+        Journal { plan, contents }
+    }
+
     /// The content of a file; empty for a link.
     pub(super) fn content(&self, state: &FileState) -> &[u8] {
         match &state.kind {

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use cluster_daemon::os::files::{self, FileError};
-use eccfg_agent_core::Revisions;
+use eccfg_agent_core::work::files::Undone;
+use eccfg_agent_core::{InstallEntry, Revisions};
 
 use super::journal::Journal;
-use super::undone::Undone;
-use super::wanted::{Target, Wanted, WantedFile};
-use super::{BEGUN, InstallError, Installer, Planned, Refusal};
+use super::wanted::{Wanted, WantedFile};
+use super::{BEGUN, InstallError, Installer, NotInstallable, Preview};
 
 const DIRECTORY: &str = "way-back";
 
@@ -44,16 +44,15 @@ impl Installer {
         &mut self,
         number: u64,
         from: &Revisions,
-        targets: &[Target],
-    ) -> Result<Result<Planned, Refusal>, InstallError> {
+        entries: &[InstallEntry],
+    ) -> Result<Result<Option<Preview>, NotInstallable>, InstallError> {
         self.abandon();
-        let Some(journal) = Journal::load(&self.kept_journal(number))? else { return Ok(Ok(Planned::default())) };
+        let Some(journal) = Journal::load(&self.kept_journal(number))? else { return Ok(Ok(None)) };
         let (earlier, later) = (&journal.plan.earlier.files, &journal.plan.inventory.files);
         let mut scope: BTreeSet<String> = later.keys().filter(|path| !earlier.contains_key(*path)).cloned().collect();
         let mut wanted = Wanted::default();
         for (path, installed) in earlier {
-            let Some(target) =
-                targets.iter().find(|target| installed.belongs_to(target) && target.install.covers(path))
+            let Some(entry) = entries.iter().find(|entry| installed.belongs_to(entry) && entry.install.covers(path))
             else {
                 continue;
             };
@@ -65,7 +64,7 @@ impl Installer {
                 continue;
             }
             let file = WantedFile {
-                service: target.service.clone(),
+                service: entry.service.clone(),
                 from: installed.from.clone(),
                 to: installed.to.clone(),
                 layer: installed.layer.clone(),
@@ -81,6 +80,6 @@ impl Installer {
         scope.extend(wanted.absent.keys().chain(journal.plan.inventory.absent.keys()).cloned());
         wanted.scope = Some(scope);
         let undone = Undone { is_everything: true, after: from.clone(), ..Undone::default() };
-        self.plan_wanted(wanted, &undone, targets, from, None)
+        self.plan_wanted(wanted, &undone, entries, from, None)
     }
 }

@@ -26,12 +26,14 @@ mod inventory;
 mod journal;
 mod kept;
 mod labels;
+pub(crate) mod lost_secrets;
 mod mounts;
 mod plan;
 pub(crate) mod preview;
 mod saved;
 pub(crate) mod sealed;
 mod secrets;
+mod share;
 mod undone;
 mod wanted;
 mod whole;
@@ -39,11 +41,15 @@ mod whole;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use cluster_api::spec::NodeSpec;
 use cluster_daemon::os::files::FileError;
 use cluster_documents::Files;
 use cluster_plan::{Change, PlanError, Planner};
-use eccfg_agent_core::Revisions;
+use eccfg_agent_core::work::files::{Layers, Share, Undone};
+pub use eccfg_agent_core::{InstallEntry, OwnKeys};
+use eccfg_agent_core::{Revisions, Service, TreePath};
 
 use super::fault;
 use access::{AccessError, Ownership, Stamp};
@@ -53,11 +59,11 @@ use decide::Facts;
 pub(crate) use edits::Returned;
 use inventory::{Inventory, above, below};
 use journal::{Journal, JournalError};
+pub(crate) use plan::NotInstallable;
 use plan::Plan;
-pub(crate) use plan::Refusal;
 use saved::Saved;
-pub(crate) use undone::{ChangedFiles, Undone, changed_files};
-pub use wanted::{OwnKeys, Target, wanted_files};
+pub(crate) use undone::{ChangedServices, changed_services};
+pub use wanted::wanted_files;
 use wanted::{Selected, Wanted, WantedError};
 
 /// In the data directory: the journal of an installation that is checked, and of one that has begun.
@@ -116,47 +122,28 @@ pub(crate) struct Preview {
 
 /// What is to be installed.
 pub(crate) struct Request<'a> {
+    pub(crate) spec: &'a NodeSpec,
     pub(crate) parts: &'a [Part<'a>],
     /// The directories of held services. Their files stay as they are.
-    pub(crate) untouched: &'a [Target],
+    pub(crate) untouched: &'a [InstallEntry],
     /// Entries whose declarations are reverted. Their files leave, where those of other former entries stay.
-    pub(crate) withdrawn: &'a [Target],
+    pub(crate) withdrawn: &'a [InstallEntry],
     pub(crate) limit: Option<Limit<'a>>,
-    /// Only the files that a reboot has removed are installed.
-    pub(crate) only_lost: bool,
-    /// It is only checked, so it needs no value that the node lacks.
-    pub(crate) is_trial: bool,
     pub(crate) revisions: &'a Revisions,
-    pub(crate) node: &'a str,
-    /// That of the certificate.
-    pub(crate) subcluster: &'a str,
-    pub(crate) undone: &'a Undone,
-    /// The number under which the journal is [`kept`].
-    pub(crate) keep_as: Option<u64>,
+    pub(crate) layers: &'a Layers,
 }
 
-/// Directories that get their files from one tree.
+/// Services that get their files from one tree.
 pub(crate) struct Part<'a> {
     pub(crate) files: &'a dyn Files,
-    pub(crate) targets: &'a [Target],
+    pub(crate) services: &'a [Arc<Service>],
 }
 
 /// Says that all installed files are those of one tree. Then only what the changed paths touch is planned.
 #[derive(Clone, Copy)]
 pub(crate) struct Limit<'a> {
     pub(crate) before: &'a dyn Files,
-    pub(crate) changed: &'a BTreeSet<String>,
-}
-
-/// What an update is about to install.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Planned {
-    /// The services whose plans or files change.
-    pub(crate) services: BTreeSet<String>,
-    /// Those of them that a revert leaves without any file.
-    pub(crate) emptied: BTreeSet<String>,
-    /// `None` if no file changes.
-    pub(crate) preview: Option<Preview>,
+    pub(crate) changed: &'a BTreeSet<TreePath>,
 }
 
 impl Installer {
@@ -190,8 +177,8 @@ impl Installer {
     }
 
     /// Whether an installed file of these entries has a secret.
-    pub(crate) fn has_secrets(&self, targets: &[Target]) -> bool {
-        let mut paths = targets.iter().flat_map(|target| self.inventory.paths_of(target));
+    pub(crate) fn has_secrets(&self, entries: &[InstallEntry]) -> bool {
+        let mut paths = entries.iter().flat_map(|entry| self.inventory.paths_of(entry));
         paths.any(|path| self.inventory.files.get(path).is_some_and(|file| !file.secrets.is_empty()))
     }
 
@@ -199,21 +186,26 @@ impl Installer {
         self.was_left_unbegun
     }
 
-    /// Plans an installation. Nothing changes yet.
-    pub(crate) fn plan(&mut self, request: &Request<'_>) -> Result<Result<Planned, Refusal>, InstallError> {
+    /// Plans an installation. Nothing changes yet. There is no preview if no file changes.
+    pub(crate) fn plan(
+        &mut self,
+        request: &Request<'_>,
+    ) -> Result<Result<Option<Preview>, NotInstallable>, InstallError> {
         self.abandon();
-        if !request.is_trial {
+        if !request.layers.is_hypothetical {
             self.replaceable.append(&mut self.discarded);
         }
-        let lost = request.only_lost.then(|| self.lost());
+        let lost = request.layers.only_lost.then(|| self.lost());
         let mut wanted = Wanted::default();
         for part in request.parts {
-            // A mistake in another directory must not keep lost files away.
-            let mut targets = part.targets.to_vec();
+            // A mistake of another service must not keep lost files away.
+            let mut services = part.services.to_vec();
             if let Some(lost) = &lost {
-                targets.retain(|target| self.inventory.paths_of(target).any(|path| lost.contains(path)));
+                let has_lost = |entry| self.inventory.paths_of(entry).any(|path| lost.contains(path));
+                services =
+                    part.services.iter().filter(|service| service.install.iter().any(has_lost)).cloned().collect();
             }
-            match self.desire(request, &Part { files: part.files, targets: &targets }) {
+            match self.desire(request, &Part { files: part.files, services: &services }) {
                 Ok(more) => wanted.add(more),
                 // The target is not at fault, so it is not rejected.
                 Err(WantedError::Later(error)) => return Err(*error),
@@ -225,20 +217,22 @@ impl Installer {
         } else if let Err(refusal) = wanted.leave_out(request.untouched, &self.inventory) {
             return Ok(Err(refusal));
         }
-        let undone = request.undone.with_withdrawn(request.withdrawn, &self.inventory);
-        let targets = request.parts.iter().flat_map(|part| part.targets).chain(request.withdrawn);
-        let targets: Vec<Target> = targets.cloned().collect();
-        self.plan_wanted(wanted, &undone, &targets, request.revisions, request.keep_as)
+        let undone = undone::with_withdrawn(&request.layers.undone, request.withdrawn, &self.inventory);
+        let entries: Vec<InstallEntry> =
+            request.parts.iter().flat_map(Part::entries).chain(request.withdrawn.to_vec()).collect();
+        self.plan_wanted(wanted, &undone, &entries, request.revisions, request.layers.keep_as)
     }
 
     /// Returns the desired files of one part, as far as they can differ from the accepted ones.
     fn desire(&self, request: &Request<'_>, part: &Part<'_>) -> Result<Wanted, WantedError> {
-        let spec = wanted::spec_of(request.node, request.subcluster, part.targets);
+        let spec = request.spec.with_only(part.services.iter().map(|service| service.declaration.clone()).collect());
         let templates = wanted::installed_templates(&self.inventory);
-        let planner = Planner::on_node(part.files, request.node, Some(request.subcluster))?.with_templates(&templates);
-        let selected = match request.limit.filter(|_| self.replaceable.is_empty()) {
-            Some(Limit { before, changed }) => {
-                let change = Change::leading_to(planner, before, changed);
+        let planner = Planner::on_node(part.files, &spec.name, Some(&spec.subcluster))?.with_templates(&templates);
+        let limit = request.limit.filter(|_| self.replaceable.is_empty());
+        let changed = limit.iter().flat_map(|limit| limit.changed).map(ToString::to_string).collect();
+        let selected = match limit {
+            Some(Limit { before, .. }) => {
+                let change = Change::leading_to(planner, before, &changed);
                 match change.diff(&spec).ok().and_then(|diff| Selected::changed(&diff, &self.inventory)) {
                     Some(selected) => selected,
                     None => Selected::whole(&change.after().plan(&spec))?,
@@ -246,8 +240,8 @@ impl Installer {
             }
             None => Selected::whole(&planner.plan(&spec))?,
         };
-        let mut wanted = Wanted::of(&selected, part.targets)?;
-        self.secrets.reveal(&selected, &mut wanted, request.is_trial)?;
+        let mut wanted = Wanted::of(&selected, &part.entries())?;
+        self.secrets.reveal(&selected, &mut wanted, request.layers.is_hypothetical)?;
         Ok(wanted)
     }
 
@@ -255,13 +249,13 @@ impl Installer {
         &mut self,
         wanted: Wanted,
         undone: &Undone,
-        targets: &[Target],
+        entries: &[InstallEntry],
         revisions: &Revisions,
         kept_as: Option<u64>,
-    ) -> Result<Result<Planned, Refusal>, InstallError> {
+    ) -> Result<Result<Option<Preview>, NotInstallable>, InstallError> {
         let (inventory, own, discarded, saved) =
             (&self.inventory, &self.own, &self.replaceable, &Saved::new(&self.data));
-        let facts = Facts { wanted: &wanted, inventory, targets, own, discarded, undone, revisions, saved };
+        let facts = Facts { wanted: &wanted, inventory, entries, own, discarded, undone, revisions, saved };
         let (mut plan, restored) = match decide::decide(facts) {
             Ok(decided) => decided,
             Err(refusal) => return Ok(Err(refusal)),
@@ -271,21 +265,19 @@ impl Installer {
             plan.changes.iter().map(|change| &change.path).chain(plan.directories.iter().map(|new| &new.path));
         let touched: BTreeSet<&str> = changed.flat_map(|path| [path.as_str(), access::split(path).0]).collect();
         if let Some(path) = touched.into_iter().find(|path| access::is_immutable(path)) {
-            return Ok(Err(Refusal::Immutable(path.to_owned())));
+            return Ok(Err(NotInstallable::Immutable(path.to_owned())));
         }
-        let services = plan.services.keys().cloned().collect();
-        let mut planned = Planned { services, emptied: plan.emptied.clone(), preview: None };
         // A way back also needs the entries of files that the update only forgets.
         let forgets_files = plan.earlier.files.keys().any(|path| !plan.inventory.files.contains_key(path));
         if plan.changes.is_empty() && !(kept_as.is_some() && forgets_files) {
             self.unrecorded = Some(plan);
-            return Ok(Ok(planned));
+            return Ok(Ok(None));
         }
         let journal = Journal::new(Plan { kept_as, ..plan }, wanted.files, restored)?;
         let preview = Preview { journal: self.data.join(NEXT), scratch: self.scratch()? };
         journal.store(&preview.journal)?;
-        (self.next, planned.preview) = (Some(journal), Some(preview));
-        Ok(Ok(planned))
+        self.next = Some(journal);
+        Ok(Ok(Some(preview)))
     }
 
     /// The installation that is planned, or has begun.
@@ -305,11 +297,6 @@ impl Installer {
             let file = plan.inventory.files.get(path);
             (path, file.map(|file| (&file.state, &file.secrets))).hash(hasher);
         }
-    }
-
-    /// The services that it leaves without any file.
-    pub(crate) fn emptied(&self) -> BTreeSet<String> {
-        self.current().map(|plan| plan.emptied.clone()).unwrap_or_default()
     }
 
     /// An empty directory on which a check that sees no preview can mount something, too.
@@ -348,18 +335,19 @@ impl Installer {
 
     /// Installs the files, if an installation has begun. Idempotent.
     pub(crate) fn install(&self) -> Result<(), AccessError> {
-        self.bring_to(Side::New)
+        self.begun.iter().try_for_each(|journal| self.bring_to(journal, Side::New))
     }
 
-    /// Restores the files from before the installation. Returns false if none has begun. Idempotent; the
+    /// Restores files from before the installation. Returns false if that has changed none of them. Idempotent. Their
     /// installation ends with [`forget`](Self::forget).
-    pub(crate) fn restore(&self) -> Result<bool, AccessError> {
-        self.bring_to(Side::Old)?;
-        Ok(self.begun.is_some())
+    pub(crate) fn restore(&self, share: &Share) -> Result<bool, AccessError> {
+        let Some(journal) = &self.begun else { return Ok(false) };
+        let Share::Of(entries) = share else { return self.bring_to(journal, Side::Old).map(|()| true) };
+        let part = journal.with_plan(journal.plan.split(entries).0);
+        self.bring_to(&part, Side::Old).map(|()| !part.plan.changes.is_empty())
     }
 
-    fn bring_to(&self, side: Side) -> Result<(), AccessError> {
-        let Some(journal) = &self.begun else { return Ok(()) };
+    fn bring_to(&self, journal: &Journal, side: Side) -> Result<(), AccessError> {
         let saved = Saved::new(&self.data);
         Changer::new(journal, Some(&saved), Ownership::Required).bring_to(side)
     }
@@ -390,8 +378,11 @@ impl Installer {
         })
     }
 
-    /// Ends an installation whose files are restored.
-    pub(crate) fn forget(&mut self) -> Result<(), InstallError> {
+    /// Ends the installation of files that are restored.
+    pub(crate) fn forget(&mut self, share: &Share) -> Result<(), InstallError> {
+        if let Share::Of(entries) = share {
+            return self.forget_part(entries);
+        }
         self.unrecorded = None;
         let Some(journal) = &self.begun else { return Ok(()) };
         sync(journal)?;
@@ -452,6 +443,12 @@ impl Installer {
     }
 }
 
+impl Part<'_> {
+    fn entries(&self) -> Vec<InstallEntry> {
+        self.services.iter().flat_map(|service| service.install.clone()).collect()
+    }
+}
+
 /// The path without links, as far as it exists.
 fn real_path(path: &Path) -> String {
     path.canonicalize().unwrap_or_else(|_| path.to_owned()).display().to_string()
@@ -477,4 +474,4 @@ fn remove_unused_directories(plan: &Plan, inventory: &mut Inventory) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -40,7 +40,7 @@ pub(crate) struct Plan {
     /// The services whose plans or files change, each with these paths.
     #[serde(default)]
     pub(crate) services: BTreeMap<String, BTreeSet<String>>,
-    /// Those of them that a revert leaves without any file.
+    /// Those of them that lose their last file.
     #[serde(default)]
     pub(crate) emptied: BTreeSet<String>,
     /// New files that keep the narrower mode of those which they replace.
@@ -53,16 +53,12 @@ pub(crate) struct Plan {
 
 /// Why an update cannot be installed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum NotInstallable {
     /// The paths that were edited by hand, and that the update changes. `service` has the first one.
     #[error("{}", edited_message(paths))]
     Edited { paths: Vec<String>, service: String },
     #[error("{service} takes over {path} from {holder}, which is held back")]
     Taken { path: String, service: String, holder: String },
-    #[error("{service} would be left without any file; remove its `install` from agent.toml to keep what is there")]
-    NothingLeft { service: String },
-    #[error("{service} would be left without any file, and had files before the reverted commit; commit a file for it")]
-    NothingLeftByRevert { service: String },
     #[error("{path} is a directory with {other}, which the agent has not installed; move that away")]
     Occupied { path: String, other: String },
     #[error("{to} cannot be exchanged as a whole: {mount} is a mount point")]
@@ -81,15 +77,15 @@ pub(crate) enum Refusal {
     Access(#[from] AccessError),
 }
 
-impl Refusal {
+impl NotInstallable {
     /// True if the operator can make the same update possible without changing anything else.
     pub(crate) fn is_edit(&self) -> bool {
-        matches!(self, Refusal::Edited { .. })
+        matches!(self, NotInstallable::Edited { .. })
     }
 
     /// Returns the held service that the refused one waits for.
     pub(crate) fn holder(&self) -> Option<&str> {
-        if let Refusal::Taken { holder, .. } = self { Some(holder) } else { None }
+        if let NotInstallable::Taken { holder, .. } = self { Some(holder) } else { None }
     }
 }
 

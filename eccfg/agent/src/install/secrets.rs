@@ -17,8 +17,8 @@ use super::plan::Plan;
 use super::saved::Saved;
 use super::wanted::{Selected, Wanted, WantedError, WantedFile};
 use super::{InstallError, Installer};
+use crate::install::lost_secrets::{LostSecrets, versions_in};
 use crate::mask;
-use crate::rescued::{Rescued, versions_in};
 
 const DIRECTORY: &str = "secrets";
 /// A shorter value may be in any file by chance, so no saved file is removed for containing it alone.
@@ -71,7 +71,7 @@ fn contains(data: &[u8], part: &[u8]) -> bool {
 #[derive(Debug)]
 pub(super) struct Store {
     directory: PathBuf,
-    rescued: Rescued,
+    rescued: LostSecrets,
 }
 
 /// The name of a version in the store and in the inventory.
@@ -81,7 +81,7 @@ pub(super) fn key(name: &str, version: &str) -> String {
 
 impl Store {
     pub(super) fn open(data: &Path) -> Self {
-        let store = Self { directory: data.join(DIRECTORY), rescued: Rescued::new(data) };
+        let store = Self { directory: data.join(DIRECTORY), rescued: LostSecrets::new(data) };
         for held in store.all() {
             held.value_and_forms().for_each(mask::add);
         }

@@ -8,13 +8,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use cluster_api::error::Chain;
+use cluster_api::spec::{Declarations, DeclaredService};
 use cluster_documents::MemoryFiles;
 use cluster_documents::schema::agent::Install;
 use cluster_documents::schema::values::FileMode;
+use cluster_plan::declare_directory;
+use eccfg_agent_core::work::files::Compared;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::access::{FileState, Kind};
+use super::wanted::WantedFile;
 use super::*;
 use crate::fault::crash;
 
@@ -24,7 +28,7 @@ const CLUSTER: &str = "[node.n1]\ngroups = [\"relays\"]";
 struct Machine {
     dir: tempfile::TempDir,
     installer: Installer,
-    targets: Vec<Target>,
+    entries: Vec<InstallEntry>,
     /// The number of the next plan.
     revision: u64,
 }
@@ -35,7 +39,7 @@ impl Machine {
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         std::fs::create_dir(data(&dir)).unwrap();
         let installer = Installer::open(&data(&dir), &[]).unwrap();
-        let mut machine = Machine { dir, installer, targets: Vec::new(), revision: 1 };
+        let mut machine = Machine { dir, installer, entries: Vec::new(), revision: 1 };
         std::fs::create_dir(machine.to()).unwrap();
         let to = machine.to().to_str().unwrap().to_owned();
         let install = Install {
@@ -47,7 +51,11 @@ impl Machine {
             whole,
             local: Vec::new(),
         };
-        machine.targets.push(Target { service: "app".into(), install, own: OwnKeys { mode: true, owner: false } });
+        machine.entries.push(InstallEntry {
+            service: "app".into(),
+            install,
+            own: OwnKeys { mode: true, owner: false },
+        });
         machine
     }
 
@@ -74,7 +82,7 @@ impl Machine {
         self.installer = Installer::open(&data(&self.dir), &[]).unwrap();
     }
 
-    fn plan(&mut self, files: &MemoryFiles) -> Result<Planned, Refusal> {
+    fn plan(&mut self, files: &MemoryFiles) -> Result<Compared, NotInstallable> {
         self.plan_with(files, None, &Undone::default())
     }
 
@@ -84,23 +92,21 @@ impl Machine {
         files: &MemoryFiles,
         accepted: Option<&MemoryFiles>,
         undone: &Undone,
-    ) -> Result<Planned, Refusal> {
+    ) -> Result<Compared, NotInstallable> {
         let changed = accepted.map(|accepted| changed_paths(accepted, files));
+        let services = services_with(&self.entries);
         let request = Request {
-            parts: &[Part { files, targets: &self.targets }],
+            spec: &spec(&services),
+            parts: &[Part { files, services: &services }],
             untouched: &[],
             withdrawn: &[],
             limit: accepted.zip(changed.as_ref()).map(|(before, changed)| Limit { before, changed }),
-            only_lost: false,
             revisions: &[("default".to_owned(), self.revision)].into(),
-            is_trial: false,
-            node: "n1",
-            subcluster: "default",
-            undone,
-            keep_as: None,
+            layers: &eccfg_agent_core::work::files::Layers { undone: undone.clone(), ..Default::default() },
         };
         self.revision += 1;
-        self.installer.plan(&request).unwrap()
+        let preview = self.installer.plan(&request).unwrap()?;
+        Ok(Compared { has_journal: preview.is_some(), ..self.installer.describe(&self.entries, &self.entries) })
     }
 
     /// An update that takes the last one back, whose tree was `from`.
@@ -110,12 +116,13 @@ impl Machine {
         self.installer.complete().unwrap();
     }
 
-    fn plan_revert(&mut self, from: &[(&str, &str)], to: &[(&str, &str)]) -> Result<Planned, Refusal> {
+    fn plan_revert(&mut self, from: &[(&str, &str)], to: &[(&str, &str)]) -> Result<Compared, NotInstallable> {
         let after = [("default".to_owned(), self.revision - 2)].into();
-        let spec = wanted::spec_of("n1", "default", &self.targets);
-        let changed = changed_files(&tree(from), &tree(to), &changed_paths(&tree(from), &tree(to)), &spec).unwrap();
+        let spec = spec(&services_with(&self.entries));
+        let changed = changed_services(&tree(from), &tree(to), &changed_paths(&tree(from), &tree(to)), &spec).unwrap();
         let services = changed.keys().cloned().collect();
-        let undone = Undone { paths: changed.into_values().flatten().collect(), services, after, ..Undone::default() };
+        let paths = changed.into_values().flat_map(|change| change.files).collect();
+        let undone = Undone { paths, services, after, ..Undone::default() };
         self.plan_with(&tree(to), Some(&tree(from)), &undone)
     }
 
@@ -135,6 +142,34 @@ impl Machine {
         collect(&self.to(), "", &mut found);
         found
     }
+}
+
+/// Returns a service for each entry.
+fn services_with(entries: &[InstallEntry]) -> Vec<Arc<Service>> {
+    let service = |entry: &InstallEntry| {
+        let directories = vec![declare_directory(&entry.install, entry.own.mode)];
+        let declaration = DeclaredService { name: entry.service.clone(), directories, ..DeclaredService::default() };
+        Arc::new(Service {
+            name: entry.service.clone(),
+            declaration,
+            install: vec![entry.clone()],
+            ..Service::default()
+        })
+    };
+    entries.iter().map(service).collect()
+}
+
+fn spec(services: &[Arc<Service>]) -> NodeSpec {
+    let services = services.iter().map(|service| service.declaration.clone()).collect();
+    NodeSpec::new("n1", "default", Declarations { services, systems: None })
+}
+
+/// Returns the files of the node `n1` if it has these entries.
+pub(super) fn wanted_files(
+    files: &MemoryFiles,
+    entries: &[InstallEntry],
+) -> Result<BTreeMap<String, WantedFile>, WantedError> {
+    wanted::wanted_files(files, &spec(&services_with(entries)), entries)
 }
 
 fn data(dir: &tempfile::TempDir) -> PathBuf {
@@ -159,8 +194,13 @@ fn tree(files: &[(&str, &str)]) -> MemoryFiles {
     MemoryFiles::from_texts(all)
 }
 
-fn changed_paths(one: &MemoryFiles, other: &MemoryFiles) -> BTreeSet<String> {
-    one.0.keys().chain(other.0.keys()).filter(|path| one.0.get(*path) != other.0.get(*path)).cloned().collect()
+fn changed_paths(one: &MemoryFiles, other: &MemoryFiles) -> BTreeSet<TreePath> {
+    one.0
+        .keys()
+        .chain(other.0.keys())
+        .filter(|path| one.0.get(*path) != other.0.get(*path))
+        .map(TreePath::new)
+        .collect()
 }
 
 fn texts(files: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -226,14 +266,13 @@ fn edits_by_hand_are_kept_or_block_updates() {
 fn entries_decide_which_files_are_removed() {
     let mut machine = Machine::new(false);
     machine.update(&[("default/app/a", "1")]).unwrap();
-    let refusal = machine.update(&[("default/other/a", "1")]).unwrap_err();
-    assert!(refusal.starts_with("app would be left without any file"), "{refusal}");
+    assert_eq!(machine.plan(&tree(&[("default/other/a", "1")])).unwrap().emptied, ["app".to_owned()].into());
     // Without the entry the files stay, and are no longer managed.
-    let targets = std::mem::take(&mut machine.targets);
+    let entries = std::mem::take(&mut machine.entries);
     machine.update(&[("default/other/a", "1")]).unwrap();
     machine.write("a", "mine");
     assert_eq!((machine.installer.edited().len(), machine.installer.is_empty()), (0, true));
-    machine.targets = targets;
+    machine.entries = entries;
     machine.update(&[("default/app/b", "1")]).unwrap();
     assert_eq!(machine.files(), texts(&[("a", "mine"), ("b", "1")]));
 }
@@ -278,8 +317,8 @@ fn failed_update_restores_owners_modes_and_links() {
         assert_eq!((metadata.mode() & 0o777, machine.read("link").as_deref()), (0o644, Some("new")));
         // Written by the service while it runs with the new files.
         machine.write("state", "late");
-        assert!(machine.installer.restore().unwrap());
-        machine.installer.forget().unwrap();
+        assert!(machine.installer.restore(&Share::All).unwrap());
+        machine.installer.forget(&Share::All).unwrap();
 
         let metadata = machine.to().join("a").metadata().unwrap();
         assert_eq!((metadata.mode() & 0o777, metadata.uid()), (0o640, owner), "whole: {whole}");
@@ -302,8 +341,8 @@ fn update_killed_at_its_end_is_rolled_back() {
         assert_eq!(crash::after(killed_at, || machine.installer.finish().unwrap()), None);
         machine.reopen();
         machine.installer.install().unwrap();
-        machine.installer.restore().unwrap();
-        machine.installer.forget().unwrap();
+        machine.installer.restore(&Share::All).unwrap();
+        machine.installer.forget(&Share::All).unwrap();
         assert_eq!(machine.files(), texts(&[("a", "old")]), "whole: {whole}, {killed_at}");
         assert_eq!(machine.installer.edited(), [""; 0], "whole: {whole}, {killed_at}");
     }
@@ -318,8 +357,8 @@ fn rollback_ends_where_a_file_cannot_return() {
     machine.installer.begin().unwrap();
     machine.installer.install().unwrap();
     machine.write("x/state", "late");
-    machine.installer.restore().unwrap();
-    machine.installer.forget().unwrap();
+    machine.installer.restore(&Share::All).unwrap();
+    machine.installer.forget(&Share::All).unwrap();
     assert_eq!(machine.files(), texts(&[("x/state", "late"), ("z", "old")]));
     let saved = data(&machine.dir).join("saved").join(machine.path("x").trim_start_matches('/'));
     assert_eq!(std::fs::read_to_string(saved).unwrap(), "file");
@@ -354,9 +393,9 @@ fn file_may_become_a_directory() {
             machine.installer.complete().unwrap();
             assert_eq!(machine.files(), texts(&[("x/y", "below")]));
         } else {
-            let _ = crash::after(killed_at, || machine.installer.restore().unwrap());
-            machine.installer.restore().unwrap();
-            machine.installer.forget().unwrap();
+            let _ = crash::after(killed_at, || machine.installer.restore(&Share::All).unwrap());
+            machine.installer.restore(&Share::All).unwrap();
+            machine.installer.forget(&Share::All).unwrap();
             assert_eq!(machine.files(), texts(&[("x", "file")]), "{killed_at}");
         }
         assert_eq!(installing.is_none(), killed_at < 4, "{killed_at}");
@@ -468,42 +507,13 @@ fn directory_may_become_a_file() {
         if is_accepted {
             machine.installer.complete().unwrap();
         } else {
-            let _ = crash::after(killed_at, || machine.installer.restore().unwrap());
-            machine.installer.restore().unwrap();
-            machine.installer.forget().unwrap();
+            let _ = crash::after(killed_at, || machine.installer.restore(&Share::All).unwrap());
+            machine.installer.restore(&Share::All).unwrap();
+            machine.installer.forget(&Share::All).unwrap();
         }
         let expected = if is_accepted { ("x", "file") } else { ("x/y/z", "below") };
         assert_eq!(machine.files(), texts(&[expected]), "whole: {whole}, {killed_at}");
     }
-}
-
-#[test]
-fn revert_of_a_correction_empties_no_service() {
-    let mut machine = Machine::new(false);
-    let files = [("default/app/a", "1")];
-    machine.update(&files).unwrap();
-    machine.update(&[]).unwrap_err();
-    machine.update(&files).unwrap();
-    machine.reopen();
-    let refusal = machine.plan_revert(&files, &[]).err();
-    assert!(matches!(refusal, Some(Refusal::NothingLeftByRevert { .. })), "{refusal:?}");
-}
-
-#[test]
-fn reverts_empty_a_service_oldest_first() {
-    let mut machine = Machine::new(false);
-    let files = [("default/app/a", "1"), ("default/app/b", "1")];
-    machine.update(&files[..1]).unwrap();
-    machine.update(&files).unwrap();
-    for (after, left) in [(0, &files[1..]), (1, &[])] {
-        let paths = [machine.path("a"), machine.path("b")].into();
-        let after = [("default".to_owned(), after)].into();
-        let undone = Undone { paths, services: ["app".to_owned()].into(), after, ..Undone::default() };
-        machine.plan_with(&tree(left), None, &undone).unwrap();
-        machine.installer.begin().unwrap();
-        machine.installer.complete().unwrap();
-    }
-    assert_eq!(machine.files(), BTreeMap::new());
 }
 
 #[test]
@@ -519,7 +529,7 @@ fn commit_wipes_no_directory_of_the_machine() {
 fn entry_installs_only_the_files_that_it_names() {
     let mut machine = Machine::new(false);
     machine.update(&[("default/app/own", "1"), ("default/app/earlier", "1")]).unwrap();
-    machine.targets[0].install.files = Some(vec!["own".parse().unwrap()]);
+    machine.entries[0].install.files = Some(vec!["own".parse().unwrap()]);
     machine.update(&[("default/app/own", "2"), ("default/app/earlier", "2"), ("default/app/cron.d/own", "2")]).unwrap();
     let found = ["own", "earlier", "cron.d/own"].map(|name| machine.read(name));
     assert_eq!(found, [Some("2".into()), Some("1".into()), None]);
@@ -528,7 +538,7 @@ fn entry_installs_only_the_files_that_it_names() {
 #[test]
 fn narrow_mode_lasts_until_the_entry_sets_one() {
     let mut machine = Machine::new(false);
-    machine.targets[0].own = OwnKeys::default();
+    machine.entries[0].own = OwnKeys::default();
     machine.write("a", "secret");
     std::fs::set_permissions(machine.to().join("a"), std::fs::Permissions::from_mode(0o600)).unwrap();
     let mode = |machine: &Machine| machine.to().join("a").metadata().unwrap().mode() & 0o777;
@@ -537,7 +547,7 @@ fn narrow_mode_lasts_until_the_entry_sets_one() {
         machine.reopen();
         assert_eq!((mode(&machine), machine.installer.edited().len()), (0o600, 0));
     }
-    machine.targets[0].own.mode = true;
+    machine.entries[0].own.mode = true;
     machine.update(&[("default/app/a", "2")]).unwrap();
     assert_eq!(mode(&machine), 0o644);
 }
@@ -548,7 +558,7 @@ fn changed_plan_counts_without_a_write() {
     machine.update(&[("default/app/a", "1")]).unwrap();
     machine.write("a", "2");
     let planned = machine.plan(&tree(&[("default/app/a", "2")])).unwrap();
-    assert_eq!((planned.services.len(), planned.preview), (1, None));
+    assert_eq!((planned.installed.len(), planned.has_journal), (1, false));
 }
 
 #[test]
@@ -590,8 +600,76 @@ fn model(layers: &Layers) -> BTreeMap<String, String> {
     (0..NAMES.len()).filter_map(file).collect()
 }
 
+/// Returns a tree with the files of `app` and of `other`.
+fn two_services(app: &Layers, other: &Layers) -> MemoryFiles {
+    let mut files = tree_of(app);
+    files.0.extend(tree_of(other).0.into_iter().map(|(path, text)| (path.replace("/app/", "/other/"), text)));
+    files
+}
+
+fn add_other(machine: &mut Machine, below: &str) {
+    let install =
+        Install { from: "other".into(), to: machine.path(below), whole: false, ..machine.entries[0].install.clone() };
+    machine.entries.push(InstallEntry { service: "other".into(), install, ..machine.entries[0].clone() });
+}
+
+#[test]
+fn services_that_exchange_a_path_stay_together() {
+    let mut machine = Machine::new(false);
+    add_other(&mut machine, "in");
+    machine.update(&[("default/app/a", "1"), ("default/app/in/x", "1"), ("default/other/y", "1")]).unwrap();
+    for (path, is_shared) in [("default/app/in/x", false), ("default/other/x", true), ("default/other/x/z", true)] {
+        let compared = machine.plan(&tree(&[("default/app/a", "2"), (path, "2"), ("default/other/y", "2")])).unwrap();
+        assert_eq!(compared.shares_paths.len(), if is_shared { 2 } else { 0 }, "{path}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
+
+    /// One of two services is rolled back, and the agent is killed meanwhile. They share a directory that is new.
+    #[test]
+    fn partial_rollback_leaves_the_other_service(
+        (old, new) in ((layers(), layers()), (layers(), layers())),
+        (failed, killed_at, is_rest_accepted) in (0..2_usize, 0..12_usize, any::<bool>()),
+    ) {
+        let mut machine = Machine::new(false);
+        add_other(&mut machine, "sub/other");
+        let files_of = |app: &Layers, other: &Layers| {
+            let inner = model(other).into_iter().map(|(name, text)| (format!("sub/other/{name}"), text));
+            model(app).into_iter().chain(inner).collect::<BTreeMap<_, _>>()
+        };
+        machine.plan(&two_services(&old.0, &old.1)).unwrap();
+        machine.installer.begin().unwrap();
+        machine.installer.complete().unwrap();
+        let compared = machine.plan(&two_services(&new.0, &new.1)).unwrap();
+        prop_assert!(compared.shares_paths.is_empty());
+        machine.installer.begin().unwrap();
+        machine.installer.install().unwrap();
+
+        let share = Share::Of(vec![machine.entries[failed].clone()]);
+        let roll_back = |installer: &mut Installer| {
+            installer.restore(&share).unwrap();
+            installer.forget(&share).unwrap();
+        };
+        let _ = crash::after(killed_at, || roll_back(&mut machine.installer));
+        if compared.has_journal {
+            machine.reopen();
+        }
+        roll_back(&mut machine.installer);
+        let mut kept = if failed == 0 { (&old.0, &new.1) } else { (&new.0, &old.1) };
+        if is_rest_accepted {
+            machine.installer.complete().unwrap();
+        } else {
+            machine.installer.restore(&Share::All).unwrap();
+            machine.installer.forget(&Share::All).unwrap();
+            kept = (&old.0, &old.1);
+        }
+        prop_assert_eq!(machine.files(), files_of(kept.0, kept.1));
+        machine.reopen();
+        prop_assert_eq!(machine.installer.edited(), Vec::<String>::new());
+        prop_assert!(machine.plan(&two_services(kept.0, kept.1)).unwrap().installed.is_empty());
+    }
 
     /// Updates that the service accepts or not, each killed at some point and brought to an end by the next
     /// start.
@@ -605,22 +683,16 @@ proptest! {
         let (mut installed, mut accepted) = (BTreeMap::new(), None);
         for (layers, is_accepted, killed_at, killed_again_at) in updates {
             let expected = model(&layers);
-            match machine.plan_with(&tree_of(&layers), accepted.as_ref(), &Undone::default()) {
-                Ok(_) => {}
-                Err(Refusal::NothingLeft { .. }) => {
-                    prop_assert!(expected.is_empty() && !installed.is_empty());
-                    continue;
-                }
-                Err(refusal) => return Err(TestCaseError::fail(refusal.to_string())),
-            }
+            let compared = machine.plan_with(&tree_of(&layers), accepted.as_ref(), &Undone::default()).unwrap();
+            prop_assert_eq!(!compared.emptied.is_empty(), expected.is_empty() && !installed.is_empty());
             machine.installer.begin().unwrap();
             let end = |installer: &mut Installer| {
                 if is_accepted {
                     installer.install().unwrap();
                     installer.finish().unwrap();
                 } else {
-                    installer.restore().unwrap();
-                    installer.forget().unwrap();
+                    installer.restore(&Share::All).unwrap();
+                    installer.forget(&Share::All).unwrap();
                 }
             };
             // Killed during the installation, again while the next agent ends it, and then no more.

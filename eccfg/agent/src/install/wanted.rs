@@ -3,34 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
+use cluster_api::spec::NodeSpec;
 use cluster_documents::schema::agent::Install;
 use cluster_documents::{FileKind, Files};
 use cluster_plan::templates::EXTENSION;
-use cluster_plan::{Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, declare_directory, executable_mode};
+use cluster_plan::{Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, executable_mode};
+use eccfg_agent_core::InstallEntry;
 use nix::unistd::{getegid, geteuid};
 
 use super::InstallError;
 use super::access::{FileState, Kind, hash};
 use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
-use super::plan::Refusal;
+use super::plan::NotInstallable;
 use super::secrets;
 use eccfg_base::ownership::{self, OwnershipError};
-
-/// A directory of `agent.toml` that files are installed into, with what the machine says about its owner.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
-    pub service: String,
-    pub install: Install,
-    pub own: OwnKeys,
-}
-
-/// Which keys the service's own entry sets, and not its recipe or a default.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OwnKeys {
-    pub mode: bool,
-    pub owner: bool,
-}
 
 /// The desired plan, or a part of it.
 #[derive(Debug, Default)]
@@ -65,19 +51,23 @@ impl Wanted {
     }
 
     /// Takes the accepted files of these entries out of the scope. Fails if another service needs their places.
-    pub(super) fn leave_out(&mut self, untouched: &[Target], inventory: &Inventory) -> Result<(), Refusal> {
+    pub(super) fn leave_out(
+        &mut self,
+        untouched: &[InstallEntry],
+        inventory: &Inventory,
+    ) -> Result<(), NotInstallable> {
         if untouched.is_empty() {
             return Ok(());
         }
         let mut holders: BTreeMap<String, &str> = BTreeMap::new();
-        for target in untouched {
-            holders.extend(inventory.paths_of(target).map(|path| (path.clone(), target.service.as_str())));
+        for entry in untouched {
+            holders.extend(inventory.paths_of(entry).map(|path| (path.clone(), entry.service.as_str())));
         }
         for (path, file) in &self.files {
             let outer = above(path).chain([path.as_str()]).find_map(|other| holders.get(other));
             if let Some(holder) = outer.or_else(|| below(&holders, path).map(|(_, holder)| holder).next()) {
                 let holder = (*holder).to_owned();
-                return Err(Refusal::Taken { path: path.clone(), service: file.service.clone(), holder });
+                return Err(NotInstallable::Taken { path: path.clone(), service: file.service.clone(), holder });
             }
         }
         self.absent.retain(|path, _| !holders.contains_key(path));
@@ -171,15 +161,15 @@ pub(crate) struct Permissions {
 }
 
 impl Permissions {
-    pub(crate) fn of(target: &Target) -> Result<Permissions, WantedError> {
-        let owner = target.install.owner.as_deref().map(ownership::parse_owner).transpose().map_err(|source| {
-            WantedError::Owner { service: target.service.clone(), to: target.install.to.clone(), source }
+    pub(crate) fn of(entry: &InstallEntry) -> Result<Permissions, WantedError> {
+        let owner = entry.install.owner.as_deref().map(ownership::parse_owner).transpose().map_err(|source| {
+            WantedError::Owner { service: entry.service.clone(), to: entry.install.to.clone(), source }
         })?;
         let owner = ownership::ownership(owner, 0);
         Ok(Permissions {
             uid: owner.uid.unwrap_or_else(|| geteuid().as_raw()),
             gid: owner.gid.unwrap_or_else(|| getegid().as_raw()),
-            mode: target.install.mode.0,
+            mode: entry.install.mode.0,
         })
     }
 
@@ -189,36 +179,17 @@ impl Permissions {
     }
 }
 
-/// The files that the targets get from a tree, by their paths on the machine. `subcluster` is that of the
-/// node's certificate.
+/// Returns the files that these entries of a node's services get from a tree, by their paths on the machine.
 pub fn wanted_files(
     files: &dyn Files,
-    node: &str,
-    subcluster: Option<&str>,
-    targets: &[Target],
+    spec: &NodeSpec,
+    entries: &[InstallEntry],
 ) -> Result<BTreeMap<String, WantedFile>, WantedError> {
-    if targets.is_empty() {
+    if entries.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let plan =
-        Planner::on_node(files, node, subcluster)?.plan(&spec_of(node, subcluster.unwrap_or("default"), targets));
-    Ok(Wanted::of(&Selected::whole(&plan)?, targets)?.files)
-}
-
-/// Returns a node whose services have exactly these targets.
-pub(super) fn spec_of(node: &str, subcluster: &str, targets: &[Target]) -> NodeSpec {
-    let mut services: Vec<DeclaredService> = Vec::new();
-    for target in targets {
-        let directory = declare_directory(&target.install, target.own.mode);
-        match services.iter_mut().find(|service| service.name == target.service) {
-            Some(service) => service.directories.push(directory),
-            None => {
-                let name = target.service.clone();
-                services.push(DeclaredService { name, directories: vec![directory], ..DeclaredService::default() });
-            }
-        }
-    }
-    NodeSpec::new(node, subcluster, Declarations { services, systems: None })
+    let plan = Planner::new(files)?.plan(spec);
+    Ok(Wanted::of(&Selected::whole(&plan)?, entries)?.files)
 }
 
 /// The files of a plan that an update has to look at.
@@ -283,24 +254,24 @@ pub(super) fn installed_templates(inventory: &Inventory) -> BTreeSet<String> {
 
 impl Wanted {
     /// Renders the selected files. Their secrets are still placeholders.
-    pub(super) fn of(selected: &Selected<'_>, targets: &[Target]) -> Result<Self, WantedError> {
+    pub(super) fn of(selected: &Selected<'_>, entries: &[InstallEntry]) -> Result<Self, WantedError> {
         let mut wanted = Self { scope: selected.scope.clone(), ..Self::default() };
-        for target in targets {
-            let Install { from, to, .. } = &target.install;
+        for entry in entries {
+            let Install { from, to, .. } = &entry.install;
             let mut files = below(&selected.files, to)
-                .filter(|(_, (service, file))| *service == target.service && is_of(file, &target.install))
+                .filter(|(_, (service, file))| *service == entry.service && is_of(file, &entry.install))
                 .peekable();
             // An owner that does not exist fails a first installation even without files, and no unrelated update.
             if files.peek().is_none() && selected.scope.is_some() {
                 continue;
             }
-            let permissions = Permissions::of(target)?;
+            let permissions = Permissions::of(entry)?;
             for (path, (_, file)) in files {
                 if file.source.is_absent {
                     wanted.absent.insert(path.clone(), AbsentFile { from: from.clone(), to: to.clone() });
                 } else {
-                    let file = WantedFile::of(file, target, permissions);
-                    wanted.files.insert(path.clone(), file.map_err(|error| WantedError::of(&target.service, error))?);
+                    let file = WantedFile::of(file, entry, permissions);
+                    wanted.files.insert(path.clone(), file.map_err(|error| WantedError::of(&entry.service, error))?);
                 }
             }
         }
@@ -318,7 +289,7 @@ fn is_of(file: &PlannedFile<'_>, install: &Install) -> bool {
 }
 
 impl WantedFile {
-    fn of(file: &PlannedFile<'_>, target: &Target, permissions: Permissions) -> Result<Self, PlanError> {
+    fn of(file: &PlannedFile<'_>, entry: &InstallEntry, permissions: Permissions) -> Result<Self, PlanError> {
         let content = file.content()?;
         let (kind, data) = match (&file.source.kind, file.mode()?) {
             (FileKind::File { .. }, Some(mode)) => {
@@ -327,9 +298,9 @@ impl WantedFile {
             _ => (Kind::Link { target: String::from_utf8_lossy(&content.data).into_owned() }, Vec::new()),
         };
         Ok(WantedFile {
-            service: target.service.clone(),
-            from: target.install.from.clone(),
-            to: target.install.to.clone(),
+            service: entry.service.clone(),
+            from: entry.install.from.clone(),
+            to: entry.install.to.clone(),
             layer: file.source.path.clone(),
             state: FileState { uid: permissions.uid, gid: permissions.gid, kind },
             data,
@@ -343,11 +314,14 @@ impl WantedFile {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use cluster_documents::MemoryFiles;
+    use cluster_documents::schema::agent::Install;
     use cluster_documents::schema::values::FileMode;
 
-    use super::*;
+    use super::{InstallEntry, Kind, Permissions};
+    use crate::install::OwnKeys;
+    use crate::install::tests::wanted_files;
 
-    fn target(service: &str, from: &str, to: &str) -> Target {
+    fn entry(service: &str, from: &str, to: &str) -> InstallEntry {
         let install = Install {
             from: from.into(),
             to: to.into(),
@@ -357,7 +331,7 @@ mod tests {
             whole: false,
             local: Vec::new(),
         };
-        Target { service: service.into(), install, own: OwnKeys::default() }
+        InstallEntry { service: service.into(), install, own: OwnKeys::default() }
     }
 
     #[test]
@@ -367,7 +341,7 @@ mod tests {
             ("default/app/sub/b.conf", "b"),
             ("n1/app/sub/b.conf", "own"),
         ]);
-        let wanted = wanted_files(&files, "n1", None, &[target("app", "app", "/etc/app")]).unwrap();
+        let wanted = wanted_files(&files, &[entry("app", "app", "/etc/app")]).unwrap();
         let shown: Vec<_> =
             wanted.iter().map(|(path, file)| (path.as_str(), file.layer.as_str(), file.data.as_slice())).collect();
         assert_eq!(
@@ -378,7 +352,7 @@ mod tests {
             ]
         );
         assert!(matches!(wanted["/etc/app/a.conf"].state.kind, Kind::File { mode: 0o640, .. }));
-        let permissions = Permissions::of(&target("app", "app", "/etc/app")).unwrap();
+        let permissions = Permissions::of(&entry("app", "app", "/etc/app")).unwrap();
         assert_eq!(permissions.directory_mode(), 0o750);
     }
 
@@ -386,8 +360,8 @@ mod tests {
     fn services_share_directories_but_no_paths() {
         let files = MemoryFiles::from_texts([("default/a/x", ""), ("default/b/x", ""), ("default/c/x/y", "")]);
         let install = |first: (&str, &str), second: (&str, &str)| {
-            let targets = [target("one", first.0, first.1), target("two", second.0, second.1)];
-            wanted_files(&files, "n1", None, &targets).map(|wanted| wanted.len()).map_err(|error| error.to_string())
+            let entries = [entry("one", first.0, first.1), entry("two", second.0, second.1)];
+            wanted_files(&files, &entries).map(|wanted| wanted.len()).map_err(|error| error.to_string())
         };
         assert_eq!(install(("a", "/etc"), ("b", "/etc/sub")), Ok(2));
         assert_eq!(

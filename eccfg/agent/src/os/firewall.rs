@@ -35,10 +35,6 @@ struct Table {
 #[derive(Clone)]
 pub(crate) struct FormerRules(PathBuf);
 
-pub(crate) fn is_its_unit(name: &str) -> bool {
-    matches!(name, "nftables" | "nftables.service")
-}
-
 impl FormerRules {
     pub(crate) fn new(data: &Path) -> Self {
         Self(data.join("firewall.json"))

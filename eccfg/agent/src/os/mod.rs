@@ -3,7 +3,7 @@
 //!
 //! Invariants: every function is idempotent, and none deletes a user, a home or a directory.
 //!
-//! Non-goals: knowing which service needs what, or what the agent has done before. `update/managed/` knows that.
+//! Non-goals: knowing which service needs what, or what the agent has done before. The core knows that.
 
 pub(super) mod accounts;
 pub(super) mod directories;
@@ -17,30 +17,9 @@ use std::path::Path;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
+pub(crate) use eccfg_agent_core::work::prerequisites::Obstacle;
 
 use super::recipe_steps::StepError;
-
-/// Why the machine does not have what a service needs.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Obstacle {
-    #[error("another program uses the package manager")]
-    Busy,
-    /// A source of packages does not answer. Its address may be wrong, or its mirror may be down.
-    #[error("{0}")]
-    Unreachable(String),
-    /// No fault of a commit, such as a broken package that is in the way.
-    #[error("{0}")]
-    Temporary(String),
-    /// With the output of the tool that has failed, if one has.
-    #[error("{why}")]
-    Refused { why: String, output: String },
-}
-
-impl Obstacle {
-    pub(super) fn refused(why: impl Into<String>) -> Self {
-        Self::Refused { why: why.into(), output: String::new() }
-    }
-}
 
 impl From<StepError> for Obstacle {
     fn from(error: StepError) -> Self {

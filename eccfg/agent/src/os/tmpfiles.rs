@@ -7,14 +7,12 @@ use cluster_daemon::os::files::{self, FileError};
 use cluster_documents::schema::prerequisites::Directory;
 
 const DIRECTORY: &str = "/etc/tmpfiles.d";
-/// The file systems that are empty after every boot.
-const VOLATILE: [&str; 2] = ["/run/", "/dev/shm/"];
 const HEADER: &str = "# Written by the agent of eccluster, from `directories` in services.toml.\n";
 
-/// Returns the file for the directories of a service. `None` if a reboot removes none of them.
+/// Returns the file for the directories of a service that a reboot removes. `None` without any.
 pub(crate) fn text_for(directories: &[Directory]) -> Option<String> {
     let mut lines = String::new();
-    for directory in directories.iter().filter(|directory| is_volatile(&directory.path)) {
+    for directory in directories {
         // The format cannot express such a path, so only the agent makes it.
         if directory.path.contains(char::is_control) {
             continue;
@@ -42,10 +40,6 @@ pub(crate) fn remove(service: &str) -> Result<(), FileError> {
 /// does not declare.
 fn path_of(service: &str) -> PathBuf {
     Path::new(DIRECTORY).join(format!("zz-eccluster-{service}.conf"))
-}
-
-fn is_volatile(path: &str) -> bool {
-    VOLATILE.iter().any(|top| path.starts_with(top))
 }
 
 /// See `tmpfiles.d(5)`. Without an age, nothing in the directory is ever cleaned up.

@@ -15,14 +15,15 @@ use cluster_api::maintenance::FailingServices;
 use cluster_api::sync::{blocking, locked};
 use cluster_api::{ServiceHealth, ServiceState, StepReport};
 use cluster_documents::schema::agent::Watch;
+use eccfg_agent_core::Service;
 use tokio::task::JoinSet;
 
-use super::probation::Probation;
-use super::step::{Step, StepKind, TERM_GRACE, why_failed};
+use super::command::{CommandLine, Role, TERM_GRACE, why_failed};
+use super::leftover;
 use super::systemd::{self, UnitCommand};
 use super::turns::Turns;
-use super::{Service, Services, leftover};
 use crate::report::Reporter;
+use crate::states::probation::Probation;
 use crate::stop::Stop;
 
 /// In the data directory: a directory for each service, where its running `health` is [recorded](leftover).
@@ -97,16 +98,17 @@ impl Watcher {
     }
 
     /// Watches these services from now on, and forgets all others.
-    pub(crate) fn watch(&mut self, services: &Services) {
-        let probe = |service: &Service| Some((service.name.clone(), Probe::of(service).filter(|_| !service.is_idle)?));
-        let probes: BTreeMap<String, Probe> = services.0.iter().filter_map(probe).collect();
+    pub(crate) fn watch(&mut self, services: &[Arc<Service>]) {
+        let probe =
+            |service: &Arc<Service>| Some((service.name.clone(), Probe::of(service).filter(|_| !service.is_idle)?));
+        let probes: BTreeMap<String, Probe> = services.iter().filter_map(probe).collect();
         let has_changed = probes != *locked(&self.probes);
         if has_changed {
             self.tasks = JoinSet::new();
         }
         self.environment.reporter.change_states(|states| {
             let mut former = std::mem::take(&mut states.services);
-            for Service { name, watch, is_idle, .. } in &services.0 {
+            for Service { name, watch, is_idle, .. } in services.iter().map(Arc::as_ref) {
                 let known = former.remove(name).unwrap_or_else(|| unknown("it was not probed yet"));
                 let state = match watch {
                     _ if probes.contains_key(name) => known,
@@ -117,7 +119,6 @@ impl Watcher {
                 };
                 states.services.insert(name.clone(), state);
             }
-            states.unverified.retain(|name, _| states.services.contains_key(name));
         });
         for (name, probe) in probes.iter().filter(|_| has_changed) {
             self.tasks.spawn(probe.clone().repeat(name.clone(), self.environment.clone()));
@@ -214,12 +215,12 @@ impl Probe {
             return of_units.unwrap_or_else(|| unknown("it has no `health`, and systemd does not say whether it runs"));
         };
         let data = environment.data.join(RUNNING).join(service);
-        let step = Step {
+        let step = CommandLine {
             service: service.to_owned(),
-            kind: StepKind::Health,
+            role: Role::Health,
             argv: argv.iter().map(OsString::from).collect(),
             arg0: None,
-            env: StepKind::Health.variables(&environment.node, service, &environment.wc),
+            env: Role::Health.variables(&environment.node, service, &environment.wc),
             // An update may exchange the working copy at any time.
             cwd: PathBuf::from("/"),
             timeout: self.watch.timeout.get(),

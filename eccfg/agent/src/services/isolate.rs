@@ -125,7 +125,7 @@ enum Error {
     Preview(#[from] PreviewError),
     #[error("cannot enter {over}: {cause}", over = .0.display(), cause = .1)]
     Enter(PathBuf, io::Error),
-    #[error("{}", super::step::cannot_start(&.0.to_string_lossy(), .1))]
+    #[error("{}", super::command::cannot_start(&.0.to_string_lossy(), .1))]
     Start(OsString, io::Error),
 }
 

@@ -16,7 +16,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use cluster_api::{ServiceHealth, ServiceState};
+use eccfg_agent_core::work::commands::Past;
 
+use crate::unit::Unit;
 use crate::{os, recipe_steps};
 
 /// systemd answers from memory, in some milliseconds. During a boot or a `daemon-reload` it can take many seconds.
@@ -30,7 +32,7 @@ const FLAGS: &[&str] = &["--user", "--system", "--quiet", "-q", "--no-block", "-
 
 /// What to run instead of a `reload` for the present state of its units.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct Adapted {
     /// Clears the failures of the units that are started: after too many of them systemd refuses a start.
     /// Or lets a recipe build the files of units that stay stopped. Its own failure does not matter.
     pub(crate) prepare: Option<Vec<String>>,
@@ -42,19 +44,9 @@ pub(crate) struct Plan {
     pub(crate) acted_on: Option<UnitCommand>,
 }
 
-/// What the agent knows about a service's past.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Past {
-    /// The agent has never activated the service on this node.
-    pub(crate) is_new: bool,
-    /// The present update has reloaded the service before, so it ran, and what it is now is the update's
-    /// doing.
-    pub(crate) was_reloaded: bool,
-}
-
 /// Adapts `reload` to the state of its units.
-pub(crate) async fn plan(reload: &[String], past: Past) -> Plan {
-    let as_written = || Plan { commands: vec![reload.to_vec()], ..Plan::default() };
+pub(crate) async fn adapt(reload: &[String], past: Past) -> Adapted {
+    let as_written = || Adapted { commands: vec![reload.to_vec()], ..Adapted::default() };
     let Some(command) = UnitCommand::parse(reload) else { return as_written() };
     let Some(units) = command.show().await else { return as_written() };
     command.adapt(&units, past)
@@ -142,6 +134,11 @@ impl UnitCommand {
         Self::parse(&[["systemctl", "reload"].map(str::to_owned).as_slice(), units].concat())
     }
 
+    /// Returns the same command for some of its units. `None` without any.
+    pub(crate) fn only(self, units: Vec<String>) -> Option<UnitCommand> {
+        (!units.is_empty()).then_some(UnitCommand { units, ..self })
+    }
+
     /// The state of the unit that is doing worst. `None` if systemd does not answer, or no unit has to run.
     pub(crate) async fn condition(&self) -> Option<ServiceState> {
         let mut units = self.show().await?;
@@ -194,8 +191,8 @@ impl UnitCommand {
         UnitCommand { program, ..self.clone() }.with_verb(verb, units)
     }
 
-    fn adapt(&self, units: &[Unit], past: Past) -> Plan {
-        let mut plan = Plan::default();
+    fn adapt(&self, units: &[Unit], past: Past) -> Adapted {
+        let mut plan = Adapted::default();
         let (mut as_written, mut started) = (Vec::new(), Vec::new());
         for (name, unit) in self.units.iter().zip(units) {
             match unit.action(past) {
@@ -261,9 +258,6 @@ const PROPERTIES: &[&str] = &[
     "ConditionTimestampMonotonic",
 ];
 
-/// The properties of a unit.
-pub(crate) struct Unit(BTreeMap<String, String>);
-
 #[derive(Debug, PartialEq, Eq)]
 enum Action {
     /// The command fits, or fails with a reason that concerns the configuration.
@@ -291,23 +285,6 @@ impl ChosenState {
 }
 
 impl Unit {
-    pub(crate) fn parse(text: &str) -> Unit {
-        let mut properties: BTreeMap<String, String> = BTreeMap::new();
-        for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
-            let value = match properties.get(name) {
-                // This list has a line for each item.
-                Some(earlier) if name == "EnvironmentFiles" => format!("{earlier} {value}"),
-                _ => value.to_owned(),
-            };
-            properties.insert(name.to_owned(), value);
-        }
-        Unit(properties)
-    }
-
-    pub(crate) fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
-    }
-
     fn action(&self, past: Past) -> Action {
         if self.get("LoadState") == "masked" {
             return Action::LeaveAlone(ChosenState::Masked);
@@ -373,44 +350,9 @@ impl Unit {
         Some(found(ServiceHealth::Failing, Some(what)))
     }
 
-    fn is_oneshot(&self) -> bool {
-        self.get("Type") == "oneshot" && self.get("RemainAfterExit") != "yes"
-    }
-
-    /// True if it has ended with an error, and not because it was stopped.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.get("ActiveState") == "failed" && !self.ended_by_stop()
-    }
-
-    /// True while a service starts, stops or waits for its next start.
-    pub(crate) fn is_changing(&self) -> bool {
-        matches!(self.get("ActiveState"), "activating" | "deactivating") && !self.is_oneshot()
-    }
-
     /// Some distributions install every service disabled, which their preset says.
     fn is_disabled_on_purpose(&self) -> bool {
         self.get("UnitFileState") == "disabled" && self.get("UnitFilePreset") != "disabled"
-    }
-
-    /// True if a unit that counts as failed was stopped: it did not end in time and was killed, its `ExecStop`
-    /// has failed, or it ended with an error, as daemons in Java do with 128 + SIGTERM.
-    ///
-    /// systemd does not record who ended a unit, but in which order. A unit that fails by itself loses its main
-    /// process and then leaves the state `active`; one that is stopped leaves that state first.
-    fn ended_by_stop(&self) -> bool {
-        let time = |name| self.get(name).parse::<u64>().unwrap_or_default();
-        let left_active = time("ActiveExitTimestampMonotonic");
-        // Otherwise its last start has failed.
-        let has_run = left_active > time("InactiveExitTimestampMonotonic");
-        // systemd ends a running unit by itself, too.
-        let by_systemd = match self.get("Result") {
-            "watchdog" | "oom-kill" => true,
-            "timeout" => !matches!(self.get("RuntimeMaxUSec"), "" | "infinity"),
-            _ => false,
-        };
-        // Without an error the process had done its work, as that of a oneshot unit that remains.
-        let process_failed = self.get("ExecMainStatus") != "0" && time("ExecMainExitTimestampMonotonic") <= left_active;
-        has_run && !by_systemd && !process_failed
     }
 }
 

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use cluster_api::StepReport;
 
+use super::command::{CommandLine, NOT_HELD};
 use super::running::{Event, Units};
-use super::step::{NOT_HELD, Step};
 use crate::stop::Stop;
 
 /// The bounds of the pause between two runs; it is a tenth of `settle`.
@@ -38,7 +38,7 @@ impl Holding {
 ///
 /// It has held if two runs that began `settle` apart have succeeded, and all between them. The second one may
 /// take the whole timeout again: a command that is slower than half of it would fail in any case otherwise.
-pub(crate) async fn hold(verify: &Step, settle: Duration, mut units: Units, stop: &Stop) -> StepReport {
+pub(crate) async fn hold(verify: &CommandLine, settle: Duration, mut units: Units, stop: &Stop) -> StepReport {
     let begun = Instant::now();
     if settle.is_zero() {
         return verify.run(stop).await;
@@ -119,15 +119,15 @@ fn with_duration(report: StepReport, begun: Instant) -> StepReport {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::services::step::StepKind;
+    use crate::services::command::Role;
 
     /// Runs a script with a scratch directory as `$D`. Returns the report and the number of runs.
     async fn verify(script: &str, settle_ms: u64, timeout_ms: u64) -> (StepReport, usize) {
         let dir = tempfile::tempdir().unwrap();
         let script = format!("D={}; echo >> $D/runs; {script}", dir.path().display());
-        let step = Step {
+        let step = CommandLine {
             service: "web".into(),
-            kind: StepKind::Verify,
+            role: Role::Verify,
             argv: ["sh", "-c", &script].map(Into::into).to_vec(),
             arg0: None,
             env: Vec::new(),

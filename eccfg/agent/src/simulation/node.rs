@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use cluster_api::changes::{ChangesRequest, NodeChanges};
+use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
 use cluster_api::report::Report;
 use cluster_api::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, ServiceState, Target};
 use cluster_daemon::client::{ApiClient, Credentials};
 use cluster_daemon::identity::Ca;
 use cluster_documents::local::parse_local;
 use cluster_documents::schema::agent::Agent;
-use eccfg_agent_core::{Followed, Now, Record, WayBack};
+use eccfg_agent_core::{Followed, Now, Record, Settings, WayBack};
 use ecconfigd_replica::in_process::Leader;
 use repos::PackLimits;
 use repos::protocol::client::{FetchRequest, fetch_request, read_fetch_response};
@@ -22,17 +23,15 @@ use repos::worktree::{CreateOptions, Targets, WorkingCopy};
 use tokio::sync::watch;
 
 use super::Promise;
+use crate::effects::driver::{Driver, Servers};
+use crate::effects::stored::LedgerFiles;
+use crate::effects::uplink::Uplink;
+use crate::effects::{Effects, Shared};
 use crate::install::{Installer, OwnKeys};
 use crate::report::{Outbox, Reporter};
 use crate::rescue::Rescue;
-use crate::services::Services;
-use crate::services::activated::ActivatedServices;
+use crate::services::local_service;
 use crate::stop::Stop;
-use crate::update::driver::{Driver, Servers, Stored};
-use crate::update::effects::Effects;
-use crate::update::managed::Settings;
-use crate::update::stored::LedgerFiles;
-use crate::update::uplink::Uplink;
 use eccfg_base::update::{self, UpdateError};
 
 pub(super) const SERVICES: [&str; 3] = ["a", "b", "c"];
@@ -125,15 +124,15 @@ impl Node {
 
     /// Lets the probes of all services find this.
     pub(super) fn set_health(&self, state: ServiceHealth) {
-        set_health(&self.driver.effects.commands.reporter, state);
+        set_health(&self.driver.effects.reporter, state);
     }
 
     pub(super) fn record(&self) -> &Record {
-        self.driver.ledger().record()
+        &self.driver.ledger().record
     }
 
     pub(super) fn way_back(&self) -> &WayBack {
-        self.driver.ledger().way_back()
+        &self.driver.ledger().way_back
     }
 
     /// Takes the list of what a service has loaded since the last call, a line for each reload.
@@ -180,20 +179,21 @@ fn start(
     broken: Option<Promise>,
 ) -> (Driver, watch::Receiver<Outbox>) {
     let data = dir.join("data");
-    let stored = Stored {
-        ledger: LedgerFiles::open(&data, now).unwrap(),
-        activated: ActivatedServices::open(&data, []),
+    let files = LedgerFiles::open(&data, now, Vec::new()).unwrap();
+    let (reporter, outbox) = Reporter::without_delivery(&data);
+    if let Some(report) = &files.record().report {
+        reporter.send(report.clone(), files.record().accepted().partial());
+    }
+    set_health(&reporter, ServiceHealth::Healthy);
+    let shared = Shared {
         installer: Arc::new(Mutex::new(Installer::open(&data, &[]).unwrap())),
         uplink: Uplink::new(client.clone(), None, &data),
         data,
+        reporter,
+        stop: Stop::never(),
+        machine: None,
     };
-    let (reporter, outbox) = Reporter::without_delivery(&stored.data);
-    if let Some(report) = &stored.ledger.record().report {
-        reporter.send(report.clone(), stored.ledger.record().accepted().partial());
-    }
-    set_health(&reporter, ServiceHealth::Healthy);
-    let wc = WorkingCopy::open(&dir.join("wc")).unwrap();
-    let (effects, files) = Effects::new(wc, name, "default", stored, reporter.clone(), Stop::never());
+    let effects = Effects::new(WorkingCopy::open(&dir.join("wc")).unwrap(), name, "default", shared);
     let mut driver = Driver::new(files, effects);
     let mut text = String::new();
     for service in SERVICES.iter().filter(|_| !is_managed) {
@@ -201,11 +201,8 @@ fn start(
     }
     let document: Agent = parse_local("agent.toml", text.as_bytes()).unwrap();
     let own = OwnKeys { mode: broken == Some(Promise::Mode), owner: false };
-    let local = Services::from_document(&document, |_, _| own).unwrap();
-    driver.configure(Settings { is_managed, local, ..Settings::default() }, false);
-    if broken == Some(Promise::Witness) {
-        reporter.declare(&Default::default());
-    }
+    let local = document.services.iter().map(|service| Arc::new(local_service(service, |_| own))).collect();
+    driver.configure(Settings { node: name.to_owned(), is_managed, reloads: true, ..Settings::default() }, local);
     (driver, outbox)
 }
 
@@ -281,8 +278,8 @@ impl Servers for Connection<'_> {
     }
 
     async fn reverts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<Revert>, UpdateError> {
-        let lost = || UpdateError::Answer { repo: repo.to_owned(), reason: "the connection is lost".into() };
-        let mut reverts = self.leader.ok_or_else(lost)?.reverts(&repo.parse().unwrap(), (after, upto)).unwrap();
+        let mut reverts =
+            self.leader.ok_or_else(|| lost(repo))?.reverts(&repo.parse().unwrap(), (after, upto)).unwrap();
         match self.broken {
             Some(Promise::Revert) => reverts.clear(),
             // Each revert seems to reach over all commits that the node lacks, and to before its first files.
@@ -296,6 +293,19 @@ impl Servers for Connection<'_> {
             _ => {}
         }
         Ok(reverts)
+    }
+
+    async fn commit(&self, repo: &str, revision: u64) -> Result<String, UpdateError> {
+        let leader = self.leader.ok_or_else(|| lost(repo))?;
+        Ok(leader.revision(&repo.parse().unwrap(), revision.max(1)).unwrap().unwrap().commit.to_string())
+    }
+
+    async fn clearance(&self, _: &str, _: &ClearanceRequest) -> Result<Clearance, ClientError> {
+        Ok(Clearance { unreviewed: Vec::new(), is_final: true })
+    }
+
+    async fn send_facts(&self, _: &str, _: &FirstFacts) -> Result<bool, ClientError> {
+        Ok(false)
     }
 
     async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {
@@ -312,4 +322,8 @@ impl Servers for Connection<'_> {
     async fn secret(&self, _: &str, request: &SecretFetch) -> Option<Result<SecretBytes, ClientError>> {
         self.leader.map(|_| Ok(SecretBytes(value_of(&request.version).into_bytes())))
     }
+}
+
+fn lost(repo: &str) -> UpdateError {
+    UpdateError::Answer { repo: repo.to_owned(), reason: "the connection is lost".into() }
 }

@@ -6,10 +6,11 @@ mod stories;
 use std::net::TcpListener;
 use std::time::{Duration, Instant, SystemTime};
 
+use cluster_api::spec::NodeSpec;
 use cluster_api::sync::locked;
 use cluster_api::{ReportState, ServiceHealth, Target, Timers, epoch};
 use cluster_daemon::client::ApiClient;
-use eccfg_agent_core::{Agent, Followed, GRACE, Now, Situation};
+use eccfg_agent_core::{Agent, Followed, GRACE, Now, Settings, Situation};
 use ecconfigd_replica::entry::{RepoName, Rollout};
 use ecconfigd_replica::in_process::Leader;
 use repos::{Content, RepoPath, TreeChange};
@@ -21,9 +22,10 @@ use super::node::{BAD, Connection, Node, SERVICES, client, services_toml};
 use super::restores::{Answers, Vault, check_restored};
 use super::services::{check_alone, check_secrets, check_shown, inputs};
 use super::{Promise, Violation};
+use crate::effects::error::UpdaterError;
+use crate::effects::plans::declarations;
 use crate::fault::crash;
 use crate::install::{Selection, find, wanted_files};
-use crate::update::error::UpdaterError;
 use eccfg_base::trees::CommittedFiles;
 
 const USERS: [&str; 2] = ["alice", "bob"];
@@ -190,9 +192,9 @@ impl World {
             self.mend();
             for index in 0..self.nodes.len() {
                 let driver = &mut self.nodes[index].driver;
-                self.runtime.block_on(driver.effects.discard_edits(None)).unwrap();
+                self.runtime.block_on(driver.discard_edits(None)).unwrap();
                 driver.expect_installation();
-                driver.retry_failed();
+                driver.tell(Agent::retry_failed);
                 self.model.failed_loads.clear();
                 self.act(index, None)?;
             }
@@ -494,17 +496,16 @@ impl World {
     /// `eccfg adopt`, after an editor has left a file behind.
     fn adopt(&mut self, user: &'static str, index: usize) -> Checked {
         let node = &self.nodes[index];
-        let (targets, base) =
-            (node.driver.effects.managed.services.install_targets(), at(&node.driver.effects.tree.base().unwrap()));
+        let (targets, base) = (node.driver.agent().plan().entries(), at(&node.driver.effects.tree.base().unwrap()));
         let has_base = base != [0, 0] && !remembers_lost(&self.leader, node);
         if !has_base || !node.driver.ledger().is_between_updates() || !node.path("a").exists() {
             return Ok(());
         }
         let leftover = node.path("a/base~");
         std::fs::write(&leftover, "leftover").unwrap();
+        let spec = NodeSpec::new(&node.name, "default", declarations(node.driver.agent().plan().services(), false));
         let wanted =
-            wanted_files(&CommittedFiles::open(&node.driver.effects.tree.wc).unwrap(), &node.name, None, &targets)
-                .unwrap();
+            wanted_files(&CommittedFiles::open(&node.driver.effects.tree.wc).unwrap(), &spec, &targets).unwrap();
         let known = locked(&node.driver.effects.installer).known(&[node
             .path("")
             .display()
@@ -554,8 +555,10 @@ impl World {
         let node = &mut self.nodes[index];
         let before = node.files();
         // The bytes are there already, so nothing seems to need a reload.
-        node.driver.effects.commands.reload =
-            !(self.broken == Some(Promise::Reload) && before.values().any(|text| text.starts_with("edit")));
+        if self.broken == Some(Promise::Reload) && before.values().any(|text| text.starts_with("edit")) {
+            let settings = Settings { is_managed: node.is_managed, ..Settings::default() };
+            node.driver.tell(|agent| agent.configure(settings));
+        }
         node.driver.tell(Agent::retry_blocked);
         if self.broken == Some(Promise::Once) {
             node.driver.tell(Agent::retry_failed);
@@ -637,6 +640,7 @@ impl World {
         let Some(mut report) = node.is_connected.then(|| node.take_report()).flatten() else { return Ok(()) };
         match self.broken {
             Some(Promise::Shown) => report.partial = None,
+            Some(Promise::Witness) => report.declarations = Default::default(),
             Some(Promise::Blame) => {
                 report.partial = None;
                 report.failure = report.failure.map(|failure| failure.cause.into());

@@ -1,233 +1,311 @@
 //! What the end of a transition means for the ledger.
 
-use cluster_api::{Fact, FailureCause, ReportState, StepReport, Target};
+use cluster_api::{FailureCause, ReportState, StepReport, Target};
 
-use super::Agent;
-use crate::plan::target_at;
+use super::chores::Settled;
+use super::{Agent, Purpose};
 use crate::pursuit::{Pursuit, describe};
-use crate::running::{End, Running};
-use crate::{Action, Course, Ending, Failure, NodePlan, Observed, Refusal, RejectedTarget, Rest};
+use crate::revisions::target_at;
+use crate::steps::{End, Run, pending_update};
+use crate::transition::Course;
+use crate::{Action, Failure, NodeRevisions, Observed, PendingUpdate, Refusal, RejectedTarget, Rest, TrialResult};
 
 impl Agent {
-    pub(super) fn end_transition(&mut self, running: Running, end: End, seen: &Observed) -> Action {
-        match (running.transition.course, end) {
-            (_, End::Postponed(wait)) => self.rest(Rest::Postponed(wait)),
-            (_, End::Interrupted) => self.rest(Rest::Interrupted),
-            (_, End::NeedsStage(plan)) => self.update(running.transition.serial, plan, seen),
-            (Course::Rollback, _) => self.end_rollback(running, seen),
-            (Course::Return, _) => self.end_return(running, seen),
-            (Course::Restore, end) => self.end_restore(&running, end),
+    pub(super) fn end_transition(&mut self, run: Run, end: End, seen: &Observed) -> Action {
+        match (run.course(), end) {
+            (Course::Trial, end) => Action::Answer(result_of_trial(run, end)),
+            (_, End::Postponed(wait)) => self.close(Rest::Postponed(wait), seen),
+            (_, End::Interrupted) => self.close(Rest::Interrupted, seen),
+            (_, End::NeedsInterim(interim)) => self.update(run.transition.serial, interim, seen),
+            (Course::Rollback, _) => self.end_rollback(run, seen),
+            (Course::Return, _) => self.end_return(run, seen),
+            (Course::Restore, end) => self.end_restore(&run, end, seen),
             (Course::Repair, End::Refused(refusal)) => {
                 tracing::warn!(why = refusal.failure.message, "the installed files stay as they are");
-                self.end_repair(Ending::Unchanged)
+                self.end_repair(Settled::Unchanged, seen)
             }
-            (Course::Repair, End::Unchanged) => self.end_repair(Ending::Unchanged),
-            (Course::Repair, End::Reached(_)) => self.end_repair(Ending::Accepted),
-            (_, End::Unchanged) => self.end_unchanged(running),
-            (_, End::Reached(remarks)) => {
-                let Running { transition, planned, steps, .. } = running;
-                self.loaded = planned.affected;
-                self.ledger.way_back.note_verified(&steps);
-                self.accept(transition.serial, transition.to.clone(), steps, remarks);
-                if transition.course == Course::Update {
-                    self.note_installed(&transition.to);
-                }
-                self.settle(Ending::Accepted)
+            (Course::Repair, End::Unchanged) => self.end_repair(Settled::Unchanged, seen),
+            (Course::Repair, End::Reached) => {
+                self.note_activated(&run.reports);
+                self.end_repair(Settled::Accepted, seen)
             }
-            (_, End::Refused(refusal)) => self.end_refused(&running, refusal, seen),
-            (_, End::Failed(failure)) => self.fail(&running, failure, seen),
+            (_, End::Unchanged) => self.end_unchanged(run, seen),
+            (_, End::Reached) => self.end_update(run, seen),
+            (_, End::Refused(refusal)) => self.end_refused(&run, refusal, seen),
+            (_, End::Failed(failure)) => self.fail(&run, failure, seen),
         }
     }
 
-    /// Records the plan that the services have accepted, and the report about it.
-    pub(super) fn accept(&mut self, serial: u64, plan: NodePlan, steps: Vec<StepReport>, remarks: Vec<String>) {
-        let target = target_at(serial, &plan.revisions);
-        let pursuit = self.record_plan(&plan);
-        self.attempt.staged_steps.extend(steps);
-        self.attempt.staged_remarks.extend(remarks);
-        if plan.is_stage() {
-            self.pursuit = pursuit.map(Pursuit::after_stage);
+    fn end_update(&mut self, run: Run, seen: &Observed) -> Action {
+        let Run { transition, affected, reports, remarks, .. } = run;
+        self.loaded = affected;
+        self.note_activated(&reports);
+        self.ledger.way_back.note_verified(&reports);
+        self.ledger.footprint.accept(&transition.to.revisions);
+        self.accept(transition.serial, transition.to.clone(), reports, remarks);
+        if transition.course == Course::Update {
+            self.note_installed(&transition.to);
+        }
+        self.settle(Settled::Accepted, seen)
+    }
+
+    /// Records the revisions that the services have accepted, and the report about them.
+    pub(super) fn accept(
+        &mut self,
+        serial: u64,
+        accepted: NodeRevisions,
+        steps: Vec<StepReport>,
+        remarks: Vec<String>,
+    ) {
+        let target = target_at(serial, &accepted.revisions);
+        // After a partial rollback, the pursuit has not yet tried all that it can for the held services.
+        let has_rolled_back = self.ledger.progress.as_ref().is_some_and(|progress| progress.to != accepted);
+        let pursuit = self.record_revisions(&accepted);
+        let has_revert = |pursuit: &Pursuit| pursuit.has_revert_for(&accepted, &self.ledger, self.followed());
+        let goes_on = accepted.is_interim() || (has_rolled_back && pursuit.as_ref().is_some_and(has_revert));
+        self.attempt.earlier_steps.extend(steps);
+        self.attempt.earlier_remarks.extend(remarks);
+        if goes_on {
+            self.pursuit = pursuit.map(Pursuit::after_interim);
             return;
         }
 
-        let steps = std::mem::take(&mut self.attempt.staged_steps);
-        let remarks = std::mem::take(&mut self.attempt.staged_remarks);
-        if plan.is_whole() {
+        let steps = std::mem::take(&mut self.attempt.earlier_steps);
+        let remarks = std::mem::take(&mut self.attempt.earlier_remarks);
+        if accepted.is_whole() {
             tracing::info!(serial, repos = ?target.repos, "at target");
             self.ledger.record.applied_serial = serial;
             let skipped = steps.iter().filter(|step| step.step == "reload" && step.is_skipped());
             let detail: Vec<String> = skipped.map(|step| step.output.clone()).chain(remarks).collect();
-            return self.ledger.conclude(&target, ReportState::Healthy, detail.join("; "), steps);
+            return self.ledger.conclude_healthy(&target, detail.join("; "), steps);
         }
 
-        let detail = describe(&plan);
-        tracing::warn!(serial, why = detail, "the target is rejected until it changes, for the services that are held");
+        let message = describe(&accepted);
+        tracing::warn!(
+            serial,
+            why = message,
+            "the target is rejected until it changes, for the services that are held"
+        );
         let Some(pursuit) = pursuit else {
             // The agent was restarted during the update, so the whole target gets another try.
-            let cause = plan.held.values().find_map(|held| held.failure.clone());
-            let steps = steps.into_iter().chain(cause.map(|cause| Fact::Failure(cause).into())).collect();
-            return self.ledger.conclude(&target, ReportState::Failed, detail, steps);
+            let stated = accepted.held.values().find_map(|held| held.failure.clone());
+            return self.ledger.conclude(&target, ReportState::Failed, Failure { message, steps, stated });
         };
         let is_transient = pursuit.is_transient();
         self.ledger.record.rejected =
-            Some(RejectedTarget { repos: plan.revisions.clone(), is_transient, left_at: plan.tree().clone() });
-        let (state, steps) = pursuit.account(&plan, steps);
-        self.ledger.conclude(&target, state, detail, steps);
+            Some(RejectedTarget { repos: accepted.revisions.clone(), is_transient, left_at: accepted.tree().clone() });
+        let (state, failure) = pursuit.account(&accepted, steps);
+        self.ledger.conclude(&target, state, failure);
     }
 
     /// Records that a target is not tried again until it changes.
-    pub(super) fn reject(&mut self, target: &Target, refusal: Refusal) -> Action {
-        let Refusal { failure: Failure { message, steps }, state, is_transient, .. } = refusal;
-        tracing::warn!(serial = target.serial, why = message, "the target is rejected until it changes");
+    pub(super) fn reject(&mut self, target: &Target, refusal: Refusal, seen: &Observed) -> Action {
+        let Refusal { failure, state, is_transient, .. } = refusal;
+        tracing::warn!(serial = target.serial, why = failure.message, "the target is rejected until it changes");
         let left_at = self.pursuit().left_at.clone();
         self.ledger.record.rejected = Some(RejectedTarget { repos: target.repos.clone(), is_transient, left_at });
-        self.ledger.conclude(target, state, message, steps);
-        self.settle(Ending::Rejected)
+        self.ledger.conclude(target, state, failure);
+        self.settle(Settled::Rejected, seen)
     }
 
-    /// Makes a plan the accepted one. Returns the pursuit that has ended with it.
-    fn record_plan(&mut self, plan: &NodePlan) -> Option<Pursuit> {
-        let record = &mut self.ledger.record;
-        record.accept(plan.clone());
-        record.pending = None;
-        record.rejected = None;
+    /// Makes revisions the accepted ones. Returns the pursuit that has ended with that.
+    fn record_revisions(&mut self, accepted: &NodeRevisions) -> Option<Pursuit> {
+        self.ledger.end_update();
+        self.ledger.record.accept(accepted.clone());
+        self.ledger.record.rejected = None;
         self.ledger.way_back.end_going_back();
-        self.ledger.way_back.settle(plan);
-        self.restraints.failed_plans.retain(|name| plan.held.contains_key(name));
+        self.ledger.way_back.settle(accepted);
+        self.memory.failed_plans.retain(|name| accepted.held.contains_key(name));
         self.pursuit.take()
     }
 
     /// Notes that an update has compared the files of all services that it does not hold.
-    fn note_installed(&mut self, plan: &NodePlan) {
-        self.planned_at = plan.is_whole().then(|| plan.revisions.clone());
-        self.is_install_due &= !plan.is_whole();
+    fn note_installed(&mut self, accepted: &NodeRevisions) {
+        self.planned_at = accepted.is_whole().then(|| accepted.revisions.clone());
+        self.is_install_due &= !accepted.is_whole();
+    }
+
+    fn note_activated(&mut self, reports: &[StepReport]) {
+        let reloads = reports.iter().filter(|report| report.step == "reload");
+        self.ledger.activated.extend(reloads.map(|report| report.service.clone()));
     }
 
     /// Ends an update that the machine had already. A healthy report keeps the steps of the update that brought it.
-    fn end_unchanged(&mut self, running: Running) -> Action {
-        let target = running.transition.target();
-        let plan = running.transition.to;
+    fn end_unchanged(&mut self, run: Run, seen: &Observed) -> Action {
+        let target = run.transition.target();
+        let accepted = run.transition.to;
         let report = self.ledger.record.report.as_ref();
         let is_outdated = report.is_none_or(|last| last.state != ReportState::Healthy && last.repos == target.repos);
-        self.note_installed(&plan);
-        if is_outdated || !plan.is_whole() {
-            self.accept(target.serial, plan, Vec::new(), Vec::new());
+        self.note_installed(&accepted);
+        self.ledger.footprint.accept(&accepted.revisions);
+        if is_outdated || !accepted.is_whole() {
+            self.accept(target.serial, accepted, Vec::new(), Vec::new());
         } else {
-            self.record_plan(&plan);
+            self.record_revisions(&accepted);
             self.ledger.acknowledge(&target);
         }
-        self.settle(Ending::Unchanged)
+        self.settle(Settled::Unchanged, seen)
     }
 
-    fn end_refused(&mut self, running: &Running, refusal: Refusal, seen: &Observed) -> Action {
-        let transition = &running.transition;
+    fn end_refused(&mut self, run: &Run, refusal: Refusal, seen: &Observed) -> Action {
+        let transition = &run.transition;
         let was_moved_by_hand = seen.tree == *transition.to.tree() && seen.tree != *transition.from.tree();
         if was_moved_by_hand && !transition.from.is_empty() && !refusal.is_transient {
             // No service has loaded the working copy, so only that has to be rolled back.
-            return self.fail(running, refusal.failure, seen);
+            return self.fail(run, refusal.failure, seen);
         }
-        let affected = running.planned.affected.iter().map(|service| service.name.clone());
+        if refusal.failure.failed_check().is_some_and(|check| check.exit.is_none()) {
+            // It has hung, and would delay every commit of the other services by its timeout.
+            self.memory.failed_plans.remember(&refusal, &run.affected);
+        }
+        let affected = run.affected.iter().map(|affected| affected.service.name.clone());
         self.pursuit().add_refusal(refusal, affected, seen.tree.clone());
         self.decide(seen)
     }
 
     /// Records a failure before its rollback, so that an agent which is killed meanwhile does not try the target again.
-    fn fail(&mut self, running: &Running, failure: Failure, seen: &Observed) -> Action {
-        let pending = self.ledger.record.pending.get_or_insert_with(|| running.pending(Vec::new(), &seen.tree));
-        pending.failure = Some(failure);
-        self.attempt.tried.clone_from(&running.planned.affected);
+    fn fail(&mut self, run: &Run, failure: Failure, seen: &Observed) -> Action {
+        let pending = &mut self.ledger.record.pending;
+        pending.get_or_insert_with(|| pending_update(&run.transition, Vec::new(), &seen.tree)).failure = Some(failure);
+        self.attempt.tried.clone_from(&run.affected);
         self.decide(seen)
     }
 
-    fn end_rollback(&mut self, running: Running, seen: &Observed) -> Action {
-        let pending = self.ledger.record.pending.take().expect("a rollback is that of the pending update");
+    fn end_rollback(&mut self, run: Run, seen: &Observed) -> Action {
+        let pending = self.ledger.record.pending.clone().expect("a rollback is that of the pending update");
+        if run.transition.is_partial {
+            return self.end_partial_rollback(run, pending, seen);
+        }
+        self.ledger.end_update();
         let accepted = self.ledger.accepted();
         self.ledger.way_back.settle(&accepted);
         let Some(failure) = pending.failure else { return self.decide(seen) };
         if self.attempt.is_repairing {
-            return self.end_repair(Ending::Rejected);
+            return self.end_repair(Settled::Rejected, seen);
         }
 
-        let has_loaded = !pending.services.is_empty();
-        let is_stuck = running.switched.conflict.is_some() && !running.has_gone_back();
-        let state = if has_loaded || is_stuck { ReportState::Failed } else { ReportState::Refused };
-        let message = format!("{}; {}", failure.message, account_of_rollback(&running));
-        let restored = running.transition.tree.filter(|_| running.switched.conflict.is_none());
-        let refusal = Refusal { state, ..Failure { message, steps: running.steps }.into() };
-        let tried = std::mem::take(&mut self.attempt.tried);
-        let has_failed_command = failure.failed_command().is_some();
-        if has_loaded && has_failed_command {
-            self.restraints.failed_plans.remember(&refusal, &tried);
-        }
-        if let Some(pursuit) = self.pursuit.as_mut().filter(|pursuit| pursuit.target.repos == pending.to) {
-            let left_at = restored.unwrap_or_else(|| seen.tree.clone());
-            pursuit.add_refusal(refusal, tried.into_iter().map(|service| service.name), left_at);
+        let refusal = self.refusal_after_rollback(&run, failure);
+        if self.pursuit.as_ref().is_some_and(|pursuit| pursuit.target.repos == pending.to) {
+            self.add_refusal(refusal, &run, seen);
             return self.decide(seen);
         }
         // An earlier attempt has begun the update. Its failure is reported without waiting for a server.
         let target = target_at(pending.serial, &pending.to);
         self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal.clone(), seen));
-        self.reject(&target, refusal)
+        self.reject(&target, refusal, seen)
     }
 
-    fn end_return(&mut self, running: Running, seen: &Observed) -> Action {
+    /// Makes the rest of the update the pending one.
+    fn end_partial_rollback(&mut self, run: Run, mut pending: PendingUpdate, seen: &Observed) -> Action {
+        if run.conflict.is_some() {
+            // All of the update is rolled back instead.
+            self.ledger.progress = None;
+            return self.decide(seen);
+        }
+        let failure = pending.failure.take().expect("only a failure makes a rollback partial");
+        let behind = self.ledger.progress.as_ref().and_then(|progress| progress.behind(&failure, &run.transition.from));
+        let refusal = Refusal { behind, ..self.refusal_after_rollback(&run, failure) };
+        let mut rest = run.transition.to.clone();
+        if let Some(held) =
+            refusal.service().and_then(|name| rest.held.get_mut(&name)).filter(|held| held.failure.is_some())
+        {
+            held.reason.clone_from(&refusal.failure.message);
+        }
+        if self.pursuit.as_ref().is_some_and(|pursuit| pursuit.target.repos == pending.to) {
+            self.attempt.tried.retain(|tried| rest.held.contains_key(&tried.service.name));
+            self.add_refusal(refusal, &run, seen);
+        }
+        pending.services.retain(|name| !rest.held.contains_key(name));
+        self.ledger.record.pending = Some(PendingUpdate { partial: Some(rest), ..pending });
+        self.decide(seen)
+    }
+
+    /// Says what has failed and what the rollback has achieved. Remembers a plan that has caused an outage.
+    fn refusal_after_rollback(&mut self, run: &Run, failure: Failure) -> Refusal {
+        let has_loaded = !run.transition.services.is_empty();
+        let is_stuck = run.conflict.is_some() && !run.has_gone_back();
+        let state = if has_loaded || is_stuck { ReportState::Failed } else { ReportState::Refused };
+        let has_failed_to_load = has_loaded && failure.failed_command().is_some() && failure.failed_check().is_none();
+        let message = format!("{}; {}", failure.message, account_of_rollback(run));
+        let refusal =
+            Refusal { state, ..Failure { message, steps: run.reports.clone(), stated: failure.stated }.into() };
+        if has_failed_to_load {
+            self.memory.failed_plans.remember(&refusal, &self.attempt.tried);
+        }
+        refusal
+    }
+
+    fn add_refusal(&mut self, refusal: Refusal, rollback: &Run, seen: &Observed) {
+        let restored = rollback.transition.tree.clone().filter(|_| rollback.conflict.is_none());
+        let tried = std::mem::take(&mut self.attempt.tried).into_iter().map(|tried| tried.service.name.clone());
+        self.pursuit().add_refusal(refusal, tried, restored.unwrap_or_else(|| seen.tree.clone()));
+    }
+
+    fn end_return(&mut self, run: Run, seen: &Observed) -> Action {
         let returning = self.ledger.way_back.returning().expect("a return lasts until here").clone();
-        let problems: String = running.problems.iter().map(|problem| format!(", and {problem}")).collect();
-        let detail = format!("{}; this node went back by itself{problems}", returning.failure.message);
-        let mut steps = running.steps;
+        let problems: String = run.problems.iter().map(|problem| format!(", and {problem}")).collect();
+        let message = format!("{}; this node went back by itself{problems}", returning.failure.message);
+        let mut failure = Failure { message, steps: run.reports, stated: returning.failure.stated.clone() };
         if returning.rejects.is_none() || returning.is_unrecorded() {
-            steps.push(Fact::Failure(FailureCause::WentBack.into()).into());
+            failure.stated = Some(FailureCause::WentBack.into());
         }
         // The journal has left the files of later updates, although the record may no longer name their revisions.
         let has_later_files = !returning.entry.after().runs_like(&self.ledger.accepted());
         self.is_install_due |= returning.rejects.is_none() || has_later_files;
 
         let record = &mut self.ledger.record;
-        record.accept(returning.plan());
+        record.accept(returning.revisions());
         let about = returning.rejects.clone().unwrap_or_else(|| target_at(record.applied_serial, &returning.left));
         record.rejected = returning.rejects.map(|target| RejectedTarget {
             repos: target.repos,
             is_transient: false,
             left_at: seen.tree.clone(),
         });
-        self.ledger.conclude(&about, ReportState::Failed, detail, steps);
+        self.ledger.conclude(&about, ReportState::Failed, failure);
         self.ledger.way_back.end_return();
-        self.settle(Ending::Rejected)
+        self.settle(Settled::Rejected, seen)
     }
 
     /// What the last report says about the rejected target stays true, whatever has become of the repair.
-    fn end_repair(&mut self, ending: Ending) -> Action {
-        self.ledger.record.pending = None;
+    fn end_repair(&mut self, settled: Settled, seen: &Observed) -> Action {
+        self.ledger.end_update();
         self.attempt.is_repairing = false;
         self.is_install_due = false;
-        self.settle(ending)
+        self.settle(settled, seen)
     }
 
     /// The update or repair that follows reports a failure.
-    fn end_restore(&mut self, running: &Running, end: End) -> Action {
+    fn end_restore(&mut self, run: &Run, end: End, seen: &Observed) -> Action {
         let why = match end {
             End::Refused(Refusal { failure, .. }) | End::Failed(failure) => failure.message,
-            _ => running.problems.join("; "),
+            _ => run.problems.join("; "),
         };
         if !why.is_empty() {
             tracing::warn!(why, "a problem with the files that the reboot has removed");
         }
-        Action::Tidy
+        self.chore(Purpose::Chore, self.tidying(), seen)
+    }
+}
+
+fn result_of_trial(run: Run, end: End) -> TrialResult {
+    match end {
+        End::Refused(refusal) => TrialResult::Refused(refusal.failure.message),
+        End::Reached if !run.problems.is_empty() => TrialResult::Refused(run.problems.join("; ")),
+        End::Reached => TrialResult::Accepted(run.affected.iter().map(|one| one.service.name.clone()).collect()),
+        _ => TrialResult::Interrupted,
     }
 }
 
 /// Says what a rollback has achieved.
-fn account_of_rollback(running: &Running) -> String {
+fn account_of_rollback(run: &Run) -> String {
     let files = "the installed files from before are back";
-    let back = match &running.switched.conflict {
-        Some(conflict) if running.switched.has_restored => {
-            format!("{files}; the working copy cannot go back: {conflict}")
-        }
+    let back = match &run.conflict {
+        Some(conflict) if run.has_restored => format!("{files}; the working copy cannot go back: {conflict}"),
         Some(conflict) => format!("cannot go back: {conflict}"),
-        None if running.has_earlier_revision() => "the revision before is back".to_owned(),
-        None if running.switched.has_restored => files.to_owned(),
+        None if run.has_earlier_revision() => "the revision before is back".to_owned(),
+        None if run.has_restored => files.to_owned(),
         None => "there is no earlier revision to go back to".to_owned(),
     };
-    let problems: String = running.problems.iter().map(|problem| format!(", and {problem}")).collect();
+    let problems: String = run.problems.iter().map(|problem| format!(", and {problem}")).collect();
     format!("{back}{problems}")
 }

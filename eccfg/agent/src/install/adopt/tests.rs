@@ -6,7 +6,8 @@ use cluster_documents::schema::agent::Install;
 use cluster_documents::schema::values::FileMode;
 
 use super::*;
-use crate::install::wanted::{OwnKeys, wanted_files};
+use crate::install::OwnKeys;
+use crate::install::tests::wanted_files;
 
 /// Debian's `sites-enabled` has absolute ones, which the gate refuses.
 #[test]
@@ -43,11 +44,11 @@ fn only_given_files_of_shared_directories_are_found() {
         whole: false,
         local: Vec::new(),
     };
-    let target = Target { service: "app".into(), install, own: OwnKeys::default() };
+    let target = InstallEntry { service: "app".into(), install, own: OwnKeys::default() };
     let files = MemoryFiles::from_texts([("default/app/app.conf", "old")]);
-    let wanted = wanted_files(&files, "n1", None, std::slice::from_ref(&target)).unwrap();
+    let wanted = wanted_files(&files, std::slice::from_ref(&target)).unwrap();
     let selection = &after_edits(&wanted, &[&format!("{to}/app.conf")]);
-    let mut search = Search { target: &target, wanted: &wanted, selection, is_shared: true, found: Found::default() };
+    let mut search = Search { entry: &target, wanted: &wanted, selection, is_shared: true, found: Found::default() };
     search.walk(&to, true).unwrap();
     let found: Vec<&str> = search.found.files.iter().map(|file| file.layer.as_str()).collect();
     assert_eq!(found, ["default/app/app.conf"]);
@@ -65,11 +66,11 @@ fn deleted_files_of_other_directories_stay() {
             whole: false,
             local: Vec::new(),
         };
-        Target { service: "app".into(), install, own: OwnKeys::default() }
+        InstallEntry { service: "app".into(), install, own: OwnKeys::default() }
     };
     let targets = [target("/nonexistent/a"), target("/nonexistent/b")];
     let files = MemoryFiles::from_texts([("default/app/conf", "old")]);
-    let wanted = wanted_files(&files, "n1", None, &targets).unwrap();
+    let wanted = wanted_files(&files, &targets).unwrap();
     let edited = after_edits(&wanted, &["/nonexistent/a/conf", "/nonexistent/b/conf"]);
     let expected = DeletedFile { path: "/nonexistent/a/conf".into(), layer: "default/app/conf".into() };
     assert_eq!(deleted(&edited, &targets[..1], &wanted), [expected]);
@@ -111,7 +112,7 @@ fn only_public_differences_are_found() {
         whole: false,
         local: Vec::new(),
     };
-    let target = Target { service: "app".into(), install, own: OwnKeys::default() };
+    let target = InstallEntry { service: "app".into(), install, own: OwnKeys::default() };
     let files = MemoryFiles::from_texts([
         ("default/app/same", "same"),
         ("n1/app/edited", "old"),
@@ -119,7 +120,7 @@ fn only_public_differences_are_found() {
         ("default/app/older", "newer"),
         ("default/app/rendered.j2", "{{ node.name }}"),
     ]);
-    let wanted = wanted_files(&files, "n1", None, std::slice::from_ref(&target)).unwrap();
+    let wanted = wanted_files(&files, std::slice::from_ref(&target)).unwrap();
     let mut selection = after_edits(&wanted, &[&format!("{to}/edited"), &format!("{to}/rendered")]);
     selection.known.as_mut().unwrap().installed.remove(&format!("{to}/packaged"));
     let found = find(&target, &wanted, &selection).unwrap().unwrap();

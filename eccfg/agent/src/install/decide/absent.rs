@@ -3,21 +3,22 @@
 //! Such a file is saved and removed whenever it is found. It counts as the machine's former file, so a revert
 //! of the rule brings it back.
 
+use eccfg_agent_core::InstallEntry;
+
 use super::super::access;
 use super::super::inventory::AbsentFile;
-use super::super::plan::Refusal;
-use super::super::wanted::Target;
+use super::super::plan::NotInstallable;
 use super::{Decision, Facts};
 
 impl<'a> Facts<'a> {
-    fn target_of_absent(self, path: &str, file: &AbsentFile) -> Option<&'a Target> {
-        self.targets.iter().find(|target| file.belongs_to(target) && target.install.covers(path))
+    fn entry_of_absent(self, path: &str, file: &AbsentFile) -> Option<&'a InstallEntry> {
+        self.entries.iter().find(|entry| file.belongs_to(entry) && entry.install.covers(path))
     }
 }
 
 impl Decision<'_> {
     /// Follows the removal of the installed files that leave.
-    pub(super) fn keep_absent(&mut self) -> Result<(), Refusal> {
+    pub(super) fn keep_absent(&mut self) -> Result<(), NotInstallable> {
         let Facts { wanted, inventory, .. } = self.facts;
         for (path, file) in inventory.absent.iter().filter(|(path, _)| !wanted.absent.contains_key(*path)) {
             if wanted.covers(path) {
@@ -29,13 +30,13 @@ impl Decision<'_> {
         wanted.absent.iter().try_for_each(|(path, file)| self.keep_away(path, file))
     }
 
-    fn keep_away(&mut self, path: &str, file: &AbsentFile) -> Result<(), Refusal> {
-        let Some(target) = self.facts.target_of_absent(path, file) else { return Ok(()) };
+    fn keep_away(&mut self, path: &str, file: &AbsentFile) -> Result<(), NotInstallable> {
+        let Some(entry) = self.facts.entry_of_absent(path, file) else { return Ok(()) };
         let accepted = self.facts.inventory.absent.get(path);
         if accepted != Some(file) {
             self.plan.earlier.absent.extend(accepted.map(|file| (path.to_owned(), file.clone())));
             self.plan.inventory.absent.insert(path.to_owned(), file.clone());
-            self.note(target, path);
+            self.note(entry, path);
         }
         if self.facts.inventory.files.contains_key(path) {
             return Ok(());
@@ -47,7 +48,7 @@ impl Decision<'_> {
         };
         if there.is_some() {
             self.set_former(path, there.as_ref());
-            self.change(target, path, there, None, true);
+            self.change(entry, path, there, None, true);
         }
         Ok(())
     }
@@ -55,11 +56,11 @@ impl Decision<'_> {
     /// The rule has gone.
     fn release(&mut self, path: &str, file: &AbsentFile) {
         self.plan.earlier.absent.insert(path.to_owned(), file.clone());
-        let Some(target) = self.facts.target_of_absent(path, file) else { return };
-        self.note(target, path);
+        let Some(entry) = self.facts.entry_of_absent(path, file) else { return };
+        self.note(entry, path);
         let is_free = !self.facts.wanted.files.contains_key(path) && matches!(access::state(path), Ok(None));
         if let Some(former) = self.returning(path).filter(|_| is_free && self.facts.undone.covers(path)) {
-            self.restore(target, path, None, former, false);
+            self.restore(entry, path, None, former, false);
         }
     }
 }

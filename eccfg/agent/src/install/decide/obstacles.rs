@@ -6,23 +6,24 @@
 
 use std::collections::BTreeMap;
 
+use eccfg_agent_core::InstallEntry;
 use rustix::fs::{self, FileType};
 
 use super::Decision;
 use crate::install::access::{self, AccessError, FileState, Kind, NewDirectory};
 use crate::install::change::is_within;
 use crate::install::inventory::{Displaced, above, below};
-use crate::install::plan::Refusal;
-use crate::install::wanted::{Permissions, Target};
+use crate::install::plan::NotInstallable;
+use crate::install::wanted::Permissions;
 
 impl<'a> Decision<'a> {
     /// Plans the removal of what keeps a file from being written at a path. Returns the file that is there itself.
     pub(super) fn make_way(
         &mut self,
-        target: &'a Target,
+        entry: &'a InstallEntry,
         path: &str,
         is_forced: bool,
-    ) -> Result<Option<FileState>, Refusal> {
+    ) -> Result<Option<FileState>, NotInstallable> {
         let obstacle = match access::state(path) {
             Err(error) if error.is_obstacle() => error,
             there => return Ok(there?),
@@ -31,15 +32,15 @@ impl<'a> Decision<'a> {
         if above(path).any(|directory| self.removed.contains(directory) || self.edited.contains_key(directory)) {
             return Ok(None);
         }
-        let to = &target.install.to;
+        let to = &entry.install.to;
         let mut inside = above(path).filter(|directory| directory.len() > to.len());
         let file_above = inside.find_map(|directory| Some((directory, access::state(directory).ok()??)));
         match file_above {
             Some((directory, state)) if is_forced || matches!(state.kind, Kind::File { .. }) => {
-                self.change(target, directory, Some(state), None, true);
+                self.change(entry, directory, Some(state), None, true);
             }
             None if matches!(access::directory(path), Ok(Some(_))) && (is_forced || self.is_own_directory(path)) => {
-                self.clear(target, path, path, is_forced)?;
+                self.clear(entry, path, path, is_forced)?;
             }
             _ => return Err(obstacle.into()),
         }
@@ -52,7 +53,13 @@ impl<'a> Decision<'a> {
     }
 
     /// Plans the removal of a directory at or below the path of a new file.
-    fn clear(&mut self, target: &'a Target, file: &str, path: &str, is_forced: bool) -> Result<(), Refusal> {
+    fn clear(
+        &mut self,
+        entry: &'a InstallEntry,
+        file: &str,
+        path: &str,
+        is_forced: bool,
+    ) -> Result<(), NotInstallable> {
         let Some(directory) = access::directory(path)? else { return Ok(()) };
         let stat = fs::fstat(&directory).map_err(AccessError::io("read", path))?;
         let old =
@@ -61,14 +68,14 @@ impl<'a> Decision<'a> {
         for (name, kind) in access::entries(directory).map_err(AccessError::io("read", path))? {
             let inner = format!("{path}/{}", name.to_string_lossy());
             if kind == FileType::Directory {
-                self.clear(target, file, &inner, is_forced)?;
+                self.clear(entry, file, &inner, is_forced)?;
             } else if self.removed.contains(&inner) || self.edited.contains_key(&inner) {
                 continue;
             } else if is_forced {
                 let there = access::state(&inner)?;
-                self.change(target, &inner, there, None, true);
+                self.change(entry, &inner, there, None, true);
             } else {
-                return Err(Refusal::Occupied { path: file.to_owned(), other: inner });
+                return Err(NotInstallable::Occupied { path: file.to_owned(), other: inner });
             }
         }
         Ok(())
@@ -92,13 +99,13 @@ impl<'a> Decision<'a> {
     }
 
     /// The directories that have to be created for the new files, outermost first.
-    pub(super) fn missing_directories(&self) -> Result<Vec<NewDirectory>, Refusal> {
+    pub(super) fn missing_directories(&self) -> Result<Vec<NewDirectory>, NotInstallable> {
         let is_missing = |directory: &str| -> Result<bool, AccessError> {
             let is_replaced = above(directory).chain([directory]).any(|path| self.removed.contains(path));
             Ok(is_replaced || access::directory(directory)?.is_none())
         };
         let mut missing: BTreeMap<&str, NewDirectory> = BTreeMap::new();
-        for (path, target) in &self.written {
+        for (path, entry) in &self.written {
             for directory in above(path).rev() {
                 if missing.contains_key(directory) || !is_missing(directory)? {
                     break;
@@ -107,9 +114,9 @@ impl<'a> Decision<'a> {
                     missing.insert(directory, displaced.directory.clone());
                     continue;
                 }
-                let permissions = Permissions::of(target)?;
-                // What is above the target's own directory belongs to the machine.
-                let (uid, gid, mode) = match is_within(directory, &target.install.to) {
+                let permissions = Permissions::of(entry)?;
+                // What is above the entry's own directory belongs to the machine.
+                let (uid, gid, mode) = match is_within(directory, &entry.install.to) {
                     true => (permissions.uid, permissions.gid, permissions.directory_mode()),
                     false => (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw(), 0o755),
                 };

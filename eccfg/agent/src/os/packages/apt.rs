@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::run::{Ran, query};
-use super::{Database, Effects, Manager, Mode};
+use super::{Database, Manager, Mode, Simulation};
 use crate::recipe_steps::run_program;
 
 const INSTALL: &str = "apt-get install --quiet --yes -oAPT::Cmd::Pattern-Only=true \
@@ -73,20 +73,20 @@ impl Manager for Apt {
         format!("{INSTALL} --allow-downgrades {option} -- {}", packages.join(" "))
     }
 
-    fn read_simulation(&self, ran: &Ran) -> Option<Effects> {
-        let mut effects = Effects::default();
+    fn read_simulation(&self, ran: &Ran) -> Option<Simulation> {
+        let mut simulation = Simulation::default();
         for line in ran.output.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
-                ["Remv" | "Purg", name, ..] => effects.removed.extend([name.to_owned()]),
+                ["Remv" | "Purg", name, ..] => simulation.removed.extend([name.to_owned()]),
                 // The installed version stands in brackets, the new one in parentheses.
                 ["Inst", name, old, new, ..] if old.starts_with('[') => {
                     let is_other = old.trim_matches(['[', ']']) != new.trim_start_matches('(');
-                    effects.changed.extend(is_other.then(|| name.to_owned()));
+                    simulation.changed.extend(is_other.then(|| name.to_owned()));
                 }
                 _ => {}
             }
         }
-        ran.is_success().then_some(effects)
+        ran.is_success().then_some(simulation)
     }
 
     fn is_busy(&self, line: &str) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cluster_documents::schema::prerequisites::Package;
 
 use super::run::{Ran, query};
-use super::{Database, Effects, Manager, Mode};
+use super::{Database, Manager, Mode, Simulation};
 
 const DNF: &str = "dnf --setopt=exit_on_lock=True --setopt=clean_requirements_on_remove=False";
 
@@ -76,8 +76,8 @@ impl Manager for Dnf {
         line
     }
 
-    fn read_simulation(&self, ran: &Ran) -> Option<Effects> {
-        let mut effects = Effects::default();
+    fn read_simulation(&self, ran: &Ran) -> Option<Simulation> {
+        let mut simulation = Simulation::default();
         let mut heading = "";
         for line in ran.output.lines() {
             let mut words = line.split_whitespace();
@@ -89,17 +89,17 @@ impl Manager for Dnf {
             // A row that is too long goes on in a line with more blanks.
             let is_row = !line.starts_with("  ");
             match heading {
-                "Removing" if is_row => effects.removed.extend([first.to_owned()]),
-                "Upgrading" | "Downgrading" if is_row => effects.changed.extend([first.to_owned()]),
+                "Removing" if is_row => simulation.removed.extend([first.to_owned()]),
+                "Upgrading" | "Downgrading" if is_row => simulation.changed.extend([first.to_owned()]),
                 // An obsolete package is named as NAME.ARCH, and from dnf 5 on as NAME.
                 "Installing" if first == "replacing" => {
                     let name = words.next().map(|word| word.rsplit_once('.').map_or(word, |(name, _)| name));
-                    effects.removed.extend(name.map(str::to_owned));
+                    simulation.removed.extend(name.map(str::to_owned));
                 }
                 _ => {}
             }
         }
-        (ran.is_success() || ran.output.contains("Operation aborted")).then_some(effects)
+        (ran.is_success() || ran.output.contains("Operation aborted")).then_some(simulation)
     }
 
     fn is_busy(&self, line: &str) -> bool {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use cluster_api::NOT_FOUND_STATUS;
 use cluster_documents::recipes::system;
 use cluster_documents::schema::prerequisites::Package;
+use eccfg_agent_core::work::prerequisites::Order;
 
 use self::run::Ran;
 use super::{Obstacle, has_program};
@@ -37,7 +38,7 @@ pub(crate) trait Manager: Sync {
     fn repairing(&self, database: &Database) -> Vec<String>;
     fn installing(&self, packages: &[String], mode: Mode) -> String;
     /// `None` if the simulation has found no way.
-    fn read_simulation(&self, ran: &Ran) -> Option<Effects>;
+    fn read_simulation(&self, ran: &Ran) -> Option<Simulation>;
     fn is_busy(&self, line: &str) -> bool;
     /// Whether a line of output says that a source cannot be reached.
     fn is_unreachable(&self, line: &str) -> bool;
@@ -67,22 +68,16 @@ pub(crate) struct Database {
 
 /// What an installation does to installed packages.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Effects {
+pub(crate) struct Simulation {
     pub(crate) removed: BTreeSet<String>,
     /// They get another version.
     changed: BTreeSet<String>,
 }
 
 /// One installation.
-#[derive(Clone, Default)]
-pub(crate) struct Order {
-    /// `NAME` or `NAME=VERSION`. None of them is installed so.
-    pub(crate) packages: Vec<String>,
-    pub(crate) removable: BTreeSet<String>,
-    /// The packages that must keep their versions, unless they are among `packages`.
-    pub(crate) fixed: BTreeSet<String>,
-    /// The lists may lack a source.
-    pub(crate) refreshes: bool,
+#[derive(Clone)]
+pub(crate) struct Transaction {
+    pub(crate) order: Order,
     /// For each command.
     pub(crate) timeout: Duration,
 }
@@ -109,16 +104,6 @@ impl Database {
     }
 }
 
-/// Returns the entries for which no version is installed.
-pub(crate) fn missing(entries: &[String]) -> Vec<String> {
-    if entries.is_empty() {
-        return Vec::new();
-    }
-    let manager = manager();
-    let database = manager.database();
-    entries.iter().filter(|entry| !database.has(Package::of(entry).name, manager)).cloned().collect()
-}
-
 /// Fails while an installation runs, even one that only downloads so far. It may be that of an agent which has ended.
 pub(crate) fn must_be_idle(timeout: Duration) -> Result<(), Obstacle> {
     run_unless_busy(manager(), &manager().installing(&[], Mode::Install), timeout).map(drop)
@@ -139,14 +124,14 @@ pub(crate) fn repair(timeout: Duration) -> Result<(), Obstacle> {
     Ok(())
 }
 
-impl Order {
+impl Transaction {
     /// Returns what the installation would do, unless it must not happen.
-    pub(crate) fn simulate(&self) -> Result<Effects, Obstacle> {
+    pub(crate) fn simulate(&self) -> Result<Simulation, Obstacle> {
         let manager = manager();
-        let line = manager.installing(&self.packages, Mode::Simulate);
-        let mut refreshed = self.refreshes.then(|| self.run(&manager.refreshing())).transpose()?;
-        if self.packages.is_empty() {
-            return self.judge_sources(refreshed).map(|()| Effects::default());
+        let line = manager.installing(&self.order.packages, Mode::Simulate);
+        let mut refreshed = self.order.refreshes.then(|| self.run(&manager.refreshing())).transpose()?;
+        if self.order.packages.is_empty() {
+            return self.judge_sources(refreshed).map(|()| Simulation::default());
         }
         let mut ran = self.run(&line)?;
         // A new machine has no lists.
@@ -155,25 +140,25 @@ impl Order {
             ran = self.run(&line)?;
         }
         match manager.read_simulation(&ran) {
-            Some(effects) => self.refuse_harm(&effects).map(|()| effects),
+            Some(simulation) => self.refuse_harm(&simulation).map(|()| simulation),
             None => Err(self.explain(&ran, refreshed.as_ref(), &manager.database().unfinished)),
         }
     }
 
-    /// `effects` are those of the simulation.
-    pub(crate) fn install(&self, effects: &Effects) -> Result<(), Obstacle> {
+    /// `replaces`: the simulation has shown removals.
+    pub(crate) fn install(&self, replaces: bool) -> Result<(), Obstacle> {
         let manager = manager();
         let broken_before = manager.database().unfinished;
-        let mode = if effects.removed.is_empty() { Mode::Install } else { Mode::Replace };
-        let line = manager.installing(&self.packages, mode);
+        let mode = if replaces { Mode::Replace } else { Mode::Install };
+        let line = manager.installing(&self.order.packages, mode);
         let mut ran = self.run(&line)?;
         // Old lists name files that have left the mirror.
         if !ran.is_success() && unreachable(manager, &ran).is_some() {
-            Order { refreshes: true, ..self.clone() }.simulate()?;
+            Self { order: Order { refreshes: true, ..self.order.clone() }, timeout: self.timeout }.simulate()?;
             ran = self.run(&line)?;
         }
         let after = manager.database();
-        if self.packages.iter().all(|entry| after.has(entry, manager)) {
+        if self.order.packages.iter().all(|entry| after.has(entry, manager)) {
             return Ok(());
         }
         let is_own = |name: &&String| !broken_before.contains(*name) || self.names().contains(name.as_str());
@@ -183,7 +168,7 @@ impl Order {
         }
         let why = format!(
             "installing {} has left {} unfinished: {}",
-            self.packages.join(" "),
+            self.order.packages.join(" "),
             own.join(", "),
             self.reason(&ran)
         );
@@ -200,23 +185,24 @@ impl Order {
         }
     }
 
-    fn refuse_harm(&self, effects: &Effects) -> Result<(), Obstacle> {
+    fn refuse_harm(&self, simulation: &Simulation) -> Result<(), Obstacle> {
         let mut harms: Vec<String> =
-            effects.removed.difference(&self.removable).map(|name| format!("remove {name}")).collect();
+            simulation.removed.difference(&self.order.removable).map(|name| format!("remove {name}")).collect();
         let hint = if harms.is_empty() { "" } else { "; `replaces` can allow a removal" };
-        let upgraded = effects.changed.intersection(&self.fixed).filter(|name| !self.names().contains(name.as_str()));
+        let upgraded =
+            simulation.changed.intersection(&self.order.fixed).filter(|name| !self.names().contains(name.as_str()));
         harms.extend(upgraded.map(|name| format!("upgrade {name}")));
         if harms.is_empty() {
             return Ok(());
         }
-        Err(Obstacle::refused(format!("installing {} would {}{hint}", self.packages.join(" "), harms.join(", "))))
+        Err(Obstacle::refused(format!("installing {} would {}{hint}", self.order.packages.join(" "), harms.join(", "))))
     }
 
     /// Decides whose fault a failure is. `broken` are the packages that were unfinished before.
     fn explain(&self, ran: &Ran, refreshed: Option<&Ran>, broken: &BTreeSet<String>) -> Obstacle {
         let manager = manager();
         if ran.status == Some(NOT_FOUND_STATUS) {
-            let names = self.packages.join(" ");
+            let names = self.order.packages.join(" ");
             return Obstacle::refused(format!("this system has neither apt nor dnf; install {names} on it"));
         }
         let mut why = self.reason(ran);
@@ -249,7 +235,7 @@ impl Order {
     }
 
     fn names(&self) -> BTreeSet<&str> {
-        self.packages.iter().map(|entry| Package::of(entry).name).collect()
+        self.order.packages.iter().map(|entry| Package::of(entry).name).collect()
     }
 
     fn run(&self, line: &str) -> Result<Ran, Obstacle> {

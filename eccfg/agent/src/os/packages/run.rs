@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::mask;
+use crate::output::shown_output;
 use crate::recipe_steps::attempt_program;
-use crate::services::step::shown_output;
 
 const ENVIRONMENT: [(&str, &str); 6] = [
     ("SYSTEMD_OFFLINE", "1"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::change::{Change, is_drop_in_of, template_of, type_of};
-use crate::services::systemd::Unit;
+use crate::unit::Unit;
 
 /// Their restart would end logins, or this update. They go on until the next boot.
 const SPARED: [&str; 8] = [

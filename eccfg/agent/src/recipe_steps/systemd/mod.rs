@@ -16,7 +16,7 @@ pub(super) use check::check;
 use super::error::{Result, fail_on};
 use super::machine::program::{run, systemctl};
 use super::step::{Kind, Step};
-use crate::services::systemd::Unit;
+use crate::unit::Unit;
 use change::{Change, DIRECTORY};
 
 const PROPERTIES: &str = "--property=Id,Names,Type,RemainAfterExit,LoadState,ActiveState,SubState,FragmentPath,\

@@ -1,0 +1,190 @@
+//! What the agent has done to the machine beside its files, and may have to undo. The driver keeps it in `managed.json`.
+//!
+//! Without it, the services are installed as if for the first time. Unknown fields are ignored.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::plan::is_same_unit;
+use crate::{Heads, MachinePath, Plan, Service};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Footprint {
+    /// The accepted revisions were accepted with their `services.toml`.
+    pub(crate) is_active: bool,
+    /// The revisions that the servers have cleared last.
+    pub(crate) cleared: Heads,
+    /// The servers judge all later commits with this node's services.
+    pub(crate) is_final: bool,
+    /// The services of `agent.toml`.
+    local: BTreeSet<String>,
+    /// The last update that has begun withdraws these services.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) withdrawn: Vec<String>,
+    /// Those of them that it retires.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) retired: Vec<String>,
+    /// A released agent has begun it, and it withdraws any service that leaves.
+    pub(crate) withdraws: bool,
+    pub(crate) has_sent_facts: bool,
+    pub(crate) units: BTreeMap<String, ClaimedUnit>,
+    /// The daemons that were enabled once.
+    pub(crate) daemons: BTreeSet<String>,
+    /// Why the node last had to own no virtual address.
+    #[serde(rename = "hold")]
+    pub(crate) unready: Unready,
+    /// The services whose first installation was accepted, and not taken back since. Also those that were only forgotten.
+    pub(crate) settled: BTreeSet<String>,
+    pub(crate) sources: BTreeMap<MachinePath, Source>,
+    /// The services that have a file in `/etc/tmpfiles.d`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) tmpfiles: BTreeSet<String>,
+    /// An installation of packages that has begun.
+    pub(crate) installation: Option<Installation>,
+    /// By package: the units that its installation has enabled. They start with a service that names the package.
+    pub(crate) brought: BTreeMap<String, BTreeSet<String>>,
+    /// The services whose units may still run a former version of their packages.
+    pub(crate) upgraded: BTreeSet<String>,
+    /// The packages that the last installation has left unfinished.
+    pub(crate) broken: BTreeSet<String>,
+    /// By service.
+    pub(crate) replacements: BTreeMap<String, Replacement>,
+    /// By unit.
+    pub(crate) displaced: BTreeMap<String, Displaced>,
+    /// By service: those that the agent has added.
+    pub(crate) memberships: BTreeMap<String, BTreeSet<Membership>>,
+    /// The units of forgotten services that had files with secrets.
+    pub(crate) abandoned: BTreeMap<String, Vec<String>>,
+}
+
+/// A file of `sources` as the agent has written it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Source {
+    pub(crate) service: String,
+    pub(crate) sha256: String,
+}
+
+/// The machine before an installation of packages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Installation {
+    pub service: String,
+    /// The units that a boot starts.
+    pub enabled: BTreeSet<String>,
+    /// By package.
+    pub versions: BTreeMap<String, String>,
+}
+
+/// The packages that have given way to a service, and those that have come instead.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Replacement {
+    pub(crate) removed: BTreeSet<String>,
+    pub(crate) added: BTreeSet<String>,
+}
+
+/// A unit of the machine that a service replaces.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Displaced {
+    pub(crate) service: String,
+    pub(crate) was_running: bool,
+    pub(crate) was_enabled: bool,
+    /// From then on the unit is the operator's.
+    pub(crate) is_stopped: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Membership {
+    pub(crate) user: String,
+    pub(crate) group: String,
+}
+
+/// What the agent has done to a unit, from its service's first installation on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClaimedUnit {
+    pub(crate) service: String,
+    pub(crate) was_running: bool,
+    /// The agent enables it, or has done so.
+    pub(crate) enables: bool,
+    /// The first installation was accepted. From then on the unit is the operator's.
+    pub(crate) is_settled: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Unready {
+    #[default]
+    New,
+    /// The machine before it had these services.
+    Replaced(Vec<String>),
+    /// A revert has stopped this service.
+    Withdrawn(String),
+}
+
+impl Footprint {
+    /// Notes the services of the machine that this one replaces, if there was one.
+    pub fn note_predecessor(&mut self, services: Vec<String>) {
+        self.unready = if services.is_empty() { Unready::New } else { Unready::Replaced(services) };
+    }
+
+    /// Prepares for another subcluster, if `rename` finds revisions of a former one. The new one has neither judged its
+    /// commits with this node's services, nor has it the node's facts.
+    pub fn follow_move(&mut self, rename: impl FnOnce(&mut Heads) -> bool) {
+        if rename(&mut self.cleared) {
+            self.is_final = false;
+            self.has_sent_facts = false;
+        }
+    }
+
+    /// No commit was judged for a service while the machine was not managed, or had its own of that name.
+    pub(crate) fn configure(&mut self, is_managed: bool, local: BTreeSet<String>) {
+        if !is_managed || !self.local.is_subset(&local) {
+            self.cleared.clear();
+            self.is_final = false;
+        }
+        self.is_active &= is_managed;
+        self.local = if is_managed { local } else { BTreeSet::new() };
+    }
+
+    /// The services have accepted these revisions in an update.
+    pub(crate) fn accept(&mut self, revisions: &Heads) {
+        self.is_active |= !revisions.is_empty() && self.cleared == *revisions;
+    }
+
+    /// Whether the commands of `services.toml` at these revisions may run.
+    pub(crate) fn is_cleared(&self, revisions: &Heads) -> bool {
+        self.is_active || self.cleared == *revisions
+    }
+
+    /// Whether a service has left the plan, and stays on the machine as it is.
+    pub(crate) fn is_kept(&self, service: &str, plan: &Plan) -> bool {
+        let is_in_plan = plan.get(service).is_some_and(|service| service.is_managed() && !service.is_idle);
+        !is_in_plan && self.settled.contains(service)
+    }
+
+    /// Returns the units of a service, and those that the packages which it names have brought.
+    pub(crate) fn units_of(&self, service: &Service) -> Vec<String> {
+        let mut units = service.units.clone();
+        for unit in service.package_names().filter_map(|package| self.brought.get(package)).flatten() {
+            if !units.iter().any(|known| is_same_unit(known, unit)) {
+                units.push(unit.clone());
+            }
+        }
+        units
+    }
+
+    /// Returns the running services that have a unit. An entry of `agent.toml` has those that it reloads.
+    pub(crate) fn users_of(&self, unit: &str, plan: &Plan) -> Vec<String> {
+        let mut users = Vec::new();
+        for service in plan.running() {
+            let units = if service.is_managed() { self.units_of(service) } else { service.reloaded_units.clone() };
+            if units.iter().any(|own| is_same_unit(own, unit)) {
+                users.push(service.name.clone());
+            }
+        }
+        users
+    }
+
+    pub(crate) fn needs_unit(&self, unit: &str, plan: &Plan) -> bool {
+        !self.users_of(unit, plan).is_empty()
+    }
+}

@@ -1,0 +1,98 @@
+//! Which revisions each service of a node runs, or is going to run.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_api::changes::WORKING_COPY;
+use cluster_api::report::{HeldService, Partial};
+use cluster_api::{Head, Target};
+use serde::{Deserialize, Serialize};
+
+/// Revision and commit by repository.
+pub type Heads = BTreeMap<String, Head>;
+
+/// Revision numbers by repository.
+pub type Revisions = BTreeMap<String, u64>;
+
+/// The revisions that the files of a node come from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeRevisions {
+    /// Those of all services that are not held. Empty on a new node.
+    pub revisions: Heads,
+    /// The services that stay behind, by name. The working copy is among them as [`WORKING_COPY`].
+    pub held: BTreeMap<String, HeldService>,
+}
+
+impl NodeRevisions {
+    /// Lets all services run the same revisions.
+    pub fn whole(revisions: Heads) -> Self {
+        Self { revisions, held: BTreeMap::new() }
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// Whether the node has never accepted anything.
+    pub fn is_empty(&self) -> bool {
+        self.revisions.is_empty()
+    }
+
+    /// Whether it is an interim on the way to its revisions: services wait for one that has not failed.
+    pub fn is_interim(&self) -> bool {
+        self.held.values().filter_map(|held| held.behind.as_ref()).any(|cause| !self.held.contains_key(cause))
+    }
+
+    /// Returns the revisions of a service. They are empty if it was never installed.
+    pub fn of(&self, service: &str) -> &Heads {
+        self.held.get(service).map_or(&self.revisions, |held| &held.runs)
+    }
+
+    /// Returns the revisions of the working copy.
+    pub fn tree(&self) -> &Heads {
+        self.of(WORKING_COPY)
+    }
+
+    /// Returns each set of revisions that something runs, once.
+    pub fn distinct(&self) -> Vec<&Heads> {
+        let mut found: Vec<&Heads> = Vec::new();
+        for heads in [&self.revisions].into_iter().chain(self.held.values().map(|held| &held.runs)) {
+            if !heads.is_empty() && !found.contains(&heads) {
+                found.push(heads);
+            }
+        }
+        found
+    }
+
+    /// Returns the revisions before and after, for each service that either side holds and for all others.
+    pub(crate) fn moves_to<'a>(&'a self, other: &'a Self) -> Vec<(&'a Heads, &'a Heads)> {
+        let names: BTreeSet<&String> = self.held.keys().chain(other.held.keys()).collect();
+        let mut moves = vec![(&self.revisions, &other.revisions)];
+        moves.extend(names.into_iter().map(|name| (self.of(name), other.of(name))));
+        moves
+    }
+
+    /// Whether every service runs the same revisions on both sides.
+    pub(crate) fn runs_like(&self, other: &Self) -> bool {
+        self.moves_to(other).iter().all(|(before, after)| before == after)
+    }
+
+    /// Returns what a report says about revisions that are not whole. Nothing has failed in an interim.
+    pub fn partial(&self) -> Option<Partial> {
+        (!self.is_whole() && !self.is_interim())
+            .then(|| Partial { revisions: self.revisions.clone(), held: self.held.clone() })
+    }
+}
+
+pub(crate) fn target_at(serial: u64, repos: &Heads) -> Target {
+    Target { serial, repos: repos.clone(), frozen: Vec::new() }
+}
+
+/// Returns the revision of one repository, or 0.
+pub(crate) fn revision_in(heads: &Heads, repo: &str) -> u64 {
+    heads.get(repo).map_or(0, |head| head.revision)
+}
+
+#[cfg(test)]
+pub(crate) fn heads(revision: u64) -> Heads {
+    Heads::from([("default".to_owned(), Head { revision, commit: format!("c{revision}") })])
+}

@@ -1,0 +1,237 @@
+//! The revisions of one repository, and what the servers say about them.
+//!
+//! | service | is special because |
+//! |---|---|
+//! | `a` | the machine runs it already, with a file of its own |
+//! | `b` | it has a set-up command |
+//! | `c` | it comes after `b` |
+//! | `d` | it comes and is retired. It has a package and a user, and replaces the package `old` |
+//! | `r` | it reads the working copy |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
+
+use cluster_api::Head;
+use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart};
+use cluster_api::spec::{DeclaredBy, DeclaredService};
+use cluster_documents::services::NodeServices;
+use cluster_documents::{MemoryFiles, SearchPath};
+
+use crate::work::queries::Removal;
+use crate::{Entry, Heads, InstallEntry, MachinePath, NodeRevisions, OwnKeys, Plan, Reverted, Service, TreePath};
+
+pub(super) const SERVICES: [&str; 5] = ["a", "b", "c", "d", "r"];
+pub(super) const REPO: &str = "default";
+
+const DOCUMENT: &str = "
+[service.a]
+install = [{ from = 'a', to = '/etc/a' }]
+[service.b]
+install = [{ from = 'b', to = '/etc/b' }]
+setup = [{ run = ['role'], unless = ['false'] }]
+[service.c]
+install = [{ from = 'c', to = '/etc/c' }]
+after = ['b']
+[service.d]
+install = [{ from = 'd', to = '/etc/d' }]
+after = ['a']
+packages = ['d']
+replaces = ['old']
+users = [{ name = 'd', groups = ['adm'] }]
+[service.r]
+paths = ['default/r']
+reload = ['r']
+";
+
+/// The only file of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Text {
+    /// The revision that has written it.
+    pub(super) id: u64,
+    pub(super) flaw: Option<Flaw>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Flaw {
+    FailsCheck,
+    HangsCheck,
+    FailsVerify,
+    /// Its check fails while the file of `a` is older than this revision.
+    NeedsA(u64),
+}
+
+/// What a tree has for one service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Part {
+    pub(super) is_declared: bool,
+    pub(super) file: Option<Text>,
+    /// What its set-up command makes.
+    pub(super) role: u64,
+}
+
+#[derive(Clone)]
+pub(super) struct Revision {
+    pub(super) parts: BTreeMap<&'static str, Part>,
+    /// For a revert: the revision before the commit that it undoes.
+    pub(super) restores: Option<u64>,
+    plan: Arc<Plan>,
+}
+
+/// Revision 0 is empty.
+pub(super) struct History(Vec<Revision>);
+
+pub(super) fn heads(revision: u64) -> Heads {
+    Heads::from([(REPO.to_owned(), Head { revision, commit: String::new() })])
+}
+
+pub(super) fn number(heads: &Heads) -> u64 {
+    heads.get(REPO).map_or(0, |head| head.revision)
+}
+
+impl Part {
+    /// Returns the file that the node gets.
+    pub(super) fn planned(self) -> Option<Text> {
+        self.file.filter(|_| self.is_declared)
+    }
+}
+
+impl History {
+    pub(super) fn new() -> Self {
+        let parts = SERVICES.map(|name| (name, Part::default())).into();
+        Self(vec![Revision { parts, restores: None, plan: Arc::default() }])
+    }
+
+    pub(super) fn head(&self) -> u64 {
+        self.0.len() as u64 - 1
+    }
+
+    pub(super) fn at(&self, revision: u64) -> &Revision {
+        &self.0[revision as usize]
+    }
+
+    pub(super) fn part(&self, revision: u64, service: &str) -> Part {
+        self.at(revision).parts[service]
+    }
+
+    pub(super) fn commit(&mut self, changes: &[(&'static str, Part)], restores: Option<u64>) {
+        let mut parts = self.at(self.head()).parts.clone();
+        parts.extend(changes.iter().copied());
+        let declared = parts.iter().filter(|(_, part)| part.is_declared);
+        let plan = Arc::new(Plan::new(declared.map(|(name, part)| service(name, *part)).collect()));
+        self.0.push(Revision { parts, restores, plan });
+    }
+
+    /// Returns the services whose plans differ.
+    pub(super) fn changed(&self, before: u64, after: u64) -> Vec<&'static str> {
+        let planned = |revision, name| Some(self.part(revision, name)).filter(|part| part.is_declared);
+        SERVICES.into_iter().filter(|name| planned(before, name) != planned(after, name)).collect()
+    }
+
+    pub(super) fn plan(&self, revisions: &NodeRevisions) -> Arc<Plan> {
+        let mut plan = Arc::clone(&self.at(number(&revisions.revisions)).plan);
+        for (name, held) in &revisions.held {
+            plan = Arc::new(plan.with_held(name, &self.at(number(&held.runs)).plan));
+        }
+        plan
+    }
+
+    pub(super) fn commits(&self, request: &ChangesRequest) -> Vec<CommitEffect> {
+        let effect = |revision| CommitEffect {
+            parts: vec![CommitPart { repo: REPO.into(), revision, undone: None }],
+            services: self.changed(revision - 1, revision).into_iter().map(str::to_owned).collect(),
+        };
+        (number(&request.from) + 1..=number(&request.to)).map(effect).collect()
+    }
+
+    pub(super) fn reverted(&self, accepted: &NodeRevisions, target: u64, ways_back: &[Entry]) -> Reverted {
+        let mut reverted = Reverted::default();
+        for revision in 1..=target {
+            let Some(after) = self.at(revision).restores else { continue };
+            for name in self.changed(revision - 1, revision) {
+                let runs = number(accepted.of(name));
+                if runs <= after || runs >= revision {
+                    continue;
+                }
+                let revert = reverted.services.entry(name.to_owned()).or_default();
+                revert.files.insert(MachinePath::new(format!("/etc/{name}/file")));
+                revert.withdraws |= !self.part(revision, name).is_declared;
+                reverted.paths.insert(TreePath::new(format!("default/{name}")));
+                reverted.after.insert(REPO.into(), after);
+                let has_changed =
+                    |entry: &&Entry| self.changed(number(entry.before().of(name)), number(&entry.to)).contains(&name);
+                reverted.entries.extend(ways_back.iter().filter(has_changed).map(|entry| entry.number));
+            }
+        }
+        reverted
+    }
+
+    pub(super) fn removal(&self, service: &str, at: u64) -> Removal {
+        let Some(last) = (0..=at).rfind(|revision| self.part(*revision, service).planned().is_some()) else {
+            return Removal::Nothing;
+        };
+        if last == at {
+            return Removal::HasFiles;
+        }
+        match self.at(last + 1).restores {
+            Some(restored) => Removal::Revert(heads(restored)),
+            None if self.part(last + 1, service).is_declared => Removal::Commit,
+            None => Removal::Nothing,
+        }
+    }
+
+    /// Returns the revisions at which a service lacks its file by mistake. It plays the commits one by one.
+    pub(super) fn mistakes(&self, service: &str) -> BTreeSet<u64> {
+        let mut mistakes = BTreeSet::new();
+        for revision in 1..=self.head() {
+            let part = self.part(revision, service);
+            let had_file = self.part(revision - 1, service).planned().is_some();
+            let is_mistake = match self.at(revision).restores {
+                _ if part.planned().is_some() => false,
+                _ if !had_file => mistakes.contains(&(revision - 1)),
+                Some(restored) => mistakes.contains(&restored),
+                None => part.is_declared,
+            };
+            mistakes.extend(is_mistake.then_some(revision));
+        }
+        mistakes
+    }
+}
+
+fn service(name: &str, part: Part) -> Arc<Service> {
+    static DECLARED: LazyLock<BTreeMap<String, Service>> = LazyLock::new(declared);
+    let mut service = DECLARED[name].clone();
+    service.is_idle = part.file.is_none() && service.paths.is_empty();
+    for setup in &mut service.prerequisites.setup {
+        setup.run = vec![part.role.to_string()];
+    }
+    Arc::new(service)
+}
+
+fn declared() -> BTreeMap<String, Service> {
+    let files = MemoryFiles::from_texts([("default/services.toml", DOCUMENT)]);
+    let document = NodeServices::load(&files, &SearchPath::of_node("n1", &[]), &[]).unwrap();
+    let mut services = BTreeMap::new();
+    for (name, entry) in document.entries {
+        let own = entry.service;
+        let entry = |install| InstallEntry { service: name.clone(), install, own: OwnKeys::default() };
+        let word = vec![name.clone()];
+        let service = Service {
+            name: name.clone(),
+            declaration: DeclaredService { origin: DeclaredBy::Repository, ..DeclaredService::default() },
+            paths: own.paths,
+            install: own.install.into_iter().map(entry).collect(),
+            check: word.clone(),
+            reload: word.clone(),
+            verify: word.clone(),
+            reloaded_units: word.clone(),
+            units: word,
+            after: own.after,
+            packages: own.packages,
+            prerequisites: own.prerequisites,
+            retires: name == "d",
+            ..Service::default()
+        };
+        services.insert(name, service);
+    }
+    services
+}

@@ -1,0 +1,381 @@
+//! A machine in memory that performs the core's work.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+
+use cluster_api::StepReport;
+use cluster_api::changes::NodeChanges;
+use cluster_api::managed::Clearance;
+
+use super::Promise;
+use super::history::{Flaw, History, Text, number};
+use crate::work::commands::{Command, CommandKind, Ran};
+use crate::work::files::{Compared, Comparison, Desired, FileWork, Share};
+use crate::work::node::NodeWork;
+use crate::work::prerequisites::{AccountWork, Brought, InstalledVersion, LackingPackage, PackageWork, Removals};
+use crate::work::queries::{Query, Removal};
+use crate::work::units::{UnitState, UnitWork, Verb};
+use crate::{Event, Installation, NodeRevisions, Work};
+
+/// The file of `a` before the agent comes.
+pub(super) const OWN_FILE: Text = Text { id: 0, flaw: None };
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Unit {
+    pub(super) is_running: bool,
+    pub(super) is_enabled: bool,
+    pub(super) loaded: Option<Text>,
+}
+
+/// The installed file of each service before and after an installation.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Journal {
+    changes: BTreeMap<String, (Option<Text>, Option<Text>)>,
+    keep_as: Option<u64>,
+    /// It brings files back that have passed before.
+    is_way_back: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Machine {
+    /// The revision of the working copy.
+    pub(super) tree: u64,
+    staged: Option<u64>,
+    /// The installed files as they are, and as the services have accepted them.
+    files: BTreeMap<String, Text>,
+    inventory: BTreeMap<String, Text>,
+    compared: Option<Journal>,
+    pub(super) journal: Option<Journal>,
+    kept: BTreeMap<u64, Journal>,
+    pub(super) packages: BTreeSet<String>,
+    pub(super) units: BTreeMap<String, Unit>,
+    /// Whether the user of `d` is in its group.
+    pub(super) is_member: bool,
+    /// What the set-up command has made.
+    pub(super) role: Option<u64>,
+
+    /// What has happened since the world has last looked.
+    pub(super) loads: Vec<(String, Option<Text>)>,
+    pub(super) checks: Vec<(String, Option<Text>)>,
+    pub(super) unchecked: Vec<(String, Text)>,
+}
+
+/// The servers, as the node sees them.
+#[derive(Clone, Copy)]
+pub(super) struct Servers<'a> {
+    pub(super) history: &'a History,
+    pub(super) is_partial: bool,
+    pub(super) broken: Option<Promise>,
+}
+
+impl Machine {
+    pub(super) fn in_use() -> Self {
+        let running = Unit { is_running: true, is_enabled: true, loaded: None };
+        let units = [("a".to_owned(), Unit { loaded: Some(OWN_FILE), ..running }), ("old".to_owned(), running)];
+        Self { units: units.into(), packages: ["old".to_owned()].into(), ..Self::default() }
+    }
+
+    /// Returns the file that a service would read now.
+    pub(super) fn file(&self, service: &str, history: &History) -> Option<Text> {
+        if service == "r" {
+            return history.part(self.tree, service).file;
+        }
+        self.files.get(service).copied().or((service == "a").then_some(OWN_FILE))
+    }
+
+    pub(super) fn unit(&self, name: &str) -> Unit {
+        self.units.get(name).copied().unwrap_or_default()
+    }
+
+    pub(super) fn has_compared(&self) -> bool {
+        self.compared.is_some()
+    }
+
+    /// Kills the agent. Returns whether it has left an installation that has not begun.
+    pub(super) fn kill_agent(&mut self) -> bool {
+        self.staged = None;
+        self.compared.take().is_some()
+    }
+
+    pub(super) fn perform(&mut self, work: Work, servers: Servers<'_>) -> Event {
+        match work {
+            Work::Query(query) => answer(query, servers),
+            Work::Files(work) => self.change_files(work, servers),
+            Work::Packages(work) => self.change_packages(work),
+            Work::Accounts(AccountWork::User(_)) => Event::Remarks(Vec::new()),
+            Work::Accounts(AccountWork::Join { .. }) => {
+                self.is_member = true;
+                Event::Done
+            }
+            Work::Accounts(AccountWork::IsMember { .. }) => Event::Answer(self.is_member),
+            Work::Accounts(AccountWork::Leave { .. }) => {
+                self.is_member = false;
+                Event::Done
+            }
+            Work::Units(UnitWork::Show(names)) => Event::Units(names.iter().map(|name| self.state(name)).collect()),
+            Work::Units(UnitWork::Change(verb, name)) => {
+                self.change_unit(verb, &name, servers.history);
+                Event::Answer(true)
+            }
+            Work::Command(command) => Event::Ran(self.run(command, servers)),
+            Work::Node(NodeWork::IsUnready) => Event::Answer(false),
+            Work::Node(NodeWork::StartDaemons(_) | NodeWork::CheckedByAddresses(_)) => Event::Names(BTreeSet::new()),
+            Work::Sources(_) | Work::Accounts(_) | Work::Units(_) | Work::Node(_) | Work::Pass(_) => Event::Done,
+        }
+    }
+
+    fn change_files(&mut self, work: FileWork, servers: Servers<'_>) -> Event {
+        match work {
+            FileWork::Compare(comparison) => return self.compare(&comparison, servers).into(),
+            FileWork::Stage { heads, .. } => self.staged = Some(number(&heads)),
+            FileWork::Abandon => drop(self.kill_agent()),
+            FileWork::Begin => self.begin(),
+            FileWork::Exchange => self.tree = self.staged.take().unwrap_or(self.tree),
+            FileWork::CheckOut(heads) | FileWork::MoveBack { heads, .. } => self.tree = number(&heads),
+            FileWork::Install { .. } => self.install(),
+            FileWork::Restore(share) => {
+                let changes = self.journal.iter().flat_map(|journal| &journal.changes);
+                for (service, (before, _)) in changes.filter(|(service, _)| is_in(&share, service)) {
+                    set(&mut self.files, service, *before);
+                }
+                return Event::Answer(self.journal.is_some());
+            }
+            FileWork::Forget(Share::All) => self.journal = None,
+            FileWork::Forget(share) => {
+                self.journal
+                    .iter_mut()
+                    .for_each(|journal| journal.changes.retain(|service, _| !is_in(&share, service)));
+            }
+            FileWork::Finish | FileWork::Complete => {
+                self.finish();
+                return Event::Remarks(Vec::new());
+            }
+            FileWork::KeepJournals(numbers) => self.kept.retain(|number, _| numbers.contains(number)),
+            FileWork::DropEdits(_) | FileWork::HasSecrets(_) => return Event::Answer(false),
+            FileWork::AwaitExchange | FileWork::ProtectEdits | FileWork::RemoveUnusedSecrets => {}
+        }
+        Event::Done
+    }
+
+    fn compare(&mut self, comparison: &Comparison, servers: Servers<'_>) -> Compared {
+        let Comparison { from, to, plan, withdrawn, desired, .. } = comparison;
+        let planned =
+            |revisions: &NodeRevisions, name: &str| servers.history.part(number(revisions.of(name)), name).planned();
+        let mut wanted: BTreeMap<String, Option<Text>> = BTreeMap::new();
+        let mut journal = Journal::default();
+        match desired {
+            Desired::Journal => journal = self.journal.clone().unwrap_or_default(),
+            Desired::WayBack { number, .. } => {
+                let changes = self.kept.get(number).into_iter().flat_map(|kept| &kept.changes);
+                wanted.extend(changes.map(|(service, (before, _))| (service.clone(), *before)));
+                journal.is_way_back = true;
+            }
+            Desired::Layers(layers) if layers.only_lost => {}
+            Desired::Layers(layers) => {
+                wanted.extend(withdrawn.iter().map(|entry| (entry.service.clone(), None)));
+                for entry in plan.entries().into_iter().filter(|entry| !layers.untouched.contains(&entry.service)) {
+                    wanted.insert(entry.service.clone(), planned(to, &entry.service));
+                }
+                journal.keep_as = layers.keep_as;
+            }
+        }
+        for (service, after) in wanted {
+            let before = self.inventory.get(&service).copied();
+            journal.changes.extend((before != after).then_some((service, (before, after))));
+        }
+
+        let mut compared = Compared::default();
+        for (service, (_, after)) in &journal.changes {
+            compared.installed.insert(service.clone());
+            compared.digests.insert(service.clone(), digest(*after));
+            compared.emptied.extend(after.is_none().then(|| service.clone()));
+        }
+        if planned(from, "r") != planned(to, "r") {
+            compared.readers.insert("r".to_owned());
+            compared.digests.insert("r".to_owned(), digest(planned(to, "r")));
+        }
+        compared.has_journal = !journal.changes.is_empty() && !matches!(desired, Desired::Journal);
+        self.compared = compared.has_journal.then_some(journal);
+        if servers.broken == Some(Promise::Checked) {
+            compared.installed.remove("c");
+        }
+        compared
+    }
+
+    fn begin(&mut self) {
+        let Some(journal) = self.compared.take() else { return };
+        for (service, (_, after)) in journal.changes.iter().filter(|_| !journal.is_way_back) {
+            let is_unchecked = |text: &Text| !self.checks.contains(&(service.clone(), Some(*text)));
+            self.unchecked.extend(after.filter(is_unchecked).map(|text| (service.clone(), text)));
+        }
+        self.journal = Some(journal);
+    }
+
+    fn install(&mut self) {
+        for (service, (_, after)) in self.journal.iter().flat_map(|journal| &journal.changes) {
+            set(&mut self.files, service, *after);
+        }
+    }
+
+    fn finish(&mut self) {
+        self.install();
+        self.inventory = self.files.clone();
+        if let Some(journal) = self.journal.take() {
+            self.kept.extend(journal.keep_as.map(|number| (number, journal)));
+        }
+    }
+
+    /// The package `d` replaces `old`, and enables its own unit and that of a dependency.
+    fn change_packages(&mut self, work: PackageWork) -> Event {
+        match work {
+            PackageWork::Lacking(mut entries) => {
+                entries.retain(|entry| !self.packages.contains(entry));
+                let lacking = |entry| LackingPackage { entry, installed: InstalledVersion::None };
+                return Event::Lacking(entries.into_iter().map(lacking).collect());
+            }
+            PackageWork::Snapshot(service) => {
+                let versions = self.packages.iter().map(|name| (name.clone(), String::new())).collect();
+                return Installation { service, enabled: self.enabled(), versions }.into();
+            }
+            PackageWork::Simulate(order) => {
+                let packages = &order.removable & &self.packages;
+                return Removals { units: packages.iter().map(|name| self.state(name)).collect(), packages }.into();
+            }
+            PackageWork::Install { .. } => {
+                self.packages = ["d", "extra"].map(str::to_owned).into();
+                for name in self.packages.clone() {
+                    self.units.entry(name).or_default().is_enabled = true;
+                }
+            }
+            PackageWork::Reinstall(order) => {
+                self.packages = &(&self.packages - &order.removable) | &order.packages.into_iter().collect()
+            }
+            PackageWork::Compare { before, .. } => {
+                let changed =
+                    self.packages.iter().filter(|name| !before.versions.contains_key(*name)).cloned().collect();
+                let units = (&self.enabled() - &before.enabled).into_iter().map(|unit| (unit.clone(), unit)).collect();
+                return Brought { changed, units, ..Brought::default() }.into();
+            }
+            PackageWork::Complete => {}
+        }
+        Event::Done
+    }
+
+    fn enabled(&self) -> BTreeSet<String> {
+        self.units.iter().filter(|(_, unit)| unit.is_enabled).map(|(name, _)| name.clone()).collect()
+    }
+
+    fn state(&self, name: &str) -> UnitState {
+        let Unit { is_running, is_enabled, .. } = self.unit(name);
+        let name = name.to_owned();
+        let is_disabled = !is_enabled;
+        UnitState {
+            id: name.clone(),
+            name,
+            is_running,
+            is_enabled,
+            is_disabled,
+            needs_enabling: is_disabled,
+            ..UnitState::default()
+        }
+    }
+
+    fn change_unit(&mut self, verb: Verb, name: &str, history: &History) {
+        let file = self.file(name, history);
+        let unit = self.units.entry(name.to_owned()).or_default();
+        match verb {
+            Verb::Start => *unit = Unit { is_running: true, loaded: file, ..*unit },
+            Verb::Stop => *unit = Unit { is_running: false, loaded: None, ..*unit },
+            Verb::Enable | Verb::Disable => unit.is_enabled = verb == Verb::Enable,
+        }
+    }
+
+    fn run(&mut self, Command { service, kind, .. }: Command, servers: Servers<'_>) -> Ran {
+        let name = &service.name;
+        match kind {
+            CommandKind::SetUp(setup) => {
+                self.role = setup.run[0].parse().ok();
+                ran(name, "setup", Some(0))
+            }
+            CommandKind::Check { .. } => self.check(name, servers.history),
+            CommandKind::Reload { past, .. } if self.unit(name).is_running || past.is_new || past.was_reloaded => {
+                if servers.broken != Some(Promise::Plan) || name != "c" {
+                    self.change_unit(Verb::Start, name, servers.history);
+                }
+                self.loads.push((name.clone(), self.file(name, servers.history)));
+                ran(name, "reload", Some(0))
+            }
+            CommandKind::Reload { .. } => Ran { is_left_alone: true, ..Ran::default() },
+            CommandKind::Verify { .. } | CommandKind::VerifyOnce => {
+                let fails = self.unit(name).loaded.is_some_and(|text| text.flaw == Some(Flaw::FailsVerify));
+                ran(name, "verify", Some(i32::from(fails)))
+            }
+            CommandKind::BeginLoading { .. } | CommandKind::VerifyReach => Ran::default(),
+            CommandKind::Start(_) | CommandKind::Restart(_) => unreachable!("`reload` names all units"),
+        }
+    }
+
+    fn check(&mut self, service: &str, history: &History) -> Ran {
+        let seen = |name: &str| match self.compared.as_ref().and_then(|journal| journal.changes.get(name)) {
+            Some((_, after)) => *after,
+            None if name == "r" => history.part(self.staged.unwrap_or(self.tree), name).file,
+            None => self.file(name, history),
+        };
+        let text = seen(service);
+        let exit = match text.and_then(|text| text.flaw) {
+            Some(Flaw::HangsCheck) => None,
+            Some(Flaw::FailsCheck) => Some(1),
+            Some(Flaw::NeedsA(id)) if seen("a").is_none_or(|other| other.id < id) => Some(1),
+            _ => Some(0),
+        };
+        self.checks.push((service.to_owned(), text));
+        ran(service, "check", exit)
+    }
+}
+
+fn answer(query: Query, servers: Servers<'_>) -> Event {
+    let Servers { history, is_partial, broken } = servers;
+    match query {
+        Query::Fetch { from, to, ways_back, .. } => history.reverted(&from, number(&to.repos), &ways_back).into(),
+        Query::Plan { is_managed: false, .. } => Event::Plan(Arc::default()),
+        Query::Plan { revisions, .. } => history.plan(&revisions).into(),
+        Query::Changes(request) => {
+            let partial = is_partial && broken != Some(Promise::Alone);
+            Event::Changes(Some(NodeChanges { partial, commits: Some(history.commits(&request)) }))
+        }
+        Query::ChangedServices { before, after } => {
+            Event::Names(history.changed(number(&before), number(&after)).into_iter().map(str::to_owned).collect())
+        }
+        Query::Continues { .. } => Event::Answer(broken != Some(Promise::Revert)),
+        Query::Removal { service, at, .. } => match history.removal(&service, number(&at)) {
+            Removal::Commit if broken == Some(Promise::LastFile) => Removal::Revert(Default::default()).into(),
+            removal => removal.into(),
+        },
+        Query::Clearance(_) => Clearance { unreviewed: Vec::new(), is_final: true }.into(),
+        Query::SendFacts => Event::Answer(false),
+    }
+}
+
+fn ran(service: &str, step: &str, exit: Option<i32>) -> Ran {
+    let ok = exit == Some(0);
+    let report =
+        StepReport { service: service.into(), step: step.into(), ok, exit, duration_ms: 0, output: String::new() };
+    Ran { reports: vec![report], failure: (!ok).then(|| format!("{step} of {service} failed")), ..Ran::default() }
+}
+
+fn is_in(share: &Share, service: &str) -> bool {
+    match share {
+        Share::All => true,
+        Share::Of(entries) => entries.iter().any(|entry| entry.service == service),
+    }
+}
+
+fn set(files: &mut BTreeMap<String, Text>, service: &str, text: Option<Text>) {
+    files.remove(service);
+    files.extend(text.map(|text| (service.to_owned(), text)));
+}
+
+fn digest(text: Option<Text>) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(text)
+}

@@ -1,0 +1,87 @@
+//! The core against a machine in memory, under seeded random events.
+//!
+//! Teams commit good and bad changes and revert them ([`history`]). The node gets them one by one or in batches, and its
+//! agent is killed before or after any step ([`world`]). The [`machine`] has files, packages, a user, units and set-up
+//! commands. The [`promises`] are checked after every event. To see that this notices, each is also broken on purpose, in
+//! what the core is told.
+//!
+//! The simulation of the crate `eccfg-agent` has the real effects and the real servers. It checks the promises about those.
+//!
+//! `ECCLUSTER_SEED=N` plays one seed.
+#![allow(clippy::unwrap_used)]
+
+mod history;
+mod machine;
+mod promises;
+mod world;
+
+use world::World;
+
+/// What always holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Promise {
+    /// A service is loaded once for each change of its plan, and never with older files on the way to newer ones.
+    LoadedOnce,
+    /// The commit that removes the last file of a service decides whether it may lose that file.
+    LastFile,
+    /// An update installs no file without its service's `check`.
+    Checked,
+    /// After a crash, the next start completes the list or undoes it.
+    Completed,
+    /// The machine has what the accepted plan gives it, and its services have loaded that.
+    Plan,
+    /// What the machine had before a service comes back when that service has left.
+    Revert,
+    /// A service that fails holds back only what is tied to it.
+    Alone,
+    /// An unrelated commit repeats neither a plan that has failed after its reload, nor a check that has hung.
+    NotRepeated,
+    /// The report names the revisions that each service runs, and is healthy only at the target.
+    Shown,
+    /// A node that hears no leader takes an unconfirmed commit back.
+    WayBack,
+    /// A node whose probes fail during a hold takes the change back.
+    Canary,
+}
+
+/// A promise that was broken, and how.
+type Checked = Result<(), (Promise, String)>;
+
+const SEEDS: u64 = 1000;
+const EVENTS: usize = 12;
+
+fn play(seed: u64, broken: Option<Promise>) -> Result<(), (Promise, String)> {
+    let mut world = World::new(seed, broken);
+    let played = (0..EVENTS).try_for_each(|_| world.step()).and_then(|()| world.finish());
+    played.map_err(|(promise, how)| (promise, format!("{how}\n{}", world.story.join("\n"))))
+}
+
+fn keep_promises(seeds: std::ops::Range<u64>) {
+    let chosen = std::env::var("ECCLUSTER_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
+    for seed in chosen.map_or(seeds, |seed| seed..seed + 1) {
+        if let Err((promise, how)) = play(seed, None) {
+            panic!("seed {seed} breaks {promise:?}: {how}");
+        }
+    }
+}
+
+#[test]
+fn promises_hold() {
+    keep_promises(0..SEEDS);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn promises_hold_for_many_seeds() {
+    keep_promises(SEEDS..30 * SEEDS);
+}
+
+#[test]
+fn every_broken_promise_is_noticed() {
+    use Promise::{Alone, Canary, Checked, Completed, LastFile, LoadedOnce, NotRepeated, Plan, Revert, Shown, WayBack};
+    for promise in [LoadedOnce, LastFile, Checked, Completed, Plan, Revert, Alone, NotRepeated, Shown, WayBack, Canary]
+    {
+        let is_noticed = |seed| play(seed, Some(promise)).is_err_and(|(noticed, _)| noticed == promise);
+        assert!((0..SEEDS).any(is_noticed), "{promise:?}");
+    }
+}

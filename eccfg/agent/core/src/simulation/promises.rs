@@ -1,0 +1,172 @@
+//! What the machine should have, said as simply as possible, and the checks against it.
+
+use std::collections::BTreeSet;
+
+use cluster_api::ReportState;
+
+use super::history::{Flaw, Part, SERVICES, Text, number};
+use super::machine::{OWN_FILE, Unit};
+use super::world::World;
+use super::{Checked, Promise};
+use crate::NodeRevisions;
+
+pub(super) fn require(holds: bool, promise: Promise, how: impl FnOnce() -> String) -> Checked {
+    if holds { Ok(()) } else { Err((promise, how())) }
+}
+
+impl World {
+    /// Checks the machine against the accepted revisions, after an attempt has ended.
+    pub(super) fn check_state(&self) -> Checked {
+        let ledger = &self.agent.ledger;
+        let machine = &self.machine;
+        let accepted = ledger.accepted();
+        let how = || format!("{accepted:?}\n{machine:?}\n{:?}", ledger.footprint);
+        require(machine.unchecked.is_empty(), Promise::Checked, how)?;
+        require(ledger.is_between_updates() && machine.journal.is_none(), Promise::Completed, how)?;
+
+        for name in SERVICES {
+            let unit = machine.unit(name);
+            let file = machine.file(name, &self.history);
+            let how = || format!("{name}: {}", how());
+            if let Some(text) = self.part_in(&accepted, name).planned() {
+                require(file == Some(text), Promise::Completed, how)?;
+                require(unit == Unit { is_running: true, is_enabled: true, loaded: file }, Promise::Plan, how)?;
+            } else if name == "a" {
+                require(
+                    unit == Unit { is_running: true, is_enabled: true, loaded: Some(OWN_FILE) },
+                    Promise::Revert,
+                    how,
+                )?;
+            } else {
+                require(unit == Unit::default() && (file.is_none() || name == "r"), Promise::Revert, how)?;
+            }
+        }
+        let b = self.part_in(&accepted, "b");
+        require(b.planned().is_none() || machine.role == Some(b.role), Promise::Plan, how)?;
+
+        let d = self.part_in(&accepted, "d");
+        let old = machine.unit("old");
+        require(!machine.unit("extra").is_enabled && machine.is_member == d.is_declared, Promise::Plan, how)?;
+        if d.planned().is_some() {
+            require(machine.packages.contains("d") && !old.is_running && !old.is_enabled, Promise::Plan, how)
+        } else {
+            require(machine.packages.contains("old") && old.is_running && old.is_enabled, Promise::Revert, how)
+        }
+    }
+
+    /// Checks what has happened on the way from `before` to the newest revision.
+    pub(super) fn check_update(&mut self, before: &NodeRevisions, has_crashed: bool) -> Checked {
+        let accepted = self.agent.ledger.accepted();
+        self.check_report(&accepted)?;
+        for name in SERVICES {
+            self.check_last_file(name, before, &accepted)?;
+            self.check_repetition(name, has_crashed)?;
+            if self.is_partial {
+                self.check_loads(name, before, &accepted, has_crashed)?;
+                self.check_alone(name, before, &accepted)?;
+            }
+        }
+        self.machine.loads.clear();
+        self.machine.checks.clear();
+        self.has_gone_back = false;
+        Ok(())
+    }
+
+    fn part_in(&self, revisions: &NodeRevisions, service: &str) -> Part {
+        self.history.part(number(revisions.of(service)), service)
+    }
+
+    fn check_report(&self, accepted: &NodeRevisions) -> Checked {
+        let report = self.report.as_ref().unwrap();
+        let is_at_target = accepted.is_whole() && number(&accepted.revisions) == self.history.head();
+        let is_healthy = report.state == ReportState::Healthy;
+        let shown = accepted.partial().filter(|_| self.broken != Some(Promise::Shown));
+        let shown = match shown {
+            Some(partial) => NodeRevisions { revisions: partial.revisions, held: partial.held },
+            None => NodeRevisions::whole(if is_healthy { report.repos.clone() } else { report.runs.clone() }),
+        };
+        let is_right = SERVICES.iter().all(|name| self.part_in(&shown, name) == self.part_in(accepted, name));
+        // An interim of a repository that keeps its services together is no part of reports.
+        let is_right = is_right || accepted.is_interim();
+        let is_final = is_healthy || matches!(report.state, ReportState::Failed | ReportState::Refused);
+        require(is_final && is_healthy == is_at_target && is_right, Promise::Shown, || {
+            format!("{report:?}\n{accepted:?}")
+        })
+    }
+
+    fn check_last_file(&self, name: &str, before: &NodeRevisions, accepted: &NodeRevisions) -> Checked {
+        let head = self.history.head();
+        let target = self.history.part(head, name);
+        if self.part_in(before, name).planned().is_none() || !target.is_declared || target.file.is_some() {
+            return Ok(());
+        }
+        let is_mistake = self.history.mistakes(name).contains(&head);
+        let has_lost = self.part_in(accepted, name).file.is_none();
+        let is_refused = accepted.held.get(name).is_some_and(|held| held.reason.contains("without any file"));
+        // A service that was retired and declared again has not been stopped on this node.
+        let was_retired =
+            (number(before.of(name))..head).any(|revision| !self.history.part(revision, name).is_declared);
+        let is_right = if is_mistake { !has_lost } else { !is_refused || was_retired };
+        require(is_right, Promise::LastFile, || format!("{name}: is a mistake: {is_mistake}, {accepted:?}"))
+    }
+
+    fn check_loads(&self, name: &str, before: &NodeRevisions, accepted: &NodeRevisions, has_crashed: bool) -> Checked {
+        let loads: Vec<Option<Text>> =
+            self.machine.loads.iter().filter(|(one, _)| one == name).map(|(_, text)| *text).collect();
+        let how = || format!("{name} has loaded {loads:?} on the way to {accepted:?}");
+        let former = self.part_in(before, name);
+        let present = self.part_in(accepted, name);
+        if former == self.history.part(self.history.head(), name) {
+            return require(loads.is_empty() || self.has_gone_back, Promise::LoadedOnce, how);
+        }
+        if present == former || present.planned().is_none() {
+            return Ok(());
+        }
+        let is_straight = loads.iter().all(|text| *text == present.file);
+        require(is_straight && (has_crashed || loads.len() == 1 || self.has_gone_back), Promise::LoadedOnce, how)
+    }
+
+    /// A service may stay behind only if it has a flaw, or is tied to one that stays behind.
+    fn check_alone(&self, name: &str, before: &NodeRevisions, accepted: &NodeRevisions) -> Checked {
+        let head = self.history.head();
+        let has_flaw = |name: &&str| {
+            let target = self.history.part(head, name);
+            let is_emptied = target.is_declared && target.file.is_none();
+            is_emptied || target.planned().is_some_and(|text| text.flaw.is_some())
+        };
+        let mut held: BTreeSet<&str> = SERVICES.into_iter().filter(has_flaw).collect();
+        for _ in SERVICES {
+            held.extend(held.contains("b").then_some("c"));
+            held.extend(held.contains("a").then_some("d"));
+            for revision in 1..=head {
+                let mut waiting = self.history.changed(revision - 1, revision);
+                waiting.retain(|name| number(before.of(name)) < revision);
+                if waiting.iter().any(|name| held.contains(name)) {
+                    held.extend(waiting);
+                }
+            }
+        }
+        let has_arrived = self.history.changed(number(accepted.of(name)), head).iter().all(|other| *other != name);
+        require(has_arrived || held.contains(name), Promise::Alone, || format!("{name} stays behind: {accepted:?}"))
+    }
+
+    fn check_repetition(&mut self, name: &str, has_crashed: bool) -> Checked {
+        let head = self.history.head();
+        let part = self.history.part(head, name);
+        self.costly.retain(|(other, known)| other != name || *known == part);
+        let Some(text) = part.planned() else { return Ok(()) };
+        let commands = match text.flaw {
+            Some(Flaw::FailsVerify) => &self.machine.loads,
+            Some(Flaw::HangsCheck) => &self.machine.checks,
+            _ => return Ok(()),
+        };
+        // A change of the service in its `after` may be the correction.
+        if !commands.contains(&(name.to_owned(), Some(text))) || has_crashed || ["c", "d"].contains(&name) {
+            return Ok(());
+        }
+        let cost = (name.to_owned(), part);
+        require(!self.costly.contains(&cost), Promise::NotRepeated, || format!("{name} has tried {text:?} again"))?;
+        self.costly.push(cost);
+        Ok(())
+    }
+}

@@ -1,0 +1,279 @@
+//! One node, its servers, and the events that happen to them.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant, SystemTime};
+
+use cluster_api::{ReportState, Target, Timers, Unconfirmed};
+
+use super::history::{Flaw, History, Part, REPO, SERVICES, Text, heads};
+use super::machine::{Machine, Servers};
+use super::promises::require;
+use super::{Checked, Promise};
+use crate::work::queries::Query;
+use crate::{Action, Agent, AgentReport, Event, Followed, GRACE, Ledger, Now, Observed, Settings, Situation, Work};
+
+const CONFIRMATION: Duration = Duration::from_secs(60);
+/// An update of all services has about this many steps.
+const STEPS: usize = 70;
+
+pub(super) struct World {
+    random: fastrand::Rng,
+    pub(super) broken: Option<Promise>,
+    pub(super) history: History,
+    /// False for a repository that keeps its services together.
+    pub(super) is_partial: bool,
+    pub(super) machine: Machine,
+    pub(super) agent: Agent,
+    /// The last report that was sent.
+    pub(super) report: Option<AgentReport>,
+    /// The plans whose commands have cost something since the agent's start, and must not do so again.
+    pub(super) costly: Vec<(String, Part)>,
+    /// The node has taken a change back by itself, and has not had a target since.
+    pub(super) has_gone_back: bool,
+    newest: Option<Followed>,
+    now: Now,
+    failing: Option<&'static str>,
+    pub(super) story: Vec<String>,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, broken: Option<Promise>) -> Self {
+        let mut history = History::new();
+        let first = |name| {
+            // Some services get their first file later.
+            let has_file = name == "r" || (name != "a" && seed % 3 > 0);
+            (name, Part { is_declared: name != "d", file: has_file.then_some(Text { id: 1, flaw: None }), role: 1 })
+        };
+        history.commit(&SERVICES.map(first), None);
+        Self {
+            random: fastrand::Rng::with_seed(seed),
+            broken,
+            history,
+            is_partial: seed % 5 != 4,
+            machine: Machine::in_use(),
+            agent: start(Ledger::default()),
+            report: None,
+            costly: Vec::new(),
+            has_gone_back: false,
+            newest: None,
+            now: Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH },
+            failing: None,
+            story: Vec::new(),
+        }
+    }
+
+    /// Plays one random event.
+    pub(super) fn step(&mut self) -> Checked {
+        match self.random.usize(..20) {
+            0..9 => self.commit(),
+            9..12 => self.revert(),
+            12 => self.take_back(Promise::WayBack)?,
+            13 => self.take_back(Promise::Canary)?,
+            14..17 => self.deliver(Timers::default(), 0)?,
+            _ => self.deliver(Timers::default(), 2)?,
+        }
+        Ok(())
+    }
+
+    /// Corrects all mistakes. The node must then get the newest revision.
+    pub(super) fn finish(&mut self) -> Checked {
+        let good = Some(Text { id: self.history.head() + 1, flaw: None });
+        let parts = SERVICES.map(|name| (name, Part { file: good, ..self.newest_part(name) }));
+        self.record(&parts, None);
+        self.deliver(Timers::default(), 0)?;
+        let is_healthy = self.report.as_ref().is_some_and(|report| report.state == ReportState::Healthy);
+        require(is_healthy, Promise::Plan, || format!("the node ends with {:?}", self.report))
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.now.instant += time;
+        self.now.wall += time;
+    }
+
+    fn newest_part(&self, service: &str) -> Part {
+        self.history.part(self.history.head(), service)
+    }
+
+    fn record(&mut self, changes: &[(&'static str, Part)], restores: Option<u64>) {
+        self.history.commit(changes, restores);
+        self.story.push(format!("r{}, which restores {restores:?}: {changes:?}", self.history.head()));
+    }
+
+    fn commit(&mut self) {
+        let count = if self.random.usize(..5) == 0 { 2 } else { 1 };
+        let mut services = self.random.choose_multiple(SERVICES, count);
+        // Most faults need several commits of one service.
+        if count == 1 && self.random.bool() {
+            services = self.history.changed(self.history.head() - 1, self.history.head());
+        }
+        let changes: Vec<_> = services.into_iter().map(|name| (name, self.changed_part(name))).collect();
+        self.record(&changes, None);
+    }
+
+    fn changed_part(&mut self, service: &str) -> Part {
+        let part = self.newest_part(service);
+        let id = self.history.head() + 1;
+        let flaw = match self.random.usize(..15) {
+            0..4 if service == "d" => return Part { is_declared: !part.is_declared, ..part },
+            0..2 if service == "b" => return Part { role: id, ..part },
+            4 | 14 if service != "r" => return Part { file: None, ..part },
+            5 => Some(Flaw::FailsCheck),
+            6 => Some(Flaw::HangsCheck),
+            7..10 => Some(Flaw::FailsVerify),
+            10 if service != "a" => self.newest_part("a").file.map(|text| Flaw::NeedsA(text.id)),
+            _ => None,
+        };
+        Part { is_declared: true, file: Some(Text { id, flaw }), ..part }
+    }
+
+    /// Reverts one of the last commits, unless that would conflict.
+    fn revert(&mut self) {
+        let undone = self.history.head().saturating_sub(self.random.u64(..3));
+        if undone >= 2 {
+            self.undo(undone);
+        }
+    }
+
+    fn undo(&mut self, undone: u64) {
+        let changed =
+            SERVICES.into_iter().filter(|name| self.history.part(undone - 1, name) != self.history.part(undone, name));
+        let changes: Vec<_> = changed.map(|name| (name, self.history.part(undone - 1, name))).collect();
+        if changes.iter().all(|(name, _)| self.newest_part(name) == self.history.part(undone, name)) {
+            self.record(&changes, Some(undone - 1));
+        }
+    }
+
+    /// Gives the node the newest revision, and kills its agent up to so many times.
+    fn deliver(&mut self, timers: Timers, crashes: usize) -> Checked {
+        let revision = self.history.head();
+        let target = Target { serial: revision, repos: heads(revision), frozen: Vec::new() };
+        self.newest = Some(Followed { target, timers, received: self.now.instant });
+        self.story.push(format!("the node gets r{revision}"));
+        if self.broken == Some(Promise::NotRepeated) {
+            self.agent.retry_failed();
+        }
+        let before = self.agent.ledger.accepted();
+        let has_crashed = self.attempt(false, crashes);
+        while let Some(pause) = self.agent.pause(self.now.instant).filter(|pause| !pause.is_zero()) {
+            self.pass(pause);
+            self.attempt(false, 0);
+        }
+        self.check_state()?;
+        self.check_update(&before, has_crashed)
+    }
+
+    /// The node accepts a change, and then has to take it back by itself: after its deadline, or during its hold.
+    fn take_back(&mut self, promise: Promise) -> Checked {
+        self.deliver(Timers::default(), 0)?;
+        let service = self.random.choice(["a", "b", "c", "r"]).unwrap();
+        let before = self.machine.unit(service).loaded;
+        let revision = self.history.head() + 1;
+        let text = Some(Text { id: revision, flaw: None });
+        self.record(&[(service, Part { file: text, ..self.newest_part(service) })], None);
+        let mut timers = Timers::default();
+        if promise == Promise::WayBack {
+            let remaining_ms = Some(CONFIRMATION.as_secs() * 1000).filter(|_| self.broken != Some(promise));
+            timers.unconfirmed.push(Unconfirmed { repo: REPO.into(), revision, remaining_ms });
+        } else {
+            timers.in_rings = self.broken != Some(promise);
+            timers.hold_ms = Some(1);
+        }
+        self.deliver(timers, 1)?;
+
+        if self.machine.unit(service).loaded == text {
+            self.story.push(format!("the node has to take r{revision} back: {promise:?}"));
+            self.pass(CONFIRMATION + GRACE);
+            self.failing = Some(service).filter(|_| promise == Promise::Canary);
+            self.attempt(promise == Promise::WayBack, usize::from(promise == Promise::WayBack));
+            self.failing = None;
+            self.has_gone_back = true;
+            let loaded = self.machine.unit(service).loaded;
+            require(loaded != text, promise, || format!("{service} has {loaded:?} instead of {before:?}"))?;
+        }
+        self.undo(revision);
+        self.machine.loads.clear();
+        self.costly.clear();
+        self.deliver(Timers::default(), 0)
+    }
+
+    /// Repeats an attempt until it ends without a crash. Returns whether there was one.
+    fn attempt(&mut self, is_cut_off: bool, crashes: usize) -> bool {
+        for crash in 0..=crashes {
+            let killed_at = (crash < crashes).then(|| self.random.usize(..2 * STEPS));
+            if self.run(is_cut_off, killed_at) {
+                return crash > 0;
+            }
+            self.restart();
+        }
+        unreachable!("the last attempt is not killed")
+    }
+
+    /// Returns false if the agent was killed. An even `killed_at` is before a step, and an odd one after it.
+    fn run(&mut self, is_cut_off: bool, killed_at: Option<usize>) -> bool {
+        let situation = Situation { newest: self.newest.clone(), has_waited: true, only_restores: false, is_cut_off };
+        let mut action = self.agent.start(situation, &self.observe());
+        for step in 0.. {
+            self.report = self.agent.ledger.take_report().or(self.report.take());
+            let Action::Perform(work) = action else { break };
+            if let Some(killed_at) = killed_at.filter(|killed_at| killed_at / 2 == step) {
+                let work_text: String = format!("{work:?}").chars().take(80).collect();
+                self.story.push(format!("the agent is killed {} {work_text}", ["before", "after"][killed_at % 2]));
+                if killed_at % 2 == 1 {
+                    self.perform(work, is_cut_off);
+                }
+                return false;
+            }
+            let event = self.perform(work, is_cut_off);
+            action = self.agent.handle(event, &self.observe());
+            assert!(step < 100 * STEPS, "the attempt does not end\n{}", self.story.join("\n"));
+        }
+        true
+    }
+
+    fn perform(&mut self, work: Work, is_cut_off: bool) -> Event {
+        let is_under_way = self.machine.has_compared();
+        match work {
+            Work::Query(Query::Fetch { .. }) if is_cut_off => Event::Interrupted,
+            Work::Query(Query::Changes(_)) if is_under_way && self.broken == Some(Promise::LoadedOnce) => {
+                Event::Changes(None)
+            }
+            work => {
+                let servers = Servers { history: &self.history, is_partial: self.is_partial, broken: self.broken };
+                self.machine.perform(work, servers)
+            }
+        }
+    }
+
+    fn restart(&mut self) {
+        let mut ledger = Ledger { reporting: Default::default(), ..self.agent.ledger.clone() };
+        if self.broken == Some(Promise::Completed) {
+            ledger.record.pending = None;
+        }
+        ledger.way_back.resume_timers(self.now);
+        self.report = ledger.record.report.clone();
+        self.agent = start(ledger);
+        if self.machine.kill_agent() {
+            self.agent.forget_unbegun();
+        }
+        self.costly.clear();
+    }
+
+    fn observe(&self) -> Observed {
+        let is_at_risk = self.newest.as_ref().is_some_and(|newest| newest.timers.hold_ms.is_some());
+        Observed {
+            now: self.now,
+            tree: if self.machine.tree == 0 { Default::default() } else { heads(self.machine.tree) },
+            healthy: BTreeSet::new(),
+            working: if is_at_risk { SERVICES.map(str::to_owned).into() } else { BTreeSet::new() },
+            failing: self.failing.map(|name| (name.to_owned(), String::new())).into_iter().collect(),
+            is_stopping: false,
+        }
+    }
+}
+
+fn start(ledger: Ledger) -> Agent {
+    let mut agent = Agent::new(ledger);
+    agent.configure(Settings { is_managed: true, reloads: true, ..Settings::default() });
+    agent.expect_installation(true);
+    agent
+}

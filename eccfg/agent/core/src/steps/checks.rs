@@ -1,0 +1,138 @@
+//! The checks of the affected services, and the set-up commands before them.
+//!
+//! Invariants:
+//! * An update installs no file without the `check` of its service. No check stands in the way of going back.
+//! * Whichever way a service reaches a plan, the set-up commands of that plan are the last to be evaluated. The commands
+//!   of a failed plan may have changed what they had made, such as the password of a database's role.
+
+use std::sync::Arc;
+
+use cluster_api::{ReportState, StepReport, Target};
+
+use super::loading::{command, mark_unverified};
+use super::{Context, End, Step};
+use crate::revisions::target_at;
+use crate::work::commands::{Command, CommandKind, Ran};
+use crate::work::files::FileWork;
+use crate::work::prerequisites::{InstalledVersion, LackingPackage, PackageWork};
+use crate::{Failure, Service, Work};
+
+pub(super) fn set_up_and_check(cx: &mut Context<'_>) -> Vec<Step> {
+    let services = with_files(cx);
+    if services.iter().any(|service| !service.check.is_empty()) {
+        // Checks may take long. Until they end, this report says what the node is doing.
+        cx.announce(ReportState::Fetched, String::new());
+    }
+    let mut steps = Vec::new();
+    for service in &services {
+        for setup in service.prerequisites.setup.iter().filter(|setup| !setup.after_reload) {
+            steps.push(command(cx, service, CommandKind::SetUp(setup.clone())).then(judge));
+        }
+    }
+    steps.extend(checks(cx, false).into_iter().map(|check| check.then(judge)));
+    steps.push(Step::of_node(Work::Pass("agent.checked")));
+    steps
+}
+
+/// After a part of an update was rolled back, the rest has to pass without it.
+pub(super) fn check_again(cx: &mut Context<'_>) -> Vec<Step> {
+    if cx.ledger.progress.as_ref().is_none_or(|progress| progress.to == cx.run.transition.to) {
+        return Vec::new();
+    }
+    checks(cx, false).into_iter().map(|check| check.then(judge)).collect()
+}
+
+/// A trial run has all refusals in its answer.
+pub(super) fn check_sealed(cx: &mut Context<'_>) -> Vec<Step> {
+    let note = |cx: &mut Context<'_>, ran: Ran| {
+        cx.run.reports.extend(ran.reports);
+        cx.run.problems.extend(ran.failure);
+    };
+    let mut steps: Vec<Step> = checks(cx, true).into_iter().map(|check| check.found(note)).collect();
+    steps.push(Step::of_node(FileWork::Abandon));
+    steps
+}
+
+fn checks(cx: &Context<'_>, is_sealed: bool) -> Vec<Step> {
+    let services = with_files(cx).into_iter().filter(|service| !service.check.is_empty());
+    services.map(|service| command(cx, &service, CommandKind::Check { is_sealed })).collect()
+}
+
+/// Returns the affected services, without those that have no file to check.
+fn with_files(cx: &Context<'_>) -> Vec<Arc<Service>> {
+    let services = cx.run.affected.iter().map(|affected| Arc::clone(&affected.service));
+    services.filter(|service| !service.is_idle && !cx.run.compared.emptied.contains(&service.name)).collect()
+}
+
+/// Ends the list at the first command that fails.
+fn judge(cx: &mut Context<'_>, ran: Ran) -> Vec<Step> {
+    cx.run.reports.extend(ran.reports);
+    let Some(why) = ran.failure else { return Vec::new() };
+    let failure = Failure::of_commands(why.clone(), cx.run.reports.clone());
+    if cx.run.has_begun {
+        cx.end(End::Failed(failure));
+        return Vec::new();
+    }
+    cx.end(End::Refused(failure.into()));
+    let mut steps = former_set_up(cx);
+    steps.push(Step::deciding("", move |cx| {
+        let problems: String = cx.run.problems.iter().map(|one| format!("; with the revision before, {one}")).collect();
+        cx.end(End::Refused(Failure::of_commands(why + &problems, cx.run.reports.clone()).into()));
+    }));
+    steps
+}
+
+/// A refused update has no rollback, but its set-up commands have run.
+fn former_set_up(cx: &Context<'_>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for old in cx.run.from.running() {
+        let setups = &old.prerequisites.setup;
+        let has_others = cx.run.to.get(&old.name).is_some_and(|new| new.prerequisites.setup != *setups);
+        let has_run = cx.run.reports.iter().any(|report| report.service == old.name && report.step == "setup");
+        let target = target_at(cx.run.transition.serial, cx.run.transition.from.of(&old.name));
+        for setup in setups.iter().filter(|setup| has_others && has_run && !setup.after_reload) {
+            let kind = CommandKind::SetUp(setup.clone());
+            let work = Command { service: Arc::clone(old), target: target.clone(), kind };
+            let name = old.name.clone();
+            let target = target.clone();
+            steps.push(Step::of(&old.name, work).found(move |cx, ran| note_former_set_up(cx, &name, &target, ran)));
+        }
+    }
+    steps
+}
+
+fn note_former_set_up(cx: &mut Context<'_>, service: &str, target: &Target, ran: Ran) {
+    cx.run.reports.extend(ran.reports);
+    if let Some(why) = ran.failure {
+        mark_unverified(cx, service, why.clone(), target.serial);
+        cx.run.problems.push(why);
+    }
+}
+
+/// A trial run provides nothing, so it cannot check a service that lacks prerequisites.
+pub(super) fn leave_out_unprovided(cx: &mut Context<'_>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for service in cx.run.to.managed().filter(|service| cx.run.difference.redeclared.contains(&service.name)).cloned() {
+        let step = Step::of(&service.name, PackageWork::Lacking(service.packages.clone()));
+        steps.push(step.found(move |cx, lacking| leave_out(cx, &service, lacking)));
+    }
+    steps
+}
+
+fn leave_out(cx: &mut Context<'_>, service: &Service, lacking: Vec<LackingPackage>) {
+    let absent = lacking.into_iter().filter(|package| package.installed == InstalledVersion::None);
+    let mut missing: Vec<String> = absent.map(|package| package.entry).collect();
+    let former = cx.run.from.get(&service.name).map(|former| &former.prerequisites);
+    if !service.prerequisites.is_empty() && former != Some(&service.prerequisites) {
+        missing.push("its new prerequisites".to_owned());
+    }
+    if missing.is_empty() {
+        return;
+    }
+    let mut others = cx.plan().services().to_vec();
+    others.retain(|other| other.name != service.name);
+    cx.run.difference.plan = Arc::new(cx.plan().with_services(others));
+    let output = format!("not checked: a trial run does not install {}", missing.join(", "));
+    let service = service.name.clone();
+    cx.run.reports.push(StepReport { service, step: "check".into(), ok: true, exit: None, duration_ms: 0, output });
+}

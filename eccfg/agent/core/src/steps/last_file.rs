@@ -1,0 +1,70 @@
+//! A service without its last file would fail, or run with defaults. That is mostly a mistake, such as a misspelt
+//! directory. So only a revert may remove that file, and only if it returns to a time before the service had files.
+//!
+//! Invariant: the verdict depends on the history alone, and not on which of its revisions the node has seen.
+
+use cluster_api::FailureCause;
+
+use super::{Context, Step};
+use crate::refusal::blame;
+use crate::revisions::revision_in;
+use crate::work::queries::{Query, Removal};
+use crate::{Heads, Refusal};
+
+/// How many commits are searched beyond those that the node lacks. An older removal of files is forgiven.
+const SEARCHED_COMMITS: u64 = 200;
+
+/// Guards the services that the plan leaves idle.
+pub(super) fn guard_plan(cx: &mut Context<'_>) -> Vec<Step> {
+    let becomes_idle = |name: &String| cx.run.to.get(name).is_some_and(|new| new.is_idle);
+    cx.run.from.running().map(|old| old.name.clone()).filter(becomes_idle).map(guard).collect()
+}
+
+/// Guards the services whose installed files all leave, although they still install directories.
+pub(super) fn guard_installed(cx: &mut Context<'_>) -> Vec<Step> {
+    let installs = |name: &&String| cx.run.to.get(name).is_some_and(|service| !service.install.is_empty());
+    cx.run.compared.emptied.difference(&cx.run.may_empty).filter(installs).cloned().map(guard).collect()
+}
+
+fn guard(service: String) -> Step {
+    Step::listing("", |cx| {
+        let transition = &cx.run.transition;
+        if !transition.reverted.services.contains_key(&service) {
+            return refuse(cx, &service, false);
+        }
+        let runs = transition.from.of(&service);
+        let target = transition.to.of(&service).clone();
+        // A stopped rollout and a restore take commits back without a commit.
+        let is_lower = target.iter().any(|(repo, head)| head.revision < revision_in(runs, repo));
+        let is_reverted = is_lower || !transition.reverted.forked.is_empty();
+        let lacked =
+            target.iter().map(|(repo, head)| head.revision.saturating_sub(revision_in(runs, repo))).sum::<u64>();
+        trace(service, target, lacked + SEARCHED_COMMITS, is_reverted)
+    })
+}
+
+/// Asks why a service has no file at some revisions. `is_reverted`: a revert has led back to them.
+fn trace(service: String, at: Heads, commits: u64, is_reverted: bool) -> Vec<Step> {
+    let query = Query::Removal { service: service.clone(), at, commits };
+    vec![Step::of_node(query).then(move |cx, removal| match removal {
+        Removal::Revert(earlier) => trace(service, earlier, SEARCHED_COMMITS, true),
+        Removal::Nothing if is_reverted => {
+            cx.run.may_empty.insert(service);
+            Vec::new()
+        }
+        Removal::Nothing | Removal::Commit | Removal::HasFiles => refuse(cx, &service, is_reverted),
+    })]
+}
+
+fn refuse(cx: &mut Context<'_>, service: &str, is_reverted: bool) -> Vec<Step> {
+    let advice = if is_reverted {
+        ", and had files before the reverted commit; commit a file for it"
+    } else if cx.memory.settings.local.contains(service) {
+        "; remove its `install` from agent.toml to keep what is there"
+    } else {
+        "; remove it from services.toml to keep its files, except those with secrets"
+    };
+    let why = format!("{service} would be left without any file{advice}");
+    cx.refuse(Refusal::new(why, blame(service, FailureCause::Change)));
+    Vec::new()
+}

@@ -1,0 +1,306 @@
+//! Makes the affected services load their files, one after the other, and verifies them.
+//!
+//! A list that can fail ends at the first failure. Any other list goes on, and records the service as unverified.
+//! `verify` may have side effects, so no timer repeats it for such a service. It runs once for each target that the node
+//! reaches, and when an operator asks for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_api::{GLOBAL, ReportState, StepReport, Target};
+
+use super::{Context, End, Step, replaced, units};
+use crate::transition::Course;
+use crate::work::commands::{Command, CommandKind, Past, Ran};
+use crate::work::node::NodeWork;
+use crate::work::units::{UnitState, UnitWork};
+use crate::{Failure, Service, Unverified, Work};
+
+/// What the steps of one service have found.
+#[derive(Default)]
+pub(crate) struct Loading {
+    /// Its units that get their first start.
+    pub(super) starting: Vec<UnitState>,
+    /// Its units that run a former version of their packages. A reload would leave that running.
+    pub(super) upgraded: Vec<String>,
+    /// The units that have to stay up during `verify`.
+    reloaded: Vec<String>,
+    failures: Vec<String>,
+    /// Where the reports of its commands begin.
+    first_report: usize,
+}
+
+pub(super) fn load(cx: &mut Context<'_>) -> Vec<Step> {
+    let mut services: Vec<Arc<Service>> = cx.run.affected.iter().map(|one| Arc::clone(&one.service)).collect();
+    if let Some(progress) = cx.ledger.progress.as_ref().filter(|_| cx.run.course().can_fail()) {
+        services.retain(|service| !progress.passed.contains_key(&service.name));
+        services = progress.ties().in_groups(services);
+    }
+    let mut steps = Vec::new();
+    if cx.memory.settings.reloads {
+        steps.extend(note_reach(cx, &services));
+        steps.extend(services.into_iter().map(|service| Step::listing("", move |cx| load_service(cx, &service))));
+    }
+    let point = if cx.run.course().leads_back() { "agent.back-activated" } else { "agent.activated" };
+    steps.push(Step::of_node(Work::Pass(point)));
+    steps
+}
+
+fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
+    cx.run.loading = Loading { first_report: cx.run.reports.len(), ..Loading::default() };
+    let name = &service.name;
+    let later = |list: fn(&mut Context<'_>, &Arc<Service>) -> Vec<Step>| {
+        let service = Arc::clone(service);
+        Step::listing(name, move |cx| list(cx, &service))
+    };
+    let reloads = cx.plan().get(name).is_some_and(|declared| declared.reload == service.reload);
+
+    let mut steps = leave_dormant_alone(service);
+    steps.push(command(cx, service, CommandKind::BeginLoading { reloads }));
+    if !cx.run.course().can_fail() {
+        // Without checks, nothing has run these commands.
+        steps.extend(set_up(cx, service, false));
+    }
+    if !service.is_idle {
+        steps.push(later(|cx, service| units::claim(cx, service)));
+        steps.push(later(|cx, service| replaced::make_way(cx, service)));
+    }
+    steps.push(later(start_and_reload));
+    steps.extend(set_up(cx, service, true));
+    steps.push(later(verify));
+    steps.push(later(verify_reach));
+    steps.push(Step::of(name, Work::Pass("agent.verified")).after({
+        let name = name.clone();
+        move |cx| conclude(cx, &name, true)
+    }));
+    steps
+}
+
+/// A reload must not start a service that has no files.
+fn leave_dormant_alone(service: &Service) -> Vec<Step> {
+    if !service.is_idle || service.units.is_empty() {
+        return Vec::new();
+    }
+    let name = service.name.clone();
+    vec![Step::of(&service.name, UnitWork::Show(service.units.clone())).found(move |cx, units: Vec<UnitState>| {
+        if !units.iter().any(|unit| unit.is_running) {
+            conclude(cx, &name, false);
+        }
+    })]
+}
+
+/// After a boot nothing is set up: it changes no plan, and other services may not run yet.
+fn set_up(cx: &Context<'_>, service: &Arc<Service>, after_reload: bool) -> Vec<Step> {
+    if service.is_idle || cx.run.course() == Course::Restore {
+        return Vec::new();
+    }
+    let setups = service.prerequisites.setup.iter().filter(|setup| setup.after_reload == after_reload);
+    setups.map(|setup| proving(cx, service, CommandKind::SetUp(setup.clone()))).collect()
+}
+
+/// `reload` starts the units that it names. The others follow it, except that a socket has to precede its service.
+fn start_and_reload(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
+    let named = if service.reload.is_empty() { &[] } else { service.reloaded_units.as_slice() };
+    let starting = cx.run.loading.starting.iter().map(|unit| unit.name.clone());
+    let (by_reload, others): (Vec<_>, Vec<_>) = starting.partition(|unit| named.contains(unit));
+    let (early, late): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|unit| named.is_empty() || unit.ends_with(".socket"));
+
+    let mut steps = Vec::new();
+    if !cx.run.loading.upgraded.is_empty() {
+        steps.push(loading(cx, service, CommandKind::Restart(cx.run.loading.upgraded.clone())));
+    }
+    if !early.is_empty() {
+        steps.push(loading(cx, service, CommandKind::Start(early)));
+    }
+    let name = service.name.clone();
+    steps.push(Step::recording(&service.name, move |footprint| footprint.upgraded.retain(|other| *other != name)));
+    if !service.reload.is_empty() {
+        let was_reloaded = !by_reload.is_empty() || has_reloaded(&cx.run.reports, &service.name);
+        let past = Past { is_new: !cx.ledger.activated.contains(&service.name), was_reloaded };
+        steps.push(loading(cx, service, CommandKind::Reload { past, undoes: undoes(cx, service) }));
+    }
+    if !late.is_empty() {
+        steps.push(loading(cx, service, CommandKind::Start(late)));
+    }
+    steps
+}
+
+/// Whether the present update has run the `reload` of a service, and has left none of its units alone.
+fn has_reloaded(reports: &[StepReport], service: &str) -> bool {
+    let mut reloads = reports.iter().filter(|report| report.service == service && report.step == "reload").peekable();
+    reloads.peek().is_some() && reloads.all(|report| !report.is_skipped())
+}
+
+/// Returns the revision after which the list takes changes of a service back, or 0 for all that it changes.
+fn undoes(cx: &Context<'_>, service: &Service) -> Option<u64> {
+    if service.is_idle || cx.run.course().leads_back() {
+        return Some(0);
+    }
+    let reverted = &cx.run.transition.reverted;
+    let after = reverted.after.iter().find(|(repo, _)| *repo != GLOBAL).map_or(0, |(_, revision)| *revision);
+    reverted.services.contains_key(&service.name).then_some(after)
+}
+
+fn verify(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
+    // No check has seen a new program, so its units at least have to stay up.
+    let is_upgraded = cx.run.course().can_fail() && !cx.run.loading.upgraded.is_empty();
+    if service.is_idle || (service.verify.is_empty() && !is_upgraded) {
+        return Vec::new();
+    }
+    vec![proving(cx, service, CommandKind::Verify { units: cx.run.loading.reloaded.clone() })]
+}
+
+/// Finds the servers that the node reaches, if one of these services may cut it off.
+fn note_reach(cx: &Context<'_>, services: &[Arc<Service>]) -> Option<Step> {
+    let timeout =
+        services.iter().filter(|service| stays_connected(cx, service)).map(|service| service.timeout).max()?;
+    // A revert must not wait for peers that the reverted commit has cut off.
+    let is_revert = services.iter().any(|service| cx.run.transition.reverted.services.contains_key(&service.name));
+    let patience = if is_revert { Duration::ZERO } else { timeout };
+    Some(Step::of_node(NodeWork::NoteReach { serial: cx.run.transition.serial, patience }))
+}
+
+fn verify_reach(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
+    if stays_connected(cx, service) { vec![proving(cx, service, CommandKind::VerifyReach)] } else { Vec::new() }
+}
+
+/// A way back has to end in any case.
+fn stays_connected(cx: &Context<'_>, service: &Service) -> bool {
+    cx.run.course().can_fail() && (service.stay_connected || cx.run.transition.guards_all)
+}
+
+pub(super) fn command(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
+    let target = cx.run.transition.target_of(&service.name);
+    Step::of(&service.name, Command { service: Arc::clone(service), target, kind })
+}
+
+/// Returns a step without which there is nothing to verify.
+fn loading(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
+    let name = service.name.clone();
+    let is_reload = matches!(kind, CommandKind::Reload { .. });
+    command(cx, service, kind).found(move |cx, Ran { reports, failure, units, is_left_alone }| {
+        cx.run.reports.extend(reports);
+        if is_reload {
+            cx.run.loading.reloaded = units;
+        }
+        if failure.is_some() || is_left_alone {
+            cx.run.loading.failures.extend(failure);
+            conclude(cx, &name, false);
+        }
+    })
+}
+
+/// Returns a step after whose failure a way back goes on with the service.
+fn proving(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
+    let name = service.name.clone();
+    command(cx, service, kind).found(move |cx, ran: Ran| {
+        cx.run.reports.extend(ran.reports);
+        cx.run.loading.failures.extend(ran.failure);
+        if cx.run.course().can_fail() && !cx.run.loading.failures.is_empty() {
+            conclude(cx, &name, false);
+        }
+    })
+}
+
+/// Ends the steps of a service with a failure that no command has reported.
+pub(super) fn fail_to_load(cx: &mut Context<'_>, service: &str, why: String) {
+    if cx.seen.is_stopping {
+        return cx.end(End::Interrupted);
+    }
+    cx.run.loading.failures.push(format!("reload of {service} failed: {why}"));
+    let report = StepReport {
+        service: service.to_owned(),
+        step: "reload".into(),
+        ok: false,
+        exit: None,
+        duration_ms: 0,
+        output: why,
+    };
+    cx.run.reports.push(report);
+    conclude(cx, service, false);
+}
+
+/// Ends the steps of a service. `is_complete`: none was left out.
+fn conclude(cx: &mut Context<'_>, service: &str, is_complete: bool) {
+    cx.skip(service);
+    let failures = std::mem::take(&mut cx.run.loading.failures);
+    let why = failures.join("; ");
+    // It may be unable to run without a file, as before its first one.
+    let is_empty = !cx.plan().runs(service) || cx.run.compared.emptied.contains(service);
+    if failures.is_empty() && is_complete {
+        cx.ledger.unverified.remove(service);
+    }
+    if cx.run.course().can_fail() {
+        if !failures.is_empty() && !is_empty {
+            return cx.end(End::Failed(failure_of(service, why, &cx.run.reports)));
+        }
+        if let Some(progress) = &mut cx.ledger.progress {
+            progress.passed.insert(service.to_owned(), cx.run.reports[cx.run.loading.first_report..].to_vec());
+        }
+    } else if !failures.is_empty() {
+        if !is_empty {
+            mark_unverified(cx, service, why.clone(), cx.run.transition.serial);
+        }
+        cx.run.problems.push(why);
+    }
+}
+
+/// The failures of services without files are no cause, so the reports leave them out.
+fn failure_of(service: &str, why: String, reports: &[StepReport]) -> Failure {
+    Failure::of_commands(why, reports.iter().filter(|report| report.ok || report.service == service).cloned().collect())
+}
+
+/// Records that a service has failed with files that it had accepted. A failed reload is the last report.
+pub(super) fn mark_unverified(cx: &mut Context<'_>, service: &str, why: String, serial: u64) {
+    let last = cx.run.reports.last().filter(|report| report.service == service);
+    let needs_reload = last.is_some_and(|report| report.step == "reload" && (!report.ok || report.is_skipped()));
+    cx.ledger.unverified.insert(service.to_owned(), Unverified { why, needs_reload, tried_at: Some(serial) });
+}
+
+/// Gives the unverified services another try, unless they have had one at this target.
+pub(crate) fn recover(cx: &mut Context<'_>) -> Vec<Step> {
+    let serial = cx.run.transition.serial;
+    let mut steps = Vec::new();
+    for service in cx.plan().services() {
+        let Some(known) = cx.ledger.unverified.get(&service.name).filter(|known| known.tried_at != Some(serial)) else {
+            continue;
+        };
+        let reload = if known.needs_reload && cx.memory.settings.reloads { service.reload.clone() } else { Vec::new() };
+        let tried = Arc::new(Service { reload, ..Service::clone(service) });
+        let name = service.name.clone();
+        steps.push(Step::listing("", move |cx| load_service(cx, &tried)));
+        steps.push(Step::deciding("", move |cx| {
+            // Its steps were skipped, so it has neither passed nor failed.
+            if cx.ledger.unverified.get(&name).is_some_and(|known| known.tried_at != Some(serial)) {
+                let why = cx.run.reports[cx.run.loading.first_report..].last().map(|report| report.output.clone());
+                mark_unverified(cx, &name, why.unwrap_or_default(), serial);
+            }
+        }));
+    }
+    steps
+}
+
+/// Repeats `verify` of services that have accepted an update. The list fails with the first one that does not recover.
+pub(crate) fn verify_again(cx: &Context<'_>, names: &[String], target: &Target) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for service in cx.plan().services().iter().filter(|one| names.contains(&one.name) && !one.verify.is_empty()) {
+        let lasting = command(cx, service, CommandKind::Verify { units: Vec::new() }).found(|cx, ran: Ran| {
+            cx.run.reports.extend(ran.reports);
+            if let Some(why) = ran.failure {
+                cx.end(End::Failed(Failure::of_commands(why, cx.run.reports.clone())));
+            }
+        });
+        let target = target.clone();
+        let detail = format!("verify of {} fails", service.name);
+        steps.push(command(cx, service, CommandKind::VerifyOnce).then(move |cx, ran: Ran| {
+            if ran.failure.is_none() {
+                return Vec::new();
+            }
+            // The ring must not pass while the service has its time to recover.
+            cx.ledger.announce(&target, ReportState::Applied, detail, Vec::new());
+            vec![lasting]
+        }));
+    }
+    steps
+}

@@ -1,0 +1,185 @@
+//! The lists of steps that lead from one plan to another.
+//!
+//! Each list below is made of phases. A phase is a pure function of the two plans, the ledger, and what earlier steps have
+//! found. It returns no step where there is nothing to do.
+//!
+//! No step has an opposite of its own. The way back is a list of the same steps, with the two plans swapped:
+//!
+//! | what a step has done | is undone by |
+//! |---|---|
+//! | installed files, moved the working copy | `files::restore`, `files::install_former` |
+//! | started or enabled a unit | `units::stop_leaving` |
+//! | ran `reload` or a set-up command | `loading::load` with the former plan |
+//! | wrote a source | `sources::place` with the former plan |
+//! | added a user to a group | `prerequisites::end_memberships` |
+//! | removed a package, stopped a unit of the machine | `replaced::restore` |
+//! | installed a package, made a user or a directory | nothing: no data is deleted |
+//!
+//! The revert of a first installation and a retirement are updates whose plan lacks the service. [`crate::difference`]
+//! says what becomes of it.
+
+mod addresses;
+mod admission;
+mod checks;
+mod files;
+mod interim;
+mod last_file;
+mod loading;
+mod packages;
+mod plans;
+mod prerequisites;
+mod replaced;
+mod run;
+mod sources;
+mod units;
+mod upkeep;
+
+pub(crate) use self::addresses::review_readiness;
+pub(crate) use self::files::pending_update;
+pub(crate) use self::loading::{recover, verify_again};
+pub(crate) use self::plans::read_accepted;
+pub(crate) use self::plans::survey;
+pub(crate) use self::prerequisites::restore_directories;
+use self::run::Phase;
+pub(crate) use self::run::{Context, End, Memory, Next, Run, Step};
+use crate::transition::Course;
+
+/// Nothing that a service reads changes before `files::begin`.
+const UPDATE: &[Phase] = &[
+    plans::read_from,
+    admission::check_out_early,
+    plans::read_to,
+    admission::ask_for_clearance,
+    last_file::guard_plan,
+    interim::wait_for_earlier,
+    sources::place,
+    packages::complete,
+    packages::install,
+    prerequisites::provide_accounts,
+    prerequisites::provide_directories,
+    admission::send_facts,
+    admission::choose_removals,
+    plans::compare,
+    files::compare,
+    last_file::guard_installed,
+    files::end_if_needless,
+    files::stage,
+    checks::set_up_and_check,
+    plans::ask_for_ties,
+    files::begin,
+    units::stop_leaving,
+    files::install,
+    loading::load,
+    files::finish,
+];
+
+/// The plan stays, so nothing is cleared or provided.
+const REPAIR: &[Phase] = &[
+    plans::read_from,
+    plans::read_to,
+    plans::compare,
+    prerequisites::restore_directories,
+    files::compare,
+    last_file::guard_installed,
+    files::end_if_needless,
+    files::stage,
+    checks::set_up_and_check,
+    files::begin,
+    files::install,
+    loading::load,
+    files::finish,
+];
+
+const RESTORE: &[Phase] = &[
+    plans::read_from,
+    plans::read_to,
+    plans::compare,
+    prerequisites::restore_directories,
+    files::compare,
+    files::end_if_needless,
+    files::begin,
+    files::install,
+    loading::load,
+    files::finish,
+];
+
+const RESUME: &[Phase] = &[
+    plans::read_from,
+    plans::read_to,
+    plans::compare,
+    prerequisites::restore_directories,
+    files::compare,
+    units::stop_leaving,
+    files::install,
+    checks::check_again,
+    loading::load,
+    files::finish,
+];
+
+const ROLLBACK: &[Phase] = &[
+    plans::read_from,
+    plans::read_to,
+    plans::compare,
+    prerequisites::restore_directories,
+    files::compare,
+    units::stop_leaving,
+    files::restore,
+    loading::load,
+    files::forget,
+];
+
+/// A retirement that is taken back may have cost its service a package or a group. No obstacle ends this list.
+const RETURN: &[Phase] = &[
+    plans::read_from,
+    plans::read_to,
+    packages::install,
+    prerequisites::provide_accounts,
+    plans::compare,
+    prerequisites::restore_directories,
+    files::compare,
+    files::begin,
+    units::stop_leaving,
+    files::install_former,
+    loading::load,
+    files::finish,
+];
+
+const TRIAL: &[Phase] = &[
+    plans::read_from,
+    plans::read_to,
+    admission::ask_for_clearance,
+    last_file::guard_plan,
+    plans::compare,
+    checks::leave_out_unprovided,
+    files::stage,
+    files::compare,
+    last_file::guard_installed,
+    checks::check_sealed,
+];
+
+/// After each of the lists above, unless it has ended in an interim: takes back what has belonged to a first installation
+/// that did not stay, or to a retired service.
+pub(crate) const CLEAN_UP: &[Phase] =
+    &[upkeep::begin_clean_up, sources::place, prerequisites::end_memberships, replaced::restore, upkeep::end_clean_up];
+
+/// After that, and after every attempt: makes the machine follow the accepted plan.
+pub(crate) const UPKEEP: &[Phase] =
+    &[prerequisites::place_tmpfiles, units::enable, upkeep::start_daemons, upkeep::serve_metrics, upkeep::expect];
+
+/// Returns the steps of a transition.
+pub(crate) fn of(course: Course) -> Vec<Step> {
+    list(match course {
+        Course::Update => UPDATE,
+        Course::Repair => REPAIR,
+        Course::Restore => RESTORE,
+        Course::Resume => RESUME,
+        Course::Rollback => ROLLBACK,
+        Course::Return => RETURN,
+        Course::Trial => TRIAL,
+        Course::Stay => &[],
+    })
+}
+
+pub(crate) fn list(phases: &[Phase]) -> Vec<Step> {
+    phases.iter().map(|phase| Step::listing("", *phase)).collect()
+}

@@ -1,0 +1,199 @@
+//! The packages of a service, and what they bring.
+//!
+//! Invariant: the machine that has passed `verify` is the machine that boots. So each unit that an installation enables
+//! is either started or disabled. The state before an installation is durable, so that holds after a power cut, too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cluster_api::ReportState;
+
+use super::{Context, Step, prerequisites, replaced};
+use crate::plan::is_same_unit;
+use crate::transition::Course;
+use crate::work::prerequisites::{Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals};
+use crate::work::units::{UnitWork, Verb};
+use crate::{Event, Installation, Service};
+
+/// Ends an installation that a crash has interrupted.
+pub(super) fn complete(cx: &mut Context<'_>) -> Vec<Step> {
+    let begun = cx.ledger.footprint.installation.as_ref().filter(|_| cx.memory.settings.is_managed);
+    let Some(Installation { service, .. }) = begun else { return Vec::new() };
+    vec![Step::of(service, PackageWork::Complete), Step::listing(service, end_installation)]
+}
+
+pub(super) fn install(cx: &mut Context<'_>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for service in prerequisites::due(cx) {
+        if !service.packages.is_empty() || cx.run.renewed.contains(&service.name) {
+            let step = Step::of(&service.name, PackageWork::Lacking(service.packages.clone()));
+            steps.push(step.then(|cx, lacking| order(cx, service, lacking)));
+        }
+    }
+    steps
+}
+
+/// An installed package gets another version only from a commit that names it anew, and no lower one from a revert.
+fn is_due(cx: &Context<'_>, service: &str, lacking: &LackingPackage) -> bool {
+    let is_named_anew = cx.run.from.get(service).is_none_or(|former| !former.packages.contains(&lacking.entry));
+    let is_revert = cx.run.course() == Course::Return || cx.run.transition.reverted.services.contains_key(service);
+    match lacking.installed {
+        InstalledVersion::None => true,
+        InstalledVersion::Lower => is_named_anew,
+        InstalledVersion::Higher => is_named_anew && !is_revert,
+    }
+}
+
+fn order(cx: &mut Context<'_>, service: Arc<Service>, lacking: Vec<LackingPackage>) -> Vec<Step> {
+    let name = service.name.clone();
+    let packages: Vec<String> = lacking.into_iter().filter(|one| is_due(cx, &name, one)).map(|one| one.entry).collect();
+    if packages.is_empty() && !cx.run.renewed.contains(&name) {
+        return Vec::new();
+    }
+    if !packages.is_empty() {
+        cx.announce(ReportState::Fetched, format!("installs the packages {}", service.packages.join(" ")));
+    }
+    let fixed = cx.run.to.packages();
+    let removable = service.prerequisites.replaces.iter().filter(|name| !fixed.contains(*name)).cloned().collect();
+    let order = Order { packages, removable, fixed, refreshes: service.sources.is_some() };
+    let simulation = within_installation(&name, PackageWork::Simulate(order.clone()), move |cx, event| {
+        let Event::Removals(removals) = event else { unreachable!("{event:?} is no result of a simulation") };
+        after_simulation(cx, &service, order, removals)
+    });
+    installation(&name, simulation)
+}
+
+fn after_simulation(cx: &mut Context<'_>, service: &Service, order: Order, removals: Removals) -> Vec<Step> {
+    let replaces = !removals.packages.is_empty();
+    // A service without files does not start, so it must not remove what does its work so far.
+    if order.packages.is_empty() || (service.is_idle && replaces) {
+        return Vec::new();
+    }
+    if replaces {
+        replaced::note_packages(&mut cx.ledger.footprint, &service.name, removals);
+    }
+    let name = service.name.clone();
+    vec![within_installation(&service.name, PackageWork::Install { order, replaces }, |cx, _| {
+        cx.memory.got_packages.insert(name);
+        Vec::new()
+    })]
+}
+
+/// Puts a step that changes packages between the two looks at the machine.
+pub(super) fn installation(service: &str, step: Step) -> Vec<Step> {
+    let snapshot = Step::of(service, PackageWork::Snapshot(service.to_owned()));
+    vec![
+        snapshot.found(|cx, before: Installation| cx.ledger.footprint.installation = Some(before)),
+        step,
+        Step::listing(service, end_installation),
+    ]
+}
+
+/// Returns a step after whose failure the installation is still ended.
+pub(super) fn within_installation(
+    service: &str,
+    work: PackageWork,
+    follow: impl FnOnce(&mut Context<'_>, Event) -> Vec<Step> + Send + Sync + 'static,
+) -> Step {
+    let name = service.to_owned();
+    Step::of(service, work).on_any_answer(move |cx, event| {
+        let Event::Obstacle(obstacle) = event else {
+            let steps = follow(cx, event);
+            return cx.next(steps);
+        };
+        if matches!(obstacle, Obstacle::Busy) {
+            // While another program installs, what changes is not ours.
+            cx.ledger.footprint.installation = None;
+        }
+        prerequisites::meet_obstacle(cx, &name, obstacle);
+        cx.next(vec![Step::listing(&name, end_installation)]);
+    })
+}
+
+/// Compares packages and units with those before the installation.
+fn end_installation(cx: &mut Context<'_>) -> Vec<Step> {
+    let Some(before) = cx.ledger.footprint.installation.clone() else { return Vec::new() };
+    let service = before.service.clone();
+    let units = cx.run.to.get(&service).map(|service| service.units.clone()).unwrap_or_default();
+    vec![Step::of(&service, PackageWork::Compare { before: before.clone(), units }).then(|cx, brought: Brought| {
+        let mut steps = sort_units(cx, &before.service, &brought);
+        steps.push(Step::deciding(&before.service.clone(), move |cx| record_end(cx, &before, brought)));
+        steps
+    })]
+}
+
+fn record_end(cx: &mut Context<'_>, before: &Installation, brought: Brought) {
+    let footprint = &mut cx.ledger.footprint;
+    let (upgraded, added): (BTreeSet<String>, BTreeSet<String>) =
+        brought.changed.into_iter().partition(|name| before.versions.contains_key(name));
+    for service in cx.run.to.managed().filter(|service| service.package_names().any(|name| upgraded.contains(name))) {
+        footprint.upgraded.insert(service.name.clone());
+    }
+    if let Some(replacement) = footprint.replacements.get_mut(&before.service) {
+        replacement.added.extend(added);
+    }
+    footprint.broken = brought.unfinished;
+    footprint.installation = None;
+}
+
+/// Decides about the units that an installation has enabled.
+fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought) -> Vec<Step> {
+    let plan = Arc::clone(&cx.run.to);
+    let footprint = &mut cx.ledger.footprint;
+    let is_operators =
+        |unit: &str| footprint.units.iter().any(|(name, own)| own.is_settled && is_same_unit(name, unit));
+    let mut new = brought.units.clone();
+    new.retain(|unit, _| !footprint.displaced.contains_key(unit) && !is_operators(unit));
+
+    let named = plan.packages();
+    let is_declared = |unit: &str| plan.managed().flat_map(|one| &one.units).any(|name| is_same_unit(name, unit));
+    let (wanted, others): (BTreeSet<&String>, BTreeSet<&String>) =
+        new.keys().partition(|unit| is_declared(unit) || named.contains(&new[*unit]));
+    let own = plan.get(service);
+    let roots = wanted.iter().copied().chain(own.iter().flat_map(|own| &own.units)).collect();
+    let needed = needed_by(roots, &others, &brought.needs);
+
+    let mut steps = Vec::new();
+    let mut started = Vec::new();
+    let mut disabled = Vec::new();
+    for (unit, package) in &new {
+        // The timer of a dependency, such as logrotate's, belongs to the machine.
+        let is_machines = unit.ends_with(".timer") && !wanted.contains(unit);
+        if !is_machines {
+            // What the service's units need starts with them.
+            let own_package = own.and_then(|own| own.package_names().next()).filter(|_| needed.contains(unit));
+            footprint.brought.entry(own_package.unwrap_or(package).to_owned()).or_default().insert(unit.clone());
+        }
+        // A reboot must not start a unit before the files of its service are accepted.
+        let verb = if is_machines { Verb::Start } else { Verb::Disable };
+        steps.push(Step::of(service, UnitWork::Change(verb, unit.clone())));
+        if !is_machines && !wanted.contains(unit) && !needed.contains(unit) {
+            disabled.push(unit.as_str());
+        } else if !is_declared(unit) {
+            started.push(unit.as_str());
+        }
+    }
+    for (units, fate) in [(started, "also started"), (disabled, "disabled, because no service needs them")] {
+        if !units.is_empty() {
+            cx.memory.remarks.push(format!("units from the packages of {service}, {fate}: {}", units.join(", ")));
+        }
+    }
+    steps
+}
+
+/// Returns those of `candidates` that some units need, also through further candidates.
+fn needed_by<'u>(
+    mut open: Vec<&'u String>,
+    candidates: &BTreeSet<&String>,
+    needs: &'u BTreeMap<String, Vec<String>>,
+) -> BTreeSet<&'u String> {
+    let mut needed = BTreeSet::new();
+    while let Some(unit) = open.pop() {
+        for other in needs.get(unit).into_iter().flatten().filter(|other| candidates.contains(other)) {
+            if needed.insert(other) {
+                open.push(other);
+            }
+        }
+    }
+    needed
+}

@@ -1,0 +1,173 @@
+//! What has to give way before a service's units start, and how it comes back.
+//!
+//! Invariant: the agent stops a unit of the machine only if `replaces` names it or its package.
+
+use std::collections::BTreeSet;
+
+use super::{Context, Step, loading, packages};
+use crate::footprint::Displaced;
+use crate::plan::is_same_unit;
+use crate::work::prerequisites::{Order, PackageWork, Removals};
+use crate::work::units::{UnitState, UnitWork, Verb};
+use crate::{Footprint, Plan, Service};
+
+/// Their units run on until the service starts, because no maintainer script can stop them.
+pub(super) fn note_packages(footprint: &mut Footprint, service: &str, removals: Removals) {
+    footprint.replacements.entry(service.to_owned()).or_default().removed.extend(removals.packages);
+    for unit in &removals.units {
+        note_unit(footprint, service, &unit.name, unit);
+    }
+}
+
+fn note_unit(footprint: &mut Footprint, service: &str, name: &str, unit: &UnitState) {
+    if unit.is_running || unit.is_enabled {
+        let service = service.to_owned();
+        let displaced =
+            Displaced { service, was_running: unit.is_running, was_enabled: unit.is_enabled, is_stopped: false };
+        footprint.displaced.entry(name.to_owned()).or_insert(displaced);
+    }
+}
+
+/// Stops and disables what a service replaces. Fails if the start of its units would stop any other.
+pub(super) fn make_way(cx: &mut Context<'_>, service: &Service) -> Vec<Step> {
+    let name = service.name.clone();
+    let mut replaces = service.prerequisites.replaces.clone();
+    replaces.retain(|unit| !cx.ledger.footprint.needs_unit(unit, &cx.plan()));
+    if replaces.is_empty() {
+        return displace(cx, name, &[]);
+    }
+    let step = Step::of(&service.name, UnitWork::Show(replaces));
+    vec![step.then(|cx, replaced: Vec<UnitState>| displace(cx, name, &replaced))]
+}
+
+fn displace(cx: &mut Context<'_>, service: String, replaced: &[UnitState]) -> Vec<Step> {
+    let mut allowed = still_in_the_way(cx, &service);
+    allowed.extend(replaced.iter().map(|unit| unit.id.clone()));
+    for unit in &cx.run.loading.starting {
+        if let Some(rival) = unit.rivals.iter().find(|rival| !allowed.contains(rival)) {
+            let why = format!("starting {} would stop {rival}; if that is intended, name it in `replaces`", unit.name);
+            loading::fail_to_load(cx, &service, why);
+            return Vec::new();
+        }
+    }
+
+    for unit in replaced {
+        note_unit(&mut cx.ledger.footprint, &service, &unit.id, unit);
+    }
+    let units = still_in_the_way(cx, &service);
+    if units.is_empty() {
+        return Vec::new();
+    }
+    let step = Step::of(&service, UnitWork::Show(units));
+    vec![step.then(move |_, units: Vec<UnitState>| units.into_iter().flat_map(|unit| stop(&service, unit)).collect())]
+}
+
+fn stop(service: &str, unit: UnitState) -> Vec<Step> {
+    tracing::info!(service, unit = unit.name, "stopping a unit that the service replaces");
+    let mut steps = Vec::new();
+    if unit.is_running {
+        let name = service.to_owned();
+        let why = format!("{}, which it replaces, does not stop", unit.name);
+        steps.push(Step::of(service, UnitWork::Change(Verb::Stop, unit.name.clone())).found(
+            move |cx, is_done: bool| {
+                if !is_done {
+                    loading::fail_to_load(cx, &name, why);
+                }
+            },
+        ));
+    }
+    if unit.is_enabled {
+        steps.push(Step::of(service, UnitWork::Change(Verb::Disable, unit.name.clone())));
+    }
+    steps.push(Step::recording(service, |footprint| {
+        footprint.displaced.entry(unit.name).and_modify(|displaced| displaced.is_stopped = true);
+    }));
+    steps
+}
+
+/// Returns the units that still have to give way to a service.
+fn still_in_the_way(cx: &Context<'_>, service: &str) -> Vec<String> {
+    let footprint = &cx.ledger.footprint;
+    let waiting = footprint.displaced.iter().filter(|(_, unit)| unit.service == service && !unit.is_stopped);
+    waiting.map(|(name, _)| name.clone()).filter(|name| !footprint.needs_unit(name, &cx.plan())).collect()
+}
+
+/// Brings back the packages and units that no service replaces any more. One failure keeps nothing else away.
+pub(super) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
+    let plan = cx.plan();
+    let footprint = &mut cx.ledger.footprint;
+    let mut services: BTreeSet<String> = footprint.replacements.keys().cloned().collect();
+    services.extend(footprint.displaced.values().map(|unit| unit.service.clone()));
+    let mut steps = Vec::new();
+    for service in services {
+        let has_stopped = footprint.displaced.values().any(|unit| unit.service == service && unit.is_stopped);
+        // The next try would replace them again.
+        let is_retried = cx.memory.retry_pause.is_some() && !has_stopped;
+        if is_owed(footprint, &service, &plan) && !is_retried {
+            // Otherwise the units that come back would count as brought by that installation.
+            steps.push(Step::listing("", packages::complete));
+            steps.extend(restore_packages(footprint, &service, &plan));
+            steps.push(Step::listing("", move |cx| restore_units(&cx.ledger.footprint, &service)));
+        } else if let Some(heir) = heir_of(footprint, &service, &plan).filter(|_| !footprint.is_kept(&service, &plan)) {
+            bequeath(footprint, &service, &heir);
+        }
+    }
+    steps
+}
+
+/// Whether what has given way to a service has to come back.
+pub(super) fn is_owed(footprint: &Footprint, service: &str, plan: &Plan) -> bool {
+    let is_local = plan.get(service).is_some_and(|service| !service.is_managed());
+    !footprint.is_kept(service, plan) && !is_local && heir_of(footprint, service, plan).is_none()
+}
+
+fn restore_packages(footprint: &Footprint, service: &str, plan: &Plan) -> Vec<Step> {
+    let Some(replacement) = footprint.replacements.get(service) else { return Vec::new() };
+    let fixed = plan.packages();
+    let packages = replacement.removed.iter().cloned().collect();
+    let order = Order { packages, removable: &replacement.added - &fixed, fixed, refreshes: false };
+    let name = service.to_owned();
+    let step = packages::within_installation(service, PackageWork::Reinstall(order), move |cx, _| {
+        cx.ledger.footprint.replacements.remove(&name);
+        Vec::new()
+    });
+    packages::installation(service, step)
+}
+
+fn restore_units(footprint: &Footprint, service: &str) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for (name, unit) in footprint.displaced.iter().filter(|(_, unit)| unit.service == service) {
+        tracing::info!(service, unit = name, "restoring a unit that the service had replaced");
+        if unit.was_enabled {
+            steps.push(Step::of(service, UnitWork::Change(Verb::Enable, name.clone())));
+        }
+        if unit.was_running {
+            steps.push(Step::of(service, UnitWork::Change(Verb::Start, name.clone())));
+        }
+        // Otherwise its package may not be back.
+        if !footprint.replacements.contains_key(service) {
+            let name = name.clone();
+            steps.push(Step::recording(service, move |footprint| drop(footprint.displaced.remove(&name))));
+        }
+    }
+    steps
+}
+
+/// Returns a running service that replaces what one has replaced: that one itself, or another after a rename.
+fn heir_of(footprint: &Footprint, gone: &str, plan: &Plan) -> Option<String> {
+    let mut replaced: Vec<&String> =
+        footprint.replacements.get(gone).into_iter().flat_map(|one| &one.removed).collect();
+    replaced.extend(footprint.displaced.iter().filter(|(_, unit)| unit.service == gone).map(|(name, _)| name));
+    let is_replaced = |name: &String| replaced.iter().any(|other| is_same_unit(name, other));
+    let heir = plan.running().find(|service| service.prerequisites.replaces.iter().any(is_replaced))?;
+    Some(heir.name.clone())
+}
+
+fn bequeath(footprint: &mut Footprint, gone: &str, heir: &str) {
+    if let Some(replacement) = footprint.replacements.remove(gone) {
+        footprint.replacements.entry(heir.to_owned()).or_insert(replacement);
+    }
+    for unit in footprint.displaced.values_mut().filter(|unit| unit.service == gone) {
+        heir.clone_into(&mut unit.service);
+    }
+}

@@ -1,0 +1,300 @@
+//! A list of steps while it runs.
+//!
+//! A step has [`Work`] for the driver, and says what follows from the answer: a change of the ledger, further steps that
+//! come before the rest, or the end of the list. A step without work only decides.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster_api::{ReportState, StepReport};
+
+use super::loading::Loading;
+use super::prerequisites;
+use crate::difference::Difference;
+use crate::failed_plans::{Affected, FailedPlans};
+use crate::ties::Survey;
+use crate::transition::{Course, Transition};
+use crate::work::files::{Compared, FileWork};
+use crate::{
+    Entry, Event, Failure, Footprint, Ledger, NodeRevisions, Observed, Plan, Progress, Refusal, Settings, Work,
+};
+
+pub(crate) struct Step {
+    /// Empty if it concerns the whole node.
+    service: String,
+    work: Option<Work>,
+    then: Then,
+}
+
+type Then = Box<dyn FnOnce(&mut Context<'_>, Event) + Send + Sync>;
+
+/// Returns steps from what is known when their turn has come.
+pub(crate) type Phase = fn(&mut Context<'_>) -> Vec<Step>;
+
+/// What a step may read and change.
+pub(crate) struct Context<'a> {
+    pub(crate) run: &'a mut Run,
+    pub(crate) ledger: &'a mut Ledger,
+    pub(crate) memory: &'a mut Memory,
+    pub(crate) seen: &'a Observed,
+}
+
+/// What one list leaves for later ones. A restart loses it.
+#[derive(Default)]
+pub(crate) struct Memory {
+    pub(crate) settings: Settings,
+    /// The accepted plan.
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) failed_plans: FailedPlans,
+    /// When each service last got new files. The first change of a burst is applied at once, and the others together.
+    pub(crate) switched: BTreeMap<String, Instant>,
+    /// The services for which packages were installed, and that have not loaded since.
+    pub(crate) got_packages: BTreeSet<String>,
+    /// What an operator should know about the prerequisites, until a report has it.
+    pub(crate) remarks: Vec<String>,
+    /// How soon prerequisites are tried again, after an obstacle that is no fault of a commit.
+    pub(crate) retry_pause: Option<Duration>,
+    /// The services that wait for a source of packages, each with the package manager's message.
+    pub(crate) failing_sources: BTreeMap<String, String>,
+    /// After a failed clean-up: when it is repeated, and how long the pause is.
+    pub(crate) clean_up_retry: Option<(Instant, Duration)>,
+}
+
+/// The steps that are left, and what the others have found.
+#[derive(Default)]
+pub(crate) struct Run {
+    pub(crate) transition: Transition,
+    queue: VecDeque<Step>,
+    /// What follows from the work that the driver is performing.
+    awaited: Option<Then>,
+    end: Option<End>,
+
+    pub(crate) from: Arc<Plan>,
+    pub(crate) to: Arc<Plan>,
+    pub(crate) difference: Difference,
+    /// The servers have cleared `to` anew. True if they judge all later commits with its services.
+    pub(crate) clearance: Option<bool>,
+    /// The services whose `sources` have changed.
+    pub(crate) renewed: BTreeSet<String>,
+    /// The services that may lose their last file.
+    pub(crate) may_empty: BTreeSet<String>,
+    /// The services that an interim may have to bring first.
+    pub(crate) changed_earlier: BTreeSet<String>,
+    pub(crate) compared: Compared,
+    /// In the order of their reloads.
+    pub(crate) affected: Vec<Affected>,
+    /// The services that were healthy before any has loaded a file.
+    pub(crate) healthy: BTreeSet<String>,
+    /// What an update records when it begins.
+    pub(crate) entry: Option<Entry>,
+    pub(crate) progress: Option<Progress>,
+    /// Files may have changed, so a failure needs a rollback.
+    pub(crate) has_begun: bool,
+    /// A rollback has found installed files to restore.
+    pub(crate) has_restored: bool,
+    /// Why local edits keep a rollback from moving the working copy.
+    pub(crate) conflict: Option<String>,
+    pub(crate) loading: Loading,
+    pub(crate) reports: Vec<StepReport>,
+    /// What has failed in a list that goes on after a failure.
+    pub(crate) problems: Vec<String>,
+    /// What an operator should know about the installed files.
+    pub(crate) remarks: Vec<String>,
+    /// What ties the services, if the list has asked for that.
+    pub(crate) survey: Option<Survey>,
+    /// The answer that a single step was run for.
+    pub(crate) answer: Option<Event>,
+}
+
+#[derive(Debug)]
+pub(crate) enum End {
+    /// All steps are done.
+    Reached,
+    /// The machine had the plan already.
+    Unchanged,
+    /// No file has changed.
+    Refused(Refusal),
+    /// Files have changed, and have to be rolled back.
+    Failed(Failure),
+    /// These revisions come first.
+    NeedsInterim(NodeRevisions),
+    Postponed(Duration),
+    Interrupted,
+}
+
+pub(crate) enum Next {
+    Perform(Work),
+    End(End),
+}
+
+impl Step {
+    /// Returns a step whose answer decides nothing, unless it is a failure.
+    pub(crate) fn of(service: &str, work: impl Into<Work>) -> Self {
+        Self { work: Some(work.into()), ..Self::deciding(service, |_| {}) }.after(|_| {})
+    }
+
+    /// The same for work that concerns no single service.
+    pub(crate) fn of_node(work: impl Into<Work>) -> Self {
+        Self::of("", work)
+    }
+
+    pub(crate) fn deciding(service: &str, decide: impl FnOnce(&mut Context<'_>) + Send + Sync + 'static) -> Self {
+        Self { service: service.to_owned(), work: None, then: Box::new(|cx, _| decide(cx)) }
+    }
+
+    /// Returns a step that stands for those which `list` returns when their turn has come.
+    pub(crate) fn listing(
+        service: &str,
+        list: impl FnOnce(&mut Context<'_>) -> Vec<Step> + Send + Sync + 'static,
+    ) -> Self {
+        Self::deciding(service, |cx| {
+            let steps = list(cx);
+            cx.next(steps);
+        })
+    }
+
+    /// Returns a step that only changes the footprint. That is stored before the next work begins.
+    pub(crate) fn recording(service: &str, change: impl FnOnce(&mut Footprint) + Send + Sync + 'static) -> Self {
+        Self::deciding(service, |cx| change(&mut cx.ledger.footprint))
+    }
+
+    /// Takes what the work has found, and returns the steps that follow from it. A failure goes to [`Context::fail`].
+    pub(crate) fn then<T: TryFrom<Event, Error = Event>>(
+        self,
+        follow: impl FnOnce(&mut Context<'_>, T) -> Vec<Step> + Send + Sync + 'static,
+    ) -> Self {
+        let service = self.service.clone();
+        self.on_any_answer(move |cx, event| match T::try_from(event) {
+            Ok(found) => {
+                let steps = follow(cx, found);
+                cx.next(steps);
+            }
+            Err(failure) => cx.fail(&service, failure),
+        })
+    }
+
+    /// Like [`then`](Self::then), where no step follows.
+    pub(crate) fn found<T: TryFrom<Event, Error = Event>>(
+        self,
+        note: impl FnOnce(&mut Context<'_>, T) + Send + Sync + 'static,
+    ) -> Self {
+        self.then(|cx, found| {
+            note(cx, found);
+            Vec::new()
+        })
+    }
+
+    /// Decides after the work has succeeded.
+    pub(crate) fn after(self, decide: impl FnOnce(&mut Context<'_>) + Send + Sync + 'static) -> Self {
+        let service = self.service.clone();
+        self.on_any_answer(move |cx, event| if is_failure(&event) { cx.fail(&service, event) } else { decide(cx) })
+    }
+
+    /// Takes a failure too.
+    pub(crate) fn on_any_answer(self, then: impl FnOnce(&mut Context<'_>, Event) + Send + Sync + 'static) -> Self {
+        Self { then: Box::new(then), ..self }
+    }
+}
+
+fn is_failure(event: &Event) -> bool {
+    matches!(event, Event::Obstacle(_) | Event::Refused(_) | Event::Postponed(_) | Event::Interrupted)
+}
+
+impl Run {
+    pub(crate) fn new(transition: Transition, steps: Vec<Step>) -> Self {
+        let has_begun = matches!(transition.course, Course::Resume | Course::Rollback | Course::Stay);
+        Self { transition, queue: steps.into(), has_begun, ..Self::default() }
+    }
+
+    pub(crate) fn course(&self) -> Course {
+        self.transition.course
+    }
+
+    /// Whether a rollback has given the services anything earlier to load.
+    pub(crate) fn has_gone_back(&self) -> bool {
+        self.has_restored || (self.has_earlier_revision() && self.conflict.is_none())
+    }
+
+    /// Whether a rollback leads to other revisions than those that have failed.
+    pub(crate) fn has_earlier_revision(&self) -> bool {
+        !self.transition.to.is_empty() && !self.transition.to.runs_like(&self.transition.from)
+    }
+}
+
+impl Context<'_> {
+    /// Takes the answer to the last work, and goes on until there is more work, or the list has ended.
+    pub(crate) fn advance(&mut self, event: Event) -> Next {
+        if let Some(then) = self.run.awaited.take() {
+            then(self, event);
+        }
+        while let Some(Step { work, then, .. }) = self.run.queue.pop_front() {
+            let Some(work) = work else {
+                then(self, Event::Done);
+                continue;
+            };
+            self.run.awaited = Some(then);
+            return Next::Perform(work);
+        }
+        Next::End(self.run.end.take().unwrap_or(End::Reached))
+    }
+
+    /// Lets these steps come before the rest.
+    pub(crate) fn next(&mut self, steps: Vec<Step>) {
+        for step in steps.into_iter().rev() {
+            self.run.queue.push_front(step);
+        }
+    }
+
+    /// Drops the next steps, as far as they belong to this service.
+    pub(crate) fn skip(&mut self, service: &str) {
+        while self.run.queue.pop_front_if(|step| !service.is_empty() && step.service == service).is_some() {}
+    }
+
+    /// Drops the rest of the list. Steps that are added afterwards still run.
+    pub(crate) fn end(&mut self, end: End) {
+        self.run.end = Some(end);
+        self.run.queue.clear();
+        if !self.run.has_begun {
+            self.run.queue.push_back(Step::of_node(FileWork::Abandon));
+        }
+    }
+
+    pub(crate) fn refuse(&mut self, mut refusal: Refusal) {
+        if !self.run.has_begun {
+            return self.end(End::Refused(refusal));
+        }
+        refusal.failure.steps.splice(..0, self.run.reports.clone());
+        self.end(End::Failed(refusal.failure));
+    }
+
+    /// Takes the answer of work that has not succeeded.
+    pub(crate) fn fail(&mut self, service: &str, event: Event) {
+        match event {
+            Event::Obstacle(obstacle) => prerequisites::meet_obstacle(self, service, obstacle),
+            Event::Refused(refusal) => self.refuse(refusal),
+            Event::Postponed(wait) => self.end(End::Postponed(wait)),
+            Event::Interrupted => self.end(End::Interrupted),
+            other => unreachable!("{other:?} is no answer to the last work"),
+        }
+    }
+
+    /// Reports what an update is doing.
+    pub(crate) fn announce(&mut self, state: ReportState, detail: String) {
+        if matches!(self.run.course(), Course::Update | Course::Resume) {
+            let steps = if state == ReportState::Fetched { Vec::new() } else { self.run.reports.clone() };
+            self.ledger.announce(&self.run.transition.target(), state, detail, steps);
+        }
+    }
+
+    /// Ends an update that waits for another program or for an operator. The agent stays free for newer targets.
+    pub(crate) fn wait(&mut self, why: String, pause: Duration) {
+        self.announce(ReportState::Fetched, why);
+        self.end(End::Postponed(pause));
+    }
+
+    /// Returns the services that count while the list runs.
+    pub(crate) fn plan(&self) -> Arc<Plan> {
+        Arc::clone(&self.run.difference.plan)
+    }
+}

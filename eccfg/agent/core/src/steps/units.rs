@@ -1,0 +1,163 @@
+//! The units of managed services: started with their first files, enabled once these are accepted, and stopped and
+//! disabled if that first installation is taken back, or the service is retired.
+//!
+//! Invariants: the agent undoes only what it has done itself, unless it retires a service. It records that before it
+//! does it. It never starts a masked unit.
+
+use std::collections::BTreeMap;
+
+use super::{Context, Step, addresses};
+use crate::footprint::ClaimedUnit;
+use crate::plan::is_same_unit;
+use crate::transition::Course;
+use crate::work::units::{FirewallWork, UnitState, UnitWork, Verb, is_firewall};
+use crate::{Event, Service};
+
+type Leaving = BTreeMap<String, ClaimedUnit>;
+
+/// Records a service's units before their first start, and finds those that have to be started or restarted.
+pub(super) fn claim(cx: &mut Context<'_>, service: &Service) -> Vec<Step> {
+    let footprint = &cx.ledger.footprint;
+    let is_upgraded = footprint.upgraded.contains(&service.name);
+    let is_new = |unit: &String| footprint.units.get(unit).is_none_or(|claimed| !claimed.is_settled);
+    let units: Vec<String> =
+        footprint.units_of(service).into_iter().filter(|unit| is_upgraded || is_new(unit)).collect();
+    if units.is_empty() {
+        return Vec::new();
+    }
+    let name = service.name.clone();
+    vec![Step::of(&service.name, UnitWork::Show(units)).then(move |cx, units: Vec<UnitState>| {
+        // Stopping a firewall would remove the rules of all programs.
+        let outdated = units.iter().filter(|unit| is_upgraded && unit.is_running && !is_firewall(&unit.name));
+        cx.run.loading.upgraded = outdated.map(|unit| unit.name.clone()).collect();
+        units.into_iter().flat_map(|unit| claim_unit(cx, &name, unit)).collect()
+    })]
+}
+
+fn claim_unit(cx: &mut Context<'_>, service: &str, unit: UnitState) -> Vec<Step> {
+    let name = unit.name.clone();
+    let known = cx.ledger.footprint.units.get(&name);
+    let was_running = unit.is_running || unit.is_masked;
+    if !was_running && known.is_none_or(|claimed| !claimed.is_settled) {
+        cx.run.loading.starting.push(unit);
+    }
+    if known.is_some() {
+        return Vec::new();
+    }
+    let claimed = ClaimedUnit { service: service.to_owned(), was_running, ..ClaimedUnit::default() };
+    let mut steps = for_firewall(service, &name, FirewallWork::Save);
+    steps.push(Step::recording(service, |footprint| drop(footprint.units.insert(name, claimed))));
+    steps
+}
+
+/// Stops and disables what the list takes away from the node, while the files of these units are still in place.
+pub(super) fn stop_leaving(cx: &mut Context<'_>) -> Vec<Step> {
+    if !cx.memory.settings.is_managed {
+        return Vec::new();
+    }
+    let plan = cx.plan();
+    let stopping = &cx.run.difference.stopping;
+    let footprint = &mut cx.ledger.footprint;
+    footprint.settled.retain(|service| !stopping.contains(service));
+    let mut leaving = footprint.units.clone();
+    leaving.retain(|name, unit| {
+        let is_taken_back = stopping.contains(&unit.service) || (!unit.is_settled && plan.get(&unit.service).is_some());
+        is_taken_back && !footprint.needs_unit(name, &plan)
+    });
+
+    // A retired service ends even if it ran before the agent came.
+    let mut retired = BTreeMap::new();
+    for service in plan.services().iter().filter(|service| is_retired(cx, &service.name)) {
+        retired.extend(cx.ledger.footprint.units_of(service).into_iter().map(|unit| (unit, service.name.clone())));
+    }
+    if retired.is_empty() {
+        return take_back(cx, leaving);
+    }
+    vec![Step::of_node(UnitWork::Show(retired.keys().cloned().collect())).then(move |cx, units: Vec<UnitState>| {
+        let is_free = |name: &String| !cx.ledger.footprint.needs_unit(name, &plan);
+        for unit in units.into_iter().filter(|unit| is_free(&unit.name)) {
+            let service = retired[&unit.name].clone();
+            let ending = ClaimedUnit { service, was_running: false, enables: true, is_settled: true };
+            leaving.extend(unit.triggers.into_iter().filter(is_free).map(|trigger| (trigger, ending.clone())));
+            leaving.insert(unit.name, ending);
+        }
+        take_back(cx, leaving)
+    })]
+}
+
+pub(super) fn is_retired(cx: &Context<'_>, service: &str) -> bool {
+    let is_forward = matches!(cx.run.course(), Course::Update | Course::Resume);
+    is_forward
+        && cx.run.difference.stopping.contains(service)
+        && cx.ledger.footprint.retired.iter().any(|one| one == service)
+}
+
+fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
+    let serving = leaving.values().filter(|unit| unit.is_settled && !unit.was_running);
+    let mut steps = addresses::hand_over(cx, serving.map(|unit| unit.service.clone()).collect());
+    // A socket or a timer would start its service again.
+    let mut leaving = Vec::from_iter(leaving);
+    leaving.sort_by_key(|(name, _)| !name.ends_with(".socket") && !name.ends_with(".timer"));
+    for (name, ClaimedUnit { service, was_running, enables, .. }) in leaving {
+        tracing::info!(service, unit = name, "taking back the first installation");
+        steps.extend(for_firewall(&service, &name, FirewallWork::SaveOthers));
+        if !was_running {
+            steps.push(Step::of(&service, UnitWork::Change(Verb::Stop, name.clone())));
+        }
+        if enables {
+            steps.push(Step::of(&service, UnitWork::Change(Verb::Disable, name.clone())));
+        }
+        steps.extend(for_firewall(&service, &name, FirewallWork::Restore));
+        steps.push(Step::recording(&service, move |footprint| drop(footprint.units.remove(&name))));
+    }
+    steps
+}
+
+/// Returns no step for other units than the firewall's. No failure here may keep a unit from starting or leaving.
+pub(super) fn for_firewall(service: &str, unit: &str, work: FirewallWork) -> Vec<Step> {
+    let step = Step::of(service, UnitWork::Firewall(work)).on_any_answer(move |_, event| {
+        if let Event::Obstacle(error) = event {
+            tracing::warn!(%error, ?work, "the firewall's former rules may not come back");
+        }
+    });
+    is_firewall(unit).then_some(step).into_iter().collect()
+}
+
+/// Enables the new units of the accepted services, and forgets those of others.
+pub(super) fn enable(cx: &mut Context<'_>) -> Vec<Step> {
+    let plan = cx.plan();
+    let footprint = &mut cx.ledger.footprint;
+    if !footprint.is_active {
+        return Vec::new();
+    }
+    for (name, mut unit) in std::mem::take(&mut footprint.units) {
+        let users = footprint.users_of(&name, &plan);
+        let Some(first) = users.first() else { continue };
+        // After a rename, a unit belongs to the new service.
+        if !users.contains(&unit.service) {
+            unit.service.clone_from(first);
+        }
+        footprint.units.insert(name, unit);
+    }
+    let new: Vec<String> =
+        footprint.units.iter().filter(|(_, unit)| !unit.is_settled).map(|(name, _)| name.clone()).collect();
+    if new.is_empty() {
+        return Vec::new();
+    }
+    vec![Step::of_node(UnitWork::Show(new)).then(|cx, units: Vec<UnitState>| {
+        // The first installation of a masked unit goes on once an operator has unmasked it.
+        units.into_iter().filter(|unit| !unit.is_masked).filter_map(|unit| enable_unit(cx, unit)).collect()
+    })]
+}
+
+fn enable_unit(cx: &mut Context<'_>, unit: UnitState) -> Option<Step> {
+    let footprint = &mut cx.ledger.footprint;
+    let was_brought = footprint.brought.values().flatten().any(|brought| is_same_unit(brought, &unit.name));
+    let claimed = footprint.units.get_mut(&unit.name)?;
+    claimed.enables |= (was_brought && unit.is_disabled) || unit.needs_enabling;
+    claimed.is_settled = !claimed.enables;
+    let step = Step::of(&claimed.service, UnitWork::Change(Verb::Enable, unit.name.clone()));
+    claimed.enables.then_some(step.found(|cx, is_done: bool| {
+        cx.ledger.footprint.units.entry(unit.name).and_modify(|claimed| claimed.is_settled = is_done);
+    }))
+}

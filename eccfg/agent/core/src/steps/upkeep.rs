@@ -1,0 +1,67 @@
+//! What follows the accepted plan between updates. All of it is idempotent, and no failure here fails an update.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{Context, Step, replaced};
+use crate::work::node::{Expected, NodeWork};
+use crate::work::units::{FirewallWork, UnitWork};
+
+/// The pause after a failed clean-up. It doubles with each further one.
+const FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// A try may read the lists of packages anew, and no update runs meanwhile.
+const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+
+pub(super) fn begin_clean_up(cx: &mut Context<'_>) -> Vec<Step> {
+    let running = cx.run.to.running().map(|service| service.name.clone());
+    cx.ledger.footprint.settled.extend(running);
+    Vec::new()
+}
+
+/// Has the clean-up repeated until it succeeds.
+pub(super) fn end_clean_up(_: &mut Context<'_>) -> Vec<Step> {
+    let schedule = |cx: &mut Context<'_>| {
+        let pause = cx.memory.clean_up_retry.map_or(FIRST_PAUSE, |(_, last)| LONGEST_PAUSE.min(last * 2));
+        cx.memory.clean_up_retry = (!cx.run.problems.is_empty()).then_some((cx.seen.now.instant + pause, pause));
+    };
+    vec![Step::of("nftables", UnitWork::Firewall(FirewallWork::Finish)), Step::deciding("", schedule)]
+}
+
+/// Each of our daemons is enabled and started once, when its document first gives it work.
+pub(super) fn start_daemons(cx: &mut Context<'_>) -> Vec<Step> {
+    if !cx.memory.settings.is_managed {
+        return Vec::new();
+    }
+    let step = Step::of_node(NodeWork::StartDaemons(cx.ledger.footprint.daemons.clone()));
+    vec![step.found(|cx, started: BTreeSet<String>| cx.ledger.footprint.daemons.extend(started))]
+}
+
+pub(super) fn serve_metrics(cx: &mut Context<'_>) -> Vec<Step> {
+    vec![Step::of_node(NodeWork::ServeMetrics(cx.run.to.metrics))]
+}
+
+pub(super) fn expect(cx: &mut Context<'_>) -> Vec<Step> {
+    let expected = if cx.memory.settings.is_managed { expected(cx) } else { Expected::default() };
+    vec![Step::of_node(NodeWork::Expect(expected))]
+}
+
+fn expected(cx: &Context<'_>) -> Expected {
+    let plan = &cx.run.to;
+    let footprint = &cx.ledger.footprint;
+    let mut abandoned = footprint.abandoned.clone();
+    abandoned.retain(|service, _| plan.get(service).is_none() && footprint.is_kept(service, plan));
+    for units in abandoned.values_mut() {
+        units.retain(|unit| !footprint.needs_unit(unit, plan));
+    }
+    let owed = footprint.replacements.iter().filter(|(service, _)| replaced::is_owed(footprint, service, plan));
+    let packages = plan.running().flat_map(|service| &service.packages);
+    Expected {
+        is_managed: true,
+        maintenance: plan.maintenance.clone(),
+        versions: packages.filter(|entry| entry.contains('=')).cloned().collect(),
+        owed: owed.flat_map(|(_, replacement)| replacement.removed.clone()).collect(),
+        broken: footprint.broken.clone(),
+        failing_sources: cx.memory.failing_sources.clone(),
+        abandoned,
+    }
+}

@@ -1,0 +1,138 @@
+//! Work on the working copy and on the installed files.
+//!
+//! An installation is compared, begun, installed or restored, and then finished or forgotten. From its beginning on, the
+//! installer's journal has the files of both sides.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::{Heads, InstallEntry, MachinePath, NodeRevisions, Plan, Revisions, TreePath};
+
+#[derive(Debug)]
+pub enum FileWork {
+    /// Gives a new node its working copy, unless that has edits.
+    CheckOut(Heads),
+    /// Compares the desired files with the machine, and lists the changes for the commands. Answer: [`Compared`].
+    Compare(Box<Comparison>),
+    /// Writes the next working copy beside the present one. No local edit blocks the `reverted` paths.
+    Stage { heads: Heads, reverted: BTreeSet<TreePath>, reason: &'static str },
+    /// Discards what is compared and staged.
+    Abandon,
+    /// Makes the journal durable.
+    Begin,
+    /// Puts the staged working copy in place.
+    Exchange,
+    /// Waits until the directories that programs have open show the new working copy.
+    AwaitExchange,
+    /// Puts the new files in place. A failure is a refusal. With `is_repeated` it is an error, so the attempt is repeated.
+    Install { is_repeated: bool },
+    /// Puts the former files back. Answer: whether there was a journal.
+    Restore(Share),
+    /// Moves the working copy back. Local edits refuse that, unless they are saved and dropped.
+    MoveBack { heads: Heads, drops_edits: bool },
+    /// Ends the installation with its new files. Answer: remarks for the operator.
+    Finish,
+    /// Ends the installation of files that are restored.
+    Forget(Share),
+    /// Ends an installation whose end was not recorded.
+    Complete,
+    /// Removes the journals of all ways back but these.
+    KeepJournals(BTreeSet<u64>),
+    /// Lets the next comparisons replace the edited files of these entries. Answer: whether there are any.
+    DropEdits(Vec<InstallEntry>),
+    /// Protects edits again.
+    ProtectEdits,
+    /// Answer: whether an installed file of these entries has a secret.
+    HasSecrets(Vec<InstallEntry>),
+    /// Removes the values that no installed file has.
+    RemoveUnusedSecrets,
+}
+
+/// A part of an installation.
+#[derive(Clone, Debug)]
+pub enum Share {
+    All,
+    /// The files of these entries, before and after it.
+    Of(Vec<InstallEntry>),
+}
+
+#[derive(Debug)]
+pub struct Comparison {
+    pub from: NodeRevisions,
+    pub to: NodeRevisions,
+    pub former: Arc<Plan>,
+    pub plan: Arc<Plan>,
+    /// Former entries whose files leave.
+    pub withdrawn: Vec<InstallEntry>,
+    pub desired: Desired,
+    /// The services that get a list of changes even if it is empty.
+    pub listed: BTreeSet<String>,
+}
+
+/// Where the desired files come from.
+#[derive(Debug)]
+pub enum Desired {
+    Layers(Layers),
+    /// The journal of the installation that has begun.
+    Journal,
+    /// The former files in the journal of a way back. `after` are the revisions before its update.
+    WayBack {
+        number: u64,
+        after: Revisions,
+    },
+}
+
+#[derive(Debug, Default)]
+pub struct Layers {
+    /// The services whose files stay as they are, whatever their revisions give.
+    pub untouched: BTreeSet<String>,
+    /// All installed files are those of `from`, so only the changed paths need a plan.
+    pub is_limited: bool,
+    /// Only the files that a reboot has removed are installed.
+    pub only_lost: bool,
+    /// The files are never installed, so the comparison fetches no secret and evaluates no new expression with one.
+    pub is_hypothetical: bool,
+    pub undone: Undone,
+    /// The number under which the journal is kept for a way back.
+    pub keep_as: Option<u64>,
+}
+
+/// The part of an installation that takes earlier commits back. There no edit blocks, and former files return.
+#[derive(Clone, Debug, Default)]
+pub struct Undone {
+    pub paths: BTreeSet<MachinePath>,
+    /// The services whose plans the reverts change.
+    pub services: BTreeSet<String>,
+    /// The whole installation takes an earlier one back.
+    pub is_everything: bool,
+    /// The reverts take back changes after these revisions.
+    pub after: Revisions,
+}
+
+impl Undone {
+    pub fn covers(&self, path: &str) -> bool {
+        self.is_everything || self.paths.contains(path)
+    }
+
+    pub fn concerns(&self, service: &str) -> bool {
+        self.is_everything || self.services.contains(service)
+    }
+}
+
+/// What an installation changes.
+#[derive(Clone, Debug, Default)]
+pub struct Compared {
+    /// The services whose installed files change.
+    pub installed: BTreeSet<String>,
+    /// The services that read a changed path of the working copy.
+    pub readers: BTreeSet<String>,
+    /// For each of both: equal for equal changes of the same accepted files.
+    pub digests: BTreeMap<String, u64>,
+    /// The services that lose their last installed file.
+    pub emptied: BTreeSet<String>,
+    /// By service: the others with which it exchanges paths. One cannot be rolled back without the other.
+    pub shares_paths: BTreeMap<String, BTreeSet<String>>,
+    pub has_journal: bool,
+    /// It changes a document that a daemon reads in the working copy.
+    pub changes_documents: bool,
+}

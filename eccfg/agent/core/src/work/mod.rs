@@ -1,0 +1,101 @@
+//! What a step asks of the machine or of the servers, and what it finds.
+//!
+//! Work carries all that its effect needs, and never says which list it belongs to. It is idempotent. Unless its comment
+//! names another answer, that is [`Event::Done`].
+
+pub mod commands;
+pub mod files;
+pub mod node;
+pub mod prerequisites;
+pub mod queries;
+pub mod units;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_api::changes::NodeChanges;
+use cluster_api::managed::Clearance;
+
+use self::commands::{Command, Ran};
+use self::files::{Compared, FileWork};
+use self::node::NodeWork;
+use self::prerequisites::{
+    AccountWork, Brought, LackingPackage, Obstacle, PackageWork, Removals, SourceFile, SourceWork,
+};
+use self::queries::{Query, Removal};
+use self::units::{UnitState, UnitWork};
+use crate::{Installation, Plan, Refusal, Reverted};
+
+/// Makes an enum whose variants each wrap one type, and converts from these types.
+macro_rules! kinds {
+    ($(#[$attribute:meta])* $name:ident { $($variant:ident($content:ty),)* } $($rest:tt)*) => {
+        $(#[$attribute])*
+        #[derive(Debug)]
+        pub enum $name { $($variant($content),)* $($rest)* }
+
+        $(impl From<$content> for $name {
+            fn from(content: $content) -> Self {
+                Self::$variant(content)
+            }
+        }
+
+        impl TryFrom<$name> for $content {
+            type Error = $name;
+
+            fn try_from(other: $name) -> Result<Self, $name> {
+                if let $name::$variant(content) = other { Ok(content) } else { Err(other) }
+            }
+        })*
+    };
+}
+
+kinds! {
+    Work {
+        Query(Query),
+        Files(FileWork),
+        Sources(SourceWork),
+        Packages(PackageWork),
+        Accounts(AccountWork),
+        Units(UnitWork),
+        Command(Command),
+        Node(NodeWork),
+    }
+    /// Passes a point at which a test can kill the agent.
+    Pass(&'static str),
+}
+
+kinds! {
+    /// The answer to [`Work`]. Any work may end with an obstacle or a refusal, or be postponed or interrupted.
+    Event {
+        Answer(bool),
+        Names(BTreeSet<String>),
+        Remarks(Vec<String>),
+        Plan(Arc<Plan>),
+        Reverted(Reverted),
+        Changes(Option<NodeChanges>),
+        Clearance(Clearance),
+        Removal(Removal),
+        Compared(Compared),
+        Sources(Vec<SourceFile>),
+        Lacking(Vec<LackingPackage>),
+        Snapshot(Installation),
+        Removals(Removals),
+        Brought(Brought),
+        Units(Vec<UnitState>),
+        Ran(Ran),
+        Obstacle(Obstacle),
+        Refused(Refusal),
+    }
+    Postponed(Duration),
+    /// The agent stops, or has to go back.
+    Interrupted,
+    Done,
+}
+
+impl Work {
+    /// Whether the ledger has to be on disk first. Going back never waits for a disk.
+    pub fn needs_durable_ledger(&self, is_returning: bool) -> bool {
+        matches!(self, Self::Query(Query::Fetch { .. }) | Self::Files(FileWork::Begin)) && !is_returning
+    }
+}

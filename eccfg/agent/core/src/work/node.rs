@@ -1,0 +1,69 @@
+//! Work on what surrounds the services: their probes, our daemons, virtual addresses, and the way to the servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_documents::services::{MaintenanceCommand, Metrics};
+
+use crate::{Heads, Plan};
+
+#[derive(Debug)]
+pub enum NodeWork {
+    /// Declares these services to the servers, and probes them.
+    Watch(Arc<Plan>),
+    /// By service: the change that its `health` has to confirm. `None` ends a probation.
+    Probations(BTreeMap<String, Option<Probation>>),
+    /// Has the machine compared with this, for findings.
+    Expect(Expected),
+    /// Enables and starts the daemons to which the working copy gives work, except these. Answer: their names.
+    StartDaemons(BTreeSet<String>),
+    ServeMetrics(Metrics),
+
+    /// Finds the servers that the node reaches, unless that is known for this serial. Waits this long for one.
+    NoteReach {
+        serial: u64,
+        patience: Duration,
+    },
+    ForgetReach,
+
+    /// Answer: whether the node must own no virtual address, because its services are not ready.
+    IsUnready,
+    /// Says why that is so, or ends it.
+    SetUnready(Option<String>),
+    /// Answer: those of these services that a check of an address names.
+    CheckedByAddresses(Vec<String>),
+    /// Moves the addresses that other nodes can take, because this service is about to stop.
+    GiveWay(String),
+    EndGivingWay,
+}
+
+impl NodeWork {
+    /// Why a new node is unready.
+    pub const NOT_READY: &str = "its services have not been installed and checked yet";
+}
+
+#[derive(Clone, Debug)]
+pub struct Probation {
+    pub from: Heads,
+    pub to: Heads,
+    /// The service was healthy before the change.
+    pub has_worked: bool,
+}
+
+/// What the accepted plan expects of the machine, beside its files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Expected {
+    pub is_managed: bool,
+    pub maintenance: Option<MaintenanceCommand>,
+    /// The entries of `packages` that name a version.
+    pub versions: BTreeSet<String>,
+    /// The replaced packages that have to come back.
+    pub owed: BTreeSet<String>,
+    /// The packages that the last installation has left unfinished.
+    pub broken: BTreeSet<String>,
+    /// The services whose update waits for a source of packages, each with the package manager's message.
+    pub failing_sources: BTreeMap<String, String>,
+    /// The units of the removed services that have lost files with secrets.
+    pub abandoned: BTreeMap<String, Vec<String>>,
+}

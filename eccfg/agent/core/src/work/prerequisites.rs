@@ -1,0 +1,141 @@
+//! Work on what the files of a service need: sources, packages, accounts and directories. None of it deletes data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cluster_documents::schema::prerequisites::{Directory, User};
+
+use super::units::UnitState;
+use crate::{Heads, Installation, MachinePath, Service};
+
+/// Why the machine does not have what a service needs.
+#[derive(Debug, thiserror::Error)]
+pub enum Obstacle {
+    #[error("another program uses the package manager")]
+    Busy,
+    /// A source of packages does not answer. Its address may be wrong, or its mirror may be down.
+    #[error("{0}")]
+    Unreachable(String),
+    /// No fault of a commit, such as a broken package that is in the way.
+    #[error("{0}")]
+    Temporary(String),
+    /// With the output of the tool that has failed, if one has.
+    #[error("{why}")]
+    Refused { why: String, output: String },
+}
+
+impl Obstacle {
+    pub fn refused(why: impl Into<String>) -> Self {
+        Self::Refused { why: why.into(), output: String::new() }
+    }
+}
+
+#[derive(Debug)]
+pub enum SourceWork {
+    /// Answer: the files of the service's `sources` at these revisions.
+    Render(Arc<Service>, Heads),
+    /// Saves the machine's own file at a path, before the agent's first one.
+    SaveFormer(MachinePath),
+    /// Saves the file, unless it has this digest.
+    SaveEdit(MachinePath, String),
+    Write(MachinePath, Vec<u8>),
+    /// Puts the machine's own file back, or removes the file if there was none.
+    PutBack(MachinePath),
+    /// Removes the saved copy of the machine's own file.
+    ForgetFormer(MachinePath),
+}
+
+#[derive(Clone, Debug)]
+pub struct SourceFile {
+    pub path: MachinePath,
+    pub data: Vec<u8>,
+    pub sha256: String,
+    /// The machine has some file at that path.
+    pub exists: bool,
+}
+
+#[derive(Debug)]
+pub enum PackageWork {
+    /// Answer: those of these entries of `packages` that are not met.
+    Lacking(Vec<String>),
+    /// Answer: the [`Installation`] before anything is installed for this service.
+    Snapshot(String),
+    /// Answer: the [`Removals`] that the order would cause. It is an obstacle if the order would do other harm.
+    Simulate(Order),
+    /// Installs, and starts nothing. `replaces` says whether the simulation has shown removals.
+    Install { order: Order, replaces: bool },
+    /// Installs those of the order's packages of which no version is installed.
+    Reinstall(Order),
+    /// Completes an installation during which the machine or the agent has ended.
+    Complete,
+    /// Compares packages and units with those before an installation. `units` are those of its service. Answer: [`Brought`].
+    Compare { before: Installation, units: Vec<String> },
+}
+
+#[derive(Clone, Debug)]
+pub struct LackingPackage {
+    pub entry: String,
+    pub installed: InstalledVersion,
+}
+
+/// How the installed version of a package compares with the one that an entry names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InstalledVersion {
+    None,
+    Lower,
+    Higher,
+}
+
+/// One installation of packages.
+#[derive(Clone, Debug, Default)]
+pub struct Order {
+    /// `NAME` or `NAME=VERSION`.
+    pub packages: Vec<String>,
+    pub removable: BTreeSet<String>,
+    /// The packages that must keep their versions, unless they are among `packages`.
+    pub fixed: BTreeSet<String>,
+    /// The lists may lack a source.
+    pub refreshes: bool,
+}
+
+/// The packages that an order removes, and their units.
+#[derive(Clone, Debug, Default)]
+pub struct Removals {
+    pub packages: BTreeSet<String>,
+    pub units: Vec<UnitState>,
+}
+
+/// What an installation has brought.
+#[derive(Clone, Debug, Default)]
+pub struct Brought {
+    /// The packages that are new, or have another version.
+    pub changed: BTreeSet<String>,
+    pub unfinished: BTreeSet<String>,
+    /// The units that it has enabled, each with its package.
+    pub units: BTreeMap<String, String>,
+    /// For these units and those of the service: the units that each depends on, or that start it.
+    pub needs: BTreeMap<String, Vec<String>>,
+}
+
+#[derive(Debug)]
+pub enum AccountWork {
+    Group(String),
+    /// Answer: remarks for the operator.
+    User(User),
+    /// Creates the group if necessary. Answer: whether the user is in it.
+    IsMember {
+        user: String,
+        group: String,
+    },
+    Join {
+        user: String,
+        group: String,
+    },
+    Leave {
+        user: String,
+        group: String,
+    },
+    Directories(Vec<Directory>),
+    /// Lets a boot make these directories of a service. With none, it makes none.
+    Tmpfiles(String, Vec<Directory>),
+}

@@ -1,0 +1,60 @@
+//! Work on systemd's units, and on the tables of the firewall, whose unit affects those of other programs.
+
+use crate::plan::is_same_unit;
+
+#[derive(Debug)]
+pub enum UnitWork {
+    /// Answer: their states. It is empty where systemd does not answer.
+    Show(Vec<String>),
+    /// Answer: whether it has succeeded.
+    Change(Verb, String),
+    /// Makes systemd read the unit files that the installation changes. Those of these units that are enabled get the
+    /// links that their files ask for.
+    ReadFiles(Vec<String>),
+    Firewall(FirewallWork),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    Start,
+    Stop,
+    Enable,
+    Disable,
+}
+
+/// Stopping the firewall's unit removes all tables, and its files may do so too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirewallWork {
+    /// Saves all tables, before the unit's first start.
+    Save,
+    /// Notes what the installed files declare, before they are replaced.
+    NoteDeclared,
+    /// Saves the tables of other programs, before the unit leaves.
+    SaveOthers,
+    /// Loads the saved tables that are missing, if the unit is leaving.
+    Restore,
+    /// Does that for the last time.
+    Finish,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct UnitState {
+    /// As it was asked for.
+    pub name: String,
+    /// As systemd calls it.
+    pub id: String,
+    pub is_running: bool,
+    pub is_masked: bool,
+    pub is_enabled: bool,
+    pub is_disabled: bool,
+    /// A boot would not start it, no socket or timer would, and enabling it changes that.
+    pub needs_enabling: bool,
+    /// The sockets and timers that start it.
+    pub triggers: Vec<String>,
+    /// The running units that systemd would stop to start it.
+    pub rivals: Vec<String>,
+}
+
+pub fn is_firewall(unit: &str) -> bool {
+    is_same_unit(unit, "nftables")
+}

@@ -1,0 +1,33 @@
+//! Users, groups and directories.
+
+use cluster_api::error::Chain;
+use eccfg_agent_core::Event;
+use eccfg_agent_core::work::prerequisites::{AccountWork, Obstacle};
+
+use crate::os::{self, accounts, directories, tmpfiles};
+
+pub(super) async fn perform(work: AccountWork) -> Result<Event, Obstacle> {
+    os::perform(move || {
+        match work {
+            AccountWork::Group(name) => accounts::provide_group(&name)?,
+            AccountWork::User(user) => return Ok(Event::Remarks(Vec::from_iter(accounts::provide_user(&user)?))),
+            AccountWork::IsMember { user, group } => {
+                accounts::provide_group(&group)?;
+                return Ok(Event::Answer(accounts::is_member(&user, &group)?));
+            }
+            AccountWork::Join { user, group } => accounts::set_member(&user, &group, true)?,
+            AccountWork::Leave { user, group } => accounts::set_member(&user, &group, false)?,
+            AccountWork::Directories(declared) => declared.iter().try_for_each(directories::provide)?,
+            AccountWork::Tmpfiles(_, _) if !os::has_systemd() => {}
+            AccountWork::Tmpfiles(service, volatile) => {
+                let placed = match tmpfiles::text_for(&volatile) {
+                    Some(text) => tmpfiles::write(&service, &text),
+                    None => tmpfiles::remove(&service),
+                };
+                placed.map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))?;
+            }
+        }
+        Ok(Event::Done)
+    })
+    .await
+}

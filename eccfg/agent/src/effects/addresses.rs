@@ -1,0 +1,145 @@
+//! Writes the [orders](Order) that keep virtual addresses away from this node. DuraVIP follows them.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use cluster_api::ClientError;
+use cluster_api::daemons::duravip::{Ownership, Vip};
+use cluster_api::error::Chain;
+use cluster_daemon::client::{ApiClient, escape};
+use cluster_daemon::control;
+use cluster_daemon::os::node_orders::Order;
+use cluster_documents::NodeConf;
+use cluster_documents::schema::duravip::{Duravip, Probe};
+use eccfg_agent_core::work::node::NodeWork;
+
+use super::Effects;
+use super::stored::LedgerFiles;
+
+/// The way back must end even if no leader takes the addresses. Without a leader their lease ends anyway.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Has to succeed before a machine gets its first tree, from which DuraVIP would take addresses, and before its first
+/// report, which replaces that of the machine before it. An error is a temporary one.
+pub(crate) async fn begin_unready(
+    client: &ApiClient,
+    node: &str,
+    is_managed: bool,
+    config: &Path,
+    files: &mut LedgerFiles,
+) -> Result<(), ClientError> {
+    let former: Vec<String> = match client.get_json(&format!("/api/v1/nodes/{}/services", escape(node))).await {
+        Err(error) if error.is_temporary() => return Err(error),
+        // Below cluster version 3 the servers do not say.
+        answer => answer.unwrap_or_default(),
+    };
+    if is_managed || !former.is_empty() {
+        let mut ledger = files.ledger();
+        ledger.footprint.note_predecessor(former);
+        // The log has the error.
+        let _ = files.store(&ledger);
+        write(&Order::hold(config, node), Some(NodeWork::NOT_READY));
+    }
+    Ok(())
+}
+
+impl Effects {
+    /// An operator's `undrain` ends that, too.
+    pub(super) fn is_unready(&self) -> bool {
+        self.order(Order::hold).is_some_and(|order| order.get().is_some())
+    }
+
+    pub(super) fn set_unready(&self, why: Option<&str>) {
+        self.order(Order::hold).inspect(|order| write(order, why));
+    }
+
+    /// Returns when the addresses have moved, as far as they can.
+    pub(super) async fn give_way(&self, service: &str) {
+        let Some(order) = self.order(Order::give_way) else { return };
+        write(&order, Some(&format!("the agent stops {service}")));
+        let handed_over = async {
+            while ownership().await.is_some_and(|ownership| !is_handed_over(&ownership, &self.tree.node)) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(TIMEOUT, handed_over).await.is_err() {
+            tracing::warn!(service, "it is stopped although this node still has virtual addresses");
+        }
+    }
+
+    pub(super) fn end_giving_way(&self) {
+        self.order(Order::give_way).inspect(|order| write(order, None));
+    }
+
+    /// Returns those of these services that a check of an address names.
+    pub(super) fn checked_among(&self, services: Vec<String>) -> BTreeSet<String> {
+        let Some(duravip) = self.duravip() else { return BTreeSet::new() };
+        services.into_iter().filter(|service| is_checked(&duravip, service)).collect()
+    }
+
+    /// The gate has validated the documents of the working copy.
+    fn duravip(&self) -> Option<Duravip> {
+        let files = self.tree.files_at(&self.tree.base().ok()?).ok()?;
+        NodeConf::read(&files, &self.tree.node, Some(self.tree.subcluster.as_str())).ok()?.load().ok()
+    }
+
+    fn order(&self, of: fn(&Path, &str) -> Order) -> Option<Order> {
+        self.machine.as_ref().map(|machine| of(&machine.config, &self.tree.node))
+    }
+}
+
+fn write(order: &Order, reason: Option<&str>) {
+    if let Err(error) = order.set(reason) {
+        tracing::warn!(error = %Chain(&error), "duravip does not know whether this node's services are ready");
+    }
+}
+
+fn is_checked(duravip: &Duravip, service: &str) -> bool {
+    let names = duravip.vips.values().flat_map(|vip| &vip.checks);
+    let mut checks = names.filter_map(|name| duravip.checks.get(name));
+    checks.any(|check| matches!(&check.probe, Probe::Service(checked) if checked == service))
+}
+
+/// `None` if DuraVIP does not run.
+async fn ownership() -> Option<Ownership> {
+    serde_json::from_value(control::call("duravip", "show", ()).await.ok()?).ok()
+}
+
+/// Whether the leader knows that the node gives way, and has moved every address that another node can take.
+fn is_handed_over(ownership: &Ownership, node: &str) -> bool {
+    let may_arrive = |vip: &Vip| vip.candidates.iter().any(|candidate| candidate == node);
+    let may_leave = |vip: &Vip| vip.here && (!ownership.complete || !vip.candidates.is_empty());
+    !ownership.vips.iter().any(|vip| may_arrive(vip) || may_leave(vip))
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_documents::MemoryFiles;
+
+    use super::*;
+
+    #[test]
+    fn only_a_named_service_concerns_an_address() {
+        let document = "[topology.'10.0.0.0/24']\ninterface = 'eth0'\n[vip.'10.0.0.9']\nchecks = ['front']\n\
+                        [check.front]\nservice = 'haproxy'\n[check.unused]\nservice = 'sale'\n";
+        let nodes = "[node.a]\naddress = '10.0.0.1'\n";
+        let files = MemoryFiles::from_texts([("global/cluster.toml", nodes), ("default/duravip.toml", document)]);
+        let duravip: Duravip = NodeConf::read(&files, "a", None).unwrap().load().unwrap();
+        assert_eq!(["haproxy", "sale", "front"].map(|name| is_checked(&duravip, name)), [true, false, false]);
+    }
+
+    #[test]
+    fn handover_ends_when_no_address_can_move() {
+        // Whether the node `a` has the address, and the nodes that do not give way.
+        for (here, candidates, is_done) in
+            [(true, "a b", false), (true, "b", false), (false, "a b", false), (false, "b", true), (true, "", true)]
+        {
+            let candidates = candidates.split_whitespace().map(str::to_owned).collect();
+            let vips = vec![Vip { here, candidates, ..Vip::default() }];
+            let ownership = Ownership { complete: true, vips, ..Ownership::default() };
+            assert_eq!(is_handed_over(&ownership, "a"), is_done, "{ownership:?}");
+        }
+    }
+}

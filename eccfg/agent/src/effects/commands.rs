@@ -1,0 +1,201 @@
+//! Runs the commands of services.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cluster_api::{NOT_FOUND_STATUS, StepReport, Target};
+use cluster_daemon::os::service_manager;
+use cluster_documents::schema::prerequisites::Setup;
+use eccfg_agent_core::work::commands::{Command, CommandKind, Ran};
+use eccfg_agent_core::{Event, Service};
+
+use super::Effects;
+use super::error::UpdaterError;
+use crate::install::InstallError;
+use crate::services::command::{CommandLine, Role, why_failed};
+use crate::services::isolate::{self, View};
+use crate::services::leftover::since_boot;
+use crate::services::running::Units;
+use crate::services::systemd::{self, UnitCommand};
+use crate::services::verify::{self, spoiled};
+use crate::stop::Stop;
+
+/// In the data directory: for each service the list that `EC_CHANGED` names.
+pub(super) const CHANGED: &str = "changed";
+
+/// The agent stops, so the commands say nothing about the revision. The next start runs them again.
+pub(super) struct Interrupted;
+
+/// A service whose commands run.
+pub(super) struct Running<'a> {
+    pub(super) effects: &'a Effects,
+    pub(super) service: Arc<Service>,
+    target: Target,
+    pub(super) stop: &'a Stop,
+    pub(super) ran: Ran,
+}
+
+impl Effects {
+    pub(super) async fn run_command(&mut self, command: Command, stop: &Stop) -> Result<Event, UpdaterError> {
+        let Command { service, target, kind } = command;
+        self.take_turn(&service.name).await;
+        let mut scratch = None;
+        match kind {
+            CommandKind::BeginLoading { reloads } => self.begin_loading(&service.name, reloads),
+            CommandKind::Check { is_sealed: true } => {
+                scratch =
+                    Some(self.with_installer(|installer| installer.scratch()).await?.map_err(InstallError::from)?);
+            }
+            _ => {}
+        }
+        let mut running = Running { effects: self, service, target, stop, ran: Ran::default() };
+        Ok(match running.run(kind, scratch.as_deref()).await {
+            Ok(()) => Event::Ran(running.ran),
+            Err(Interrupted) => Event::Interrupted,
+        })
+    }
+
+    async fn take_turn(&mut self, service: &str) {
+        self.turn.take_if(|(holder, _)| holder != service);
+        if self.turn.is_none() {
+            self.turn = Some((service.to_owned(), self.turns.of(service).for_update().await));
+        }
+    }
+
+    fn begin_loading(&mut self, service: &str, reloads: bool) {
+        // The files are in place. A unit that systemd starts after the agent may be one of the services, and its
+        // reload would wait for the agent's start.
+        service_manager::notify_ready();
+        self.turns.of(service).reloaded.notify_one();
+        if reloads {
+            self.reloaded.insert(service.to_owned(), since_boot());
+        }
+    }
+}
+
+impl Running<'_> {
+    /// `scratch` is the directory for the mounts of a sealed check.
+    async fn run(&mut self, kind: CommandKind, scratch: Option<&Path>) -> Result<(), Interrupted> {
+        let report = match kind {
+            CommandKind::BeginLoading { .. } => None,
+            CommandKind::SetUp(setup) => self.set_up(&setup).await,
+            CommandKind::Check { .. } => Some(self.check(scratch).await),
+            CommandKind::Start(units) => return self.systemctl("start", &units).await,
+            CommandKind::Restart(units) => return self.systemctl("try-restart", &units).await,
+            CommandKind::Reload { past, undoes } => return self.reload(past, undoes).await,
+            CommandKind::Verify { units } => {
+                let units = UnitCommand::for_watching(&self.service.reload).and_then(|reload| reload.only(units));
+                Some(verify::hold(&self.verify(), self.service.settle, Units::new(units), self.stop).await)
+            }
+            CommandKind::VerifyOnce => {
+                self.ran.failure = why_failed(&self.verify().run(self.stop).await);
+                None
+            }
+            CommandKind::VerifyReach => match &self.effects.reached {
+                Some(reached) => self.effects.uplink.verify(reached, &self.service, self.stop).await,
+                None => None,
+            },
+        };
+        match report {
+            Some(report) => self.record(report).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Runs `check` in a namespace where the staged tree is bound over the working copy.
+    async fn check(&self, sealed: Option<&Path>) -> StepReport {
+        let underway = &self.effects.underway;
+        let over = self.effects.tree.wc.root();
+        let staged = underway.staged.as_ref().map_or(over, |staged| staged.path());
+        let view = View { staged, over, preview: underway.preview.as_ref(), sealed };
+        let mut line = self.line(Role::Check, &[]);
+        line.argv = vec![OsString::from("/proc/self/exe")];
+        line.argv.extend(isolate::arguments(view, &self.service.check));
+        line.arg0 = Some("eccfg".into());
+        // The working copy itself is entered only after the staged tree has been bound over it.
+        line.cwd = PathBuf::from("/");
+        line.run(self.stop).await
+    }
+
+    fn verify(&self) -> CommandLine {
+        let mut line = self.line(Role::Verify, &self.service.verify);
+        // Without a command, only the units have to stay up.
+        if line.argv.is_empty() {
+            line.argv.push("true".into());
+        }
+        // So a `verify` can tell processes that have loaded the new files from older ones. After a restart of the agent,
+        // all count.
+        let reloaded = self.effects.reloaded.get(&self.service.name).map_or("0", String::as_str);
+        line.env.push(("EC_RELOADED".into(), reloaded.into()));
+        line
+    }
+
+    /// Returns `None` if the condition is met. `unless` is not asked again, because `["false"]` is how a command runs at
+    /// each update.
+    async fn set_up(&self, setup: &Setup) -> Option<StepReport> {
+        // A command may change to a user who cannot enter the working copy.
+        let line = |command: &[String]| CommandLine { cwd: "/".into(), ..self.line(Role::Setup, command) };
+        if let Some(unless) = &setup.unless {
+            let report = line(unless).run(self.stop).await;
+            match report.exit {
+                Some(0) => return None,
+                // The condition is unknown.
+                None | Some(NOT_FOUND_STATUS) => return Some(report),
+                Some(_) => {}
+            }
+        } else if setup.creates.as_deref().is_some_and(exists) {
+            return None;
+        }
+        let report = line(&setup.run).run(self.stop).await;
+        Some(match &setup.creates {
+            Some(path) if report.ok && !exists(path) => {
+                spoiled(report, &format!("the command has succeeded, but has not made {path}, which `creates` names"))
+            }
+            _ => report,
+        })
+    }
+
+    pub(super) fn line(&self, role: Role, command: &[String]) -> CommandLine {
+        let Effects { tree, data, .. } = self.effects;
+        let name = &self.service.name;
+        let mut env = role.variables(&tree.node, name, tree.wc.root());
+        env.push(("EC_SERIAL".into(), self.target.serial.to_string().into()));
+        env.push(("EC_CHANGED".into(), data.join(CHANGED).join(name).into()));
+        if let Some(outer) = tree.wc.mounts().first()
+            && let Some(head) = self.target.repos.get(&outer.name)
+        {
+            env.push(("EC_REPO".into(), outer.name.clone().into()));
+            env.push(("EC_REVISION".into(), head.revision.to_string().into()));
+            env.push(("EC_COMMIT".into(), head.commit.clone().into()));
+        }
+        CommandLine {
+            service: name.clone(),
+            role,
+            argv: command.iter().map(OsString::from).collect(),
+            arg0: None,
+            env,
+            cwd: tree.wc.root().to_owned(),
+            timeout: self.service.timeout,
+            data: Some(data.clone()),
+        }
+    }
+
+    /// Adds the report of a command. A failure does not count while the agent or the machine stops.
+    pub(super) async fn record(&mut self, report: StepReport) -> Result<(), Interrupted> {
+        let StepReport { service, step, ok, duration_ms, .. } = &report;
+        tracing::info!(service, step, ok, duration_ms, "ran");
+        if !ok && (self.stop.is_imminent().await || systemd::is_stopping().await) {
+            tracing::info!(service, step, "interrupted by the stop of the agent; its next start resumes the update");
+            return Err(Interrupted);
+        }
+        self.ran.failure = why_failed(&report).map(|reason| format!("{step} of {service} failed: {reason}"));
+        self.ran.reports.push(report);
+        Ok(())
+    }
+}
+
+/// A link counts, wherever it leads.
+fn exists(path: &str) -> bool {
+    Path::new(path).symlink_metadata().is_ok()
+}

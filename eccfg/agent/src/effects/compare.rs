@@ -1,0 +1,240 @@
+//! Finds the installed files that change, and the services that read changed paths.
+//!
+//! Local edits of the working copy are no part of a plan: a user who may write to it must not write to other directories.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cluster_api::error::Chain;
+use cluster_api::spec::NodeSpec;
+use cluster_api::sync::{blocking, locked};
+use cluster_api::{ClientError, FailureCause, NodeFailure, SecretFetch};
+use cluster_documents::{DocumentKind, Files};
+use eccfg_agent_core::work::files::{Compared, Comparison, Desired, Layers};
+use eccfg_agent_core::{Event, Heads, Refusal, Service, TreePath};
+use eccfg_base::update::UpdateError;
+
+use super::Effects;
+use super::commands::CHANGED;
+use super::driver::Servers;
+use super::error::UpdaterError;
+use super::tree::Tree;
+use crate::install::{InstallError, Installer, Limit, NotInstallable, Part, Preview, Request};
+
+/// The paths of the working copy that change, for each service that reads some of them.
+type Reads = BTreeMap<String, BTreeSet<TreePath>>;
+
+/// What the installer is asked, in a form that can move to its thread.
+#[derive(Clone)]
+struct Question {
+    tree: Tree,
+    spec: NodeSpec,
+    comparison: Arc<Comparison>,
+    /// The paths in which the working copy changes.
+    changed: Arc<BTreeSet<TreePath>>,
+}
+
+impl Effects {
+    /// Fetches the secrets that the desired files need.
+    pub(super) async fn compare(
+        &mut self,
+        comparison: Comparison,
+        servers: &impl Servers,
+    ) -> Result<Event, UpdaterError> {
+        let changed = match self.tree.changed_paths(comparison.from.tree(), comparison.to.tree()) {
+            Ok(changed) => changed,
+            // They are only for the lists of changes, and an update that has begun has to end.
+            Err(_) if matches!(comparison.desired, Desired::Journal) => BTreeSet::new(),
+            Err(error) => return Err(error),
+        };
+        self.underway.entries = comparison.plan.entries();
+        let question = Question {
+            tree: self.tree.clone(),
+            spec: self.spec(),
+            comparison: comparison.into(),
+            changed: changed.into(),
+        };
+        // Each turn stores at least one more of the plan's values, so this ends.
+        loop {
+            let asked = question.clone();
+            let missing = match self.with_installer(move |installer| asked.ask(installer)).await? {
+                Ok(Ok(preview)) => {
+                    self.underway.preview = preview;
+                    return Ok(self.describe(&question).await?.into());
+                }
+                Ok(Err(problem)) => return Ok(self.refusal(&problem).into()),
+                Err(UpdaterError::Install(InstallError::MissingSecrets(missing))) => missing,
+                Err(error) => return Err(error),
+            };
+            for request in missing {
+                let value = match servers.secret(&self.tree.node, &request).await {
+                    Some(Ok(value)) => value,
+                    Some(Err(error)) => return self.lack_secret(request, error),
+                    None => return Ok(Event::Interrupted),
+                };
+                tracing::info!(name = request.name, version = request.version, "fetched a secret");
+                self.with_installer(move |installer| installer.add_secret(&request, value)).await??;
+            }
+        }
+    }
+
+    async fn describe(&mut self, question: &Question) -> Result<Compared, UpdaterError> {
+        let Question { comparison, changed, .. } = question;
+        let reads = self.reads(comparison, changed)?;
+        let mut compared = locked(&self.installer).describe(&comparison.former.entries(), &self.underway.entries);
+        compared.has_journal = self.underway.preview.is_some();
+        compared.changes_documents = changed.iter().any(is_document);
+        compared.readers = reads.keys().cloned().collect();
+        for name in &compared.installed | &compared.readers {
+            let digest = self.digest(&name, comparison.to.of(&name), reads.get(&name));
+            compared.digests.insert(name, digest);
+        }
+        let is_listed = |name: &String| comparison.listed.contains(name) || compared.digests.contains_key(name);
+        let has_commands = |service: &Service| service.loads() || !service.check.is_empty();
+        let listed =
+            comparison.plan.services().iter().filter(|service| is_listed(&service.name) && has_commands(service));
+        self.list_changes(listed.map(|service| service.name.clone()).collect(), &reads).await?;
+        Ok(compared)
+    }
+
+    /// A refusal may come from a server that has a newer target, so only its repetition fails the service.
+    fn lack_secret(&mut self, request: SecretFetch, error: ClientError) -> Result<Event, UpdaterError> {
+        let is_repeated =
+            !error.is_temporary() && self.refused_secret.replace(request.clone()).as_ref() == Some(&request);
+        let cause = NodeFailure { service: Some(request.service.clone()), ..FailureCause::Other.into() };
+        let error = UpdaterError::Secret(Box::new(request), Box::new(error));
+        if is_repeated { Ok(Refusal::new(error.explain(), cause).transient().into()) } else { Err(error) }
+    }
+
+    fn refusal(&self, problem: &NotInstallable) -> Refusal {
+        Refusal {
+            is_transient: problem.is_edit(),
+            behind: problem.holder().map(str::to_owned),
+            ..Refusal::new(Chain(problem).to_string(), problem.failure(&self.underway.entries))
+        }
+    }
+
+    /// A held service may come from other revisions than the working copy.
+    fn reads(&self, comparison: &Comparison, changed: &BTreeSet<TreePath>) -> Result<Reads, UpdaterError> {
+        let Comparison { from, to, plan, .. } = comparison;
+        let mut reads = Reads::new();
+        for service in plan.services().iter().filter(|service| !service.paths.is_empty()) {
+            let name = &service.name;
+            let mut paths = if from.of(name) == from.tree() && to.of(name) == to.tree() {
+                changed.clone()
+            } else {
+                self.tree.changed_paths(from.of(name), to.of(name))?
+            };
+            paths.retain(|path| service.reads(path));
+            if !paths.is_empty() {
+                reads.insert(name.clone(), paths);
+            }
+        }
+        Ok(reads)
+    }
+
+    /// Hashes the installed files that a service gets anew, and the changed files that it reads.
+    fn digest(&self, service: &str, heads: &Heads, reads: Option<&BTreeSet<TreePath>>) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        locked(&self.installer).hash_changes(service, &mut hasher);
+        if let Some(paths) = reads
+            && let Ok(files) = self.tree.files_at(heads)
+        {
+            for path in paths {
+                (path, files.read(path).ok().flatten()).hash(&mut hasher);
+            }
+        }
+        hasher.finish()
+    }
+
+    /// Writes the lists that `EC_CHANGED` names. A full disk must not keep a service from being rolled back, so it only
+    /// leaves a list missing.
+    async fn list_changes(&mut self, services: Vec<String>, reads: &Reads) -> Result<(), UpdaterError> {
+        let directory = self.data.join(CHANGED);
+        let mut installed = locked(&self.installer).changed_paths();
+        let mut lists = Vec::new();
+        for service in services {
+            let read = reads.get(&service).into_iter().flatten().map(|path| self.tree.wc.root().join(path.as_str()));
+            let paths = installed.remove(&service).into_iter().flatten().map(|path| PathBuf::from(&path)).chain(read);
+            let text: Vec<u8> = paths.flat_map(|path| [path.as_os_str().as_bytes(), b"\n"].concat()).collect();
+            lists.push((directory.join(service), text));
+        }
+        if lists.is_empty() {
+            return Ok(());
+        }
+        let write = move || {
+            for (path, text) in lists {
+                if let Err(error) = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(&path, text)) {
+                    tracing::warn!(path = %path.display(), %error, "cannot list the changed files");
+                    let _ = std::fs::remove_file(path);
+                }
+            }
+        };
+        Ok(blocking(write).await.map_err(UpdateError::Died)?)
+    }
+}
+
+type Answer = Result<Result<Option<Preview>, NotInstallable>, UpdaterError>;
+
+impl Question {
+    /// Blocks.
+    fn ask(&self, installer: &mut Installer) -> Answer {
+        let Comparison { plan, withdrawn, desired, .. } = &*self.comparison;
+        if !matches!(desired, Desired::Journal) {
+            // The end of the installation before may not have been recorded.
+            installer.complete()?;
+        }
+        match desired {
+            Desired::Journal => Ok(Ok(None)),
+            Desired::WayBack { number, after } => {
+                Ok(installer.plan_return(*number, after, &[plan.entries(), withdrawn.clone()].concat())?)
+            }
+            Desired::Layers(layers) if layers.only_lost && installer.lost().is_empty() => Ok(Ok(None)),
+            Desired::Layers(layers) => self.ask_for_layers(layers, installer),
+        }
+    }
+
+    fn ask_for_layers(&self, layers: &Layers, installer: &mut Installer) -> Answer {
+        let Comparison { from, to, plan, withdrawn, .. } = &*self.comparison;
+        let mut untouched = Vec::new();
+        let mut by_tree: Vec<(&Heads, Vec<Arc<Service>>)> = Vec::new();
+        for service in plan.services().iter().filter(|service| !service.install.is_empty()) {
+            let heads = to.of(&service.name);
+            if layers.untouched.contains(&service.name) {
+                untouched.extend(service.install.iter().cloned());
+            } else if let Some((_, services)) = by_tree.iter_mut().find(|(known, _)| *known == heads) {
+                services.push(Arc::clone(service));
+            } else {
+                by_tree.push((heads, vec![Arc::clone(service)]));
+            }
+        }
+        let trees = by_tree.iter().map(|(heads, _)| self.tree.files_at(heads)).collect::<Result<Vec<_>, _>>()?;
+        let parts: Vec<Part<'_>> =
+            trees.iter().zip(&by_tree).map(|(files, (_, services))| Part { files, services }).collect();
+
+        // The objects of the accepted revisions may be missing, as after the store was made anew.
+        let before = layers.is_limited.then(|| self.tree.files_at(&from.revisions).ok()).flatten();
+        // A move to another subcluster is never partial, so all parts are of one.
+        let subcluster = match by_tree.first().zip(trees.first()) {
+            Some(((heads, _), files)) => self.tree.subcluster_at(heads, files),
+            None => self.tree.subcluster.clone(),
+        };
+        Ok(installer.plan(&Request {
+            spec: &NodeSpec { subcluster, ..self.spec.clone() },
+            parts: &parts,
+            untouched: &untouched,
+            withdrawn,
+            limit: before.as_ref().map(|before| Limit { before, changed: &self.changed }),
+            revisions: &to.revisions.iter().map(|(repo, head)| (repo.clone(), head.revision)).collect(),
+            layers,
+        })?)
+    }
+}
+
+/// Whether a daemon reads this path.
+fn is_document(path: &TreePath) -> bool {
+    path.split_once('/').is_some_and(|(_, name)| DocumentKind::of_file_name(name).is_some())
+}

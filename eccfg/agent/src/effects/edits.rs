@@ -1,0 +1,204 @@
+//! Notices and discards edits by hand, of the working copy and of installed files.
+//!
+//! The agent merges edits into every update, so they last, and only the node knows of them. Files that are
+//! not in the repository do not count: services write them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cluster_api::sync::blocking;
+use eccfg_agent_core::{Agent, InstallEntry, Service, TreePath};
+use repos::RepoPath;
+use repos::worktree::{ChangeKind, Scan, Status, WorkingCopy};
+use tokio::time::Instant;
+
+use super::Effects;
+use super::driver::Driver;
+use super::error::UpdaterError;
+use crate::install::{InstallError, Installer, Returned};
+use eccfg_base::update;
+
+/// Paths in a report. A node that has more is no longer configured by the repository.
+const MAX_PATHS: usize = 50;
+
+impl Driver {
+    /// Reports which files were edited by hand, if that has changed since the last report. Returns true if it
+    /// has. With [`Scan::Watched`] only files that were written since the last scan are checked.
+    pub(crate) async fn report_edits(&mut self, scan: Scan) -> bool {
+        let effects = &mut self.effects;
+        let begun = Instant::now();
+        effects.writes.scanning(&effects.tree.wc);
+        // Nothing, while the working copy is locked.
+        let status = update::scan(&effects.tree.wc, scan).await.ok().flatten();
+        let installed = effects.with_installer(Installer::edited).await.unwrap_or_default();
+        effects.writes.scanned(begun, status.is_some(), &installed);
+        status.is_some_and(|status| self.tell(|agent| agent.ledger.report_edits(list_of(&status, installed))))
+    }
+
+    /// Saves and drops the edits of one service, or all. See [`Effects::discard_edits`].
+    pub(crate) async fn discard_edits(
+        &mut self,
+        service: Option<&Service>,
+    ) -> Result<(Vec<String>, Vec<String>), UpdaterError> {
+        let entries = service.map_or_else(|| self.agent().plan().entries(), |service| service.install.clone());
+        self.effects.discard_edits(service, entries).await
+    }
+
+    /// Makes an installation due if a file that must be absent has come back since the last call.
+    pub(crate) async fn notice_returned(&mut self) -> bool {
+        let returned = self.effects.with_installer(Installer::returned).await.unwrap_or_default();
+        let is_new = returned != self.effects.writes.returned && returned != Returned::default();
+        self.effects.writes.returned = returned;
+        if is_new {
+            self.tell(Agent::expect_removal);
+        }
+        is_new
+    }
+}
+
+impl Effects {
+    /// Waits until a file was written since the last [`report_edits`](Driver::report_edits).
+    pub(crate) async fn written(&mut self) {
+        tokio::time::sleep_until(self.writes.next_scan).await;
+        while self.tree.wc.writes() == self.writes.seen {
+            let begun = Instant::now();
+            let found = self.with_installer(|installer| (installer.edited(), installer.returned())).await;
+            if found.is_ok_and(|(edited, returned)| edited != self.writes.installed || returned != self.writes.returned)
+            {
+                return;
+            }
+            tokio::time::sleep(SCAN_INTERVAL.max(begun.elapsed() * PAUSE_PER_SCAN)).await;
+        }
+    }
+
+    /// The edits of the working copy go now, and the next attempt replaces
+    /// those of installed files. Returns the paths of both.
+    async fn discard_edits(
+        &mut self,
+        service: Option<&Service>,
+        entries: Vec<InstallEntry>,
+    ) -> Result<(Vec<String>, Vec<String>), UpdaterError> {
+        let status = self.tree.status().await?;
+        let mut paths = BTreeSet::new();
+        for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
+            let Some(path) = change.path.as_str().filter(|_| change.kind != ChangeKind::Untracked) else { continue };
+            let path = TreePath::new(path);
+            if service.is_none_or(|service| service.reads(&path) || is_source(&path, &entries)) {
+                paths.insert(path);
+            }
+        }
+        let edited = self.save_copy_edits(&paths).await?;
+        let mut dropped = BTreeSet::from_iter(self.drop_copy_edits(edited).await?);
+        if service.is_none() {
+            dropped.extend(self.undo_pulls().await?);
+        }
+        let root = self.tree.wc.root();
+        let in_copy = dropped.iter().map(|path| root.join(path.as_path()).display().to_string()).collect();
+        Ok((in_copy, self.with_installer(move |installer| installer.discard_edits_of(&entries)).await?))
+    }
+
+    /// Saves the files of the working copy that were edited or added by hand at these paths. Returns the edited ones.
+    pub(super) async fn save_copy_edits(&mut self, paths: &BTreeSet<TreePath>) -> Result<Vec<RepoPath>, UpdaterError> {
+        let status = self.tree.status().await?;
+        // The agent follows no link.
+        let root = self.tree.wc.root().canonicalize().unwrap_or_else(|_| self.tree.wc.root().to_owned());
+        let mut files = Vec::new();
+        let mut edited = Vec::new();
+        for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
+            if change.path.as_str().is_some_and(|path| paths.contains(path)) {
+                files.push(root.join(change.path.as_path()).display().to_string());
+                edited.extend((change.kind != ChangeKind::Untracked).then(|| change.path.clone()));
+            }
+        }
+        self.with_installer(move |installer| installer.save(&files)).await?.map_err(InstallError::from)?;
+        Ok(edited)
+    }
+
+    /// Returns the paths that had edits. What `git pull` has brought is no edit, and stays.
+    pub(super) async fn drop_copy_edits(&mut self, edited: Vec<RepoPath>) -> Result<Vec<RepoPath>, UpdaterError> {
+        if edited.is_empty() {
+            return Ok(Vec::new());
+        }
+        let wc = self.tree.wc.clone();
+        let reverted = blocking(move || wc.revert(&edited)).await.map_err(update::UpdateError::Died)?;
+        reverted.map_err(|error| self.tree.failed(error))
+    }
+
+    /// Drops what `git pull` has brought, which no ring has admitted to this node. Returns the changed paths.
+    async fn undo_pulls(&mut self) -> Result<Vec<RepoPath>, UpdaterError> {
+        let repos: Vec<String> = self.tree.wc.mounts().iter().map(|mount| mount.name.clone()).collect();
+        let mut changed = Vec::new();
+        for repo in repos {
+            let wc = self.tree.wc.clone();
+            let undone = blocking(move || wc.undo_pull(&repo)).await.map_err(update::UpdateError::Died)?;
+            changed.extend(undone.map_err(|error| self.tree.failed(error))?);
+        }
+        Ok(changed)
+    }
+}
+
+/// Whether one of these directories is installed from a path of the working copy.
+fn is_source(path: &TreePath, entries: &[InstallEntry]) -> bool {
+    let name = path.split_once('/').map_or("", |(_, name)| name);
+    entries.iter().any(|entry| name.strip_prefix(&entry.install.from).is_some_and(|rest| rest.starts_with('/')))
+}
+
+/// Lists the edited files, those of the working copy first. `None` if there are none.
+fn list_of(status: &Status, installed: Vec<String>) -> Option<String> {
+    let changes = status.mounts.iter().flat_map(|mount| &mount.changes);
+    let paths = changes.filter(|change| change.kind != ChangeKind::Untracked).map(|change| change.path.to_string());
+    let mut paths: Vec<String> = paths.chain(installed).collect();
+    let more = paths.len().saturating_sub(MAX_PATHS);
+    paths.truncate(MAX_PATHS);
+    if more > 0 {
+        paths.push(format!("and {more} more"));
+    }
+    (!paths.is_empty()).then(|| paths.join("\n"))
+}
+
+/// Notices writes below the working copy and of installed files. The kernel reports the first ones, so they
+/// cost next to nothing until there is one. Of the installed files the inodes are read.
+#[derive(Debug)]
+pub(crate) struct Writes {
+    /// The working copy's count of writes before its last scan; an impossible one asks for a scan.
+    seen: u64,
+    /// The installed files that were edited then.
+    installed: Vec<String>,
+    returned: Returned,
+    next_scan: Instant,
+}
+
+/// The shortest time between two scans, and how much longer than a scan the pause after it is: a log file
+/// that is written all the time must not keep the agent busy.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+const PAUSE_PER_SCAN: u32 = 50;
+
+impl Writes {
+    pub(crate) fn new() -> Writes {
+        Writes {
+            seen: u64::MAX,
+            installed: Vec::new(),
+            returned: Returned::default(),
+            next_scan: Instant::now() + SCAN_INTERVAL,
+        }
+    }
+
+    /// Edits may have gone without a write, together with their tree.
+    pub(crate) fn expect_changes(&mut self) {
+        self.seen = u64::MAX;
+    }
+
+    /// Must be called before a scan.
+    pub(crate) fn scanning(&mut self, wc: &WorkingCopy) {
+        self.seen = wc.writes();
+    }
+
+    /// After a scan that was not possible there is another one.
+    pub(crate) fn scanned(&mut self, begun: Instant, was_possible: bool, installed: &[String]) {
+        self.installed = installed.to_vec();
+        self.next_scan = Instant::now() + SCAN_INTERVAL.max(begun.elapsed() * PAUSE_PER_SCAN);
+        if !was_possible {
+            self.expect_changes();
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Performs the [`Work`] of one step. [`eccfg_agent_core`] decides what is due, and the [`driver`] has it done here.
+//!
+//! Between two steps the effects keep only caches, and the handles of the installation that is under way.
+//!
+//! Non-goals: knowing which list a step belongs to, or what the agent has done before.
+
+mod accounts;
+pub(crate) mod addresses;
+mod commands;
+mod compare;
+mod daemons;
+pub(crate) mod driver;
+pub(crate) mod edits;
+pub(crate) mod error;
+mod links;
+pub(crate) mod moved;
+mod node;
+mod packages;
+pub(crate) mod persistent_error;
+pub(crate) mod plans;
+mod queries;
+mod reload;
+mod removal;
+mod reverts;
+mod sources;
+pub(crate) mod stored;
+mod switch;
+mod tree;
+mod units;
+pub(crate) mod uplink;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster_api::SecretFetch;
+use cluster_api::sync::{blocking, locked};
+use eccfg_agent_core::{Event, Heads, InstallEntry, Work};
+use eccfg_base::update::UpdateError;
+use repos::worktree::{Settled, Staged, WorkingCopy};
+use tokio::sync::{OwnedMutexGuard, watch};
+
+use self::driver::Servers;
+use self::edits::Writes;
+use self::error::UpdaterError;
+use self::plans::Plans;
+use self::tree::Tree;
+use self::uplink::{Reached, Uplink};
+use crate::drift::Watched;
+use crate::facts::Gatherer;
+use crate::fault;
+use crate::install::{Installer, Preview};
+use crate::report::Reporter;
+use crate::services::health::Watcher;
+use crate::services::turns::Turns;
+use crate::stop::Stop;
+
+pub(crate) struct Effects {
+    pub(crate) tree: Tree,
+    /// The agent's data directory.
+    data: PathBuf,
+    pub(crate) installer: Arc<Mutex<Installer>>,
+    pub(crate) reporter: Reporter,
+    uplink: Uplink,
+    pub(crate) stop: Stop,
+    pub(crate) machine: Option<Machine>,
+    /// True when local edits block every update (`autoupdate = "ifunchanged"`).
+    pub(crate) only_unchanged: bool,
+    /// The timeout of each command of the package manager.
+    pub(crate) package_time: Duration,
+    plans: Plans,
+    underway: Underway,
+    writes: Writes,
+    /// Shared with the probes of the services.
+    turns: Turns,
+    /// The service whose commands run, and which is not probed meanwhile.
+    turn: Option<(String, OwnedMutexGuard<()>)>,
+    /// When each service's last reload began: see `EC_RELOADED`.
+    reloaded: BTreeMap<String, String>,
+    /// The servers that the node has reached before the reloads.
+    reached: Option<Reached>,
+    /// The value that the servers have refused last.
+    refused_secret: Option<SecretFetch>,
+    /// The ways back whose journals were last kept.
+    kept: Option<BTreeSet<u64>>,
+    /// The revisions whose daemons were started.
+    daemons_at: Heads,
+}
+
+/// What only an agent on a real machine has.
+pub(crate) struct Machine {
+    /// The directory of the node-local files.
+    pub(crate) config: PathBuf,
+    pub(crate) facts: Arc<Gatherer>,
+    pub(crate) watcher: Watcher,
+    pub(crate) watched: watch::Sender<Option<Watched>>,
+}
+
+/// The handles of an installation.
+#[derive(Default)]
+struct Underway {
+    /// Where checks find the compared files.
+    preview: Option<Preview>,
+    /// The entries of `install` that were compared. An error is blamed on the service that has its path.
+    entries: Vec<InstallEntry>,
+    staged: Option<Staged>,
+    /// Reinstates the displaced tree while files are installed. It holds the working copy's lock.
+    settling: Option<Settling>,
+}
+
+type Settling = Pin<Box<dyn Future<Output = Result<Settled, UpdateError>> + Send>>;
+
+/// What the effects share with the rest of the agent.
+pub(crate) struct Shared {
+    pub(crate) data: PathBuf,
+    pub(crate) installer: Arc<Mutex<Installer>>,
+    pub(crate) reporter: Reporter,
+    pub(crate) uplink: Uplink,
+    pub(crate) stop: Stop,
+    pub(crate) machine: Option<Machine>,
+}
+
+impl Effects {
+    pub(crate) fn new(wc: WorkingCopy, node: &str, subcluster: &str, shared: Shared) -> Self {
+        let Shared { data, installer, reporter, uplink, stop, machine } = shared;
+        Self {
+            tree: Tree { wc, node: node.to_owned(), subcluster: subcluster.to_owned() },
+            turns: machine.as_ref().map(|machine| machine.watcher.turns()).unwrap_or_default(),
+            data,
+            installer,
+            reporter,
+            uplink,
+            stop,
+            machine,
+            only_unchanged: false,
+            package_time: Duration::ZERO,
+            plans: Plans::default(),
+            underway: Underway::default(),
+            writes: Writes::new(),
+            turn: None,
+            reloaded: BTreeMap::new(),
+            reached: None,
+            refused_secret: None,
+            kept: None,
+            daemons_at: Heads::new(),
+        }
+    }
+
+    /// `stop` ends a running command.
+    async fn perform(&mut self, work: Work, servers: &impl Servers, stop: &Stop) -> Result<Event, UpdaterError> {
+        if !matches!(work, Work::Command(_) | Work::Units(_) | Work::Pass(_)) {
+            self.turn = None;
+        }
+        Ok(match work {
+            Work::Query(query) => self.answer(query, servers).await?,
+            Work::Files(work) => self.change_files(work, servers).await?,
+            Work::Sources(work) => self.change_sources(work).await.unwrap_or_else(Event::Obstacle),
+            Work::Packages(work) => packages::perform(work, self.package_time).await.unwrap_or_else(Event::Obstacle),
+            Work::Accounts(work) => accounts::perform(work).await.unwrap_or_else(Event::Obstacle),
+            Work::Units(work) => self.change_units(work).await,
+            Work::Command(command) => self.run_command(command, stop).await?,
+            Work::Node(work) => self.change_node(work).await,
+            Work::Pass(point) => {
+                fault::point(point);
+                Event::Done
+            }
+        })
+    }
+
+    /// Runs work that reads or changes installed files.
+    async fn with_installer<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut Installer) -> T + Send + 'static,
+    ) -> Result<T, UpdaterError> {
+        let installer = Arc::clone(&self.installer);
+        let done = blocking(move || work(&mut locked(&installer))).await;
+        Ok(done.map_err(UpdateError::Died)?)
+    }
+}

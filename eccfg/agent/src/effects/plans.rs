@@ -1,0 +1,208 @@
+//! Makes the core's [`Plan`] of the planner's, which has the node's real spec.
+
+use std::sync::Arc;
+
+use cluster_api::FailureCause;
+use cluster_api::spec::{Declarations, DeclaredBy, NodeSpec};
+use cluster_api::sync::blocking;
+use cluster_documents::recipes::system;
+use cluster_documents::{Files, FilesError, services};
+use cluster_plan::{LayerPath, PlanError, Planner, ServicePlan};
+use eccfg_agent_core::{Event, Heads, NodeRevisions, Plan, Refusal, Service};
+use eccfg_base::update::UpdateError;
+
+use super::Effects;
+use super::error::UpdaterError;
+use super::tree::Tree;
+use crate::install::InstallError;
+use crate::services::service_of_entry;
+
+/// Trees whose plans are kept in memory: the accepted one, a target, and those of a few held services.
+const REMEMBERED: usize = 8;
+
+/// What the node declares itself, and a cache.
+#[derive(Default)]
+pub(super) struct Plans {
+    /// The services of `agent.toml`, in their order there.
+    local: Vec<Arc<Service>>,
+    /// Present on a managed node.
+    systems: Option<Vec<String>>,
+    known: Vec<(Heads, Arc<Plan>)>,
+    /// A file of each service in the last tree. While it stays, no directory is listed to learn that it has files.
+    samples: Vec<LayerPath>,
+}
+
+/// The plan of one tree.
+struct Read {
+    plan: Plan,
+    samples: Vec<LayerPath>,
+    /// Why it is not known whether a service has files. It counts as one that has.
+    doubt: Option<PlanError>,
+}
+
+/// Returns what the servers and the planner have to know of a node with these services.
+pub(crate) fn declarations(services: &[Arc<Service>], is_managed: bool) -> Declarations {
+    let services = services.iter().map(|service| service.declaration.clone()).collect();
+    Declarations { services, systems: is_managed.then(system::names) }
+}
+
+impl Plans {
+    pub(super) fn new(local: Vec<Arc<Service>>, is_managed: bool) -> Self {
+        Self { local, systems: is_managed.then(system::names), ..Self::default() }
+    }
+
+    /// Returns the declarations of a node that has these services.
+    pub(super) fn declaring(&self, services: &[Arc<Service>]) -> Declarations {
+        Declarations { systems: self.systems.clone(), ..declarations(services, false) }
+    }
+
+    /// Whether the node has installed files, or should have.
+    pub(super) fn may_install(&self) -> bool {
+        self.systems.is_some() || self.local.iter().any(|service| !service.install.is_empty())
+    }
+
+    fn local_plan(&self) -> Arc<Plan> {
+        Arc::new(Plan::new(self.local.clone()))
+    }
+}
+
+impl Effects {
+    /// A plan reads the services of the repository from its own tree.
+    pub(super) fn spec(&self) -> NodeSpec {
+        NodeSpec::new(&self.tree.node, &self.tree.subcluster, self.plans.declaring(&self.plans.local))
+    }
+
+    /// Returns the services, each as its own revisions declare it.
+    pub(super) async fn read_plan(
+        &mut self,
+        revisions: &NodeRevisions,
+        is_managed: bool,
+        is_strict: bool,
+    ) -> Result<Event, UpdaterError> {
+        if !is_managed {
+            return Ok(Event::Plan(self.plans.local_plan()));
+        }
+        let mut plan = match self.plan_at(&revisions.revisions, is_strict).await? {
+            Ok(plan) => plan,
+            Err(_) if !is_strict => return Ok(Event::Plan(self.plans.local_plan())),
+            Err(mistake @ PlanError::Mistake(_)) => {
+                return Ok(Event::Refused(Refusal::new(mistake.to_string(), FailureCause::Change.into())));
+            }
+            Err(error) => return Err(InstallError::Template(error).into()),
+        };
+        for (name, held) in &revisions.held {
+            let former = self.plan_at(&held.runs, false).await?.unwrap_or_else(|_| self.plans.local_plan());
+            plan = Arc::new(plan.with_held(name, &former));
+        }
+        Ok(Event::Plan(plan))
+    }
+
+    async fn plan_at(&mut self, heads: &Heads, is_strict: bool) -> Result<Result<Arc<Plan>, PlanError>, UpdaterError> {
+        if heads.is_empty() {
+            return Ok(Ok(self.plans.local_plan()));
+        }
+        if let Some((_, known)) = self.plans.known.iter().find(|(at, _)| at == heads) {
+            return Ok(Ok(Arc::clone(known)));
+        }
+        let tree = self.tree.clone();
+        let at = heads.clone();
+        let spec = self.spec();
+        let local = self.plans.local.clone();
+        let samples = self.plans.samples.clone();
+        let read = blocking(move || read(&tree, &at, spec, local, &samples)).await.map_err(UpdateError::Died)?;
+        Ok(read.and_then(|Read { plan, samples, doubt }| {
+            let plan = Arc::new(plan);
+            self.plans.samples = samples;
+            match doubt {
+                Some(error) if is_strict => return Err(error),
+                Some(_) => {}
+                None => self.plans.known.insert(0, (heads.clone(), Arc::clone(&plan))),
+            }
+            self.plans.known.truncate(REMEMBERED);
+            Ok(plan)
+        }))
+    }
+}
+
+/// Blocks.
+fn read(
+    tree: &Tree,
+    heads: &Heads,
+    spec: NodeSpec,
+    local: Vec<Arc<Service>>,
+    samples: &[LayerPath],
+) -> Result<Read, PlanError> {
+    let files = tree.files_at(heads).map_err(|error| FilesError::new(services::FILE, error))?;
+    let spec = NodeSpec { subcluster: tree.subcluster_at(heads, &files), ..spec };
+    plan_of(&files, &spec, local, samples)
+}
+
+fn plan_of(
+    files: &dyn Files,
+    spec: &NodeSpec,
+    mut services: Vec<Arc<Service>>,
+    samples: &[LayerPath],
+) -> Result<Read, PlanError> {
+    let planned = Planner::new(files)?.plan_only(spec, samples);
+    if let Some(mistake) = planned.mistake {
+        return Err(mistake);
+    }
+    let mut samples = Vec::new();
+    let mut doubt = None;
+    for one in &planned.services {
+        let Some(mut service) = declared_service(one, &planned.services) else { continue };
+        if !service.install.is_empty() && service.paths.is_empty() {
+            match one.any_file() {
+                Ok(Some(file)) => samples.push(file),
+                Ok(None) => service.is_idle = true,
+                // The comparison of its files refuses the service.
+                Err(PlanError::Mistake(_)) => {}
+                Err(error) => doubt = Some(error),
+            }
+        }
+        services.push(Arc::new(service));
+    }
+    let mut plan = Plan::new(services);
+    plan.layers.extend(planned.layers.iter().map(|layers| layers.directories().to_vec()));
+    plan.metrics = planned.settings.metrics;
+    plan.maintenance = planned.settings.maintenance;
+    Ok(Read { plan, samples, doubt })
+}
+
+/// Returns `None` unless the tree declares the service.
+fn declared_service(planned: &ServicePlan<'_>, all: &[ServicePlan<'_>]) -> Option<Service> {
+    let cluster_plan::Service { declared, entry } = &*planned.service;
+    let mut declarations = all.iter().map(|other| &other.service.declared);
+    let sources = declarations.find(|other| other.origin == DeclaredBy::Sources && other.name == declared.name);
+    Some(Service { sources: sources.cloned(), ..service_of_entry(entry.as_ref()?, declared.clone()) })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use cluster_documents::MemoryFiles;
+
+    use super::*;
+
+    #[test]
+    fn only_a_service_without_planned_files_is_idle() {
+        let document = "[service.app]\ninstall = [{ from = 'app', to = '/etc/app', files = ['*.conf', '.*'] }]";
+        let cases: [(&[(&str, &str)], bool); 6] = [
+            (&[], true),
+            (&[("default/app/a.conf", "")], false),
+            (&[("default/app/.gitconfig", "")], false),
+            (&[("default/app/.gitkeep", "")], true),
+            (&[("default/app/a.txt", "")], true),
+            (&[("default/app/a.conf", ""), ("default/app/.files.toml", "['a.conf']\nwhen = 'false'")], true),
+        ];
+        let spec = NodeSpec::new("n1", "default", declarations(&[], true));
+        for (texts, is_idle) in cases {
+            let files = MemoryFiles::from_texts(texts.iter().copied().chain([("default/services.toml", document)]));
+            // A sample from another tree changes nothing.
+            for samples in [vec![], vec![LayerPath { from: "app".into(), name: "a.conf".into() }]] {
+                let read = plan_of(&files, &spec, Vec::new(), &samples).unwrap();
+                assert_eq!(read.plan.get("app").unwrap().is_idle, is_idle, "{texts:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Asks the servers and the history.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_api::Target;
+use cluster_api::error::Chain;
+use cluster_api::managed::{ClearanceRequest, FirstFacts};
+use cluster_api::sync::blocking;
+use cluster_documents::recipes::system;
+use eccfg_agent_core::work::queries::Query;
+use eccfg_agent_core::{Entry, Event, Heads, NodeRevisions};
+use eccfg_base::update::{self, UpdateError};
+
+use super::Effects;
+use super::driver::Servers;
+use super::error::UpdaterError;
+use crate::fault;
+
+/// How long the agent waits for a newer target before it asks again whether its own is outdated.
+const OUTDATED_PAUSE: Duration = Duration::from_secs(3);
+
+impl Effects {
+    pub(super) async fn answer(&mut self, query: Query, servers: &impl Servers) -> Result<Event, UpdaterError> {
+        Ok(match query {
+            Query::Fetch { from, to, applied_serial, ways_back } => {
+                if !self.is_current(&from, &to, applied_serial, servers).await? {
+                    return Ok(Event::Postponed(OUTDATED_PAUSE));
+                }
+                self.fetch(&from, &to, &ways_back, servers).await?
+            }
+            Query::Plan { revisions, is_managed, is_strict } => {
+                self.read_plan(&revisions, is_managed, is_strict).await?
+            }
+            Query::Changes(request) => Event::Changes(servers.changes(&self.tree.node, &request).await),
+            Query::ChangedServices { before, after } => {
+                Event::Names(self.changed_services(&before, &after).await?.into_keys().collect())
+            }
+            Query::Continues { from, to } => Event::Answer(self.tree.continues(&from, &to)),
+            Query::Removal { service, at, commits } => self.find_removal(service, at, commits, servers).await?.into(),
+            Query::Clearance(repos) => {
+                let request = ClearanceRequest { repos, systems: system::names() };
+                servers.clearance(&self.tree.node, &request).await.map_err(UpdateError::Server)?.into()
+            }
+            Query::SendFacts => Event::Answer(self.send_facts(servers).await?),
+        })
+    }
+
+    async fn fetch(
+        &mut self,
+        from: &NodeRevisions,
+        to: &Target,
+        ways_back: &[Entry],
+        servers: &impl Servers,
+    ) -> Result<Event, UpdaterError> {
+        if !servers.fetch(&self.tree.wc, &update::targets_of(&self.tree.wc, &to.repos)?).await? {
+            return Ok(Event::Interrupted);
+        }
+        tracing::debug!("fetched the target's objects");
+        fault::point("agent.fetched");
+        Ok(self.reverted(from, &to.repos, ways_back, servers).await?.into())
+    }
+
+    /// False for a target from a server that is behind. The last followed serial rules those out, unless a full disk or a
+    /// power cut has lost it. So a node that has had later targets than it knows goes back only on a fresh answer.
+    async fn is_current(
+        &self,
+        from: &NodeRevisions,
+        to: &Target,
+        applied_serial: u64,
+        servers: &impl Servers,
+    ) -> Result<bool, UpdaterError> {
+        let base = self.tree.base()?;
+        let is_doubtful = is_ahead(&base, from.tree()) || to.serial < applied_serial;
+        if !is_ahead(&base, &to.repos) || !is_doubtful {
+            return Ok(true);
+        }
+        let Some(mut current) = servers.current_target(&self.tree.node).await? else { return Ok(false) };
+        current.keep_frozen(&base);
+        Ok(current.repos == to.repos)
+    }
+
+    /// Returns true if the servers have made a revision of them.
+    async fn send_facts(&self, servers: &impl Servers) -> Result<bool, UpdaterError> {
+        let Some(gatherer) = self.machine.as_ref().map(|machine| Arc::clone(&machine.facts)) else { return Ok(false) };
+        let facts = blocking(move || gatherer.gather()).await.map_err(UpdateError::Died)?;
+        let facts = FirstFacts { text: toml::to_string(&facts).unwrap_or_default() };
+        match servers.send_facts(&self.tree.node, &facts).await {
+            Ok(is_committed) => Ok(is_committed),
+            Err(error) if error.is_temporary() => Err(UpdateError::Server(error).into()),
+            Err(error) => {
+                tracing::warn!(error = %Chain(&error), "the facts of this node wait for `eccfg node facts --commit`");
+                Ok(false)
+            }
+        }
+    }
+}
+
+fn is_ahead(heads: &Heads, other: &Heads) -> bool {
+    heads.iter().any(|(repo, head)| other.get(repo).is_some_and(|other| other.revision < head.revision))
+}

@@ -1,0 +1,146 @@
+//! Runs the `reload` of a service, and starts its units.
+
+use cluster_api::report::WARNING_MARK;
+use cluster_api::{ServiceState, StepReport};
+use eccfg_agent_core::work::commands::Past;
+use eccfg_agent_core::work::units::is_firewall;
+
+use super::commands::{Interrupted, Running};
+use crate::fault;
+use crate::os;
+use crate::os::firewall_reload::FirewallReload;
+use crate::services::command::Role;
+use crate::services::systemd::{self, Adapted, UnitCommand};
+
+/// How often a command is repeated that has failed while systemd was slow.
+const SLOW_RETRIES: u32 = 3;
+
+impl Running<'_> {
+    pub(super) async fn systemctl(&mut self, verb: &str, units: &[String]) -> Result<(), Interrupted> {
+        let command = [["systemctl", verb].map(str::to_owned).as_slice(), units].concat();
+        let adapted = Adapted { commands: vec![command], acted_on: UnitCommand::of_units(units), ..Adapted::default() };
+        self.run_adapted(adapted, None).await
+    }
+
+    pub(super) async fn reload(&mut self, past: Past, undoes: Option<u64>) -> Result<(), Interrupted> {
+        let adapted = systemd::adapt(&self.service.reload, past).await;
+        if !adapted.left_alone.is_empty() {
+            // A shutdown stops services before the agent, which no operator has chosen.
+            if systemd::is_stopping().await {
+                return Err(Interrupted);
+            }
+            let why = adapted.left_alone.join(", ");
+            tracing::warn!(service = self.service.name, why, "not reloaded");
+            self.ran.reports.push(left_alone(&self.service.name, why));
+        }
+        self.note_skipped(&adapted).await;
+        self.ran.is_left_alone = adapted.commands.is_empty();
+        self.run_adapted(adapted, undoes).await?;
+        fault::point("agent.reloaded");
+        Ok(())
+    }
+
+    async fn run_adapted(&mut self, adapted: Adapted, undoes: Option<u64>) -> Result<(), Interrupted> {
+        let name = self.service.name.clone();
+        let mut line = self.line(Role::Reload, &[]);
+        line.env.extend(undoes.map(|revision| ("EC_UNDOES".into(), revision.to_string().into())));
+        if let Some(command) = &adapted.prepare {
+            tracing::info!(service = name, "preparing a service that does not run");
+            line.argv = command.iter().map(Into::into).collect();
+            let _ = line.run(self.stop).await;
+        }
+        let firewall = self.begin_firewall_reload(&adapted).await;
+        for command in &adapted.commands {
+            line.argv = command.iter().map(Into::into).collect();
+            let mut report = line.run(self.stop).await;
+            // A slow systemd is no fault of the files, so the command gets more time.
+            for retry in 1..=SLOW_RETRIES {
+                if report.ok || adapted.acted_on.is_none() || self.stop.is_requested() || !systemd::is_slow().await {
+                    break;
+                }
+                tracing::warn!(service = name, "systemd is slow, so the reload is repeated");
+                report = line.run_within(self.service.timeout * (retry + 1), self.stop).await;
+            }
+            self.record(report).await?;
+            if self.ran.failure.is_some() {
+                return Ok(());
+            }
+        }
+        if let Some(reload) = firewall
+            && let Some(report) = self.ran.reports.last_mut()
+        {
+            finish_firewall_reload(reload, report).await;
+        }
+        let Some(acted_on) = adapted.acted_on else { return Ok(()) };
+        if let Some(member) = acted_on.failed_member().await {
+            let why = format!("{member} has failed; `journalctl -u {member}` may say why");
+            return self.record(StepReport { ok: false, ..left_alone(&name, why) }).await;
+        }
+        self.ran.units = acted_on.units;
+        Ok(())
+    }
+
+    /// `None` if the commands do not load the firewall, or the agent may not read its tables.
+    async fn begin_firewall_reload(&self, adapted: &Adapted) -> Option<FirewallReload> {
+        adapted.acted_on.as_ref()?.units.iter().find(|unit| is_firewall(unit))?;
+        let data = self.effects.data.clone();
+        let begun = os::perform(move || FirewallReload::begin(&data)).await;
+        begun.inspect_err(|error| tracing::warn!(%error, "the firewall's tables are not compared")).ok()
+    }
+
+    /// Records which steps of a service are skipped. Its state is known at once then, so that a client which waits for
+    /// the update learns it.
+    async fn note_skipped(&self, adapted: &Adapted) {
+        let service = &self.service;
+        let skips_verify = adapted.commands.is_empty() && !service.verify.is_empty();
+        let steps = [(Role::Reload, !adapted.left_alone.is_empty()), (Role::Verify, skips_verify)];
+        let skipped: Vec<String> = steps.iter().filter(|(_, is)| *is).map(|(kind, _)| kind.name().to_owned()).collect();
+        let found = match UnitCommand::for_watching(&service.reload) {
+            _ if skipped.is_empty() => None,
+            Some(mut left) if service.watch.is_some() => {
+                // The others may be about to start.
+                left.units.retain(|unit| adapted.acted_on.as_ref().is_none_or(|command| !command.units.contains(unit)));
+                left.condition().await
+            }
+            _ => Some(ServiceState { reason: Some(adapted.left_alone.join(", ")), ..ServiceState::default() }),
+        };
+        self.effects.reporter.change_states(|states| {
+            // A service that this update declares is not watched yet.
+            if !skipped.is_empty() {
+                states.services.entry(service.name.clone()).or_default();
+            }
+            if let Some(known) = states.services.get_mut(&service.name) {
+                // What was said about skipped steps of an earlier update is outdated.
+                let kept = if known.skipped.is_empty() { known.clone() } else { ServiceState::default() };
+                *known = ServiceState { skipped, ..found.unwrap_or(kept) };
+            }
+        });
+    }
+}
+
+/// Adds the warnings to the report of the reload.
+async fn finish_firewall_reload(reload: FirewallReload, report: &mut StepReport) {
+    let finished = os::perform(move || reload.finish()).await;
+    let warnings = finished.unwrap_or_else(|error| vec![format!("former tables may still be loaded: {error}")]);
+    for warning in warnings {
+        tracing::warn!(service = report.service, "{warning}");
+        if !report.output.is_empty() {
+            report.output.push('\n');
+        }
+        report.output.push_str(WARNING_MARK);
+        report.output.push_str(&warning);
+    }
+}
+
+/// The report of a `reload` that was not run. It has no exit status, as a command that was killed, but it is
+/// no failure.
+fn left_alone(service: &str, why: String) -> StepReport {
+    StepReport {
+        service: service.to_owned(),
+        step: Role::Reload.name().to_owned(),
+        ok: true,
+        exit: None,
+        duration_ms: 0,
+        output: why,
+    }
+}

@@ -1,0 +1,85 @@
+//! Renders and writes the files of `sources`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cluster_api::error::Chain;
+use cluster_api::spec::NodeSpec;
+use cluster_daemon::os::files::{self, FileError};
+use eccfg_agent_core::work::prerequisites::{Obstacle, SourceFile, SourceWork};
+use eccfg_agent_core::{Event, Heads, InstallEntry, MachinePath, OwnKeys, Service};
+use sha2::{Digest as _, Sha256};
+
+use super::Effects;
+use crate::install::wanted_files;
+use crate::os;
+
+/// In the data directory: the files that sources have displaced, and edits of sources.
+const FORMER: &str = "former-sources";
+
+impl Effects {
+    pub(super) async fn change_sources(&self, work: SourceWork) -> Result<Event, Obstacle> {
+        let changed = match work {
+            SourceWork::Render(service, heads) => return Ok(self.render_sources(service, heads).await?.into()),
+            SourceWork::SaveFormer(path) => match std::fs::read(&path) {
+                Ok(former) => write(&self.former(&path), &former, 0o600),
+                Err(_) => Ok(()),
+            },
+            SourceWork::SaveEdit(path, sha256) => match std::fs::read(&path) {
+                Ok(edited) if digest(&edited) != sha256 => {
+                    write(&self.former(&format!("{path}.edited")), &edited, 0o600)
+                }
+                _ => Ok(()),
+            },
+            SourceWork::Write(path, data) => write(path.as_ref(), &data, 0o644),
+            SourceWork::PutBack(path) => match std::fs::read(self.former(&path)) {
+                Ok(former) => write(path.as_ref(), &former, 0o644),
+                Err(_) => remove(path.as_ref()),
+            },
+            SourceWork::ForgetFormer(path) => remove(&self.former(&path)),
+        };
+        changed.map(|()| Event::Done).map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
+    }
+
+    async fn render_sources(&self, service: Arc<Service>, heads: Heads) -> Result<Vec<SourceFile>, Obstacle> {
+        let entry = |install| InstallEntry { service: service.name.clone(), install, own: OwnKeys::default() };
+        let entries: Vec<InstallEntry> = service.prerequisites.source_places().into_iter().map(entry).collect();
+        let spec = self.spec().with_only(Vec::from_iter(service.sources.clone()));
+        let tree = self.tree.clone();
+        os::perform(move || {
+            let files = tree.files_at(&heads).map_err(|error| Obstacle::Temporary(error.explain()))?;
+            let spec = NodeSpec { subcluster: tree.subcluster_at(&heads, &files), ..spec };
+            let wanted =
+                wanted_files(&files, &spec, &entries).map_err(|error| Obstacle::refused(Chain(&error).to_string()))?;
+            if let Some(file) = wanted.values().find(|file| file.is_link() || !file.secrets.is_empty()) {
+                return Err(Obstacle::refused(format!("{}: a source can be no link, and have no secret", file.layer)));
+            }
+            let source = |path: MachinePath, data: Vec<u8>| SourceFile {
+                exists: std::fs::read(&path).is_ok(),
+                sha256: digest(&data),
+                path,
+                data,
+            };
+            Ok(wanted.into_iter().map(|(path, file)| source(MachinePath::new(path), file.data)).collect())
+        })
+        .await
+    }
+
+    fn former(&self, path: &str) -> PathBuf {
+        self.data.join(FORMER).join(path.trim_start_matches('/'))
+    }
+}
+
+fn write(path: &Path, data: &[u8], mode: u32) -> Result<(), FileError> {
+    files::create_dirs(path.parent().unwrap_or(Path::new("/")), 0o755)?;
+    files::write_atomic(path, data, mode)
+}
+
+/// Its directory may be missing, too.
+fn remove(path: &Path) -> Result<(), FileError> {
+    if path.exists() { files::remove(path) } else { Ok(()) }
+}
+
+fn digest(data: &[u8]) -> String {
+    hex::encode(Sha256::digest(data))
+}

@@ -1,0 +1,214 @@
+//! Puts the working copy and the installed files in place.
+
+use std::collections::BTreeSet;
+
+use cluster_api::FailureCause;
+use cluster_api::error::Chain;
+use cluster_api::sync::locked;
+use eccfg_agent_core::work::files::FileWork;
+use eccfg_agent_core::{Event, Heads, Refusal, TreePath};
+use eccfg_base::update;
+use repos::worktree::{OnOverlap, Staged};
+
+use super::Effects;
+use super::driver::Servers;
+use super::error::{UpdaterError, with_hint};
+use super::tree::log_settled;
+use crate::fault;
+use crate::install::{InstallError, Installer};
+
+/// A staged tree, or the local edits that keep it out.
+enum Staging {
+    Done(Box<Staged>),
+    Blocked(String),
+}
+
+impl Effects {
+    pub(super) async fn change_files(&mut self, work: FileWork, servers: &impl Servers) -> Result<Event, UpdaterError> {
+        match work {
+            FileWork::CheckOut(heads) => self.check_out(&heads).await?,
+            FileWork::Compare(comparison) => return self.compare(*comparison, servers).await,
+            FileWork::Stage { heads, reverted, reason } => return self.stage(&heads, &reverted, reason).await,
+            FileWork::Abandon => self.abandon().await,
+            FileWork::Begin => {
+                self.underway.preview = None;
+                self.with_installer(Installer::begin).await??;
+            }
+            FileWork::Exchange => {
+                if let Some(staged) = self.underway.staged.take() {
+                    self.exchange(staged).await?;
+                    fault::point("agent.exchanged");
+                }
+            }
+            FileWork::AwaitExchange => self.await_settling().await,
+            FileWork::Install { is_repeated } => return self.install(is_repeated).await,
+            FileWork::Restore(share) => {
+                let restored = self.with_installer(move |installer| installer.restore(&share)).await?;
+                return Ok(Event::Answer(restored.map_err(InstallError::from)?));
+            }
+            FileWork::MoveBack { heads, drops_edits } => return self.move_back(&heads, drops_edits).await,
+            FileWork::Finish => return self.finish().await,
+            FileWork::Forget(share) => self.with_installer(move |installer| installer.forget(&share)).await??,
+            FileWork::Complete => self.with_installer(Installer::complete).await??,
+            FileWork::KeepJournals(numbers) => {
+                if self.kept.replace(numbers.clone()).as_ref() != Some(&numbers) {
+                    self.with_installer(move |installer| installer.keep_only(&numbers)).await?;
+                }
+            }
+            FileWork::DropEdits(entries) => {
+                let edited = self.with_installer(move |installer| installer.discard_edits_of(&entries)).await?;
+                return Ok(Event::Answer(!edited.is_empty()));
+            }
+            FileWork::ProtectEdits => self.with_installer(Installer::forget_discarded).await?,
+            FileWork::HasSecrets(entries) => return Ok(Event::Answer(locked(&self.installer).has_secrets(&entries))),
+            FileWork::RemoveUnusedSecrets => self.with_installer(Installer::remove_unused_secrets).await??,
+        }
+        Ok(Event::Done)
+    }
+
+    /// Discards what is compared and staged, and releases the working copy's lock. Idempotent.
+    pub(super) async fn abandon(&mut self) {
+        self.underway.preview = None;
+        if let Some(staged) = self.underway.staged.take()
+            && let Err(error) = update::discard(staged).await
+        {
+            tracing::warn!(error = %Chain(&error), "the staged tree is removed later");
+        }
+        self.await_settling().await;
+        // If this thread has died, the next comparison discards the last one.
+        let _ = self.with_installer(Installer::abandon).await;
+    }
+
+    async fn check_out(&mut self, heads: &Heads) -> Result<(), UpdaterError> {
+        if self.tree.status().await?.is_clean() {
+            let staged = self.tree.stage(heads, "update", OnOverlap::Refuse).await?;
+            self.exchange(staged).await?;
+            self.await_settling().await;
+        }
+        Ok(())
+    }
+
+    async fn stage(
+        &mut self,
+        heads: &Heads,
+        reverted: &BTreeSet<TreePath>,
+        reason: &str,
+    ) -> Result<Event, UpdaterError> {
+        match self.stage_forward(heads, reverted, reason).await? {
+            Staging::Done(staged) => self.underway.staged = Some(*staged),
+            Staging::Blocked(why) => return Ok(blocked(why)),
+        }
+        tracing::debug!("staged");
+        fault::point("agent.staged");
+        Ok(Event::Done)
+    }
+
+    /// Local edits never block the paths that a revert changes.
+    async fn stage_forward(
+        &mut self,
+        heads: &Heads,
+        reverted: &BTreeSet<TreePath>,
+        reason: &str,
+    ) -> Result<Staging, UpdaterError> {
+        let base = self.tree.base()?;
+        if self.only_unchanged && base != *heads {
+            let is_revert = !reverted.is_empty() && self.tree.changed_paths(&base, heads)?.is_subset(reverted);
+            if !is_revert && !self.tree.status().await?.is_clean() {
+                return Ok(Staging::Blocked("there are local edits, and autoupdate is \"ifunchanged\"".to_owned()));
+            }
+        }
+        let staging = self.stage_with(heads, reason, OnOverlap::Refuse).await?;
+        if reverted.is_empty() || matches!(staging, Staging::Done(_)) {
+            return Ok(staging);
+        }
+        self.stage_over_edits(heads, "revert", reverted).await
+    }
+
+    async fn install(&mut self, is_repeated: bool) -> Result<Event, UpdaterError> {
+        let installed = self.with_installer(|installer| installer.install()).await?;
+        fault::point("agent.installed");
+        match installed {
+            Ok(()) => Ok(Event::Done),
+            Err(error) if is_repeated => Err(InstallError::from(error).into()),
+            Err(error) => Ok(Refusal::new(Chain(&error).to_string(), error.failure(&self.underway.entries)).into()),
+        }
+    }
+
+    async fn finish(&mut self) -> Result<Event, UpdaterError> {
+        let (remarks, finished) = self.with_installer(|installer| (installer.remarks(), installer.finish())).await?;
+        if let Err(error) = finished {
+            // The files are in place and accepted. Before the next update it is tried again.
+            tracing::warn!(error = %Chain(&error), "what was installed is not recorded yet");
+        }
+        Ok(Event::Remarks(remarks))
+    }
+
+    async fn move_back(&mut self, heads: &Heads, drops_edits: bool) -> Result<Event, UpdaterError> {
+        let mut staging = self.stage_with(heads, "going back", OnOverlap::Refuse).await?;
+        if drops_edits && matches!(staging, Staging::Blocked(_)) {
+            let changed = self.tree.changed_paths(&self.tree.base()?, heads)?;
+            staging = self.stage_over_edits(heads, "going back", &changed).await?;
+        }
+        let staged = match staging {
+            Staging::Done(staged) => *staged,
+            Staging::Blocked(why) if drops_edits => return Err(UpdaterError::Blocked(why)),
+            Staging::Blocked(why) => return Ok(blocked(why)),
+        };
+        fault::point("agent.back-staged");
+        self.exchange(staged).await?;
+        fault::point("agent.back-exchanged");
+        Ok(Event::Done)
+    }
+
+    async fn exchange(&mut self, staged: Staged) -> Result<(), UpdaterError> {
+        let exchanged = update::exchange(staged).await.map_err(|error| self.tree.failed(error))?;
+        self.underway.settling = Some(Box::pin(update::settle(exchanged)));
+        Ok(())
+    }
+
+    /// If settling fails, the new tree is live all the same, and the next operation repairs the rest.
+    async fn await_settling(&mut self) {
+        let Some(settling) = self.underway.settling.take() else { return };
+        match settling.await {
+            Ok(settled) => log_settled(&settled),
+            Err(error) => tracing::warn!(error = %Chain(&error), "the displaced tree is scanned later"),
+        }
+    }
+
+    /// Stages revisions that take others back. The local edits at the `reverted` paths are saved and dropped.
+    async fn stage_over_edits(
+        &mut self,
+        heads: &Heads,
+        reason: &str,
+        reverted: &BTreeSet<TreePath>,
+    ) -> Result<Staging, UpdaterError> {
+        let changed = self.tree.changed_paths(&self.tree.base()?, heads)?;
+        let status = self.tree.status().await?;
+        let edits = status.mounts.iter().flat_map(|mount| &mount.changes).filter_map(|change| change.path.as_str());
+        let has_other_edits = edits.filter(|path| changed.contains(*path)).any(|path| !reverted.contains(path));
+        let edited = self.save_copy_edits(&(&changed & reverted)).await?;
+        self.writes.expect_changes();
+        if !has_other_edits {
+            return self.stage_with(heads, reason, OnOverlap::Theirs).await;
+        }
+        self.drop_copy_edits(edited).await?;
+        self.stage_with(heads, reason, OnOverlap::Refuse).await
+    }
+
+    async fn stage_with(
+        &mut self,
+        heads: &Heads,
+        reason: &str,
+        on_overlap: OnOverlap,
+    ) -> Result<Staging, UpdaterError> {
+        match self.tree.stage(heads, reason, on_overlap).await {
+            Ok(staged) => Ok(Staging::Done(Box::new(staged))),
+            Err(UpdaterError::Worktree(_, error)) if error.is_conflict() => Ok(Staging::Blocked(with_hint(&error))),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn blocked(why: String) -> Event {
+    Refusal::new(why, FailureCause::Edits.into()).transient().into()
+}

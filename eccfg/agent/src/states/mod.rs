@@ -1,0 +1,133 @@
+//! How the services are doing: written by their probes and by updates, read by reports and the control socket.
+//!
+//! Invariants: a restart of the agent makes no service look better, because what is wrong is kept in `health.json` in
+//! the data directory. No report is healthy while a service has failed its rollback and has not passed `verify` since.
+
+pub(crate) mod probation;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use cluster_api::error::Chain;
+use cluster_api::report::{HeldService, Partial};
+use cluster_api::{FailureCause, NodeFailure, ReportState, ServiceHealth, ServiceState};
+use eccfg_agent_core::{AgentReport, Unverified};
+use serde::{Deserialize, Serialize};
+
+use self::probation::{Probation, Verdict};
+
+const FILE: &str = "health.json";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct States {
+    pub(crate) services: BTreeMap<String, ServiceState>,
+    /// A copy of what the ledger has, which is stored here.
+    pub(crate) unverified: BTreeMap<String, Unverified>,
+    pub(crate) probations: BTreeMap<String, Probation>,
+}
+
+fn describe(service: &str, unverified: &Unverified) -> String {
+    format!("{service} has not recovered since its rollback: {}", unverified.why)
+}
+
+fn failed_rollback(service: &str) -> NodeFailure {
+    NodeFailure { service: Some(service.to_owned()), ..FailureCause::RollbackFailed.into() }
+}
+
+impl States {
+    /// Adds to the report of an update what has held before it, and still does.
+    pub(crate) fn amend(&self, report: &mut AgentReport) {
+        // The failure of one service must not be blamed on another that has been dead for long.
+        let found = match report.failed_service() {
+            Some(name) if self.services.contains_key(&name) => self.unverified.get_key_value(&name),
+            _ => self.unverified.first_key_value(),
+        };
+        let Some((service, first)) = found else { return };
+        if report.state == ReportState::Healthy {
+            let is_due = self.unverified.values().any(|service| service.tried_at != Some(report.serial));
+            report.state = if is_due { ReportState::Applied } else { ReportState::Failed };
+            report.detail = describe(service, first);
+            report.runs = report.repos.clone();
+        }
+        report.failure = Some(failed_rollback(service));
+    }
+
+    /// Lists the services whose rollback has failed among those that have failed, so that others do not count as such.
+    pub(crate) fn add_unverified(&self, partial: &mut Partial) {
+        for (name, unverified) in &self.unverified {
+            let runs = partial.revisions.clone();
+            let held = partial.held.entry(name.clone()).or_insert(HeldService { runs, ..HeldService::default() });
+            held.behind = None;
+            held.failure = Some(failed_rollback(name));
+            if held.reason.is_empty() {
+                held.reason = describe(name, unverified);
+            }
+        }
+    }
+
+    /// Returns the names of the services whose probes fail.
+    pub(crate) fn failing(&self) -> Vec<String> {
+        let failing = self.services.iter().filter(|(_, service)| service.state == ServiceHealth::Failing);
+        failing.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Records the result of probes.
+    pub(crate) fn set(&mut self, service: &str, found: ServiceState) {
+        let Some(known) = self.services.get_mut(service) else { return };
+        // A unit that was started has read its files.
+        let skipped =
+            if found.state == ServiceHealth::Healthy { Vec::new() } else { std::mem::take(&mut known.skipped) };
+        *known = ServiceState { skipped, ..found };
+    }
+
+    /// Applies the result of a probe that began at `begun` to the probation of its service.
+    pub(crate) fn review_probation(&mut self, service: &str, found: &ServiceState, begun: Instant) {
+        let Some(known) = self.services.get(service) else { return };
+        let Some(probation) = self.probations.get_mut(service) else { return };
+        match probation.verdict(known.state, found, begun) {
+            Verdict::Over => drop(self.probations.remove(service)),
+            // The output of a failing command may differ each time.
+            Verdict::Broken(why) if probation.is_undecided() => probation.reported.failure = Some(why),
+            Verdict::Broken(_) | Verdict::Undecided => {}
+        }
+    }
+
+    /// The part that outlasts the agent.
+    fn durable(mut self) -> States {
+        self.services.retain(|_, service| service.needs_attention());
+        for probation in self.probations.values_mut() {
+            probation.since = None;
+        }
+        self
+    }
+}
+
+/// The file, and what it has.
+#[derive(Debug)]
+pub(crate) struct StatesFile {
+    path: PathBuf,
+    pub(crate) stored: States,
+}
+
+impl StatesFile {
+    pub(crate) fn open(data: &Path) -> StatesFile {
+        let path = data.join(FILE);
+        let stored = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        StatesFile { path, stored: stored.unwrap_or_default() }
+    }
+
+    /// Writes what is wrong, if that has changed. Blocks.
+    pub(crate) fn store(&mut self, states: States) {
+        let states = states.durable();
+        if states == self.stored {
+            return;
+        }
+        let text = serde_json::to_vec(&states).expect("its maps have strings as keys");
+        match cluster_daemon::os::files::write_atomic(&self.path, &text, 0o600) {
+            Ok(()) => self.stored = states,
+            Err(error) => tracing::warn!(error = %Chain(&error), "a restart forgets which services have failed"),
+        }
+    }
+}
