@@ -1,5 +1,5 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`, `alone.sh`, `machine.sh`, `machines.sh` or `previews.sh`.
+//! `stories.sh`, `alone.sh`, `steps.sh`, `machine.sh`, `machines.sh` or `previews.sh`.
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services.md`.
 
 mod booted;
@@ -13,7 +13,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,stories,alone,machine,machines,previews}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,stories,alone,steps,machine,machines,previews}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -52,6 +52,20 @@ stories! {
     node_without_servers_takes_a_declaration_back,
     failed_service_holds_back_only_its_ties,
     new_node_gets_the_services_that_work,
+    good_service_loads_once_between_two_failures,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    killed_agent_rolls_back_only_the_failed_service,
+    #[ignore = "system tier"]
+    service_that_needs_the_undone_files_goes_back_too,
+    #[ignore = "system tier"]
+    hung_check_delays_no_later_commit,
+    service_without_a_file_on_the_node_is_idle,
+    returning_node_keeps_a_last_file,
+    #[ignore = "system tier"]
+    revert_of_a_correction_keeps_a_last_file,
+    #[ignore = "system tier"]
+    first_files_are_reverted_in_any_order,
     #[cfg(debug_assertions)] // a release cannot act as an older one
     existing_repository_keeps_its_services_together,
     revert_changes_only_its_own_service,

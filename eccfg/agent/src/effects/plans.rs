@@ -197,7 +197,8 @@ mod tests {
         ];
         let spec = NodeSpec::new("n1", "default", declarations(&[], true));
         for (texts, is_idle) in cases {
-            let files = MemoryFiles::from_texts(texts.iter().copied().chain([("default/services.toml", document)]));
+            let common = [("default/services.toml", document), (".templates.toml", "rules = 'ansible'")];
+            let files = MemoryFiles::from_texts(texts.iter().copied().chain(common));
             // A sample from another tree changes nothing.
             for samples in [vec![], vec![LayerPath { from: "app".into(), name: "a.conf".into() }]] {
                 let read = plan_of(&files, &spec, Vec::new(), &samples).unwrap();

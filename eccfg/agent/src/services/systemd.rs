@@ -10,7 +10,6 @@
 
 mod wrappers;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;

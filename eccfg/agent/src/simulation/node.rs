@@ -282,12 +282,13 @@ impl Servers for Connection<'_> {
             self.leader.ok_or_else(|| lost(repo))?.reverts(&repo.parse().unwrap(), (after, upto)).unwrap();
         match self.broken {
             Some(Promise::Revert) => reverts.clear(),
-            // Each revert seems to reach over all commits that the node lacks, and to before its first files.
+            // Each commit seems to be a revert to the time before the first files.
             Some(Promise::History) => {
-                let commit_at = |revision| self.leader?.revision(&repo.parse().unwrap(), revision).unwrap();
-                for (revert, first) in reverts.iter_mut().zip(commit_at(after)) {
-                    revert.replaced = first.commit.to_string();
-                    revert.after = 0;
+                reverts.clear();
+                for revision in after + 1..=upto {
+                    let commit = self.commit(repo, revision).await?;
+                    let replaced = self.commit(repo, revision - 1).await?;
+                    reverts.push(Revert { revision, after: 0, commit, replaced });
                 }
             }
             _ => {}

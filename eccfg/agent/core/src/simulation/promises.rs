@@ -132,7 +132,7 @@ impl World {
         let has_flaw = |name: &&str| {
             let target = self.history.part(head, name);
             let is_emptied = target.is_declared && target.file.is_none();
-            is_emptied || target.planned().is_some_and(|text| text.flaw.is_some())
+            is_emptied || target.planned().is_some_and(|text| text.flaw.is_some() || self.unhealthy.contains(&text))
         };
         let mut held: BTreeSet<&str> = SERVICES.into_iter().filter(has_flaw).collect();
         for _ in SERVICES {

@@ -28,6 +28,8 @@ pub(super) struct World {
     pub(super) report: Option<AgentReport>,
     /// The plans whose commands have cost something since the agent's start, and must not do so again.
     pub(super) costly: Vec<(String, Part)>,
+    /// The files that have failed during a hold. They count as flawed if a later commit brings them again.
+    pub(super) unhealthy: Vec<Text>,
     /// The node has taken a change back by itself, and has not had a target since.
     pub(super) has_gone_back: bool,
     newest: Option<Followed>,
@@ -54,6 +56,7 @@ impl World {
             agent: start(Ledger::default()),
             report: None,
             costly: Vec::new(),
+            unhealthy: Vec::new(),
             has_gone_back: false,
             newest: None,
             now: Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH },
@@ -185,7 +188,7 @@ impl World {
             self.pass(CONFIRMATION + GRACE);
             self.failing = Some(service).filter(|_| promise == Promise::Canary);
             self.attempt(promise == Promise::WayBack, usize::from(promise == Promise::WayBack));
-            self.failing = None;
+            self.unhealthy.extend(self.failing.take().and(text));
             self.has_gone_back = true;
             let loaded = self.machine.unit(service).loaded;
             require(loaded != text, promise, || format!("{service} has {loaded:?} instead of {before:?}"))?;
