@@ -34,7 +34,7 @@ good_service_loads_once_between_two_failures() {
 
 killed_agent_rolls_back_only_the_failed_service() {
   three_services
-  for point in failed back-staged back-exchanged back-activated; do
+  for point in failed back-activated activated; do
     stop a
     put default/web/conf "BAD $point"
     put default/mail/conf $point

@@ -57,14 +57,23 @@ impl<'a> ServicePlan<'a> {
     /// Returns one of the files that it installs. That includes the files which a limited plan leaves out, so it may list
     /// the directories. A rule that a file must be absent is no file.
     pub fn any_file(&self) -> Result<Option<LayerPath>, PlanError> {
-        if let Some(file) = self.with_usage(Usage::Installed).find(|file| !file.source.is_absent) {
+        self.find_name(false)
+    }
+
+    /// Like [`any_file`](Self::any_file), where a file that must be absent counts too.
+    pub fn any_name(&self) -> Result<Option<LayerPath>, PlanError> {
+        self.find_name(true)
+    }
+
+    fn find_name(&self, counts_absent: bool) -> Result<Option<LayerPath>, PlanError> {
+        if let Some(file) = self.with_usage(Usage::Installed).find(|file| counts_absent || !file.source.is_absent) {
             return Ok(Some(LayerPath { from: file.key.from.clone(), name: file.key.name.clone() }));
         }
         let patterns = Patterns::default();
         for directory in &self.service.declared.directories {
             for (name, source) in self.tree.evaluate(|renderer| renderer.install_set(&directory.from))? {
                 let is_named = directory.files.as_ref().is_none_or(|named| patterns.any(named, &name));
-                if is_named && !source.is_absent {
+                if is_named && (counts_absent || !source.is_absent) {
                     return Ok(Some(LayerPath { from: directory.from.clone(), name }));
                 }
             }

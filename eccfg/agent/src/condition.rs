@@ -38,15 +38,15 @@ pub(super) async fn report(
     let path = format!("/api/v1/nodes/{}/condition", escape(&node));
     let instance = random_key();
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let rescued = LostSecrets::new(&data);
+    let lost = LostSecrets::new(&data);
     let mut address = AddressCheck::new(&node, &wc);
     let mut probe = Probe::new(vec![data, wc]);
     let mut backoff = Backoff::new(Duration::from_millis(500), REPEAT_INTERVAL);
     let mut sent: Option<(Condition, Instant)> = None;
     let mut wrong_clock: Option<Symptom> = None;
     loop {
-        let rescued = rescued.clone();
-        let mut symptoms = blocking(move || rescued.symptoms()).await.unwrap_or_default();
+        let lost = lost.clone();
+        let mut symptoms = blocking(move || lost.symptoms()).await.unwrap_or_default();
         symptoms.extend(locked(&drifts).clone());
         symptoms.extend(wrong_clock.clone());
         symptoms.extend(address.symptom().await);

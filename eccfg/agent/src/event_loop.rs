@@ -20,7 +20,7 @@ use eccfg_base::local_agent::AgentStatus;
 use eccfg_base::metadata::CopyMetadata;
 
 use super::config::{Config, ConfigError};
-use super::control::revert::{Discard, Reverted, Reverts};
+use super::control::revert::{Discard, Restoration, Reverts};
 use super::control::trial::{Trial, Trials};
 use super::damage::Stores;
 use super::effects::addresses::begin_unready;
@@ -102,7 +102,7 @@ enum Wake {
     /// It is time to repeat `verify` during a hold.
     Verify,
     /// `eccfg revert` of installed files, or `eccfg node discard`.
-    Revert(Reverted),
+    Revert(Restoration),
     /// `eccfg try`.
     Try(Trial),
     Stop,
@@ -113,7 +113,7 @@ impl EventLoop {
         let Some(wc) = self.open_or_create(&mut files).await? else { return Ok(()) };
         let mut stores = Stores::new(wc.clone());
         let mut driver = self.start(wc, files, shared).await;
-        let mut reverted: Option<Reverted> = None;
+        let mut reverted: Option<Restoration> = None;
         let mut backoff = Backoff::default();
         let mut persistent_error = PersistentError::default();
         let mut scan = Scan::Full;
@@ -374,6 +374,7 @@ impl EventLoop {
         driver.effects.package_time = boot.package_time.get();
         let settings = Settings {
             node: self.node.clone(),
+            boot_id: dir_lock::boot_id(),
             is_managed: boot.managed,
             is_manual: boot.autoupdate == Autoupdate::Never,
             reloads: boot.reload_config_on_update,

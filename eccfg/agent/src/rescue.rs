@@ -56,7 +56,7 @@ pub(super) struct Question<'a> {
 pub(super) struct Rescue {
     node: String,
     installer: Arc<Mutex<Installer>>,
-    rescued: LostSecrets,
+    lost: LostSecrets,
     epoch_file: PathBuf,
     /// The epoch whose targets are admitted.
     epoch: u64,
@@ -69,7 +69,7 @@ impl Rescue {
     pub(super) fn open(data: &Path, node: &str, installer: Arc<Mutex<Installer>>) -> Self {
         let epoch_file = data.join(EPOCH_FILE);
         let epoch = std::fs::read_to_string(&epoch_file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-        Self { node: node.to_owned(), installer, rescued: LostSecrets::new(data), epoch_file, epoch, compared: None }
+        Self { node: node.to_owned(), installer, lost: LostSecrets::new(data), epoch_file, epoch, compared: None }
     }
 
     /// Returns the newest target, or `None` if the values that it may erase cannot be saved. The node then does what it
@@ -111,13 +111,13 @@ impl Rescue {
         if self.compared == Some(serial) {
             return Ok(());
         }
-        let rescued = self.rescued.clone();
-        let mut replaced = off_thread(move || Ok(rescued.versions())).await?;
+        let lost = self.lost.clone();
+        let mut replaced = off_thread(move || Ok(lost.versions())).await?;
         let question = Question { node: &self.node, held: &replaced, epoch: self.epoch, attempts: 1 };
         let Some(lost) = servers.lost(question).await else { return Ok(()) };
         replaced.retain(|secret| !lost.contains(secret));
-        let rescued = self.rescued.clone();
-        off_thread(move || replaced.iter().try_for_each(|secret| rescued.remove(secret))).await?;
+        let lost = self.lost.clone();
+        off_thread(move || replaced.iter().try_for_each(|secret| lost.remove(secret))).await?;
         self.compared = Some(serial);
         Ok(())
     }

@@ -24,10 +24,10 @@ use self::chores::Settled;
 use crate::entry::verified_by;
 use crate::failed_plans::Affected;
 use crate::pursuit::{Next, Pursuit};
-use crate::refusal::blame;
+use crate::refusal::{blame, failed_step};
 use crate::returns::Return;
 use crate::revisions::target_at;
-use crate::steps::{self, Context, End, Memory, Run, Step};
+use crate::steps::{self, Advance, Context, End, Memory, Run, Step};
 use crate::ties::Split;
 use crate::transition::{Course, Transition};
 use crate::work::files::FileWork;
@@ -136,11 +136,11 @@ impl Agent {
         let (purpose, mut run) = self.running.take().expect("work was asked for");
         let mut context = Context { run: &mut run, ledger: &mut self.ledger, memory: &mut self.memory, seen };
         match context.advance(event) {
-            steps::Next::Perform(work) => {
+            Advance::Perform(work) => {
                 self.running = Some((purpose, run));
                 Action::Perform(work)
             }
-            steps::Next::End(end) => self.end_list(purpose, *run, end, seen),
+            Advance::End(end) => self.end_list(purpose, *run, end, seen),
         }
     }
 
@@ -167,6 +167,9 @@ impl Agent {
     pub fn configure(&mut self, settings: Settings) {
         self.ledger.footprint.configure(settings.is_managed, settings.local.clone());
         self.ledger.reporting.is_manual = settings.is_manual;
+        if let Some(progress) = &mut self.ledger.progress {
+            progress.note_boot(&settings.boot_id);
+        }
         self.memory.settings = settings;
     }
 
@@ -304,9 +307,9 @@ impl Agent {
     }
 
     fn restore(&mut self, seen: &Observed) -> Action {
-        let plan = self.ledger.way_back.running(self.ledger.accepted());
-        let restore = self.transition(Course::Restore, self.ledger.record.applied_serial, plan.clone());
-        self.begin(list_of(Transition { from: plan, ..restore }), seen)
+        let running = self.ledger.way_back.running(self.ledger.accepted());
+        let restore = self.transition(Course::Restore, self.ledger.record.applied_serial, running.clone());
+        self.begin(list_of(Transition { from: running, ..restore }), seen)
     }
 
     /// Goes on with an update that was interrupted, or rolls it back.
@@ -440,14 +443,15 @@ impl Agent {
 
     fn go_back(&mut self, returning: Return, seen: &Observed) -> Action {
         self.planned_at = None;
-        let plan = returning.revisions();
+        let former = returning.revisions();
         let is_first_installation = returning.is_unrecorded() && returning.entry.from.is_empty();
         let mut running = list_of(Transition {
             course: Course::Return,
             serial: self.ledger.record.applied_serial,
             from: self.ledger.accepted(),
-            tree: returning.moves_tree.then(|| plan.tree().clone()),
-            to: if is_first_installation { NodeRevisions::default() } else { plan },
+            tree: returning.moves_tree.then(|| former.tree().clone()),
+            to: if is_first_installation { NodeRevisions::default() } else { former },
+            follows_servers: returning.rejects.is_some(),
             services: returning.entry.services,
             way_back: Some(returning.entry.number),
             ..Transition::default()
@@ -534,12 +538,12 @@ impl Agent {
                 self.ask(Purpose::DropEdits(service), FileWork::DropEdits(entries).into(), seen)
             }
             Next::Survey => self.chore(Purpose::Survey, steps::survey(target.repos), seen),
-            Next::Try(plan, held_commits) => {
+            Next::Try(revisions, held_commits) => {
                 self.attempt.held_commits = held_commits;
-                self.update(target.serial, plan, seen)
+                self.update(target.serial, revisions, seen)
             }
-            Next::Accept(plan) => {
-                self.accept(target.serial, plan, Vec::new(), Vec::new());
+            Next::Accept(revisions) => {
+                self.accept(target.serial, revisions, Vec::new(), Vec::new());
                 // Only the servers' list of commits has said that no other file changes.
                 self.is_install_due = true;
                 self.settle(Settled::Rejected, seen)
@@ -648,13 +652,6 @@ fn list_of(transition: Transition) -> Run {
 /// Returns the failure of a service whose probes fail.
 fn failed_health(service: &str, reason: String) -> Failure {
     let message = format!("health of {service} failed: {reason}");
-    let step = StepReport {
-        service: service.to_owned(),
-        step: "health".into(),
-        ok: false,
-        exit: None,
-        duration_ms: 0,
-        output: reason,
-    };
+    let step = failed_step(service, "health", reason);
     Failure { message, steps: vec![step], stated: Some(blame(service, FailureCause::Change)) }
 }

@@ -24,11 +24,21 @@ pub struct Progress {
     pub(crate) affected: BTreeSet<String>,
     /// Those of them that have loaded their files and passed, with the reports of their commands.
     pub(crate) passed: BTreeMap<String, Vec<StepReport>>,
+    /// The boot in which they have passed.
+    pub(crate) boot_id: String,
 }
 
 impl Progress {
     pub fn belongs_to(&self, pending: &PendingUpdate) -> bool {
         self.serial == pending.serial && self.to.revisions == pending.to
+    }
+
+    /// A reboot ends the units that are not enabled yet, and loses files that are not synced. So all services load again.
+    pub(crate) fn note_boot(&mut self, boot_id: &str) {
+        if self.boot_id != boot_id {
+            self.passed.clear();
+            boot_id.clone_into(&mut self.boot_id);
+        }
     }
 
     /// Returns what is left of the update without a failed service and its ties. `present` is where the update leads

@@ -38,10 +38,12 @@ pub enum TrialResult {
     Interrupted,
 }
 
-/// What `boot.toml` and `agent.toml` say.
+/// What `boot.toml`, `agent.toml` and the kernel say.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     pub node: String,
+    /// Differs after each boot of the machine.
+    pub boot_id: String,
     /// `services.toml` counts.
     pub is_managed: bool,
     /// Only an operator moves the working copy (`autoupdate = false`).

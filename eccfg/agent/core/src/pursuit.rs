@@ -102,12 +102,12 @@ impl Pursuit {
         let split = if can_split { self.split(&running) } else { None };
         let mut overtaken = newest.map(|newest| self.overtaken(ledger, reverted, &newest.timers)).unwrap_or_default();
         let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
-        if let Some(Split { revisions: plan, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
-            overtaken.retain(|entry| keeps_revert_out(&plan, entry, reverted));
+        if let Some(Split { revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
+            overtaken.retain(|entry| keeps_revert_out(&revisions, entry, reverted));
             return match overtaken.pop() {
                 Some(entry) => go_back(entry, first),
-                None if has_gain => Next::Try(plan, held_commits),
-                None => Next::Accept(plan),
+                None if has_gain => Next::Try(revisions, held_commits),
+                None => Next::Accept(revisions),
             };
         }
 
@@ -196,17 +196,17 @@ impl Pursuit {
     }
 
     /// Returns what the report about a part says, whose own transition has had these steps.
-    pub(crate) fn account(&self, plan: &NodeRevisions, own: Vec<StepReport>) -> (ReportState, Failure) {
+    pub(crate) fn account(&self, revisions: &NodeRevisions, own: Vec<StepReport>) -> (ReportState, Failure) {
         let mut steps = Vec::new();
         for refusal in &self.refusals {
-            let held = refusal.failure.steps.iter().filter(|step| plan.held.contains_key(&step.service));
+            let held = refusal.failure.steps.iter().filter(|step| revisions.held.contains_key(&step.service));
             steps.extend(held.cloned());
         }
         steps.extend(own);
         let stated = self.refusals.first().map(|first| first.failure.cause());
         let has_loaded = self.refusals.iter().any(|refusal| refusal.state == ReportState::Failed);
         let state = if has_loaded { ReportState::Failed } else { ReportState::Refused };
-        (state, Failure { message: describe(plan), steps, stated })
+        (state, Failure { message: describe(revisions), steps, stated })
     }
 
     /// Whether the refusals are those of single services.
@@ -247,11 +247,11 @@ impl Pursuit {
 }
 
 /// Whether a plan holds something back that an update has changed, and that a revert changes again.
-fn keeps_revert_out(plan: &NodeRevisions, entry: &Entry, reverted: &Reverted) -> bool {
-    if entry.needs_tree && plan.held.contains_key(WORKING_COPY) && !reverted.paths.is_empty() {
+fn keeps_revert_out(revisions: &NodeRevisions, entry: &Entry, reverted: &Reverted) -> bool {
+    if entry.needs_tree && revisions.held.contains_key(WORKING_COPY) && !reverted.paths.is_empty() {
         return true;
     }
-    entry.services.iter().any(|service| plan.held.contains_key(service) && reverted.services.contains_key(service))
+    entry.services.iter().any(|service| revisions.held.contains_key(service) && reverted.services.contains_key(service))
 }
 
 fn go_back(entry: &Entry, cause: &Refusal) -> Next {
@@ -259,10 +259,10 @@ fn go_back(entry: &Entry, cause: &Refusal) -> Next {
 }
 
 /// Says which services of a partial plan have failed, and what waits behind them.
-pub(crate) fn describe(plan: &NodeRevisions) -> String {
+pub(crate) fn describe(revisions: &NodeRevisions) -> String {
     let mut parts = Vec::new();
     let mut waiting = Vec::new();
-    for (name, held) in &plan.held {
+    for (name, held) in &revisions.held {
         match &held.behind {
             None => parts.push(held.reason.clone()),
             Some(_) if name == WORKING_COPY => {}

@@ -80,6 +80,11 @@ pub(crate) fn blame(service: &str, cause: FailureCause) -> NodeFailure {
     NodeFailure { service: Some(service.to_owned()), ..cause.into() }
 }
 
+/// Returns the report of a step that has failed without a command.
+pub(crate) fn failed_step(service: &str, step: &str, output: String) -> StepReport {
+    StepReport { service: service.to_owned(), step: step.to_owned(), ok: false, exit: None, duration_ms: 0, output }
+}
+
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {
         Self { failure, state: ReportState::Refused, is_transient: false, behind: None }

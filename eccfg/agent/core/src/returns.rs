@@ -62,7 +62,7 @@ impl Return {
     /// Returns the revisions that the record has afterwards.
     pub(crate) fn revisions(&self) -> NodeRevisions {
         match &self.partial {
-            Some(plan) => plan.clone(),
+            Some(revisions) => revisions.clone(),
             None if self.moves_tree => self.entry.before(),
             None => NodeRevisions::whole(self.left.clone()),
         }
@@ -86,7 +86,7 @@ fn is_earlier(heads: &Heads, other: &Heads) -> bool {
 /// Returns the accepted plan, with the services of an entry at their former revisions.
 fn without_update(accepted: &NodeRevisions, entry: &Entry) -> NodeRevisions {
     let before = entry.before();
-    let mut plan = accepted.clone();
+    let mut revisions = accepted.clone();
     for name in &entry.services {
         let held = HeldService {
             runs: before.of(name).clone(),
@@ -94,7 +94,7 @@ fn without_update(accepted: &NodeRevisions, entry: &Entry) -> NodeRevisions {
             failure: Some(blame(name, FailureCause::WentBack)),
             reason: "this node went back by itself".to_owned(),
         };
-        plan.held.insert(name.clone(), held);
+        revisions.held.insert(name.clone(), held);
     }
-    plan
+    revisions
 }

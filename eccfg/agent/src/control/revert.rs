@@ -19,7 +19,7 @@ use crate::install::Installer;
 use eccfg_base::local_agent::RevertedFiles;
 
 /// What the loop is asked to do before its next attempt.
-pub(crate) struct Reverted {
+pub(crate) struct Restoration {
     pub(crate) discard: Option<Discard>,
     /// Dropped once the loop has tried to install the files.
     _done: oneshot::Sender<()>,
@@ -33,7 +33,7 @@ pub(crate) struct Discard {
 
 /// The edited files of the working copy, and the edited installed files.
 pub(crate) type Discarded = Result<(Vec<String>, Vec<String>), Failure>;
-pub(crate) type Reverts = mpsc::Receiver<Reverted>;
+pub(crate) type Reverts = mpsc::Receiver<Restoration>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -66,7 +66,7 @@ struct OfService {
 #[derive(Clone)]
 struct Edits {
     installer: Arc<Mutex<Installer>>,
-    requests: mpsc::Sender<Reverted>,
+    requests: mpsc::Sender<Restoration>,
 }
 
 /// Adds the commands. `revert` and `discard` answer with the `reverted` paths, and with those that are `left` as they
@@ -144,7 +144,7 @@ impl Edits {
     /// Has the loop make an attempt, and waits for its end.
     async fn attempt(&self, discard: Option<Discard>) -> Result<(), Failure> {
         let (done, tried) = oneshot::channel();
-        self.requests.send(Reverted { discard, _done: done }).await.map_err(|_| Failure::new("the agent stops"))?;
+        self.requests.send(Restoration { discard, _done: done }).await.map_err(|_| Failure::new("the agent stops"))?;
         // The loop drops the sender.
         let _ = tried.await;
         Ok(())

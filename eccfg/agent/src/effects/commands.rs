@@ -28,7 +28,7 @@ pub(super) const CHANGED: &str = "changed";
 pub(super) struct Interrupted;
 
 /// A service whose commands run.
-pub(super) struct Running<'a> {
+pub(super) struct CommandRunner<'a> {
     pub(super) effects: &'a Effects,
     pub(super) service: Arc<Service>,
     target: Target,
@@ -49,7 +49,7 @@ impl Effects {
             }
             _ => {}
         }
-        let mut running = Running { effects: self, service, target, stop, ran: Ran::default() };
+        let mut running = CommandRunner { effects: self, service, target, stop, ran: Ran::default() };
         Ok(match running.run(kind, scratch.as_deref()).await {
             Ok(()) => Event::Ran(running.ran),
             Err(Interrupted) => Event::Interrupted,
@@ -74,7 +74,7 @@ impl Effects {
     }
 }
 
-impl Running<'_> {
+impl CommandRunner<'_> {
     /// `scratch` is the directory for the mounts of a sealed check.
     async fn run(&mut self, kind: CommandKind, scratch: Option<&Path>) -> Result<(), Interrupted> {
         let report = match kind {

@@ -29,7 +29,7 @@ type Reads = BTreeMap<String, BTreeSet<TreePath>>;
 
 /// What the installer is asked, in a form that can move to its thread.
 #[derive(Clone)]
-struct Question {
+struct Inquiry {
     tree: Tree,
     spec: NodeSpec,
     comparison: Arc<Comparison>,
@@ -51,7 +51,7 @@ impl Effects {
             Err(error) => return Err(error),
         };
         self.underway.entries = comparison.plan.entries();
-        let question = Question {
+        let inquiry = Inquiry {
             tree: self.tree.clone(),
             spec: self.spec(),
             comparison: comparison.into(),
@@ -59,13 +59,18 @@ impl Effects {
         };
         // Each turn stores at least one more of the plan's values, so this ends.
         loop {
-            let asked = question.clone();
+            let asked = inquiry.clone();
             let missing = match self.with_installer(move |installer| asked.ask(installer)).await? {
-                Ok(Ok(preview)) => {
+                Ok(Answer::Installable(preview)) => {
                     self.underway.preview = preview;
-                    return Ok(self.describe(&question).await?.into());
+                    return Ok(self.describe(&inquiry).await?.into());
                 }
-                Ok(Err(problem)) => return Ok(self.refusal(&problem).into()),
+                Ok(Answer::Refused(problem)) if matches!(inquiry.comparison.desired, Desired::WayBack { .. }) => {
+                    self.underway.preview = None;
+                    let problem = Some(Chain(&problem).to_string());
+                    return Ok(Compared { problem, ..self.describe(&inquiry).await? }.into());
+                }
+                Ok(Answer::Refused(problem)) => return Ok(self.refusal(&problem).into()),
                 Err(UpdaterError::Install(InstallError::MissingSecrets(missing))) => missing,
                 Err(error) => return Err(error),
             };
@@ -81,8 +86,8 @@ impl Effects {
         }
     }
 
-    async fn describe(&mut self, question: &Question) -> Result<Compared, UpdaterError> {
-        let Question { comparison, changed, .. } = question;
+    async fn describe(&mut self, inquiry: &Inquiry) -> Result<Compared, UpdaterError> {
+        let Inquiry { comparison, changed, .. } = inquiry;
         let reads = self.reads(comparison, changed)?;
         let mut compared = locked(&self.installer).describe(&comparison.former.entries(), &self.underway.entries);
         compared.has_journal = self.underway.preview.is_some();
@@ -177,27 +182,37 @@ impl Effects {
     }
 }
 
-type Answer = Result<Result<Option<Preview>, NotInstallable>, UpdaterError>;
+enum Answer {
+    /// Without a preview, no installed file changes.
+    Installable(Option<Preview>),
+    Refused(NotInstallable),
+}
 
-impl Question {
+impl From<Result<Option<Preview>, NotInstallable>> for Answer {
+    fn from(planned: Result<Option<Preview>, NotInstallable>) -> Self {
+        planned.map_or_else(Self::Refused, Self::Installable)
+    }
+}
+
+impl Inquiry {
     /// Blocks.
-    fn ask(&self, installer: &mut Installer) -> Answer {
+    fn ask(&self, installer: &mut Installer) -> Result<Answer, UpdaterError> {
         let Comparison { plan, withdrawn, desired, .. } = &*self.comparison;
         if !matches!(desired, Desired::Journal) {
             // The end of the installation before may not have been recorded.
             installer.complete()?;
         }
         match desired {
-            Desired::Journal => Ok(Ok(None)),
+            Desired::Journal => Ok(Answer::Installable(None)),
             Desired::WayBack { number, after } => {
-                Ok(installer.plan_return(*number, after, &[plan.entries(), withdrawn.clone()].concat())?)
+                Ok(installer.plan_return(*number, after, &[plan.entries(), withdrawn.clone()].concat())?.into())
             }
-            Desired::Layers(layers) if layers.only_lost && installer.lost().is_empty() => Ok(Ok(None)),
+            Desired::Layers(layers) if layers.only_lost && installer.lost().is_empty() => Ok(Answer::Installable(None)),
             Desired::Layers(layers) => self.ask_for_layers(layers, installer),
         }
     }
 
-    fn ask_for_layers(&self, layers: &Layers, installer: &mut Installer) -> Answer {
+    fn ask_for_layers(&self, layers: &Layers, installer: &mut Installer) -> Result<Answer, UpdaterError> {
         let Comparison { from, to, plan, withdrawn, .. } = &*self.comparison;
         let mut untouched = Vec::new();
         let mut by_tree: Vec<(&Heads, Vec<Arc<Service>>)> = Vec::new();
@@ -222,15 +237,17 @@ impl Question {
             Some(((heads, _), files)) => self.tree.subcluster_at(heads, files),
             None => self.tree.subcluster.clone(),
         };
-        Ok(installer.plan(&Request {
-            spec: &NodeSpec { subcluster, ..self.spec.clone() },
-            parts: &parts,
-            untouched: &untouched,
-            withdrawn,
-            limit: before.as_ref().map(|before| Limit { before, changed: &self.changed }),
-            revisions: &to.revisions.iter().map(|(repo, head)| (repo.clone(), head.revision)).collect(),
-            layers,
-        })?)
+        Ok(installer
+            .plan(&Request {
+                spec: &NodeSpec { subcluster, ..self.spec.clone() },
+                parts: &parts,
+                untouched: &untouched,
+                withdrawn,
+                limit: before.as_ref().map(|before| Limit { before, changed: &self.changed }),
+                revisions: &to.revisions.iter().map(|(repo, head)| (repo.clone(), head.revision)).collect(),
+                layers,
+            })?
+            .into())
     }
 }
 

@@ -39,12 +39,12 @@ impl Effects {
         }
     }
 
-    fn put_on_probation(&self, probations: BTreeMap<String, Option<node::Probation>>) {
+    fn put_on_probation(&self, probations: BTreeMap<String, Option<node::NewProbation>>) {
         self.reporter.change_states(|states| {
             for (name, probation) in probations {
                 // A unit that an operator has stopped has not loaded the files.
                 let has_loaded = states.services.get(&name).is_none_or(|state| state.skipped.is_empty());
-                let Some(node::Probation { from, to, has_worked }) = probation.filter(|_| has_loaded) else {
+                let Some(node::NewProbation { from, to, has_worked }) = probation.filter(|_| has_loaded) else {
                     states.probations.remove(&name);
                     continue;
                 };

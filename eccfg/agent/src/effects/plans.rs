@@ -152,7 +152,7 @@ fn plan_of(
     for one in &planned.services {
         let Some(mut service) = declared_service(one, &planned.services) else { continue };
         if !service.install.is_empty() && service.paths.is_empty() {
-            match one.any_file() {
+            match one.any_name() {
                 Ok(Some(file)) => samples.push(file),
                 Ok(None) => service.is_idle = true,
                 // The comparison of its files refuses the service.
@@ -187,12 +187,13 @@ mod tests {
     #[test]
     fn only_a_service_without_planned_files_is_idle() {
         let document = "[service.app]\ninstall = [{ from = 'app', to = '/etc/app', files = ['*.conf', '.*'] }]";
-        let cases: [(&[(&str, &str)], bool); 6] = [
+        let cases: [(&[(&str, &str)], bool); 7] = [
             (&[], true),
             (&[("default/app/a.conf", "")], false),
             (&[("default/app/.gitconfig", "")], false),
             (&[("default/app/.gitkeep", "")], true),
             (&[("default/app/a.txt", "")], true),
+            (&[("default/app/.files.toml", "['a.conf']\nabsent = true")], false),
             (&[("default/app/a.conf", ""), ("default/app/.files.toml", "['a.conf']\nwhen = 'false'")], true),
         ];
         let spec = NodeSpec::new("n1", "default", declarations(&[], true));

@@ -5,7 +5,7 @@ use cluster_api::{ServiceState, StepReport};
 use eccfg_agent_core::work::commands::Past;
 use eccfg_agent_core::work::units::is_firewall;
 
-use super::commands::{Interrupted, Running};
+use super::commands::{CommandRunner, Interrupted};
 use crate::fault;
 use crate::os;
 use crate::os::firewall_reload::FirewallReload;
@@ -15,7 +15,7 @@ use crate::services::systemd::{self, Adapted, UnitCommand};
 /// How often a command is repeated that has failed while systemd was slow.
 const SLOW_RETRIES: u32 = 3;
 
-impl Running<'_> {
+impl CommandRunner<'_> {
     pub(super) async fn systemctl(&mut self, verb: &str, units: &[String]) -> Result<(), Interrupted> {
         let command = [["systemctl", verb].map(str::to_owned).as_slice(), units].concat();
         let adapted = Adapted { commands: vec![command], acted_on: UnitCommand::of_units(units), ..Adapted::default() };

@@ -62,7 +62,7 @@ impl Effects {
         let mut reverts = servers.reverts(&repo, revision.saturating_sub(commits), *revision).await?;
         reverts.sort_by_key(|revert| revert.revision);
         let Some(position) = reverts.iter().position(|revert| revert.commit == *commit) else {
-            return Ok(if undeclares { Removal::Nothing } else { Removal::Commit });
+            return Ok(if undeclares { Removal::WithService } else { Removal::Commit });
         };
         let mut restored = restored_by(&reverts[position], &repo, &after, servers).await?;
         // The commits that have given it files may have been reverted oldest first.

@@ -1,5 +1,5 @@
 //! The agent's [`Ledger`] on disk, in its data directory. The unverified services are among the
-//! [states](crate::services::states).
+//! [states](crate::states).
 //!
 //! It is several files because released agents refuse a record with unknown fields. Each is replaced atomically and synced.
 //! What has happened is true even if the disk is full, so the ledger in memory may be ahead of them. A damaged file

@@ -12,7 +12,7 @@ use super::{Effects, links};
 use crate::os::firewall::FormerRules;
 use crate::os::firewall_reload::note_former_rules;
 use crate::os::{self, enabled};
-use crate::services::systemd::UnitCommand;
+use crate::services::systemd::{self, UnitCommand};
 use crate::unit::Unit;
 
 /// systemd kills a unit that has not stopped after 90 s.
@@ -22,13 +22,22 @@ impl Effects {
     pub(super) async fn change_units(&self, work: UnitWork) -> Event {
         match work {
             UnitWork::Show(names) => Event::Units(states(&names).await),
-            UnitWork::Change(verb, unit) => Event::Answer(systemctl(&[word_of(verb), "--", &unit]).await),
+            UnitWork::Change(verb, unit) => self.change_unit(verb, &unit).await,
             UnitWork::ReadFiles(units) => {
                 self.read_unit_files(&units).await;
                 Event::Done
             }
             UnitWork::Firewall(work) => self.keep_rules(work).await,
         }
+    }
+
+    /// A failure during a shutdown says nothing about the unit.
+    async fn change_unit(&self, verb: Verb, unit: &str) -> Event {
+        let is_done = systemctl(&[word_of(verb), "--", unit]).await;
+        if !is_done && (self.stop.is_imminent().await || systemd::is_stopping().await) {
+            return Event::Interrupted;
+        }
+        Event::Answer(is_done)
     }
 
     async fn read_unit_files(&self, units: &[String]) {

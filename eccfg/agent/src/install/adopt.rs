@@ -130,7 +130,7 @@ impl DeletedFile {
 /// The path of a file that is left out, and why.
 pub type LeftOut = (String, String);
 
-/// What is found in the directory of a target.
+/// What is found in the directory of an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     pub files: Vec<AdoptedFile>,
@@ -184,7 +184,7 @@ fn from_template(template: &str) -> String {
     format!("{template} is a template; change it there")
 }
 
-/// Compares the directory of a target with what the layers give, `wanted`.
+/// Compares the directory of an entry with what the layers give, `wanted`.
 pub fn find(
     entry: &InstallEntry,
     wanted: &BTreeMap<String, WantedFile>,

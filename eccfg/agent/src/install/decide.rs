@@ -26,7 +26,7 @@ use super::change::is_within;
 use super::former::{Former, narrowed};
 use super::inventory::{InstalledFile, Inventory, above, below};
 use super::mounts;
-use super::plan::{Change, NotInstallable, Plan};
+use super::plan::{Change, ChangeSet, NotInstallable};
 use super::saved::Saved;
 use super::undone::brings_back;
 use super::wanted::{Wanted, WantedFile};
@@ -53,7 +53,7 @@ pub(super) struct Facts<'a> {
 /// A plan while it is made.
 struct Decision<'a> {
     facts: Facts<'a>,
-    plan: Plan,
+    plan: ChangeSet,
     /// The edits that block the update, each with its service.
     edited: BTreeMap<String, String>,
     removed: BTreeSet<String>,
@@ -64,7 +64,7 @@ struct Decision<'a> {
 }
 
 /// Returns the plan, and the contents that it needs beside those of the wanted files.
-pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), NotInstallable> {
+pub(super) fn decide(facts: Facts<'_>) -> Result<(ChangeSet, Vec<Vec<u8>>), NotInstallable> {
     // Also a link above one of the directories, which a file could replace.
     let is_own = |path: &&String| facts.own.iter().any(|own| is_within(path, own) || is_within(own, path));
     if let Some(path) = facts.wanted.files.keys().chain(facts.wanted.absent.keys()).find(is_own) {
@@ -234,7 +234,7 @@ impl<'a> Decision<'a> {
         let is_its = |entry: &&InstallEntry| {
             (&entry.install.from, &entry.install.to) == (&file.from, &file.to) && entry.install.covers(path)
         };
-        let entry = facts.entries.iter().find(is_its).expect("each file belongs to a entry");
+        let entry = facts.entries.iter().find(is_its).expect("each file belongs to an entry");
         let Some(installed) = facts.inventory.files.get(path) else { return self.install_first(entry, path, file) };
         let desired = self.desired(entry, path, file);
         let is_accepted = installed.state.is_same(&desired, path);
@@ -339,7 +339,7 @@ impl<'a> Decision<'a> {
         self.plan.services.entry(entry.service.clone()).or_default().insert(path.to_owned());
     }
 
-    fn finish(mut self) -> Result<(Plan, Vec<Vec<u8>>), NotInstallable> {
+    fn finish(mut self) -> Result<(ChangeSet, Vec<Vec<u8>>), NotInstallable> {
         if let Some(service) = self.edited.values().next().cloned() {
             self.edited.retain(|_, other| *other == service);
             return Err(NotInstallable::Edited { paths: self.edited.into_keys().collect(), service });

@@ -14,14 +14,14 @@ use cluster_daemon::os::files::FileError;
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, AccessError, FileState, Kind, hash};
-use super::plan::Plan;
+use super::plan::ChangeSet;
 use super::wanted::WantedFile;
 
 const VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Journal {
-    pub(crate) plan: Plan,
+    pub(crate) plan: ChangeSet,
     /// By hash.
     contents: BTreeMap<String, Vec<u8>>,
 }
@@ -58,7 +58,7 @@ pub enum JournalError {
 impl Journal {
     /// Collects the contents: the new ones from the layers or from `restored` files, the old ones from the machine.
     pub(crate) fn new(
-        plan: Plan,
+        plan: ChangeSet,
         mut wanted: BTreeMap<String, WantedFile>,
         restored: Vec<Vec<u8>>,
     ) -> Result<Journal, JournalError> {
@@ -80,7 +80,7 @@ impl Journal {
     }
 
     /// Returns the journal of a part of its plan.
-    pub(super) fn with_plan(&self, plan: Plan) -> Journal {
+    pub(super) fn with_plan(&self, plan: ChangeSet) -> Journal {
         let mut contents = BTreeMap::new();
         for state in plan.changes.iter().flat_map(|change| change.before.iter().chain(&change.after)) {
             if let Kind::File { sha256, .. } = &state.kind {
@@ -130,7 +130,7 @@ impl Journal {
             let version = version.and_then(|version| u32::try_from(version).ok()).unwrap_or(0);
             return Err(JournalError::Version(path.to_owned(), version));
         }
-        let header: Header<Plan> = serde_json::from_slice(header).map_err(|_| damaged())?;
+        let header: Header<ChangeSet> = serde_json::from_slice(header).map_err(|_| damaged())?;
         let mut contents = BTreeMap::new();
         for (sha256, length) in header.contents {
             let (data, more) = rest.split_at_checked(length).ok_or_else(damaged)?;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::access::{FileState, Kind};
-use super::plan::Plan;
+use super::plan::ChangeSet;
 use eccfg_base::selinux::{self, Class, Label};
 
 /// Empty where SELinux is off.
@@ -16,7 +16,7 @@ pub(super) struct Labels(BTreeMap<(Class, String), Label>);
 
 impl Labels {
     /// Looks up the labels for both sides of a plan.
-    pub(super) fn of(plan: &Plan) -> Labels {
+    pub(super) fn of(plan: &ChangeSet) -> Labels {
         let mut labels = Labels::default();
         if !selinux::is_enabled() {
             return labels;
@@ -47,7 +47,7 @@ impl Labels {
     }
 }
 
-fn paths_by_class(plan: &Plan) -> BTreeMap<Class, Vec<&str>> {
+fn paths_by_class(plan: &ChangeSet) -> BTreeMap<Class, Vec<&str>> {
     let mut paths: BTreeMap<Class, Vec<&str>> = BTreeMap::new();
     for change in &plan.changes {
         for state in change.before.iter().chain(&change.after) {

@@ -59,8 +59,8 @@ use decide::Facts;
 pub(crate) use edits::Returned;
 use inventory::{Inventory, above, below};
 use journal::{Journal, JournalError};
+use plan::ChangeSet;
 pub(crate) use plan::NotInstallable;
-use plan::Plan;
 use saved::Saved;
 pub(crate) use undone::{ChangedServices, changed_services};
 pub use wanted::wanted_files;
@@ -87,7 +87,7 @@ pub(crate) struct Installer {
     /// The one that is planned, while its services are checked.
     next: Option<Journal>,
     /// A planned update that changes no file, and so needs no journal.
-    unrecorded: Option<Plan>,
+    unrecorded: Option<ChangeSet>,
     /// The last agent was killed between planning an installation and beginning it.
     was_left_unbegun: bool,
     /// Paths whose edits the next plan may replace.
@@ -273,7 +273,7 @@ impl Installer {
             self.unrecorded = Some(plan);
             return Ok(Ok(None));
         }
-        let journal = Journal::new(Plan { kept_as, ..plan }, wanted.files, restored)?;
+        let journal = Journal::new(ChangeSet { kept_as, ..plan }, wanted.files, restored)?;
         let preview = Preview { journal: self.data.join(NEXT), scratch: self.scratch()? };
         journal.store(&preview.journal)?;
         self.next = Some(journal);
@@ -281,7 +281,7 @@ impl Installer {
     }
 
     /// The installation that is planned, or has begun.
-    fn current(&self) -> Option<&Plan> {
+    fn current(&self) -> Option<&ChangeSet> {
         self.next.as_ref().or(self.begun.as_ref()).map(|journal| &journal.plan).or(self.unrecorded.as_ref())
     }
 
@@ -460,7 +460,7 @@ fn sync(journal: &Journal) -> Result<(), AccessError> {
 }
 
 /// Removes the directories that the agent has made for files which have gone, if they are empty.
-fn remove_unused_directories(plan: &Plan, inventory: &mut Inventory) {
+fn remove_unused_directories(plan: &ChangeSet, inventory: &mut Inventory) {
     let gone = plan.earlier.files.keys().filter(|path| !plan.inventory.files.contains_key(*path));
     let directories: BTreeSet<&str> = gone.flat_map(|path| above(path)).collect();
     // The innermost first.

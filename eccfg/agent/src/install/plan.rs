@@ -21,7 +21,7 @@ pub(crate) struct Change {
 
 /// What an update does to the files of the machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Plan {
+pub(crate) struct ChangeSet {
     /// One for each path.
     pub(crate) changes: Vec<Change>,
     /// Outermost first.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{self, Kind, hash};
 use super::inventory::Inventory;
-use super::plan::Plan;
+use super::plan::ChangeSet;
 use super::saved::Saved;
 use super::wanted::{Selected, Wanted, WantedError, WantedFile};
 use super::{InstallError, Installer};
@@ -71,7 +71,7 @@ fn contains(data: &[u8], part: &[u8]) -> bool {
 #[derive(Debug)]
 pub(super) struct Store {
     directory: PathBuf,
-    rescued: LostSecrets,
+    lost: LostSecrets,
 }
 
 /// The name of a version in the store and in the inventory.
@@ -81,7 +81,7 @@ pub(super) fn key(name: &str, version: &str) -> String {
 
 impl Store {
     pub(super) fn open(data: &Path) -> Self {
-        let store = Self { directory: data.join(DIRECTORY), rescued: LostSecrets::new(data) };
+        let store = Self { directory: data.join(DIRECTORY), lost: LostSecrets::new(data) };
         for held in store.all() {
             held.value_and_forms().for_each(mask::add);
         }
@@ -91,7 +91,7 @@ impl Store {
     /// Returns the files of the store, and the rescued values.
     fn all(&self) -> Vec<Held> {
         let stored = self.keys().into_iter().filter_map(|key| self.read(&key));
-        stored.chain(self.rescued.values().into_iter().map(Held::of)).collect()
+        stored.chain(self.lost.values().into_iter().map(Held::of)).collect()
     }
 
     fn keys(&self) -> Vec<String> {
@@ -116,7 +116,7 @@ impl Store {
         if let Some(held) = self.read(&key) {
             return Ok(Some(SecretBytes(held.bytes().to_vec())));
         }
-        let Some(value) = self.rescued.read(secret) else { return Ok(None) };
+        let Some(value) = self.lost.read(secret) else { return Ok(None) };
         self.write(&key, &Held::of(value.clone()))?;
         Ok(Some(value))
     }
@@ -196,7 +196,7 @@ fn forms_key(secrets: &BTreeSet<String>) -> String {
 impl Inventory {
     /// Notes the files with secrets that an update forgets, because no service has them any more. A file that the
     /// machine had before with the same content is the machine's.
-    pub(super) fn note_abandoned(&mut self, plan: &Plan) {
+    pub(super) fn note_abandoned(&mut self, plan: &ChangeSet) {
         // An update that installs such a file again has taken it for one of the machine, which would stay for ever.
         for path in plan.inventory.files.keys().filter(|path| self.abandoned.contains(*path)) {
             self.former.remove(path);
@@ -229,7 +229,7 @@ impl Installer {
     pub(crate) fn rescue_secrets(&self, lost: &[HeldSecret]) -> Result<(), FileError> {
         for secret in lost {
             if let Some(value) = self.secrets.value(secret)? {
-                self.secrets.rescued.save(secret, &value)?;
+                self.secrets.lost.save(secret, &value)?;
             }
         }
         Ok(())

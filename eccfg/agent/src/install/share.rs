@@ -7,7 +7,7 @@ use eccfg_agent_core::work::files::Compared;
 
 use super::change::is_within;
 use super::inventory::{InstalledFile, Inventory, above, below};
-use super::plan::Plan;
+use super::plan::ChangeSet;
 use super::{BEGUN, InstallError, Installer, sync};
 
 impl Installer {
@@ -42,9 +42,9 @@ impl Installer {
     }
 }
 
-impl Plan {
+impl ChangeSet {
     /// Returns the part that changes the files of these entries, and the rest.
-    pub(super) fn split(&self, entries: &[InstallEntry]) -> (Plan, Plan) {
+    pub(super) fn split(&self, entries: &[InstallEntry]) -> (ChangeSet, ChangeSet) {
         let is_named = |service: &str| entries.iter().any(|entry| entry.service == service);
         let mut own: BTreeSet<&str> = BTreeSet::new();
         let mut others: BTreeSet<&str> = BTreeSet::new();
@@ -67,7 +67,7 @@ impl Plan {
         (self.only(&is_own, &is_named), self.only(&|path| !is_own(path), &|service| !is_named(service)))
     }
 
-    fn only(&self, has_path: &dyn Fn(&str) -> bool, has_service: &dyn Fn(&str) -> bool) -> Plan {
+    fn only(&self, has_path: &dyn Fn(&str) -> bool, has_service: &dyn Fn(&str) -> bool) -> ChangeSet {
         let mut part = self.clone();
         part.changes.retain(|change| has_path(&change.path));
         part.directories.retain(|directory| has_path(&directory.path));

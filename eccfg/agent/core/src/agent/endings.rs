@@ -1,5 +1,7 @@
 //! What the end of a transition means for the ledger.
 
+use std::time::Duration;
+
 use cluster_api::{FailureCause, ReportState, StepReport, Target};
 
 use super::chores::Settled;
@@ -154,8 +156,8 @@ impl Agent {
             // No service has loaded the working copy, so only that has to be rolled back.
             return self.fail(run, refusal.failure, seen);
         }
-        if refusal.failure.failed_check().is_some_and(|check| check.exit.is_none()) {
-            // It has hung, and would delay every commit of the other services by its timeout.
+        if refusal.failure.failed_check().is_some_and(|check| has_hung(check, run)) {
+            // It would delay every commit of the other services by its timeout.
             self.memory.failed_plans.remember(&refusal, &run.affected);
         }
         let affected = run.affected.iter().map(|affected| affected.service.name.clone());
@@ -285,6 +287,11 @@ impl Agent {
         }
         self.chore(Purpose::Chore, self.tidying(), seen)
     }
+}
+
+fn has_hung(check: &StepReport, run: &Run) -> bool {
+    let Some(service) = run.to.get(&check.service) else { return false };
+    check.exit.is_none() && Duration::from_millis(check.duration_ms) >= service.timeout
 }
 
 fn result_of_trial(run: Run, end: End) -> TrialResult {

@@ -175,7 +175,7 @@ impl History {
         match self.at(last + 1).restores {
             Some(restored) => Removal::Revert(heads(restored)),
             None if self.part(last + 1, service).is_declared => Removal::Commit,
-            None => Removal::Nothing,
+            None => Removal::WithService,
         }
     }
 

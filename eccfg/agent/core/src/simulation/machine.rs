@@ -39,6 +39,7 @@ pub(super) struct Journal {
 
 #[derive(Debug, Default)]
 pub(super) struct Machine {
+    pub(super) boots: u32,
     /// The revision of the working copy.
     pub(super) tree: u64,
     staged: Option<u64>,
@@ -96,6 +97,14 @@ impl Machine {
     pub(super) fn kill_agent(&mut self) -> bool {
         self.staged = None;
         self.compared.take().is_some()
+    }
+
+    /// Only enabled units start, with the files that are in place.
+    pub(super) fn reboot(&mut self, history: &History) {
+        self.boots += 1;
+        for (name, unit) in self.units.clone() {
+            self.change_unit(if unit.is_enabled { Verb::Start } else { Verb::Stop }, &name, history);
+        }
     }
 
     pub(super) fn perform(&mut self, work: Work, servers: Servers<'_>) -> Event {

@@ -1,7 +1,7 @@
 //! The core against a machine in memory, under seeded random events.
 //!
 //! Teams commit good and bad changes and revert them ([`history`]). The node gets them one by one or in batches, and its
-//! agent is killed before or after any step ([`world`]). The [`machine`] has files, packages, a user, units and set-up
+//! agent is killed before or after any step, also by a reboot ([`world`]). The [`machine`] has files, packages, a user, units and set-up
 //! commands. The [`promises`] are checked after every event. To see that this notices, each is also broken on purpose, in
 //! what the core is told.
 //!

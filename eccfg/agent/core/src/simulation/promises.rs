@@ -103,17 +103,14 @@ impl World {
         let is_mistake = self.history.mistakes(name).contains(&head);
         let has_lost = self.part_in(accepted, name).file.is_none();
         let is_refused = accepted.held.get(name).is_some_and(|held| held.reason.contains("without any file"));
-        // A service that was retired and declared again has not been stopped on this node.
-        let was_retired =
-            (number(before.of(name))..head).any(|revision| !self.history.part(revision, name).is_declared);
-        let is_right = if is_mistake { !has_lost } else { !is_refused || was_retired };
+        let is_right = if is_mistake { !has_lost } else { !is_refused };
         require(is_right, Promise::LastFile, || format!("{name}: is a mistake: {is_mistake}, {accepted:?}"))
     }
 
     fn check_loads(&self, name: &str, before: &NodeRevisions, accepted: &NodeRevisions, has_crashed: bool) -> Checked {
         let loads: Vec<Option<Text>> =
             self.machine.loads.iter().filter(|(one, _)| one == name).map(|(_, text)| *text).collect();
-        let how = || format!("{name} has loaded {loads:?} on the way to {accepted:?}");
+        let how = || format!("{name} has loaded {loads:?} on the way from {before:?} to {accepted:?}");
         let former = self.part_in(before, name);
         let present = self.part_in(accepted, name);
         if former == self.history.part(self.history.head(), name) {

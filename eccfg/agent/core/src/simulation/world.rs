@@ -43,7 +43,7 @@ impl World {
         let mut history = History::new();
         let first = |name| {
             // Some services get their first file later.
-            let has_file = name == "r" || (name != "a" && seed % 3 > 0);
+            let has_file = name == "r" || (name != "a" && !seed.is_multiple_of(3));
             (name, Part { is_declared: name != "d", file: has_file.then_some(Text { id: 1, flaw: None }), role: 1 })
         };
         history.commit(&SERVICES.map(first), None);
@@ -53,7 +53,7 @@ impl World {
             history,
             is_partial: seed % 5 != 4,
             machine: Machine::in_use(),
-            agent: start(Ledger::default()),
+            agent: start(Ledger::default(), 0),
             report: None,
             costly: Vec::new(),
             unhealthy: Vec::new(),
@@ -254,7 +254,11 @@ impl World {
         }
         ledger.way_back.resume_timers(self.now);
         self.report = ledger.record.report.clone();
-        self.agent = start(ledger);
+        if self.random.bool() {
+            self.story.push("the machine reboots".to_owned());
+            self.machine.reboot(&self.history);
+        }
+        self.agent = start(ledger, self.machine.boots);
         if self.machine.kill_agent() {
             self.agent.forget_unbegun();
         }
@@ -274,9 +278,9 @@ impl World {
     }
 }
 
-fn start(ledger: Ledger) -> Agent {
+fn start(ledger: Ledger, boots: u32) -> Agent {
     let mut agent = Agent::new(ledger);
-    agent.configure(Settings { is_managed: true, reloads: true, ..Settings::default() });
+    agent.configure(Settings { boot_id: boots.to_string(), is_managed: true, reloads: true, ..Settings::default() });
     agent.expect_installation(true);
     agent
 }

@@ -13,7 +13,7 @@ use super::{Context, End, Run, Step, units};
 use crate::failed_plans::Affected;
 use crate::transition::{Course, Transition};
 use crate::work::files::{Compared, Comparison, Desired, FileWork, Layers, Share, Undone};
-use crate::work::node::{NodeWork, Probation};
+use crate::work::node::{NewProbation, NodeWork};
 use crate::work::units::{FirewallWork, UnitWork};
 use crate::{Entry, Event, Heads, PendingUpdate, Service, Work};
 
@@ -34,15 +34,7 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
         desired,
         listed: transition.services.iter().chain(&cx.run.difference.redeclared).cloned().collect(),
     };
-    vec![Step::of_node(FileWork::Compare(Box::new(comparison))).on_any_answer(|cx, event| match event {
-        Event::Compared(compared) => note_changes(cx, compared),
-        // A return goes on without the former files.
-        Event::Refused(refusal) if cx.run.course() == Course::Return => {
-            cx.run.problems.push(refusal.failure.message);
-            note_changes(cx, Compared::default());
-        }
-        failure => cx.fail("", failure),
-    })]
+    vec![Step::of_node(FileWork::Compare(Box::new(comparison))).found(note_changes)]
 }
 
 fn layers(run: &Run) -> Layers {
@@ -83,6 +75,7 @@ fn note_changes(cx: &mut Context<'_>, compared: Compared) {
         affected.push(Affected { service: Arc::clone(service), files });
     }
     cx.run.affected = affected;
+    cx.run.problems.extend(compared.problem.clone());
     cx.run.compared = compared;
 }
 
@@ -283,14 +276,14 @@ pub(super) fn finish(cx: &mut Context<'_>) -> Vec<Step> {
     steps
 }
 
-fn probations(run: &Run) -> BTreeMap<String, Option<Probation>> {
+fn probations(run: &Run) -> BTreeMap<String, Option<NewProbation>> {
     let mut probations = BTreeMap::new();
     for Affected { service, .. } in &run.affected {
         let has_health = service.watch.as_ref().is_some_and(|watch| watch.health.is_some());
         let is_testable = has_health && !service.is_idle && !service.health_depends_on_users;
         let from = run.transition.from.of(&service.name).clone();
         let has_worked = !from.is_empty() && run.healthy.contains(&service.name);
-        let probation = Probation { from, to: run.transition.to.of(&service.name).clone(), has_worked };
+        let probation = NewProbation { from, to: run.transition.to.of(&service.name).clone(), has_worked };
         probations.insert(service.name.clone(), is_testable.then_some(probation));
     }
     probations

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster_api::changes::{ChangesRequest, NodeChanges};
+use cluster_api::changes::{ChangesRequest, NodeChanges, WORKING_COPY};
 use cluster_api::report::HeldService;
 
 use super::admission::PAUSE;
@@ -73,8 +73,10 @@ fn begin(cx: &mut Context<'_>, answer: &NodeChanges, earlier: &BTreeSet<String>,
         if earlier.iter().all(|name| cx.run.from.get(name).is_some()) {
             others.extend(cx.run.from.managed().cloned());
         }
-        // The working copy moves, and so do its readers.
-        others.retain(|other| other.paths.is_empty() && !earlier.contains(&other.name));
+        // The working copy moves only if an earlier service reads it. All its readers move with it.
+        let moves_tree = others.iter().any(|other| earlier.contains(&other.name) && !other.paths.is_empty());
+        others.retain(|other| !earlier.contains(&other.name) && (other.paths.is_empty() || !moves_tree));
+        waiting.extend((!moves_tree).then(|| WORKING_COPY.to_owned()));
         waiting.extend(others.iter().map(|other| other.name.clone()));
     }
     let interim = holding(cx, waiting, earlier.first());

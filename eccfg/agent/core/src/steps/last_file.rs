@@ -1,5 +1,5 @@
 //! A service without its last file would fail, or run with defaults. That is mostly a mistake, such as a misspelt
-//! directory. So only a revert may remove that file, and only if it returns to a time before the service had files.
+//! directory. So only a retirement may remove that file, or a revert that returns to a time before the service had files.
 //!
 //! Invariant: the verdict depends on the history alone, and not on which of its revisions the node has seen.
 
@@ -29,7 +29,7 @@ pub(super) fn guard_installed(cx: &mut Context<'_>) -> Vec<Step> {
 fn guard(service: String) -> Step {
     Step::listing("", |cx| {
         let transition = &cx.run.transition;
-        if !transition.reverted.services.contains_key(&service) {
+        if !transition.reverted.services.contains_key(&service) && !retires(cx, &service) {
             return refuse(cx, &service, false);
         }
         let runs = transition.from.of(&service);
@@ -48,12 +48,20 @@ fn trace(service: String, at: Heads, commits: u64, is_reverted: bool) -> Vec<Ste
     let query = Query::Removal { service: service.clone(), at, commits };
     vec![Step::of_node(query).then(move |cx, removal| match removal {
         Removal::Revert(earlier) => trace(service, earlier, SEARCHED_COMMITS, true),
-        Removal::Nothing if is_reverted => {
-            cx.run.may_empty.insert(service);
-            Vec::new()
-        }
-        Removal::Nothing | Removal::Commit | Removal::HasFiles => refuse(cx, &service, is_reverted),
+        Removal::Nothing | Removal::WithService if is_reverted => allow(cx, service),
+        Removal::WithService if retires(cx, &service) => allow(cx, service),
+        _ => refuse(cx, &service, is_reverted),
     })]
+}
+
+/// Whether the removal of a service takes its files. It may have been declared again since, without any.
+fn retires(cx: &Context<'_>, service: &str) -> bool {
+    cx.run.from.get(service).is_some_and(|old| old.retires)
+}
+
+fn allow(cx: &mut Context<'_>, service: String) -> Vec<Step> {
+    cx.run.may_empty.insert(service);
+    Vec::new()
 }
 
 fn refuse(cx: &mut Context<'_>, service: &str, is_reverted: bool) -> Vec<Step> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use cluster_api::{GLOBAL, ReportState, StepReport, Target};
 
 use super::{Context, End, Step, replaced, units};
+use crate::refusal::failed_step;
 use crate::transition::Course;
 use crate::work::commands::{Command, CommandKind, Past, Ran};
 use crate::work::node::NodeWork;
@@ -28,6 +29,13 @@ pub(crate) struct Loading {
     failures: Vec<String>,
     /// Where the reports of its commands begin.
     first_report: usize,
+}
+
+/// Which of a service's steps have run.
+#[derive(PartialEq, Eq)]
+enum Extent {
+    AllSteps,
+    SomeSteps,
 }
 
 pub(super) fn load(cx: &mut Context<'_>) -> Vec<Step> {
@@ -71,7 +79,7 @@ fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     steps.push(later(verify_reach));
     steps.push(Step::of(name, Work::Pass("agent.verified")).after({
         let name = name.clone();
-        move |cx| conclude(cx, &name, true)
+        move |cx| conclude(cx, &name, Extent::AllSteps)
     }));
     steps
 }
@@ -84,7 +92,7 @@ fn leave_dormant_alone(service: &Service) -> Vec<Step> {
     let name = service.name.clone();
     vec![Step::of(&service.name, UnitWork::Show(service.units.clone())).found(move |cx, units: Vec<UnitState>| {
         if !units.iter().any(|unit| unit.is_running) {
-            conclude(cx, &name, false);
+            conclude(cx, &name, Extent::SomeSteps);
         }
     })]
 }
@@ -186,7 +194,7 @@ fn loading(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step 
         }
         if failure.is_some() || is_left_alone {
             cx.run.loading.failures.extend(failure);
-            conclude(cx, &name, false);
+            conclude(cx, &name, Extent::SomeSteps);
         }
     })
 }
@@ -198,37 +206,26 @@ fn proving(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step 
         cx.run.reports.extend(ran.reports);
         cx.run.loading.failures.extend(ran.failure);
         if cx.run.course().can_fail() && !cx.run.loading.failures.is_empty() {
-            conclude(cx, &name, false);
+            conclude(cx, &name, Extent::SomeSteps);
         }
     })
 }
 
 /// Ends the steps of a service with a failure that no command has reported.
 pub(super) fn fail_to_load(cx: &mut Context<'_>, service: &str, why: String) {
-    if cx.seen.is_stopping {
-        return cx.end(End::Interrupted);
-    }
     cx.run.loading.failures.push(format!("reload of {service} failed: {why}"));
-    let report = StepReport {
-        service: service.to_owned(),
-        step: "reload".into(),
-        ok: false,
-        exit: None,
-        duration_ms: 0,
-        output: why,
-    };
-    cx.run.reports.push(report);
-    conclude(cx, service, false);
+    cx.run.reports.push(failed_step(service, "reload", why));
+    conclude(cx, service, Extent::SomeSteps);
 }
 
-/// Ends the steps of a service. `is_complete`: none was left out.
-fn conclude(cx: &mut Context<'_>, service: &str, is_complete: bool) {
+/// Ends the steps of a service.
+fn conclude(cx: &mut Context<'_>, service: &str, extent: Extent) {
     cx.skip(service);
     let failures = std::mem::take(&mut cx.run.loading.failures);
     let why = failures.join("; ");
     // It may be unable to run without a file, as before its first one.
     let is_empty = !cx.plan().runs(service) || cx.run.compared.emptied.contains(service);
-    if failures.is_empty() && is_complete {
+    if failures.is_empty() && extent == Extent::AllSteps {
         cx.ledger.unverified.remove(service);
     }
     if cx.run.course().can_fail() {

@@ -1,7 +1,7 @@
 //! The lists of steps that lead from one plan to another.
 //!
-//! Each list below is made of phases. A phase is a pure function of the two plans, the ledger, and what earlier steps have
-//! found. It returns no step where there is nothing to do.
+//! Each list below is made of phases. A phase makes steps from the two plans, the ledger, and what earlier steps have
+//! found. It may change the ledger, and does nothing else. It returns no step where there is nothing to do.
 //!
 //! No step has an opposite of its own. The way back is a list of the same steps, with the two plans swapped:
 //!
@@ -16,7 +16,9 @@
 //! | installed a package, made a user or a directory | nothing: no data is deleted |
 //!
 //! The revert of a first installation and a retirement are updates whose plan lacks the service. [`crate::difference`]
-//! says what becomes of it.
+//! says what becomes of it. `units::stop_leaving` stops it, `files::install` takes its files back, and [`CLEAN_UP`] the rest.
+//!
+//! `loading::load_service` has the steps of each service. Its units are enabled only in [`UPKEEP`], after the update.
 
 mod addresses;
 mod admission;
@@ -41,7 +43,7 @@ pub(crate) use self::plans::read_accepted;
 pub(crate) use self::plans::survey;
 pub(crate) use self::prerequisites::restore_directories;
 use self::run::Phase;
-pub(crate) use self::run::{Context, End, Memory, Next, Run, Step};
+pub(crate) use self::run::{Advance, Context, End, Memory, Run, Step};
 use crate::transition::Course;
 
 /// Nothing that a service reads changes before `files::begin`.
@@ -132,6 +134,7 @@ const ROLLBACK: &[Phase] = &[
 const RETURN: &[Phase] = &[
     plans::read_from,
     plans::read_to,
+    sources::place,
     packages::install,
     prerequisites::provide_accounts,
     plans::compare,

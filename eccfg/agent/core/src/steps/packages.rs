@@ -18,8 +18,20 @@ use crate::{Event, Installation, Service};
 /// Ends an installation that a crash has interrupted.
 pub(super) fn complete(cx: &mut Context<'_>) -> Vec<Step> {
     let begun = cx.ledger.footprint.installation.as_ref().filter(|_| cx.memory.settings.is_managed);
-    let Some(Installation { service, .. }) = begun else { return Vec::new() };
-    vec![Step::of(service, PackageWork::Complete), Step::listing(service, end_installation)]
+    let Some(before) = begun.cloned() else { return Vec::new() };
+    let service = before.service.clone();
+    let compare = Step::of(&service, PackageWork::Compare { before: before.clone(), units: Vec::new() });
+    vec![
+        Step::of(&service, PackageWork::Complete),
+        compare.then(move |_, brought: Brought| stop_booted(&before, brought)),
+        Step::listing(&service, end_installation),
+    ]
+}
+
+/// A reboot starts the units that new packages have enabled, with the packages' own configuration.
+fn stop_booted(before: &Installation, brought: Brought) -> Vec<Step> {
+    let new = brought.units.into_iter().filter(|(_, package)| !before.versions.contains_key(package));
+    new.map(|(unit, _)| Step::of(&before.service, UnitWork::Change(Verb::Stop, unit))).collect()
 }
 
 pub(super) fn install(cx: &mut Context<'_>) -> Vec<Step> {

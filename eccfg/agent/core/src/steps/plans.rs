@@ -96,6 +96,7 @@ pub(super) fn ask_for_ties(cx: &mut Context<'_>) -> Vec<Step> {
             survey,
             affected: cx.run.affected.iter().map(|affected| affected.service.name.clone()).collect(),
             passed: BTreeMap::new(),
+            boot_id: cx.memory.settings.boot_id.clone(),
         });
     })]
 }

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::{FailureCause, StepReport};
+use cluster_api::FailureCause;
 use cluster_documents::schema::prerequisites::Directory;
 
 use super::admission::PAUSE;
 use super::{Context, End, Step};
 use crate::footprint::Membership;
-use crate::refusal::blame;
+use crate::refusal::{blame, failed_step};
 use crate::transition::Course;
 use crate::work::prerequisites::{AccountWork, Obstacle};
 use crate::{Event, Refusal, Service};
@@ -30,7 +30,8 @@ pub(super) fn due(cx: &Context<'_>) -> Vec<Arc<Service>> {
     let is_due = |service: &&Arc<Service>| {
         let former = cx.run.from.get(&service.name);
         if transition.course == Course::Return {
-            return former.is_none();
+            // A node that is cut off must not wait for a mirror. Its next update provides everything.
+            return former.is_none() && transition.follows_servers;
         }
         let has_other_needs = former.is_none_or(|known| !known.needs_like(service));
         let is_held = transition.to.held.contains_key(&service.name);
@@ -170,10 +171,7 @@ pub(super) fn meet_obstacle(cx: &mut Context<'_>, service: &str, obstacle: Obsta
         Obstacle::Refused { output, .. } => {
             let mut refusal = Refusal::new(why, blame(service, FailureCause::Change));
             if !output.is_empty() {
-                let service = service.to_owned();
-                let step =
-                    StepReport { service, step: "packages".into(), ok: false, exit: None, duration_ms: 0, output };
-                refusal.failure.steps.push(step);
+                refusal.failure.steps.push(failed_step(service, "packages", output));
             }
             cx.refuse(refusal);
         }

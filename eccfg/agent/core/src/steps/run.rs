@@ -123,7 +123,8 @@ pub(crate) enum End {
     Interrupted,
 }
 
-pub(crate) enum Next {
+/// How far a list has come.
+pub(crate) enum Advance {
     Perform(Work),
     End(End),
 }
@@ -218,13 +219,17 @@ impl Run {
 
     /// Whether a rollback leads to other revisions than those that have failed.
     pub(crate) fn has_earlier_revision(&self) -> bool {
-        !self.transition.to.is_empty() && !self.transition.to.runs_like(&self.transition.from)
+        let Transition { from, to, is_partial, .. } = &self.transition;
+        if *is_partial {
+            return to.held.iter().any(|(name, held)| !from.held.contains_key(name) && !held.runs.is_empty());
+        }
+        !to.is_empty() && !to.runs_like(from)
     }
 }
 
 impl Context<'_> {
     /// Takes the answer to the last work, and goes on until there is more work, or the list has ended.
-    pub(crate) fn advance(&mut self, event: Event) -> Next {
+    pub(crate) fn advance(&mut self, event: Event) -> Advance {
         if let Some(then) = self.run.awaited.take() {
             then(self, event);
         }
@@ -234,9 +239,9 @@ impl Context<'_> {
                 continue;
             };
             self.run.awaited = Some(then);
-            return Next::Perform(work);
+            return Advance::Perform(work);
         }
-        Next::End(self.run.end.take().unwrap_or(End::Reached))
+        Advance::End(self.run.end.take().unwrap_or(End::Reached))
     }
 
     /// Lets these steps come before the rest.

@@ -99,7 +99,7 @@ fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
     let mut leaving = Vec::from_iter(leaving);
     leaving.sort_by_key(|(name, _)| !name.ends_with(".socket") && !name.ends_with(".timer"));
     for (name, ClaimedUnit { service, was_running, enables, .. }) in leaving {
-        tracing::info!(service, unit = name, "taking back the first installation");
+        tracing::info!(service, unit = name, "the unit leaves with its service");
         steps.extend(for_firewall(&service, &name, FirewallWork::SaveOthers));
         if !was_running {
             steps.push(Step::of(&service, UnitWork::Change(Verb::Stop, name.clone())));
@@ -146,18 +146,28 @@ pub(super) fn enable(cx: &mut Context<'_>) -> Vec<Step> {
     }
     vec![Step::of_node(UnitWork::Show(new)).then(|cx, units: Vec<UnitState>| {
         // The first installation of a masked unit goes on once an operator has unmasked it.
-        units.into_iter().filter(|unit| !unit.is_masked).filter_map(|unit| enable_unit(cx, unit)).collect()
+        units.into_iter().filter(|unit| !unit.is_masked).flat_map(|unit| enable_unit(cx, unit)).collect()
     })]
 }
 
-fn enable_unit(cx: &mut Context<'_>, unit: UnitState) -> Option<Step> {
+fn enable_unit(cx: &mut Context<'_>, unit: UnitState) -> Vec<Step> {
     let footprint = &mut cx.ledger.footprint;
     let was_brought = footprint.brought.values().flatten().any(|brought| is_same_unit(brought, &unit.name));
-    let claimed = footprint.units.get_mut(&unit.name)?;
+    let Some(claimed) = footprint.units.get_mut(&unit.name) else { return Vec::new() };
     claimed.enables |= (was_brought && unit.is_disabled) || unit.needs_enabling;
     claimed.is_settled = !claimed.enables;
-    let step = Step::of(&claimed.service, UnitWork::Change(Verb::Enable, unit.name.clone()));
-    claimed.enables.then_some(step.found(|cx, is_done: bool| {
+    if claimed.is_settled {
+        return Vec::new();
+    }
+
+    let mut steps = Vec::new();
+    // An earlier agent has started it, and the machine may have rebooted before the unit was enabled.
+    if !unit.is_running && !claimed.was_running && !cx.memory.switched.contains_key(&claimed.service) {
+        steps.push(Step::of(&claimed.service, UnitWork::Change(Verb::Start, unit.name.clone())));
+    }
+    let enable = Step::of(&claimed.service, UnitWork::Change(Verb::Enable, unit.name.clone()));
+    steps.push(enable.found(|cx, is_done: bool| {
         cx.ledger.footprint.units.entry(unit.name).and_modify(|claimed| claimed.is_settled = is_done);
-    }))
+    }));
+    steps
 }

@@ -135,4 +135,6 @@ pub struct Compared {
     pub has_journal: bool,
     /// It changes a document that a daemon reads in the working copy.
     pub changes_documents: bool,
+    /// Why the former files of a way back cannot be installed. The services and the working copy still go back.
+    pub problem: Option<String>,
 }

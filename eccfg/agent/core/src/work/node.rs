@@ -13,7 +13,7 @@ pub enum NodeWork {
     /// Declares these services to the servers, and probes them.
     Watch(Arc<Plan>),
     /// By service: the change that its `health` has to confirm. `None` ends a probation.
-    Probations(BTreeMap<String, Option<Probation>>),
+    Probations(BTreeMap<String, Option<NewProbation>>),
     /// Has the machine compared with this, for findings.
     Expect(Expected),
     /// Enables and starts the daemons to which the working copy gives work, except these. Answer: their names.
@@ -44,7 +44,7 @@ impl NodeWork {
 }
 
 #[derive(Clone, Debug)]
-pub struct Probation {
+pub struct NewProbation {
     pub from: Heads,
     pub to: Heads,
     /// The service was healthy before the change.

@@ -31,8 +31,10 @@ pub enum Query {
 pub enum Removal {
     /// The service has files.
     HasFiles,
-    /// It never had any, or it was removed together with them.
+    /// It never had any.
     Nothing,
+    /// A commit that has removed the service too.
+    WithService,
     /// A commit that is no revert.
     Commit,
     /// A revert. With the revisions before the commits that it undoes.
