@@ -32,6 +32,24 @@ fn cut_installation_is_completed() {
 }
 
 #[test]
+#[ignore = "system tier"]
+fn idle_or_failed_service_touches_nothing() {
+    play("idle_or_failed_service_touches_nothing", PACKAGES);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn services_of_one_unit_fail_together() {
+    play("services_of_one_unit_fail_together", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn reload_of_a_killed_agent_costs_no_time() {
+    play("reload_of_a_killed_agent_costs_no_time", PACKAGES);
+}
+
+#[test]
 #[ignore = "release tier"]
 fn volatile_directory_precedes_its_unit() {
     let mut machines = Machines::boot(&["n1"], PACKAGES);

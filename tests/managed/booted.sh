@@ -162,6 +162,75 @@ units_and_rules_of_the_machine_stay() {
 }
 
 # The unit of app needs a directory in /run. booted.rs reboots the machine between the two parts.
+# declaration NAME UNIT [MORE KEYS]: a service that restarts a unit.
+declaration() {
+  echo "[service.$1]\ninstall = [{ from = '$1', to = '/etc/$1' }]\nreload = ['systemctl', 'restart', '$2']"
+  echo "settle = '0s'\ntimeout = '5s'\n${3:-}"
+}
+
+idle_or_failed_service_touches_nothing() {
+  : > /etc/apt/sources.list
+  echo 'deb [trusted=yes] file:/srv/own ./' > /etc/apt/sources.list.d/own.list
+  deb clock 1 '' clock.service
+  deb watch 1 'Conflicts: clock\n' watch.service
+  dpkg --install /srv/own/clock1.deb
+  start
+
+  # The service has never had a file here, so its retirement leaves the machine's unit alone.
+  file services.toml "$(declaration time clock "on_removal = 'retire'")"
+  commit
+  file services.toml ''
+  commit
+  state clock | has '<active enabled>'
+
+  file services.toml "$(declaration watch watch "packages = ['watch']\nreplaces = ['clock']\ncheck = ['false']")"
+  file watch/conf one
+  fails commit | has 'check of watch failed'
+  cp /var/log/dpkg.log /root/installed
+  file README unrelated
+  commit
+  cmp /var/log/dpkg.log /root/installed
+  state clock | has '<active enabled>'
+}
+
+services_of_one_unit_fail_together() {
+  unit /etc/systemd/system web.service
+  start
+  # Each verify sees the files of both.
+  local verify="verify = ['sh', '-c', '! grep -r BAD /etc/base /etc/site']"
+  file services.toml "$(declaration base web "$verify")\n$(declaration site web "$verify")"
+  file base/conf one
+  file site/conf one
+  commit
+
+  systemctl stop eccfg-agent
+  file base/conf two
+  (cd ~/conf; eccfg commit --add-all -m Good)
+  file site/conf BAD
+  (cd ~/conf; eccfg commit --add-all -m Bad)
+  systemctl start eccfg-agent
+  fails eccfg wait > /root/verdict 2>&1
+  fails grep 'repair' /root/verdict
+  cat /etc/{base,site}/conf | xargs | has 'one one'
+  undo
+  eccfg wait
+  cat /etc/{base,site}/conf | xargs | has 'two one'
+}
+
+reload_of_a_killed_agent_costs_no_time() {
+  unit /etc/systemd/system slow.service
+  printf '[Service]\nExecReload=sh -c "touch /root/reloads; sleep 7"\n' >> /etc/systemd/system/slow.service
+  start
+  file services.toml "$(declaration slow slow | sed 's/restart/reload/; s/5s/10s/')"
+  file slow/conf one
+  commit
+  file slow/conf two
+  (cd ~/conf; eccfg commit --add-all -m Two)
+  eventually 'test -e /root/reloads'
+  systemctl kill --signal KILL --kill-whom main eccfg-agent
+  eccfg wait "$(revision)"
+}
+
 declare_volatile_directory() {
   start
   unit ~/conf/default/app/systemd app.service

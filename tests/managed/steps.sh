@@ -123,3 +123,24 @@ first_files_are_reverted_in_any_order() {
   test ! -e a/extra/conf
   test ! -e a/extra/more
 }
+
+directory_of_the_machine_gets_its_mode_back() {
+  three_services
+  mkdir -m 755 a/html
+  local table="$(logging extra)\ndirectories = [{ path = '$D/a/html', mode = '0700' }]"
+  put default/services.toml "$table" --wait
+  stat -c %a a/html | has 755
+  fails put default/extra/conf BAD --wait
+  stat -c %a a/html | has 755
+  revert "$(revision)"
+
+  put default/extra/conf one --wait
+  stat -c %a a/html | has 700
+  revert "$(revision)"
+  stat -c %a a/html | has 755
+
+  # The service may have put private data there.
+  put default/extra/conf one --wait
+  put default/services.toml "$(logging extra)" --wait
+  stat -c %a a/html | has 700
+}

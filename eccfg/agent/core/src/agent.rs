@@ -22,7 +22,6 @@ use cluster_api::{FailureCause, ReportState, StepReport, Target};
 
 use self::chores::Settled;
 use crate::entry::verified_by;
-use crate::failed_plans::Affected;
 use crate::pursuit::{Next, Pursuit};
 use crate::refusal::{blame, failed_step};
 use crate::returns::Return;
@@ -34,7 +33,7 @@ use crate::work::files::FileWork;
 use crate::work::queries::Query;
 use crate::{
     Action, Entry, Event, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, PendingUpdate, Plan, Refusal,
-    Rest, Settings, Situation, TrialResult,
+    Rest, Service, Settings, Situation, TrialResult,
 };
 
 pub struct Agent {
@@ -43,8 +42,6 @@ pub struct Agent {
     attempt: Attempt,
     running: Option<(Purpose, Box<Run>)>,
     pursuit: Option<Pursuit>,
-    /// The services that the last accepted update has changed.
-    loaded: Vec<Affected>,
     /// The revisions whose plan the installed files are known to be, with the present `agent.toml`.
     planned_at: Option<Heads>,
     /// The installed files may differ from the accepted plan: after a start, a change of `agent.toml`, or when an
@@ -64,7 +61,7 @@ struct Attempt {
     /// The running rollback is that of a repair.
     is_repairing: bool,
     /// The services of the update that is being rolled back.
-    tried: Vec<Affected>,
+    tried: Vec<Arc<Service>>,
     /// The services that were healthy when the pending update began.
     healthy: Option<BTreeSet<String>>,
     has_recovered: bool,
@@ -101,7 +98,6 @@ impl Agent {
             attempt: Attempt::default(),
             running: None,
             pursuit: None,
-            loaded: Vec::new(),
             planned_at: None,
             is_install_due: false,
             is_restore_due: true,
@@ -428,7 +424,7 @@ impl Agent {
     fn fail_in_hold(&mut self, entry: Entry, target: Target, mut failure: Failure, seen: &Observed) {
         failure.message.insert_str(0, "during the hold, ");
         let refusal = Refusal { state: ReportState::Failed, ..failure.clone().into() };
-        self.memory.failed_plans.remember(&refusal, &self.loaded);
+        self.memory.failed_plans.remember(&refusal, &self.memory.plan, &self.ledger.accepted());
         // If the rollout goes on without this node, its other services get their changes again.
         self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal, seen));
         self.begin_return(entry, failure, Some(target));

@@ -55,6 +55,9 @@ pub struct Footprint {
     pub(crate) displaced: BTreeMap<String, Displaced>,
     /// By service: those that the agent has added.
     pub(crate) memberships: BTreeMap<String, BTreeSet<Membership>>,
+    /// The directories that the machine had before a service declared them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) directories: BTreeMap<MachinePath, TakenDirectory>,
     /// The units of forgotten services that had files with secrets.
     pub(crate) abandoned: BTreeMap<String, Vec<String>>,
 }
@@ -97,6 +100,21 @@ pub(crate) struct Displaced {
 pub(crate) struct Membership {
     pub(crate) user: String,
     pub(crate) group: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TakenDirectory {
+    pub(crate) service: String,
+    pub(crate) former: Permissions,
+    /// Its declaration was accepted, and nothing has begun to take that back.
+    pub(crate) is_settled: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permissions {
+    pub uid: u32,
+    pub gid: u32,
+    pub mode: u32,
 }
 
 /// What the agent has done to a unit, from its service's first installation on.

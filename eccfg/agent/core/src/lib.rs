@@ -39,7 +39,7 @@ pub mod work;
 
 pub use agent::Agent;
 pub use entry::{Entry, is_owed};
-pub use footprint::{Footprint, Installation};
+pub use footprint::{Footprint, Installation, Permissions};
 pub use ledger::{Ledger, Unverified};
 pub use paths::{MachinePath, TreePath};
 pub use plan::{InstallEntry, OwnKeys, Plan, Service};

@@ -197,6 +197,11 @@ impl Service {
         self.packages == other.packages && self.prerequisites == other.prerequisites && self.is_idle == other.is_idle
     }
 
+    /// Whether both reload one unit, which then reads the files of both.
+    pub(crate) fn shares_unit(&self, other: &Self) -> bool {
+        self.reloaded_units.iter().any(|own| other.reloaded_units.iter().any(|unit| is_same_unit(own, unit)))
+    }
+
     pub(crate) fn package_names(&self) -> impl Iterator<Item = &str> {
         self.packages.iter().map(|entry| Package::of(entry).name)
     }

@@ -2,7 +2,7 @@
 //!
 //! A held service holds:
 //! * the services that one of its waiting commits changes too, so that a commit arrives whole or not at all;
-//! * the services that name it in `after`, and those that exchange a path with it;
+//! * the services that name it in `after`, and those that exchange a path or share a unit with it in one update;
 //! * the working copy, if it reads that or is blocked by edits. `eccfg adopt` merges an edit from the revisions of the
 //!   working copy. The working copy in turn holds all its readers.
 //!
@@ -29,8 +29,8 @@ pub(crate) struct Survey {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServiceTies {
     pub(crate) after: BTreeSet<String>,
-    /// Known only to an update that has compared the files.
-    pub(crate) shares_paths: BTreeSet<String>,
+    /// The services with which it exchanges a path or shares a unit. Known only to an update that has compared the files.
+    pub(crate) partners: BTreeSet<String>,
     pub(crate) reads_working_copy: bool,
     /// False if the accepted revisions were accepted without its declaration, as before a machine became managed.
     pub(crate) is_planned: bool,
@@ -158,7 +158,7 @@ impl Ties<'_> {
         }
         for (name, ties) in &self.survey.services {
             let reads_it = held == WORKING_COPY && ties.reads_working_copy;
-            if reads_it || ties.after.contains(held) || ties.shares_paths.contains(held) {
+            if reads_it || ties.after.contains(held) || ties.partners.contains(held) {
                 tied.push(name.as_str());
             }
         }

@@ -56,6 +56,12 @@ impl WayBack {
         self.entries.iter().filter_map(Entry::deadline).min()
     }
 
+    /// Whether the node may have to take a change of this service back while it is cut off.
+    pub(crate) fn is_unconfirmed(&self, service: &str) -> bool {
+        let names_it = |entry: &Entry| entry.services.iter().any(|name| name == service);
+        self.entries.iter().any(|entry| !entry.unconfirmed.is_empty() && names_it(entry))
+    }
+
     pub fn went_back(&self) -> &[(String, u64)] {
         &self.went_back
     }

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::install::Installer;
+use eccfg_agent_core::MachinePath;
 use eccfg_base::local_agent::RevertedFiles;
 
 /// What the loop is asked to do before its next attempt.
@@ -32,14 +33,14 @@ pub(crate) struct Discard {
 }
 
 /// The edited files of the working copy, and the edited installed files.
-pub(crate) type Discarded = Result<(Vec<String>, Vec<String>), Failure>;
+pub(crate) type Discarded = Result<(Vec<String>, Vec<MachinePath>), Failure>;
 pub(crate) type Reverts = mpsc::Receiver<Restoration>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Arguments {
     /// Files, or directories with all that is below them.
-    paths: Vec<String>,
+    paths: Vec<MachinePath>,
 }
 
 #[derive(Deserialize)]
@@ -52,7 +53,7 @@ struct Hashed {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Adopted {
-    paths: Vec<String>,
+    paths: Vec<MachinePath>,
     adopted: bool,
 }
 
@@ -96,7 +97,7 @@ pub(crate) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> 
 
 impl Edits {
     async fn edited(self) -> Result<Value, Failure> {
-        with(&self.installer, Installer::edited).await.map(Value::from)
+        with(&self.installer, Installer::edited).await.map(|paths| json!(paths))
     }
 
     async fn known(self, arguments: Value) -> Result<Value, Failure> {
@@ -151,9 +152,10 @@ impl Edits {
     }
 
     /// What has become of installed files that were edited.
-    async fn result(&self, edited: Vec<String>) -> Result<RevertedFiles, Failure> {
+    async fn result(&self, edited: Vec<MachinePath>) -> Result<RevertedFiles, Failure> {
         let left = with(&self.installer, Installer::edited).await?;
-        let (left, reverted) = edited.into_iter().partition(|path| left.contains(path));
+        let is_left = |path: &String| left.iter().any(|other| other.as_str() == path);
+        let (left, reverted) = edited.into_iter().map(String::from).partition(is_left);
         Ok(RevertedFiles { reverted, left })
     }
 }

@@ -3,7 +3,6 @@
 //! Local edits of the working copy are no part of a plan: a user who may write to it must not write to other directories.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use cluster_api::error::Chain;
 use cluster_api::spec::NodeSpec;
 use cluster_api::sync::{blocking, locked};
 use cluster_api::{ClientError, FailureCause, NodeFailure, SecretFetch};
-use cluster_documents::{DocumentKind, Files};
+use cluster_documents::DocumentKind;
 use eccfg_agent_core::work::files::{Compared, Comparison, Desired, Layers};
 use eccfg_agent_core::{Event, Heads, Refusal, Service, TreePath};
 use eccfg_base::update::UpdateError;
@@ -93,11 +92,9 @@ impl Effects {
         compared.has_journal = self.underway.preview.is_some();
         compared.changes_documents = changed.iter().any(is_document);
         compared.readers = reads.keys().cloned().collect();
-        for name in &compared.installed | &compared.readers {
-            let digest = self.digest(&name, comparison.to.of(&name), reads.get(&name));
-            compared.digests.insert(name, digest);
-        }
-        let is_listed = |name: &String| comparison.listed.contains(name) || compared.digests.contains_key(name);
+        let is_listed = |name: &String| {
+            [&comparison.listed, &compared.installed, &compared.readers].iter().any(|set| set.contains(name))
+        };
         let has_commands = |service: &Service| service.loads() || !service.check.is_empty();
         let listed =
             comparison.plan.services().iter().filter(|service| is_listed(&service.name) && has_commands(service));
@@ -141,20 +138,6 @@ impl Effects {
         Ok(reads)
     }
 
-    /// Hashes the installed files that a service gets anew, and the changed files that it reads.
-    fn digest(&self, service: &str, heads: &Heads, reads: Option<&BTreeSet<TreePath>>) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        locked(&self.installer).hash_changes(service, &mut hasher);
-        if let Some(paths) = reads
-            && let Ok(files) = self.tree.files_at(heads)
-        {
-            for path in paths {
-                (path, files.read(path).ok().flatten()).hash(&mut hasher);
-            }
-        }
-        hasher.finish()
-    }
-
     /// Writes the lists that `EC_CHANGED` names. A full disk must not keep a service from being rolled back, so it only
     /// leaves a list missing.
     async fn list_changes(&mut self, services: Vec<String>, reads: &Reads) -> Result<(), UpdaterError> {
@@ -163,7 +146,8 @@ impl Effects {
         let mut lists = Vec::new();
         for service in services {
             let read = reads.get(&service).into_iter().flatten().map(|path| self.tree.wc.root().join(path.as_str()));
-            let paths = installed.remove(&service).into_iter().flatten().map(|path| PathBuf::from(&path)).chain(read);
+            let paths =
+                installed.remove(&service).into_iter().flatten().map(|path| PathBuf::from(path.as_str())).chain(read);
             let text: Vec<u8> = paths.flat_map(|path| [path.as_os_str().as_bytes(), b"\n"].concat()).collect();
             lists.push((directory.join(service), text));
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_api::sync::blocking;
-use eccfg_agent_core::{Agent, InstallEntry, Service, TreePath};
+use eccfg_agent_core::{Agent, InstallEntry, MachinePath, Service, TreePath};
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, Scan, Status, WorkingCopy};
 use tokio::time::Instant;
@@ -39,7 +39,7 @@ impl Driver {
     pub(crate) async fn discard_edits(
         &mut self,
         service: Option<&Service>,
-    ) -> Result<(Vec<String>, Vec<String>), UpdaterError> {
+    ) -> Result<(Vec<String>, Vec<MachinePath>), UpdaterError> {
         let entries = service.map_or_else(|| self.agent().plan().entries(), |service| service.install.clone());
         self.effects.discard_edits(service, entries).await
     }
@@ -77,7 +77,7 @@ impl Effects {
         &mut self,
         service: Option<&Service>,
         entries: Vec<InstallEntry>,
-    ) -> Result<(Vec<String>, Vec<String>), UpdaterError> {
+    ) -> Result<(Vec<String>, Vec<MachinePath>), UpdaterError> {
         let status = self.tree.status().await?;
         let mut paths = BTreeSet::new();
         for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
@@ -106,7 +106,7 @@ impl Effects {
         let mut edited = Vec::new();
         for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
             if change.path.as_str().is_some_and(|path| paths.contains(path)) {
-                files.push(root.join(change.path.as_path()).display().to_string());
+                files.push(MachinePath::new(root.join(change.path.as_path()).to_string_lossy()));
                 edited.extend((change.kind != ChangeKind::Untracked).then(|| change.path.clone()));
             }
         }
@@ -144,10 +144,10 @@ fn is_source(path: &TreePath, entries: &[InstallEntry]) -> bool {
 }
 
 /// Lists the edited files, those of the working copy first. `None` if there are none.
-fn list_of(status: &Status, installed: Vec<String>) -> Option<String> {
+fn list_of(status: &Status, installed: Vec<MachinePath>) -> Option<String> {
     let changes = status.mounts.iter().flat_map(|mount| &mount.changes);
     let paths = changes.filter(|change| change.kind != ChangeKind::Untracked).map(|change| change.path.to_string());
-    let mut paths: Vec<String> = paths.chain(installed).collect();
+    let mut paths: Vec<String> = paths.chain(installed.into_iter().map(String::from)).collect();
     let more = paths.len().saturating_sub(MAX_PATHS);
     paths.truncate(MAX_PATHS);
     if more > 0 {
@@ -163,7 +163,7 @@ pub(crate) struct Writes {
     /// The working copy's count of writes before its last scan; an impossible one asks for a scan.
     seen: u64,
     /// The installed files that were edited then.
-    installed: Vec<String>,
+    installed: Vec<MachinePath>,
     returned: Returned,
     next_scan: Instant,
 }
@@ -194,7 +194,7 @@ impl Writes {
     }
 
     /// After a scan that was not possible there is another one.
-    pub(crate) fn scanned(&mut self, begun: Instant, was_possible: bool, installed: &[String]) {
+    pub(crate) fn scanned(&mut self, begun: Instant, was_possible: bool, installed: &[MachinePath]) {
         self.installed = installed.to_vec();
         self.next_scan = Instant::now() + SCAN_INTERVAL.max(begun.elapsed() * PAUSE_PER_SCAN);
         if !was_possible {

@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use eccfg_agent_core::MachinePath;
+
 use super::units::{run_systemctl, show, systemctl};
 use crate::os::enabled;
 
@@ -13,7 +15,7 @@ use crate::os::enabled;
 const KEYS: [&str; 3] = ["WantedBy", "RequiredBy", "UpheldBy"];
 
 /// `changed` are the unit files that systemd has just read anew. `installed` are the agent's files among the units.
-pub(super) async fn relink_units(units: &[String], changed: &[String], installed: &[String]) {
+pub(super) async fn relink_units(units: &[String], changed: &[MachinePath], installed: &[MachinePath]) {
     for (_, unit) in show(units).await {
         let id = unit.get("Id");
         let is_changed = changed.iter().any(|path| is_file_of(path, id) && may_change_links(path));

@@ -55,7 +55,11 @@ impl Effects {
 
     fn expect(&self, expected: Expected) {
         let Some(machine) = &self.machine else { return };
-        let sysctl_files = locked(&self.installer).files_below("/etc/sysctl.d").iter().map(PathBuf::from).collect();
+        let sysctl_files = locked(&self.installer)
+            .files_below("/etc/sysctl.d")
+            .iter()
+            .map(|path| PathBuf::from(path.as_str()))
+            .collect();
         let watched = Watched { expected, sysctl_files };
         machine.watched.send_if_modified(|known| known.replace(watched.clone()) != Some(watched));
     }

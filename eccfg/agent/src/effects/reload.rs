@@ -1,5 +1,7 @@
 //! Runs the `reload` of a service, and starts its units.
 
+use std::time::{Duration, Instant};
+
 use cluster_api::report::WARNING_MARK;
 use cluster_api::{ServiceState, StepReport};
 use eccfg_agent_core::work::commands::Past;
@@ -14,6 +16,8 @@ use crate::services::systemd::{self, Adapted, UnitCommand};
 
 /// How often a command is repeated that has failed while systemd was slow.
 const SLOW_RETRIES: u32 = 3;
+/// Between two questions whether systemd has ended a job.
+const JOB_INTERVAL: Duration = Duration::from_millis(200);
 
 impl CommandRunner<'_> {
     pub(super) async fn systemctl(&mut self, verb: &str, units: &[String]) -> Result<(), Interrupted> {
@@ -23,6 +27,9 @@ impl CommandRunner<'_> {
     }
 
     pub(super) async fn reload(&mut self, past: Past, undoes: Option<u64>) -> Result<(), Interrupted> {
+        if past.may_be_reloading {
+            self.await_earlier_reload().await;
+        }
         let adapted = systemd::adapt(&self.service.reload, past).await;
         if !adapted.left_alone.is_empty() {
             // A shutdown stops services before the agent, which no operator has chosen.
@@ -38,6 +45,18 @@ impl CommandRunner<'_> {
         self.run_adapted(adapted, undoes).await?;
         fault::point("agent.reloaded");
         Ok(())
+    }
+
+    /// systemd goes on with the reload of an agent that was killed. That time must not count against the next one.
+    async fn await_earlier_reload(&self) {
+        let Some(units) = UnitCommand::for_watching(&self.service.reload) else { return };
+        let deadline = Instant::now() + self.service.timeout;
+        while Instant::now() < deadline && !self.stop.is_requested() {
+            if units.show().await.unwrap_or_default().iter().all(|unit| matches!(unit.get("Job"), "" | "0")) {
+                break;
+            }
+            tokio::time::sleep(JOB_INTERVAL).await;
+        }
     }
 
     async fn run_adapted(&mut self, adapted: Adapted, undoes: Option<u64>) -> Result<(), Interrupted> {

@@ -60,7 +60,7 @@ impl Effects {
                 path,
                 data,
             };
-            Ok(wanted.into_iter().map(|(path, file)| source(MachinePath::new(path), file.data)).collect())
+            Ok(wanted.into_iter().map(|(path, file)| source(path, file.data)).collect())
         })
         .await
     }

@@ -12,6 +12,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use eccfg_agent_core::MachinePath;
 use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid, XattrFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -378,7 +379,7 @@ pub(crate) fn sync(path: &str) -> Result<(), AccessError> {
 /// The owner and mode of a directory that the agent creates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NewDirectory {
-    pub(crate) path: String,
+    pub(crate) path: MachinePath,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) mode: u32,

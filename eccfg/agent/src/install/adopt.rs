@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use eccfg_agent_core::InstallEntry;
+use eccfg_agent_core::{InstallEntry, MachinePath};
 use rustix::fs::{self, FileType};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -46,12 +46,12 @@ const LEFTOVER_ENDINGS: [&str; 17] = [
 /// What the agent knows about the files of a service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Known {
-    pub(crate) installed: BTreeSet<String>,
+    pub(crate) installed: BTreeSet<MachinePath>,
     /// Those that were edited or deleted by hand, each with the state in which it was installed.
-    pub(crate) edited: BTreeMap<String, FileState>,
+    pub(crate) edited: BTreeMap<MachinePath, FileState>,
     /// Those that have a secret.
     #[serde(default)]
-    pub(crate) secret: BTreeSet<String>,
+    pub(crate) secret: BTreeSet<MachinePath>,
 }
 
 /// Which files are wanted, and where new ones belong.
@@ -94,7 +94,11 @@ impl AdoptedFile {
         let (uid, gid) = (owner.st_uid, owner.st_gid);
         for (end, _) in self.layer.match_indices('/') {
             let path = format!("{root}/{}", &self.layer[..end]);
-            access::make_directory(&NewDirectory { path, uid, gid, mode: 0o755 }, Ownership::Required, None)?;
+            access::make_directory(
+                &NewDirectory { path: MachinePath::new(path), uid, gid, mode: 0o755 },
+                Ownership::Required,
+                None,
+            )?;
         }
         let (kind, data) = match &self.content {
             Content::Link(target) => {
@@ -144,9 +148,10 @@ pub struct Found {
 
 impl Found {
     /// Begins with the deleted files. A template stays: other files and other nodes are made from it, too.
-    pub fn of_deleted(deleted: Vec<DeletedFile>, wanted: &BTreeMap<String, WantedFile>) -> Found {
-        let (rendered, deleted): (Vec<DeletedFile>, Vec<DeletedFile>) =
-            deleted.into_iter().partition(|file| wanted.get(&file.path).is_some_and(|wanted| wanted.is_template));
+    pub fn of_deleted(deleted: Vec<DeletedFile>, wanted: &BTreeMap<MachinePath, WantedFile>) -> Found {
+        let (rendered, deleted): (Vec<DeletedFile>, Vec<DeletedFile>) = deleted
+            .into_iter()
+            .partition(|file| wanted.get(file.path.as_str()).is_some_and(|wanted| wanted.is_template));
         let left_out = rendered.iter().map(|file| (file.path.clone(), from_template(&file.layer))).collect();
         let node_has_secrets = wanted.values().any(|file| !file.secrets.is_empty());
         Found { files: Vec::new(), deleted, left_out, misses_edit: !rendered.is_empty(), node_has_secrets }
@@ -187,7 +192,7 @@ fn from_template(template: &str) -> String {
 /// Compares the directory of an entry with what the layers give, `wanted`.
 pub fn find(
     entry: &InstallEntry,
-    wanted: &BTreeMap<String, WantedFile>,
+    wanted: &BTreeMap<MachinePath, WantedFile>,
     selection: &Selection,
 ) -> Result<Option<Found>, AccessError> {
     let to = &entry.install.to;
@@ -211,14 +216,14 @@ pub fn find(
 pub fn deleted(
     selection: &Selection,
     entries: &[InstallEntry],
-    wanted: &BTreeMap<String, WantedFile>,
+    wanted: &BTreeMap<MachinePath, WantedFile>,
 ) -> Vec<DeletedFile> {
     let is_theirs =
         |file: &WantedFile| entries.iter().any(|entry| entry.service == file.service && entry.install.to == file.to);
     let edited = selection.known.iter().flat_map(|known| known.edited.keys()).filter(|path| selection.includes(path));
     let files = edited.filter_map(|path| wanted.get_key_value(path));
     let missing = files.filter(|(path, file)| is_theirs(file) && matches!(access::state(path), Ok(None)));
-    missing.map(|(path, file)| DeletedFile { path: path.clone(), layer: file.layer.clone() }).collect()
+    missing.map(|(path, file)| DeletedFile { path: path.to_string(), layer: file.layer.to_string() }).collect()
 }
 
 /// True if many programs have their files in the directory.
@@ -234,7 +239,7 @@ fn is_enterable(path: &str) -> Result<bool, AccessError> {
 
 struct Search<'a> {
     entry: &'a InstallEntry,
-    wanted: &'a BTreeMap<String, WantedFile>,
+    wanted: &'a BTreeMap<MachinePath, WantedFile>,
     selection: &'a Selection,
     /// Files that the layers do not give are left alone.
     is_shared: bool,
@@ -355,7 +360,7 @@ impl Search<'_> {
         // A file that was never installed here is this machine's own version, and no edit of the layer's.
         let is_installed = self.selection.known.as_ref().is_some_and(|known| known.installed.contains(path));
         let layer = match wanted.filter(|_| is_installed) {
-            Some(wanted) => wanted.layer.clone(),
+            Some(wanted) => wanted.layer.to_string(),
             None => format!("{}/{from}/{name}", self.selection.layer),
         };
         self.found.files.push(AdoptedFile { path: path.to_owned(), layer, content });

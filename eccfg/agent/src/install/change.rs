@@ -3,6 +3,8 @@
 //! Both are idempotent and may follow each other after an interruption at any point. A file that is in
 //! neither state was edited meanwhile: it is saved before it is replaced.
 
+use eccfg_agent_core::MachinePath;
+
 use super::access::{self, AccessError, FileState, Ownership};
 use super::journal::Journal;
 use super::labels::Labels;
@@ -70,7 +72,8 @@ impl<'a> Changer<'a> {
         }
         for directory in new.iter().filter(|directory| applies(&directory.path)) {
             let label = self.labels.of_directory(&directory.path);
-            let directory = access::NewDirectory { path: place_of(&directory.path), ..directory.clone() };
+            let directory =
+                access::NewDirectory { path: MachinePath::new(place_of(&directory.path)), ..directory.clone() };
             access::make_directory(&directory, self.ownership, label)?;
             fault::point("agent.installing");
         }
@@ -90,7 +93,7 @@ impl<'a> Changer<'a> {
             (Err(error), None) if error.is_obstacle() => return Ok(()),
             // A rollback has to end: other services wait for their files.
             (Err(error), Some(state)) if error.is_obstacle() && side == Side::Old => {
-                tracing::warn!(path = change.path, error = %error, "a file cannot be restored");
+                tracing::warn!(path = %change.path, error = %error, "a file cannot be restored");
                 return self.saved.map_or(Ok(()), |saved| saved.add(&change.path, state, self.journal.content(state)));
             }
             (there, _) => there?,

@@ -19,7 +19,7 @@ mod obstacles;
 use std::collections::{BTreeMap, BTreeSet};
 
 use eccfg_agent_core::work::files::Undone;
-use eccfg_agent_core::{InstallEntry, Revisions};
+use eccfg_agent_core::{InstallEntry, MachinePath, Revisions};
 
 use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
@@ -43,7 +43,7 @@ pub(super) struct Facts<'a> {
     /// The agent's directories.
     pub(super) own: &'a [String],
     /// Paths whose edits an operator has discarded.
-    pub(super) discarded: &'a BTreeSet<String>,
+    pub(super) discarded: &'a BTreeSet<MachinePath>,
     pub(super) undone: &'a Undone,
     /// Those of the update.
     pub(super) revisions: &'a Revisions,
@@ -55,10 +55,10 @@ struct Decision<'a> {
     facts: Facts<'a>,
     plan: ChangeSet,
     /// The edits that block the update, each with its service.
-    edited: BTreeMap<String, String>,
-    removed: BTreeSet<String>,
+    edited: BTreeMap<MachinePath, String>,
+    removed: BTreeSet<MachinePath>,
     /// The paths that are written, each with its entry of `agent.toml`.
-    written: Vec<(String, &'a InstallEntry)>,
+    written: Vec<(MachinePath, &'a InstallEntry)>,
     /// The contents of former files that come back.
     restored: Vec<Vec<u8>>,
 }
@@ -66,9 +66,9 @@ struct Decision<'a> {
 /// Returns the plan, and the contents that it needs beside those of the wanted files.
 pub(super) fn decide(facts: Facts<'_>) -> Result<(ChangeSet, Vec<Vec<u8>>), NotInstallable> {
     // Also a link above one of the directories, which a file could replace.
-    let is_own = |path: &&String| facts.own.iter().any(|own| is_within(path, own) || is_within(own, path));
+    let is_own = |path: &&MachinePath| facts.own.iter().any(|own| is_within(path, own) || is_within(own, path));
     if let Some(path) = facts.wanted.files.keys().chain(facts.wanted.absent.keys()).find(is_own) {
-        return Err(NotInstallable::Own(path.clone()));
+        return Err(NotInstallable::Own(path.to_string()));
     }
     let (plan, edited, removed, written, restored) = Default::default();
     let mut decision = Decision { facts, plan, edited, removed, written, restored };
@@ -91,8 +91,8 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<(ChangeSet, Vec<Vec<u8>>), NotI
 
 impl<'a> Facts<'a> {
     /// The accepted files that the desired plan does not have.
-    fn leaving(self) -> Vec<(&'a String, &'a InstalledFile)> {
-        let is_leaving = |(path, _): &(&String, &InstalledFile)| !self.wanted.files.contains_key(*path);
+    fn leaving(self) -> Vec<(&'a MachinePath, &'a InstalledFile)> {
+        let is_leaving = |(path, _): &(&MachinePath, &InstalledFile)| !self.wanted.files.contains_key(*path);
         match &self.wanted.scope {
             Some(scope) => {
                 scope.iter().filter_map(|path| self.inventory.files.get_key_value(path)).filter(is_leaving).collect()
@@ -126,7 +126,7 @@ impl<'a> Facts<'a> {
 
 impl<'a> Decision<'a> {
     fn remove(&mut self, path: &str, installed: &InstalledFile) -> Result<(), NotInstallable> {
-        self.plan.earlier.files.insert(path.to_owned(), installed.clone());
+        self.plan.earlier.files.insert(MachinePath::new(path), installed.clone());
         let is_its = |entry: &&InstallEntry| installed.belongs_to(entry) && entry.install.covers(path);
         let Some(entry) = self.facts.entries.iter().find(is_its) else {
             self.set_former(path, None);
@@ -140,7 +140,7 @@ impl<'a> Decision<'a> {
         };
         let is_edited = there.is_some() && !is_same(path, there.as_ref(), Some(&installed.state));
         if is_edited && !self.facts.may_replace(entry, path, there.as_ref()) {
-            self.edited.insert(path.to_owned(), entry.service.clone());
+            self.edited.insert(MachinePath::new(path), entry.service.clone());
             return Ok(());
         }
         match self.returning(path).filter(|_| self.facts.undone.covers(path)) {
@@ -158,8 +158,8 @@ impl<'a> Decision<'a> {
     /// Records whether a plain commit has left nothing in the place of a former file.
     fn set_deleted(&mut self, path: &str, is_deleted: bool) {
         if let Some(former) = self.facts.inventory.former.get(path).filter(|former| former.is_deleted != is_deleted) {
-            self.plan.earlier.former.insert(path.to_owned(), former.clone());
-            self.plan.inventory.former.insert(path.to_owned(), Former { is_deleted, ..former.clone() });
+            self.plan.earlier.former.insert(MachinePath::new(path), former.clone());
+            self.plan.inventory.former.insert(MachinePath::new(path), Former { is_deleted, ..former.clone() });
         }
     }
 
@@ -240,8 +240,8 @@ impl<'a> Decision<'a> {
         let is_accepted = installed.state.is_same(&desired, path);
         let record = file.installed(desired.clone());
         if record != *installed {
-            self.plan.earlier.files.insert(path.to_owned(), installed.clone());
-            self.plan.inventory.files.insert(path.to_owned(), record);
+            self.plan.earlier.files.insert(MachinePath::new(path), installed.clone());
+            self.plan.inventory.files.insert(MachinePath::new(path), record);
         }
         // Another version is another plan, even with the same value.
         if !is_accepted || installed.secrets != file.secrets {
@@ -259,7 +259,7 @@ impl<'a> Decision<'a> {
             return Ok(());
         }
         if is_edited && !facts.may_replace(entry, path, there.as_ref().and_then(Option::as_ref)) {
-            self.edited.insert(path.to_owned(), entry.service.clone());
+            self.edited.insert(MachinePath::new(path), entry.service.clone());
             return Ok(());
         }
         let there = there.map_or_else(|| self.make_way(entry, path, true), Ok)?;
@@ -277,7 +277,7 @@ impl<'a> Decision<'a> {
         // Whatever gives way to it here is the machine's.
         let displaced =
             self.plan.changes[first_change..].iter().map(|change| (change.path.clone(), change.before.clone()));
-        for (path, state) in displaced.chain([(path.to_owned(), there.clone())]).collect::<Vec<_>>() {
+        for (path, state) in displaced.chain([(MachinePath::new(path), there.clone())]).collect::<Vec<_>>() {
             if state.is_some() {
                 self.set_former(&path, state.as_ref());
             }
@@ -286,9 +286,9 @@ impl<'a> Decision<'a> {
         if let Kind::File { mode, .. } = desired.kind
             && desired != file.state
         {
-            self.plan.narrowed.insert(path.to_owned(), mode);
+            self.plan.narrowed.insert(MachinePath::new(path), mode);
         }
-        self.plan.inventory.files.insert(path.to_owned(), file.installed(desired.clone()));
+        self.plan.inventory.files.insert(MachinePath::new(path), file.installed(desired.clone()));
         self.note(entry, path);
         if !is_same(path, there.as_ref(), Some(&desired)) {
             self.change(entry, path, there, Some(desired), true);
@@ -303,11 +303,11 @@ impl<'a> Decision<'a> {
 
     fn set_former(&mut self, path: &str, state: Option<&FileState>) {
         if let Some(earlier) = self.facts.inventory.former.get(path) {
-            self.plan.earlier.former.insert(path.to_owned(), earlier.clone());
+            self.plan.earlier.former.insert(MachinePath::new(path), earlier.clone());
         }
         if let Some(state) = state {
             let former = Former { state: state.clone(), since: self.facts.revisions.clone(), is_deleted: false };
-            self.plan.inventory.former.insert(path.to_owned(), former);
+            self.plan.inventory.former.insert(MachinePath::new(path), former);
         }
     }
 
@@ -324,33 +324,35 @@ impl<'a> Decision<'a> {
             return;
         }
         match after {
-            Some(_) => self.written.push((path.to_owned(), entry)),
-            None => drop(self.removed.insert(path.to_owned())),
+            Some(_) => self.written.push((MachinePath::new(path), entry)),
+            None => drop(self.removed.insert(MachinePath::new(path))),
         }
         self.note(entry, path);
-        self.plan.roots.insert(entry.install.to.clone());
+        self.plan.roots.insert(MachinePath::new(&entry.install.to));
         // A former file that was equal to the first installed one has not been saved yet.
         let is_former = self.facts.inventory.former.get(path).map(|former| &former.state) == before.as_ref();
         let is_foreign = before.is_some() && (is_foreign || is_former);
-        self.plan.changes.push(Change { path: path.to_owned(), before, after, is_foreign });
+        self.plan.changes.push(Change { path: MachinePath::new(path), before, after, is_foreign });
     }
 
     fn note(&mut self, entry: &InstallEntry, path: &str) {
-        self.plan.services.entry(entry.service.clone()).or_default().insert(path.to_owned());
+        self.plan.services.entry(entry.service.clone()).or_default().insert(MachinePath::new(path));
     }
 
     fn finish(mut self) -> Result<(ChangeSet, Vec<Vec<u8>>), NotInstallable> {
         if let Some(service) = self.edited.values().next().cloned() {
             self.edited.retain(|_, other| *other == service);
-            return Err(NotInstallable::Edited { paths: self.edited.into_keys().collect(), service });
+            return Err(NotInstallable::Edited { paths: self.edited.into_keys().map(String::from).collect(), service });
         }
         self.plan.directories = self.missing_directories()?;
         self.record_directories();
         let (Facts { entries, own, .. }, mut plan) = (self.facts, self.plan);
         for root in &plan.roots {
             let mounts = mounts::at_or_below(root).map_err(AccessError::io("read", mounts::TABLE))?;
-            if let Some(change) = plan.changes.iter().find(|change| mounts.contains(&change.path)) {
-                return Err(NotInstallable::MountedFile(change.path.clone()));
+            if let Some(change) =
+                plan.changes.iter().find(|change| mounts.iter().any(|mount| mount == change.path.as_str()))
+            {
+                return Err(NotInstallable::MountedFile(change.path.to_string()));
             }
         }
         plan.whole = whole_directories(&plan.roots, entries)?;
@@ -374,9 +376,12 @@ fn is_same(path: &str, one: Option<&FileState>, other: Option<&FileState>) -> bo
 
 /// The directories that are exchanged as a whole. One that does not exist yet has nothing to be exchanged
 /// with.
-fn whole_directories(roots: &BTreeSet<String>, entries: &[InstallEntry]) -> Result<BTreeSet<String>, NotInstallable> {
+fn whole_directories(
+    roots: &BTreeSet<MachinePath>,
+    entries: &[InstallEntry],
+) -> Result<BTreeSet<MachinePath>, NotInstallable> {
     let mut whole = BTreeSet::new();
-    for entry in entries.iter().filter(|entry| entry.install.whole && roots.contains(&entry.install.to)) {
+    for entry in entries.iter().filter(|entry| entry.install.whole && roots.contains(entry.install.to.as_str())) {
         let to = &entry.install.to;
         if access::directory(to)?.is_none() {
             continue;
@@ -385,7 +390,7 @@ fn whole_directories(roots: &BTreeSet<String>, entries: &[InstallEntry]) -> Resu
         {
             return Err(NotInstallable::MountPoint { to: to.clone(), mount });
         }
-        whole.insert(to.clone());
+        whole.insert(MachinePath::new(to));
     }
     Ok(whole)
 }

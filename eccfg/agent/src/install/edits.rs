@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use eccfg_agent_core::InstallEntry;
+use eccfg_agent_core::{InstallEntry, MachinePath};
 
 use super::adopt::Known;
 use super::inventory::below;
@@ -15,11 +15,11 @@ pub(crate) struct Returned(Vec<access::Stamp>);
 impl Installer {
     /// The installed files that were edited by hand. Those that were not touched since the last call are not
     /// read.
-    pub(crate) fn edited(&mut self) -> Vec<String> {
+    pub(crate) fn edited(&mut self) -> Vec<MachinePath> {
         self.edited_at(SystemTime::now())
     }
 
-    pub(super) fn edited_at(&mut self, now: SystemTime) -> Vec<String> {
+    pub(super) fn edited_at(&mut self, now: SystemTime) -> Vec<MachinePath> {
         let mut edited = Vec::new();
         for (path, installed) in &self.inventory.files {
             let stamp = access::stamp(path).ok().flatten();
@@ -36,7 +36,7 @@ impl Installer {
     }
 
     /// The installed files that a reboot has removed.
-    pub(crate) fn lost(&self) -> BTreeSet<String> {
+    pub(crate) fn lost(&self) -> BTreeSet<MachinePath> {
         let volatile = self.inventory.files.keys().filter(|path| decide::is_volatile(path));
         volatile.filter(|path| matches!(access::stamp(path), Ok(None))).cloned().collect()
     }
@@ -47,10 +47,10 @@ impl Installer {
     }
 
     /// What `eccfg adopt` has to know about the files below these directories.
-    pub(crate) fn known(&mut self, directories: &[String]) -> Known {
+    pub(crate) fn known(&mut self, directories: &[MachinePath]) -> Known {
         let edited =
             self.edited().into_iter().filter(|path| directories.iter().any(|outer| change::is_within(path, outer)));
-        let accepted = |path: String| {
+        let accepted = |path: MachinePath| {
             let state = self.inventory.files[&path].state.clone();
             (path, state)
         };
@@ -64,7 +64,7 @@ impl Installer {
     }
 
     /// Records that the present edits of these files are committed, or forgets that.
-    pub(crate) fn mark_adopted(&mut self, paths: &[String], is_adopted: bool) -> Result<(), InstallError> {
+    pub(crate) fn mark_adopted(&mut self, paths: &[MachinePath], is_adopted: bool) -> Result<(), InstallError> {
         for path in paths.iter().filter(|path| self.inventory.files.contains_key(*path)) {
             match access::state(path).ok().filter(|_| is_adopted) {
                 Some(state) => self.inventory.adopted.insert(path.clone(), state),
@@ -76,7 +76,7 @@ impl Installer {
     }
 
     /// Lets the next plan replace the edits of the files that these entries install. Returns the edited files.
-    pub(crate) fn discard_edits_of(&mut self, entries: &[InstallEntry]) -> Vec<String> {
+    pub(crate) fn discard_edits_of(&mut self, entries: &[InstallEntry]) -> Vec<MachinePath> {
         let mut edited = self.edited();
         edited.retain(|path| {
             entries.iter().any(|entry| self.inventory.files[path].belongs_to(entry) && entry.install.covers(path))
@@ -92,7 +92,7 @@ impl Installer {
 
     /// Lets the next plan replace edits of these files, or of all below these directories. Returns the edited
     /// files.
-    pub(crate) fn discard_edits(&mut self, paths: &[String]) -> Vec<String> {
+    pub(crate) fn discard_edits(&mut self, paths: &[MachinePath]) -> Vec<MachinePath> {
         let mut edited = self.edited();
         edited.retain(|path| paths.iter().any(|directory| change::is_within(path, directory)));
         self.discarded.extend(edited.iter().cloned());

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::Path;
 
-use eccfg_agent_core::InstallEntry;
+use eccfg_agent_core::{InstallEntry, MachinePath, TreePath};
 use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, NewDirectory};
@@ -21,26 +21,26 @@ pub(super) const FILE: &str = "installed.json";
 pub(crate) struct Inventory {
     /// By path.
     #[serde(default)]
-    pub(crate) files: BTreeMap<String, InstalledFile>,
+    pub(crate) files: BTreeMap<MachinePath, InstalledFile>,
     /// The directories that the agent has created. It removes them when they are empty again.
     #[serde(default)]
-    pub(crate) directories: BTreeSet<String>,
+    pub(crate) directories: BTreeSet<MachinePath>,
     /// What the machine had at a path before the agent first installed something there.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) former: BTreeMap<String, Former>,
+    pub(crate) former: BTreeMap<MachinePath, Former>,
     /// The directories whose places files have taken. They come back with their owners and modes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) displaced: BTreeMap<String, Displaced>,
+    pub(crate) displaced: BTreeMap<MachinePath, Displaced>,
     /// Edits that `eccfg adopt` has committed. They block no update, although the commit may merge them with others.
     /// `None` is a deletion, which may uncover the file of another layer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) adopted: BTreeMap<String, Option<FileState>>,
+    pub(crate) adopted: BTreeMap<MachinePath, Option<FileState>>,
     /// The paths at which `.files.toml` allows no file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) absent: BTreeMap<String, AbsentFile>,
+    pub(crate) absent: BTreeMap<MachinePath, AbsentFile>,
     /// Files with secrets that no service has any more. They are removed when no way back needs them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) abandoned: BTreeSet<String>,
+    pub(crate) abandoned: BTreeSet<MachinePath>,
 }
 
 /// The entry of `install` that an absent file belongs to.
@@ -62,7 +62,7 @@ pub(crate) struct InstalledFile {
     pub(crate) from: String,
     pub(crate) to: String,
     /// The file of the working copy that it was made from.
-    pub(crate) layer: String,
+    pub(crate) layer: TreePath,
     /// The secrets in it, as `NAME@VERSION`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) secrets: BTreeSet<String>,
@@ -104,7 +104,7 @@ impl Inventory {
     }
 
     /// Returns the paths at which an entry of `install` has a file, or allows none.
-    pub(super) fn paths_of<'a>(&'a self, entry: &'a InstallEntry) -> impl Iterator<Item = &'a String> {
+    pub(super) fn paths_of<'a>(&'a self, entry: &'a InstallEntry) -> impl Iterator<Item = &'a MachinePath> {
         let files = self.files.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
         let absent = self.absent.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
         files.chain(absent).filter(|path| entry.install.covers(path))
@@ -129,9 +129,9 @@ impl Inventory {
 }
 
 fn replace<T: Clone + PartialEq>(
-    all: &mut BTreeMap<String, T>,
-    old: &BTreeMap<String, T>,
-    new: &BTreeMap<String, T>,
+    all: &mut BTreeMap<MachinePath, T>,
+    old: &BTreeMap<MachinePath, T>,
+    new: &BTreeMap<MachinePath, T>,
 ) -> bool {
     let mut is_other = false;
     for path in old.keys().filter(|path| !new.contains_key(*path)) {
@@ -145,11 +145,12 @@ fn replace<T: Clone + PartialEq>(
 
 /// The entries below a directory.
 pub(super) fn below<'a, T>(
-    all: &'a BTreeMap<String, T>,
+    all: &'a BTreeMap<MachinePath, T>,
     directory: &str,
-) -> impl Iterator<Item = (&'a String, &'a T)> + use<'a, T> {
+) -> impl Iterator<Item = (&'a MachinePath, &'a T)> + use<'a, T> {
     // `0` follows `/`.
-    all.range((Bound::Excluded(format!("{directory}/")), Bound::Excluded(format!("{directory}0"))))
+    let bound = |end: char| Bound::Excluded(MachinePath::new(format!("{directory}{end}")));
+    all.range((bound('/'), bound('0')))
 }
 
 /// The directories above a path, outermost first.

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cluster_daemon::os::files::FileError;
+use eccfg_agent_core::MachinePath;
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, AccessError, FileState, Kind, hash};
@@ -59,7 +60,7 @@ impl Journal {
     /// Collects the contents: the new ones from the layers or from `restored` files, the old ones from the machine.
     pub(crate) fn new(
         plan: ChangeSet,
-        mut wanted: BTreeMap<String, WantedFile>,
+        mut wanted: BTreeMap<MachinePath, WantedFile>,
         restored: Vec<Vec<u8>>,
     ) -> Result<Journal, JournalError> {
         let mut contents: BTreeMap<_, _> = restored.into_iter().map(|data| (hash(&data), data)).collect();
@@ -69,9 +70,9 @@ impl Journal {
             }
             if change.before.is_some() {
                 let (state, data) =
-                    access::read(&change.path)?.ok_or_else(|| JournalError::Changed(change.path.clone()))?;
+                    access::read(&change.path)?.ok_or_else(|| JournalError::Changed(change.path.to_string()))?;
                 if Some(&state) != change.before.as_ref() {
-                    return Err(JournalError::Changed(change.path.clone()));
+                    return Err(JournalError::Changed(change.path.to_string()));
                 }
                 contents.insert(hash(&data), data);
             }

@@ -49,7 +49,7 @@ impl Installer {
         self.abandon();
         let Some(journal) = Journal::load(&self.kept_journal(number))? else { return Ok(Ok(None)) };
         let (earlier, later) = (&journal.plan.earlier.files, &journal.plan.inventory.files);
-        let mut scope: BTreeSet<String> = later.keys().filter(|path| !earlier.contains_key(*path)).cloned().collect();
+        let mut scope: BTreeSet<_> = later.keys().filter(|path| !earlier.contains_key(*path)).cloned().collect();
         let mut wanted = Wanted::default();
         for (path, installed) in earlier {
             let Some(entry) = entries.iter().find(|entry| installed.belongs_to(entry) && entry.install.covers(path))

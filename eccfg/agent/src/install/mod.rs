@@ -39,7 +39,6 @@ mod wanted;
 mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{Hash as _, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -48,7 +47,7 @@ use cluster_daemon::os::files::FileError;
 use cluster_documents::Files;
 use cluster_plan::{Change, PlanError, Planner};
 use eccfg_agent_core::work::files::{Layers, Share, Undone};
-pub use eccfg_agent_core::{InstallEntry, OwnKeys};
+pub use eccfg_agent_core::{InstallEntry, MachinePath, OwnKeys};
 use eccfg_agent_core::{Revisions, Service, TreePath};
 
 use super::fault;
@@ -91,11 +90,11 @@ pub(crate) struct Installer {
     /// The last agent was killed between planning an installation and beginning it.
     was_left_unbegun: bool,
     /// Paths whose edits the next plan may replace.
-    discarded: BTreeSet<String>,
+    discarded: BTreeSet<MachinePath>,
     /// Those that a plan has seen. They count until the agent's attempt ends.
-    replaceable: BTreeSet<String>,
+    replaceable: BTreeSet<MachinePath>,
     /// What is known about files that were not touched since they were last read.
-    seen: BTreeMap<String, (Option<Stamp>, bool)>,
+    seen: BTreeMap<MachinePath, (Option<Stamp>, bool)>,
 }
 
 /// An installation cannot go on now.
@@ -172,7 +171,7 @@ impl Installer {
     }
 
     /// Returns the installed files below a directory.
-    pub(crate) fn files_below(&self, directory: &str) -> Vec<String> {
+    pub(crate) fn files_below(&self, directory: &str) -> Vec<MachinePath> {
         below(&self.inventory.files, directory).map(|(path, _)| path.clone()).collect()
     }
 
@@ -286,17 +285,8 @@ impl Installer {
     }
 
     /// The paths that it changes for each service.
-    pub(crate) fn changed_paths(&self) -> BTreeMap<String, BTreeSet<String>> {
+    pub(crate) fn changed_paths(&self) -> BTreeMap<String, BTreeSet<MachinePath>> {
         self.current().map(|plan| plan.services.clone()).unwrap_or_default()
-    }
-
-    /// Hashes the files that it gives one service.
-    pub(crate) fn hash_changes(&self, service: &str, hasher: &mut impl Hasher) {
-        let Some(plan) = self.current() else { return };
-        for path in plan.services.get(service).into_iter().flatten() {
-            let file = plan.inventory.files.get(path);
-            (path, file.map(|file| (&file.state, &file.secrets))).hash(hasher);
-        }
     }
 
     /// An empty directory on which a check that sees no preview can mount something, too.
@@ -370,7 +360,7 @@ impl Installer {
     }
 
     /// Saves files of the working copy whose edits are about to be dropped.
-    pub(crate) fn save(&self, paths: &[String]) -> Result<(), AccessError> {
+    pub(crate) fn save(&self, paths: &[MachinePath]) -> Result<(), AccessError> {
         paths.iter().try_for_each(|path| match Saved::new(&self.data).keep(path, path) {
             // A directory has taken its place, and stays.
             Err(error) if error.is_obstacle() => Ok(()),

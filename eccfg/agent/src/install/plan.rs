@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use eccfg_agent_core::MachinePath;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AccessError, FileState, NewDirectory};
@@ -11,7 +12,7 @@ use super::wanted::WantedError;
 /// The change of one path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Change {
-    pub(crate) path: String,
+    pub(crate) path: MachinePath,
     /// `None`: there is no file.
     pub(crate) before: Option<FileState>,
     pub(crate) after: Option<FileState>,
@@ -30,22 +31,22 @@ pub(crate) struct ChangeSet {
     #[serde(default)]
     pub(crate) replaced_directories: Vec<NewDirectory>,
     /// The directories of `agent.toml` in which something changes.
-    pub(crate) roots: BTreeSet<String>,
+    pub(crate) roots: BTreeSet<MachinePath>,
     /// Those of them that are exchanged as a whole.
-    pub(crate) whole: BTreeSet<String>,
+    pub(crate) whole: BTreeSet<MachinePath>,
     /// The entries of the inventory that the update changes, as they are before it.
     pub(crate) earlier: Inventory,
     /// The same after it.
     pub(crate) inventory: Inventory,
     /// The services whose plans or files change, each with these paths.
     #[serde(default)]
-    pub(crate) services: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) services: BTreeMap<String, BTreeSet<MachinePath>>,
     /// Those of them that lose their last file.
     #[serde(default)]
     pub(crate) emptied: BTreeSet<String>,
     /// New files that keep the narrower mode of those which they replace.
     #[serde(default)]
-    pub(crate) narrowed: BTreeMap<String, u32>,
+    pub(crate) narrowed: BTreeMap<MachinePath, u32>,
     /// The number under which the journal is kept after the update, for the way back.
     #[serde(default)]
     pub(crate) kept_as: Option<u64>,

@@ -99,7 +99,7 @@ fn mount_roots(journal: &Journal) -> Result<BTreeSet<String>, PreviewError> {
         }
         if root.is_empty() {
             let source = io::Error::other("the directory above it does not exist");
-            return Err(PreviewError::Mount { directory: directory.clone(), source });
+            return Err(PreviewError::Mount { directory: directory.to_string(), source });
         }
         roots.insert(root.to_owned());
     }

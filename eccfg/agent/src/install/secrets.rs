@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_api::{HeldSecret, SecretBytes, SecretFetch};
 use cluster_daemon::os::files::{self, FileError};
+use eccfg_agent_core::MachinePath;
 use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
@@ -255,17 +256,18 @@ impl Installer {
         if keys.is_empty() || self.current().is_some() {
             return Ok(());
         }
-        let is_free = |path: &&String| !self.inventory.files.contains_key(*path);
+        let is_free = |path: &&MachinePath| !self.inventory.files.contains_key(*path);
         // No reload runs any more that would remove the tables which were built from these files.
-        let with_tables = |path: &String| ["", ".db", ".lmdb", ".cdb"].map(|ending| format!("{path}{ending}"));
-        let paths: Vec<String> = self.inventory.abandoned.iter().filter(is_free).flat_map(with_tables).collect();
+        let with_tables =
+            |path: &MachinePath| ["", ".db", ".lmdb", ".cdb"].map(|ending| MachinePath::new(format!("{path}{ending}")));
+        let paths: Vec<_> = self.inventory.abandoned.iter().filter(is_free).flat_map(with_tables).collect();
         for path in paths.iter().filter(is_free) {
             match access::state(path) {
                 Ok(Some(_)) => access::remove(path)?,
                 Err(error) if !error.is_obstacle() => return Err(error.into()),
                 _ => continue,
             }
-            tracing::info!(path, "removed a file with a secret, which no service installs any more");
+            tracing::info!(%path, "removed a file with a secret, which no service installs any more");
         }
         self.is_stored &= std::mem::take(&mut self.inventory.abandoned).is_empty();
         self.store()?;

@@ -13,6 +13,7 @@ use cluster_documents::MemoryFiles;
 use cluster_documents::schema::agent::Install;
 use cluster_documents::schema::values::FileMode;
 use cluster_plan::declare_directory;
+use eccfg_agent_core::MachinePath;
 use eccfg_agent_core::work::files::Compared;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -168,7 +169,7 @@ fn spec(services: &[Arc<Service>]) -> NodeSpec {
 pub(super) fn wanted_files(
     files: &MemoryFiles,
     entries: &[InstallEntry],
-) -> Result<BTreeMap<String, WantedFile>, WantedError> {
+) -> Result<BTreeMap<MachinePath, WantedFile>, WantedError> {
     wanted::wanted_files(files, &spec(&services_with(entries)), entries)
 }
 
@@ -230,13 +231,13 @@ fn edits_by_hand_are_kept_or_block_updates() {
     let mut machine = Machine::new(false);
     machine.update(&[("default/app/a", "1"), ("default/app/b", "1")]).unwrap();
     machine.write("a", "by hand");
-    assert_eq!(machine.installer.edited(), [machine.path("a")]);
+    assert_eq!(machine.installer.edited(), [machine.path("a")].map(MachinePath::new));
 
     // Another file may change, also by a restarted agent, and so may the layer.
     machine.reopen();
     machine.update(&[("n1/app/a", "1"), ("default/app/b", "2")]).unwrap();
     assert_eq!(machine.files(), texts(&[("a", "by hand"), ("b", "2")]));
-    assert_eq!(machine.installer.edited(), [machine.path("a")]);
+    assert_eq!(machine.installer.edited(), [machine.path("a")].map(MachinePath::new));
 
     // The same one may neither change nor go.
     for files in [vec![("default/app/a", "3"), ("default/app/b", "3")], vec![("default/app/b", "3")]] {
@@ -247,14 +248,14 @@ fn edits_by_hand_are_kept_or_block_updates() {
 
     // Once it is committed, the edit is none.
     machine.update(&[("default/app/a", "by hand"), ("default/app/b", "2")]).unwrap();
-    assert_eq!(machine.installer.edited(), [""; 0]);
+    assert_eq!(machine.installer.edited(), Vec::new());
 
     // Deleting is an edit, too. One that is discarded is replaced.
     std::fs::remove_file(machine.to().join("a")).unwrap();
     machine.write("b", "worse");
-    assert_eq!(machine.installer.edited(), [machine.path("a"), machine.path("b")]);
+    assert_eq!(machine.installer.edited(), [machine.path("a"), machine.path("b")].map(MachinePath::new));
     let to = machine.path("");
-    assert_eq!(machine.installer.discard_edits(&[to.trim_end_matches('/').to_owned()]).len(), 2);
+    assert_eq!(machine.installer.discard_edits(&[MachinePath::new(to.trim_end_matches('/'))]).len(), 2);
     // An update that comes too early is planned again.
     machine.plan(&tree(&[("default/app/a", "by hand"), ("default/app/b", "2")])).unwrap();
     machine.installer.abandon();
@@ -284,15 +285,15 @@ fn edit_within_one_clock_tick_is_noticed() {
     let path = machine.path("a");
     let changed = std::fs::metadata(&path).unwrap();
     let changed = UNIX_EPOCH + Duration::new(changed.ctime() as u64, changed.ctime_nsec() as u32);
-    assert_eq!(machine.installer.edited_at(changed + Duration::from_millis(9)), [""; 0]);
+    assert_eq!(machine.installer.edited_at(changed + Duration::from_millis(9)), Vec::new());
 
     machine.write("a", "new");
     // A kernel with a coarse clock would have left the stamp as it was.
     for (stamp, _) in machine.installer.seen.values_mut() {
         *stamp = access::stamp(&path).unwrap();
     }
-    assert_eq!(machine.installer.edited_at(changed + Duration::from_secs(3600)), [path.as_str()]);
-    assert!(machine.installer.seen.contains_key(&path), "an old file is read only once");
+    assert_eq!(machine.installer.edited_at(changed + Duration::from_secs(3600)), [MachinePath::new(&path)]);
+    assert!(machine.installer.seen.contains_key(path.as_str()), "an old file is read only once");
 }
 
 #[test]
@@ -344,7 +345,7 @@ fn update_killed_at_its_end_is_rolled_back() {
         machine.installer.restore(&Share::All).unwrap();
         machine.installer.forget(&Share::All).unwrap();
         assert_eq!(machine.files(), texts(&[("a", "old")]), "whole: {whole}, {killed_at}");
-        assert_eq!(machine.installer.edited(), [""; 0], "whole: {whole}, {killed_at}");
+        assert_eq!(machine.installer.edited(), Vec::new(), "whole: {whole}, {killed_at}");
     }
 }
 
@@ -428,7 +429,7 @@ fn link_to_the_same_file_is_no_difference() {
     let installed = inventory::InstalledFile {
         from: "app".into(),
         to: machine.path(""),
-        layer: "default/app/a".into(),
+        layer: TreePath::new("default/app/a"),
         state: wanted,
         secrets: Default::default(),
     };
@@ -667,7 +668,7 @@ proptest! {
         }
         prop_assert_eq!(machine.files(), files_of(kept.0, kept.1));
         machine.reopen();
-        prop_assert_eq!(machine.installer.edited(), Vec::<String>::new());
+        prop_assert_eq!(machine.installer.edited(), Vec::new());
         prop_assert!(machine.plan(&two_services(kept.0, kept.1)).unwrap().installed.is_empty());
     }
 
@@ -709,7 +710,7 @@ proptest! {
             let mut there = machine.files();
             prop_assert_eq!(there.remove("sub/foreign"), Some("mine".to_owned()));
             prop_assert_eq!(&there, &installed);
-            prop_assert_eq!(machine.installer.edited(), Vec::<String>::new());
+            prop_assert_eq!(machine.installer.edited(), Vec::new());
             prop_assert_eq!(std::fs::read_dir(machine.to().parent().unwrap()).unwrap().count(), 2);
         }
     }

@@ -1,4 +1,4 @@
-//! The part of an installation that takes earlier commits back. There no edit blocks, and former files return.
+//! Which services and files a revert changes, and which former files it brings back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ pub(super) fn brings_back(undone: &Undone, former: &Former) -> bool {
 pub(super) fn with_withdrawn(undone: &Undone, withdrawn: &[InstallEntry], inventory: &Inventory) -> Undone {
     let mut undone = undone.clone();
     for entry in withdrawn {
-        undone.paths.extend(inventory.paths_of(entry).map(MachinePath::new));
+        undone.paths.extend(inventory.paths_of(entry).cloned());
         undone.services.insert(entry.service.clone());
     }
     undone

@@ -8,7 +8,7 @@ use cluster_documents::schema::agent::Install;
 use cluster_documents::{FileKind, Files};
 use cluster_plan::templates::EXTENSION;
 use cluster_plan::{Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, executable_mode};
-use eccfg_agent_core::InstallEntry;
+use eccfg_agent_core::{InstallEntry, MachinePath, TreePath};
 use nix::unistd::{getegid, geteuid};
 
 use super::InstallError;
@@ -22,12 +22,12 @@ use eccfg_base::ownership::{self, OwnershipError};
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     /// By their paths on the machine.
-    pub(crate) files: BTreeMap<String, WantedFile>,
-    pub(crate) absent: BTreeMap<String, AbsentFile>,
+    pub(crate) files: BTreeMap<MachinePath, WantedFile>,
+    pub(crate) absent: BTreeMap<MachinePath, AbsentFile>,
     /// The paths that were planned. At all others the accepted plan holds. `None`: all paths.
-    pub(crate) scope: Option<BTreeSet<String>>,
+    pub(crate) scope: Option<BTreeSet<MachinePath>>,
     /// Entries that return to the inventory, while their files stay as they are.
-    pub(crate) recalled: BTreeMap<String, InstalledFile>,
+    pub(crate) recalled: BTreeMap<MachinePath, InstalledFile>,
 }
 
 impl Wanted {
@@ -44,7 +44,7 @@ impl Wanted {
     }
 
     /// Keeps only the files at these paths.
-    pub(super) fn limit_to(&mut self, paths: &BTreeSet<String>) {
+    pub(super) fn limit_to(&mut self, paths: &BTreeSet<MachinePath>) {
         self.files.retain(|path, _| paths.contains(path));
         self.absent.clear();
         self.scope = Some(self.files.keys().cloned().collect());
@@ -59,7 +59,7 @@ impl Wanted {
         if untouched.is_empty() {
             return Ok(());
         }
-        let mut holders: BTreeMap<String, &str> = BTreeMap::new();
+        let mut holders: BTreeMap<MachinePath, &str> = BTreeMap::new();
         for entry in untouched {
             holders.extend(inventory.paths_of(entry).map(|path| (path.clone(), entry.service.as_str())));
         }
@@ -67,7 +67,7 @@ impl Wanted {
             let outer = above(path).chain([path.as_str()]).find_map(|other| holders.get(other));
             if let Some(holder) = outer.or_else(|| below(&holders, path).map(|(_, holder)| holder).next()) {
                 let holder = (*holder).to_owned();
-                return Err(NotInstallable::Taken { path: path.clone(), service: file.service.clone(), holder });
+                return Err(NotInstallable::Taken { path: path.to_string(), service: file.service.clone(), holder });
             }
         }
         self.absent.retain(|path, _| !holders.contains_key(path));
@@ -86,7 +86,7 @@ pub struct WantedFile {
     pub(crate) from: String,
     pub(crate) to: String,
     /// In the working copy.
-    pub(crate) layer: String,
+    pub(crate) layer: TreePath,
     pub(crate) state: FileState,
     /// Empty for a link.
     pub(crate) data: Vec<u8>,
@@ -184,7 +184,7 @@ pub fn wanted_files(
     files: &dyn Files,
     spec: &NodeSpec,
     entries: &[InstallEntry],
-) -> Result<BTreeMap<String, WantedFile>, WantedError> {
+) -> Result<BTreeMap<MachinePath, WantedFile>, WantedError> {
     if entries.is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -196,9 +196,9 @@ pub fn wanted_files(
 #[derive(Default)]
 pub(super) struct Selected<'a> {
     /// By their paths on the machine, each with its service.
-    pub(super) files: BTreeMap<String, (String, Rc<PlannedFile<'a>>)>,
+    pub(super) files: BTreeMap<MachinePath, (String, Rc<PlannedFile<'a>>)>,
     /// See [`Wanted::scope`].
-    scope: Option<BTreeSet<String>>,
+    scope: Option<BTreeSet<MachinePath>>,
 }
 
 impl<'a> Selected<'a> {
@@ -223,7 +223,7 @@ impl<'a> Selected<'a> {
                 return None;
             }
             for file in service.files().iter().filter(|file| file.file().key.usage == Usage::Installed) {
-                scope.extend(file.sides().filter_map(PlannedFile::path));
+                scope.extend(file.sides().filter_map(PlannedFile::path).map(MachinePath::new));
                 if let Some(after) = &file.after {
                     selected.add(service.service().name(), after);
                 }
@@ -234,12 +234,12 @@ impl<'a> Selected<'a> {
 
     fn add(&mut self, service: &str, file: &Rc<PlannedFile<'a>>) {
         let path = file.path().expect("the agent knows where it installs");
-        self.files.insert(path, (service.to_owned(), Rc::clone(file)));
+        self.files.insert(MachinePath::new(path), (service.to_owned(), Rc::clone(file)));
     }
 }
 
 /// Whether these paths can be planned alone: no other installed file is above or below one of them.
-fn stand_alone(paths: &BTreeSet<String>, inventory: &Inventory) -> bool {
+fn stand_alone(paths: &BTreeSet<MachinePath>, inventory: &Inventory) -> bool {
     paths.iter().all(|path| {
         let outer = above(path).filter(|directory| inventory.files.contains_key(*directory));
         let inner = below(&inventory.files, path).map(|(inner, _)| inner.as_str());
@@ -249,7 +249,13 @@ fn stand_alone(paths: &BTreeSet<String>, inventory: &Inventory) -> bool {
 
 /// Returns the templates that the installed files were made of.
 pub(super) fn installed_templates(inventory: &Inventory) -> BTreeSet<String> {
-    inventory.files.values().map(|file| &file.layer).filter(|source| source.ends_with(EXTENSION)).cloned().collect()
+    inventory
+        .files
+        .values()
+        .map(|file| &file.layer)
+        .filter(|source| source.ends_with(EXTENSION))
+        .map(ToString::to_string)
+        .collect()
 }
 
 impl Wanted {
@@ -301,7 +307,7 @@ impl WantedFile {
             service: entry.service.clone(),
             from: entry.install.from.clone(),
             to: entry.install.to.clone(),
-            layer: file.source.path.clone(),
+            layer: TreePath::new(&file.source.path),
             state: FileState { uid: permissions.uid, gid: permissions.gid, kind },
             data,
             is_template: file.is_template() || file.source.item.is_some(),

@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 use cluster_documents::schema::prerequisites::Directory;
+use eccfg_agent_core::Permissions;
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 
@@ -15,6 +16,7 @@ use eccfg_base::selinux::{self, Class};
 
 /// That of the directories above it, and of one without `mode`.
 const DEFAULT_MODE: u32 = 0o755;
+const FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Creates a directory, or gives an existing one the declared owner and mode.
 pub(crate) fn provide(directory: &Directory) -> Result<(), Obstacle> {
@@ -24,6 +26,23 @@ pub(crate) fn provide(directory: &Directory) -> Result<(), Obstacle> {
     let mode = directory.mode.map(|mode| mode.0);
     let opened = open_or_create(&directory.path, mode.unwrap_or(DEFAULT_MODE)).map_err(|error| failed(&error))?;
     set_permissions(&opened, owner.uid, owner.gid, mode).map_err(|error| failed(&error))
+}
+
+pub(crate) fn permissions(path: &str) -> Option<Permissions> {
+    let stat = rustix::fs::fstat(open(path).ok()?).ok()?;
+    Some(Permissions { uid: stat.st_uid, gid: stat.st_gid, mode: stat.st_mode & 0o7777 })
+}
+
+/// Does nothing where there is no directory.
+pub(crate) fn reset(path: &str, Permissions { uid, gid, mode }: Permissions) -> Result<(), Obstacle> {
+    let Ok(directory) = open(path) else { return Ok(()) };
+    set_permissions(&directory, Some(uid), Some(gid), Some(mode))
+        .map_err(|error| Obstacle::refused(format!("{path}: {error}")))
+}
+
+fn open(path: &str) -> Result<OwnedFd, Errno> {
+    let root = rustix::fs::open("/", FLAGS, Mode::empty())?;
+    path.split('/').skip(1).try_fold(root, |directory, name| rustix::fs::openat(&directory, name, FLAGS, Mode::empty()))
 }
 
 fn set_permissions(directory: &OwnedFd, uid: Option<u32>, gid: Option<u32>, mode: Option<u32>) -> io::Result<()> {
@@ -38,16 +57,15 @@ fn set_permissions(directory: &OwnedFd, uid: Option<u32>, gid: Option<u32>, mode
 }
 
 fn open_or_create(path: &str, mode: u32) -> io::Result<OwnedFd> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut directory = rustix::fs::open("/", flags, Mode::empty())?;
+    let mut directory = rustix::fs::open("/", FLAGS, Mode::empty())?;
     let mut reached = String::new();
     for name in path.split('/').skip(1) {
         reached = format!("{reached}/{name}");
-        directory = match rustix::fs::openat(&directory, name, flags, Mode::empty()) {
+        directory = match rustix::fs::openat(&directory, name, FLAGS, Mode::empty()) {
             Ok(existing) => existing,
             Err(Errno::NOENT) => {
                 rustix::fs::mkdirat(&directory, name, Mode::RWXU)?;
-                let new = rustix::fs::openat(&directory, name, flags, Mode::empty())?;
+                let new = rustix::fs::openat(&directory, name, FLAGS, Mode::empty())?;
                 rustix::fs::fchmod(&new, Mode::from_raw_mode(if reached == path { mode } else { DEFAULT_MODE }))?;
                 label(&new, &reached)?;
                 new

@@ -10,7 +10,7 @@ use cluster_api::spec::NodeSpec;
 use cluster_api::sync::locked;
 use cluster_api::{ReportState, ServiceHealth, Target, Timers, epoch};
 use cluster_daemon::client::ApiClient;
-use eccfg_agent_core::{Agent, Followed, GRACE, Now, Settings, Situation};
+use eccfg_agent_core::{Agent, Followed, GRACE, MachinePath, Now, Settings, Situation};
 use ecconfigd_replica::entry::{RepoName, Rollout};
 use ecconfigd_replica::in_process::Leader;
 use repos::{Content, RepoPath, TreeChange};
@@ -506,12 +506,8 @@ impl World {
         let spec = NodeSpec::new(&node.name, "default", declarations(node.driver.agent().plan().services(), false));
         let wanted =
             wanted_files(&CommittedFiles::open(&node.driver.effects.tree.wc).unwrap(), &spec, &targets).unwrap();
-        let known = locked(&node.driver.effects.installer).known(&[node
-            .path("")
-            .display()
-            .to_string()
-            .trim_end_matches('/')
-            .into()]);
+        let root = MachinePath::new(node.path("").to_string_lossy().trim_end_matches('/'));
+        let known = locked(&node.driver.effects.installer).known(&[root]);
         let named = (self.broken == Some(Promise::Adopt)).then(|| leftover.display().to_string());
         let selection = Selection { known: Some(known), named: named.into_iter().collect(), layer: "default".into() };
         let found = targets.iter().filter_map(|target| find(target, &wanted, &selection).unwrap());
@@ -534,7 +530,7 @@ impl World {
             };
             if self.send(commit, base[repo], vec![change(path, Some(&text))], "Adopt", false).is_some() {
                 locked(&self.nodes[index].driver.effects.installer)
-                    .mark_adopted(std::slice::from_ref(&file.path), true)
+                    .mark_adopted(&[MachinePath::new(&file.path)], true)
                     .unwrap();
             }
         }

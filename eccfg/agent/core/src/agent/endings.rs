@@ -39,8 +39,7 @@ impl Agent {
     }
 
     fn end_update(&mut self, run: Run, seen: &Observed) -> Action {
-        let Run { transition, affected, reports, remarks, .. } = run;
-        self.loaded = affected;
+        let Run { transition, reports, remarks, .. } = run;
         self.note_activated(&reports);
         self.ledger.way_back.note_verified(&reports);
         self.ledger.footprint.accept(&transition.to.revisions);
@@ -156,13 +155,19 @@ impl Agent {
             // No service has loaded the working copy, so only that has to be rolled back.
             return self.fail(run, refusal.failure, seen);
         }
-        if refusal.failure.failed_check().is_some_and(|check| has_hung(check, run)) {
-            // It would delay every commit of the other services by its timeout.
-            self.memory.failed_plans.remember(&refusal, &run.affected);
+        if refusal.failure.failed_command().is_some_and(|command| self.is_costly(command, run)) {
+            self.memory.failed_plans.remember(&refusal, &run.to, &transition.to);
         }
-        let affected = run.affected.iter().map(|affected| affected.service.name.clone());
+        let affected = run.affected.iter().map(|service| service.name.clone());
         self.pursuit().add_refusal(refusal, affected, seen.tree.clone());
         self.decide(seen)
+    }
+
+    /// Whether a command that has refused an update has hung, or follows the removal of packages that now have to return.
+    fn is_costly(&self, command: &StepReport, run: &Run) -> bool {
+        let Some(service) = run.to.get(&command.service) else { return false };
+        let has_hung = command.exit.is_none() && Duration::from_millis(command.duration_ms) >= service.timeout;
+        has_hung || (!run.from.runs(&service.name) && self.ledger.footprint.replacements.contains_key(&service.name))
     }
 
     /// Records a failure before its rollback, so that an agent which is killed meanwhile does not try the target again.
@@ -214,7 +219,7 @@ impl Agent {
             held.reason.clone_from(&refusal.failure.message);
         }
         if self.pursuit.as_ref().is_some_and(|pursuit| pursuit.target.repos == pending.to) {
-            self.attempt.tried.retain(|tried| rest.held.contains_key(&tried.service.name));
+            self.attempt.tried.retain(|tried| rest.held.contains_key(&tried.name));
             self.add_refusal(refusal, &run, seen);
         }
         pending.services.retain(|name| !rest.held.contains_key(name));
@@ -232,14 +237,14 @@ impl Agent {
         let refusal =
             Refusal { state, ..Failure { message, steps: run.reports.clone(), stated: failure.stated }.into() };
         if has_failed_to_load {
-            self.memory.failed_plans.remember(&refusal, &self.attempt.tried);
+            self.memory.failed_plans.remember(&refusal, &run.from, &run.transition.from);
         }
         refusal
     }
 
     fn add_refusal(&mut self, refusal: Refusal, rollback: &Run, seen: &Observed) {
         let restored = rollback.transition.tree.clone().filter(|_| rollback.conflict.is_none());
-        let tried = std::mem::take(&mut self.attempt.tried).into_iter().map(|tried| tried.service.name.clone());
+        let tried = std::mem::take(&mut self.attempt.tried).into_iter().map(|tried| tried.name.clone());
         self.pursuit().add_refusal(refusal, tried, restored.unwrap_or_else(|| seen.tree.clone()));
     }
 
@@ -289,16 +294,11 @@ impl Agent {
     }
 }
 
-fn has_hung(check: &StepReport, run: &Run) -> bool {
-    let Some(service) = run.to.get(&check.service) else { return false };
-    check.exit.is_none() && Duration::from_millis(check.duration_ms) >= service.timeout
-}
-
 fn result_of_trial(run: Run, end: End) -> TrialResult {
     match end {
         End::Refused(refusal) => TrialResult::Refused(refusal.failure.message),
         End::Reached if !run.problems.is_empty() => TrialResult::Refused(run.problems.join("; ")),
-        End::Reached => TrialResult::Accepted(run.affected.iter().map(|one| one.service.name.clone()).collect()),
+        End::Reached => TrialResult::Accepted(run.affected.iter().map(|one| one.name.clone()).collect()),
         _ => TrialResult::Interrupted,
     }
 }

@@ -1,7 +1,6 @@
 //! A machine in memory that performs the core's work.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use cluster_api::StepReport;
@@ -112,6 +111,7 @@ impl Machine {
             Work::Query(query) => answer(query, servers),
             Work::Files(work) => self.change_files(work, servers),
             Work::Packages(work) => self.change_packages(work),
+            Work::Accounts(AccountWork::ReadPermissions(_)) => Event::Permissions(None),
             Work::Accounts(AccountWork::User(_)) => Event::Remarks(Vec::new()),
             Work::Accounts(AccountWork::Join { .. }) => {
                 self.is_member = true;
@@ -197,12 +197,10 @@ impl Machine {
         let mut compared = Compared::default();
         for (service, (_, after)) in &journal.changes {
             compared.installed.insert(service.clone());
-            compared.digests.insert(service.clone(), digest(*after));
             compared.emptied.extend(after.is_none().then(|| service.clone()));
         }
         if planned(from, "r") != planned(to, "r") {
             compared.readers.insert("r".to_owned());
-            compared.digests.insert("r".to_owned(), digest(planned(to, "r")));
         }
         compared.has_journal = !journal.changes.is_empty() && !matches!(desired, Desired::Journal);
         self.compared = compared.has_journal.then_some(journal);
@@ -383,8 +381,4 @@ fn is_in(share: &Share, service: &str) -> bool {
 fn set(files: &mut BTreeMap<String, Text>, service: &str, text: Option<Text>) {
     files.remove(service);
     files.extend(text.map(|text| (service.to_owned(), text)));
-}
-
-fn digest(text: Option<Text>) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(text)
 }

@@ -50,7 +50,8 @@ impl World {
         if d.planned().is_some() {
             require(machine.packages.contains("d") && !old.is_running && !old.is_enabled, Promise::Plan, how)
         } else {
-            require(machine.packages.contains("old") && old.is_running && old.is_enabled, Promise::Revert, how)
+            let is_back = machine.packages.contains("old") && old.is_running && old.is_enabled;
+            require(is_back || ledger.way_back.is_unconfirmed("d"), Promise::Revert, how)
         }
     }
 

@@ -60,7 +60,7 @@ fn checks(cx: &Context<'_>, is_sealed: bool) -> Vec<Step> {
 
 /// Returns the affected services, without those that have no file to check.
 fn with_files(cx: &Context<'_>) -> Vec<Arc<Service>> {
-    let services = cx.run.affected.iter().map(|affected| Arc::clone(&affected.service));
+    let services = cx.run.affected.iter().map(Arc::clone);
     services.filter(|service| !service.is_idle && !cx.run.compared.emptied.contains(&service.name)).collect()
 }
 

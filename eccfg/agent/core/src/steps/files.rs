@@ -10,7 +10,6 @@ use std::time::Duration;
 use cluster_api::ReportState;
 
 use super::{Context, End, Run, Step, units};
-use crate::failed_plans::Affected;
 use crate::transition::{Course, Transition};
 use crate::work::files::{Compared, Comparison, Desired, FileWork, Layers, Share, Undone};
 use crate::work::node::{NewProbation, NodeWork};
@@ -69,17 +68,12 @@ fn note_changes(cx: &mut Context<'_>, compared: Compared) {
             [&compared.installed, &compared.readers, &cx.run.difference.redeclared].iter().any(|set| set.contains(name))
         }
     };
-    let mut affected = Vec::new();
-    for service in cx.plan().services().iter().filter(|service| is_affected(&service.name)) {
-        let files = compared.digests.get(&service.name).copied().unwrap_or_default();
-        affected.push(Affected { service: Arc::clone(service), files });
-    }
-    cx.run.affected = affected;
+    cx.run.affected = cx.plan().services().iter().filter(|service| is_affected(&service.name)).cloned().collect();
     cx.run.problems.extend(compared.problem.clone());
     cx.run.compared = compared;
 }
 
-/// Ends a list that would change nothing, would repeat a failure, or comes too soon after the last one.
+/// Ends a list that would change nothing, or comes too soon after the last one.
 pub(super) fn end_if_needless(cx: &mut Context<'_>) -> Vec<Step> {
     let Transition { course, from, to, .. } = &cx.run.transition;
     let is_there = *course == Course::Restore || (from.runs_like(to) && cx.seen.tree == *to.tree());
@@ -90,9 +84,7 @@ pub(super) fn end_if_needless(cx: &mut Context<'_>) -> Vec<Step> {
     if *course == Course::Restore {
         return Vec::new();
     }
-    if let Some(refusal) = cx.memory.failed_plans.repeated_by(&cx.run.affected).cloned() {
-        cx.refuse(refusal);
-    } else if let Some(remaining) = debounce(cx) {
+    if let Some(remaining) = debounce(cx) {
         cx.end(End::Postponed(remaining));
     }
     Vec::new()
@@ -101,7 +93,7 @@ pub(super) fn end_if_needless(cx: &mut Context<'_>) -> Vec<Step> {
 /// Returns how long the affected services have to be spared another reload.
 fn debounce(cx: &Context<'_>) -> Option<Duration> {
     let mut remaining = Duration::ZERO;
-    for Affected { service, .. } in &cx.run.affected {
+    for service in &cx.run.affected {
         if let Some(last) = cx.memory.switched.get(&service.name) {
             remaining = remaining.max((*last + service.debounce).saturating_duration_since(cx.seen.now.instant));
         }
@@ -118,7 +110,7 @@ pub(super) fn stage(cx: &mut Context<'_>) -> Vec<Step> {
 /// Records all that an agent needs which is killed from now on, and then makes the installer's journal durable.
 pub(super) fn begin(cx: &mut Context<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
-    for Affected { service, .. } in &cx.run.affected {
+    for service in &cx.run.affected {
         for unit in &service.reloaded_units {
             steps.extend(units::for_firewall(&service.name, unit, FirewallWork::NoteDeclared));
         }
@@ -151,8 +143,8 @@ fn record_beginning(cx: &mut Context<'_>) {
         let entry = completed(entry, cx);
         cx.ledger.way_back.add(entry);
     }
-    let loading = cx.run.affected.iter().filter(|affected| affected.service.loads());
-    let services: Vec<String> = loading.map(|affected| affected.service.name.clone()).collect();
+    let loading = cx.run.affected.iter().filter(|service| service.loads());
+    let services: Vec<String> = loading.map(|service| service.name.clone()).collect();
     if !services.is_empty() || cx.run.compared.has_journal {
         cx.ledger.record.pending = Some(pending_update(&cx.run.transition, services, &cx.seen.tree));
         cx.ledger.progress = cx.run.progress.take();
@@ -162,7 +154,7 @@ fn record_beginning(cx: &mut Context<'_>) {
 /// Returns the entry of the way back with what the update is going to change.
 fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     let Run { affected, difference, compared, .. } = &*cx.run;
-    entry.services = affected.iter().map(|affected| affected.service.name.clone()).collect();
+    entry.services = affected.iter().map(|service| service.name.clone()).collect();
     entry.worked = entry.services.iter().filter(|name| cx.seen.working.contains(*name)).cloned().collect();
     // Each service is listed after those that it names.
     for service in difference.plan.services().iter().filter(|service| !entry.services.contains(&service.name)) {
@@ -244,7 +236,7 @@ fn share(run: &Run) -> Share {
 
 /// Makes systemd and the readers of the working copy see the files.
 fn end_switch(cx: &mut Context<'_>) -> Vec<Step> {
-    for Affected { service, .. } in &cx.run.affected {
+    for service in &cx.run.affected {
         cx.memory.switched.insert(service.name.clone(), cx.seen.now.instant);
     }
     if cx.run.course() == Course::Rollback && !cx.run.has_gone_back() {
@@ -253,8 +245,8 @@ fn end_switch(cx: &mut Context<'_>) -> Vec<Step> {
     cx.announce(ReportState::Applied, String::new());
     let mut steps = Vec::new();
     if cx.memory.settings.reloads {
-        let running = cx.run.affected.iter().filter(|affected| !affected.service.is_idle);
-        let units = running.flat_map(|affected| cx.ledger.footprint.units_of(&affected.service)).collect();
+        let running = cx.run.affected.iter().filter(|service| !service.is_idle);
+        let units = running.flat_map(|service| cx.ledger.footprint.units_of(service)).collect();
         steps.push(Step::of_node(UnitWork::ReadFiles(units)));
     }
     steps.push(Step::of_node(FileWork::AwaitExchange));
@@ -278,7 +270,7 @@ pub(super) fn finish(cx: &mut Context<'_>) -> Vec<Step> {
 
 fn probations(run: &Run) -> BTreeMap<String, Option<NewProbation>> {
     let mut probations = BTreeMap::new();
-    for Affected { service, .. } in &run.affected {
+    for service in &run.affected {
         let has_health = service.watch.as_ref().is_some_and(|watch| watch.health.is_some());
         let is_testable = has_health && !service.is_idle && !service.health_depends_on_users;
         let from = run.transition.from.of(&service.name).clone();

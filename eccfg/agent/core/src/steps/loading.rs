@@ -39,7 +39,7 @@ enum Extent {
 }
 
 pub(super) fn load(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut services: Vec<Arc<Service>> = cx.run.affected.iter().map(|one| Arc::clone(&one.service)).collect();
+    let mut services: Vec<Arc<Service>> = cx.run.affected.iter().map(Arc::clone).collect();
     if let Some(progress) = cx.ledger.progress.as_ref().filter(|_| cx.run.course().can_fail()) {
         services.retain(|service| !progress.passed.contains_key(&service.name));
         services = progress.ties().in_groups(services);
@@ -125,7 +125,8 @@ fn start_and_reload(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     steps.push(Step::recording(&service.name, move |footprint| footprint.upgraded.retain(|other| *other != name)));
     if !service.reload.is_empty() {
         let was_reloaded = !by_reload.is_empty() || has_reloaded(&cx.run.reports, &service.name);
-        let past = Past { is_new: !cx.ledger.activated.contains(&service.name), was_reloaded };
+        let is_new = !cx.ledger.activated.contains(&service.name);
+        let past = Past { is_new, was_reloaded, may_be_reloading: cx.run.course() == Course::Resume };
         steps.push(loading(cx, service, CommandKind::Reload { past, undoes: undoes(cx, service) }));
     }
     if !late.is_empty() {

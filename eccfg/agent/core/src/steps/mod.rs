@@ -12,6 +12,7 @@
 //! | ran `reload` or a set-up command | `loading::load` with the former plan |
 //! | wrote a source | `sources::place` with the former plan |
 //! | added a user to a group | `prerequisites::end_memberships` |
+//! | changed the owner or mode of a directory | `directories::give_back` |
 //! | removed a package, stopped a unit of the machine | `replaced::restore` |
 //! | installed a package, made a user or a directory | nothing: no data is deleted |
 //!
@@ -23,6 +24,7 @@
 mod addresses;
 mod admission;
 mod checks;
+mod directories;
 mod files;
 mod interim;
 mod last_file;
@@ -30,6 +32,7 @@ mod loading;
 mod packages;
 mod plans;
 mod prerequisites;
+mod repetition;
 mod replaced;
 mod run;
 mod sources;
@@ -37,11 +40,11 @@ mod units;
 mod upkeep;
 
 pub(crate) use self::addresses::review_readiness;
+pub(crate) use self::directories::restore as restore_directories;
 pub(crate) use self::files::pending_update;
 pub(crate) use self::loading::{recover, verify_again};
 pub(crate) use self::plans::read_accepted;
 pub(crate) use self::plans::survey;
-pub(crate) use self::prerequisites::restore_directories;
 use self::run::Phase;
 pub(crate) use self::run::{Advance, Context, End, Memory, Run, Step};
 use crate::transition::Course;
@@ -53,17 +56,20 @@ const UPDATE: &[Phase] = &[
     plans::read_to,
     admission::ask_for_clearance,
     last_file::guard_plan,
+    repetition::guard_new,
     interim::wait_for_earlier,
     sources::place,
     packages::complete,
     packages::install,
     prerequisites::provide_accounts,
-    prerequisites::provide_directories,
+    directories::provide,
+    prerequisites::conclude,
     admission::send_facts,
     admission::choose_removals,
     plans::compare,
     files::compare,
     last_file::guard_installed,
+    repetition::guard_affected,
     files::end_if_needless,
     files::stage,
     checks::set_up_and_check,
@@ -80,9 +86,10 @@ const REPAIR: &[Phase] = &[
     plans::read_from,
     plans::read_to,
     plans::compare,
-    prerequisites::restore_directories,
+    directories::restore,
     files::compare,
     last_file::guard_installed,
+    repetition::guard_affected,
     files::end_if_needless,
     files::stage,
     checks::set_up_and_check,
@@ -96,7 +103,7 @@ const RESTORE: &[Phase] = &[
     plans::read_from,
     plans::read_to,
     plans::compare,
-    prerequisites::restore_directories,
+    directories::restore,
     files::compare,
     files::end_if_needless,
     files::begin,
@@ -109,7 +116,7 @@ const RESUME: &[Phase] = &[
     plans::read_from,
     plans::read_to,
     plans::compare,
-    prerequisites::restore_directories,
+    directories::restore,
     files::compare,
     units::stop_leaving,
     files::install,
@@ -122,7 +129,7 @@ const ROLLBACK: &[Phase] = &[
     plans::read_from,
     plans::read_to,
     plans::compare,
-    prerequisites::restore_directories,
+    directories::restore,
     files::compare,
     units::stop_leaving,
     files::restore,
@@ -138,7 +145,7 @@ const RETURN: &[Phase] = &[
     packages::install,
     prerequisites::provide_accounts,
     plans::compare,
-    prerequisites::restore_directories,
+    directories::restore,
     files::compare,
     files::begin,
     units::stop_leaving,
@@ -162,12 +169,18 @@ const TRIAL: &[Phase] = &[
 
 /// After each of the lists above, unless it has ended in an interim: takes back what has belonged to a first installation
 /// that did not stay, or to a retired service.
-pub(crate) const CLEAN_UP: &[Phase] =
-    &[upkeep::begin_clean_up, sources::place, prerequisites::end_memberships, replaced::restore, upkeep::end_clean_up];
+pub(crate) const CLEAN_UP: &[Phase] = &[
+    upkeep::begin_clean_up,
+    sources::place,
+    prerequisites::end_memberships,
+    directories::give_back,
+    replaced::restore,
+    upkeep::end_clean_up,
+];
 
 /// After that, and after every attempt: makes the machine follow the accepted plan.
 pub(crate) const UPKEEP: &[Phase] =
-    &[prerequisites::place_tmpfiles, units::enable, upkeep::start_daemons, upkeep::serve_metrics, upkeep::expect];
+    &[directories::place_tmpfiles, units::enable, upkeep::start_daemons, upkeep::serve_metrics, upkeep::expect];
 
 /// Returns the steps of a transition.
 pub(crate) fn of(course: Course) -> Vec<Step> {

@@ -35,6 +35,10 @@ fn stop_booted(before: &Installation, brought: Brought) -> Vec<Step> {
 }
 
 pub(super) fn install(cx: &mut Context<'_>) -> Vec<Step> {
+    // A node that is cut off must not wait for a mirror.
+    if cx.run.course() == Course::Return && !cx.run.transition.follows_servers {
+        return Vec::new();
+    }
     let mut steps = Vec::new();
     for service in prerequisites::due(cx) {
         if !service.packages.is_empty() || cx.run.renewed.contains(&service.name) {

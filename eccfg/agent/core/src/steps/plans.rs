@@ -87,14 +87,24 @@ pub(super) fn ask_for_ties(cx: &mut Context<'_>) -> Vec<Step> {
         let Some(changes) = changes.filter(|changes| changes.partial && changes.commits.is_some()) else { return };
         let mut survey = survey_of(changes, &cx.run.from, &cx.run.to, &cx.ledger.footprint);
         for (name, others) in &cx.run.compared.shares_paths {
-            survey.services.entry(name.clone()).or_default().shares_paths.clone_from(others);
+            survey.services.entry(name.clone()).or_default().partners.clone_from(others);
+        }
+        for service in &cx.run.affected {
+            let others =
+                cx.run.affected.iter().filter(|other| other.name != service.name && other.shares_unit(service));
+            survey
+                .services
+                .entry(service.name.clone())
+                .or_default()
+                .partners
+                .extend(others.map(|one| one.name.clone()));
         }
         cx.run.progress = Some(Progress {
             serial: cx.run.transition.serial,
             from,
             to: cx.run.transition.to.clone(),
             survey,
-            affected: cx.run.affected.iter().map(|affected| affected.service.name.clone()).collect(),
+            affected: cx.run.affected.iter().map(|service| service.name.clone()).collect(),
             passed: BTreeMap::new(),
             boot_id: cx.memory.settings.boot_id.clone(),
         });

@@ -1,4 +1,4 @@
-//! Users, groups and directories, and what an obstacle of any prerequisite means.
+//! Users and groups, and what an obstacle of any prerequisite means.
 //!
 //! Each kind of prerequisite is provided for all services before the next kind, because it may bring what another service
 //! needs for that. All come before the files, because they bring their owners.
@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::FailureCause;
-use cluster_documents::schema::prerequisites::Directory;
 
 use super::admission::PAUSE;
 use super::{Context, End, Step};
@@ -16,13 +15,11 @@ use crate::footprint::Membership;
 use crate::refusal::{blame, failed_step};
 use crate::transition::Course;
 use crate::work::prerequisites::{AccountWork, Obstacle};
-use crate::{Event, Refusal, Service};
+use crate::{Refusal, Service};
 
 /// The pause after a temporary obstacle. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// The file systems that are empty after every boot.
-const VOLATILE: [&str; 2] = ["/run/", "/dev/shm/"];
 
 /// Returns the services whose prerequisites the list has to provide.
 pub(super) fn due(cx: &Context<'_>) -> Vec<Arc<Service>> {
@@ -30,8 +27,7 @@ pub(super) fn due(cx: &Context<'_>) -> Vec<Arc<Service>> {
     let is_due = |service: &&Arc<Service>| {
         let former = cx.run.from.get(&service.name);
         if transition.course == Course::Return {
-            // A node that is cut off must not wait for a mirror. Its next update provides everything.
-            return former.is_none() && transition.follows_servers;
+            return former.is_none();
         }
         let has_other_needs = former.is_none_or(|known| !known.needs_like(service));
         let is_held = transition.to.held.contains_key(&service.name);
@@ -97,57 +93,12 @@ fn memberships_of(service: &Service) -> Vec<Membership> {
     all
 }
 
-/// Directories are the last prerequisite.
-pub(super) fn provide_directories(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps: Vec<Step> = due(cx).iter().filter_map(|service| directories_of(service)).collect();
-    steps.push(Step::deciding("", |cx| {
-        let to = &cx.run.transition.to;
-        cx.memory.retry_pause.take_if(|_| to.is_whole());
-        cx.memory.failing_sources.retain(|service, _| to.held.contains_key(service));
-    }));
-    steps
-}
-
-/// A way back needs the former owners and modes, and a reboot empties `/run`. Nothing may keep either from going on.
-pub(crate) fn restore_directories(cx: &mut Context<'_>) -> Vec<Step> {
-    let log = |_: &mut Context<'_>, event| {
-        if let Event::Obstacle(error) = event {
-            tracing::warn!(%error, "a directory is not as declared");
-        }
-    };
-    cx.run.to.running().filter_map(|service| directories_of(service)).map(|step| step.on_any_answer(log)).collect()
-}
-
-fn directories_of(service: &Service) -> Option<Step> {
-    let directories = &service.prerequisites.directories;
-    (!directories.is_empty()).then(|| Step::of(&service.name, AccountWork::Directories(directories.clone())))
-}
-
-/// Lets a boot make the directories of the accepted services, and of those that the machine has kept, before it starts
-/// their units.
-pub(super) fn place_tmpfiles(cx: &mut Context<'_>) -> Vec<Step> {
-    if !cx.memory.settings.is_managed {
-        return Vec::new();
-    }
-    let plan = &cx.run.to;
-    let footprint = &mut cx.ledger.footprint;
-    let volatile = |name: &str| plan.get(name).filter(|service| !service.is_idle).map(|one| volatile_directories(one));
-    let needy = plan.running().filter(|service| !volatile_directories(service).is_empty());
-    footprint.tmpfiles.extend(needy.map(|service| service.name.clone()));
-
-    let mut steps = Vec::new();
-    for name in footprint.tmpfiles.iter().filter(|name| !footprint.is_kept(name, plan)).cloned() {
-        let directories = volatile(&name).unwrap_or_default();
-        let is_removed = directories.is_empty();
-        let step = Step::of(&name, AccountWork::Tmpfiles(name.clone(), directories));
-        steps.push(step.after(move |cx| cx.ledger.footprint.tmpfiles.retain(|other| !is_removed || *other != name)));
-    }
-    steps
-}
-
-fn volatile_directories(service: &Service) -> Vec<Directory> {
-    let is_volatile = |directory: &&Directory| VOLATILE.iter().any(|top| directory.path.starts_with(top));
-    service.prerequisites.directories.iter().filter(is_volatile).cloned().collect()
+/// All prerequisites are met, so no obstacle is left.
+pub(super) fn conclude(cx: &mut Context<'_>) -> Vec<Step> {
+    let to = &cx.run.transition.to;
+    cx.memory.retry_pause.take_if(|_| to.is_whole());
+    cx.memory.failing_sources.retain(|service, _| to.held.contains_key(service));
+    Vec::new()
 }
 
 /// An obstacle ends an update. Any other list drops the rest of what it was doing for the service.

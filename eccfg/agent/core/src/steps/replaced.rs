@@ -103,7 +103,11 @@ pub(super) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
         let has_stopped = footprint.displaced.values().any(|unit| unit.service == service && unit.is_stopped);
         // The next try would replace them again.
         let is_retried = cx.memory.retry_pause.is_some() && !has_stopped;
-        if is_owed(footprint, &service, &plan) && !is_retried {
+        let needs_packages = footprint.replacements.contains_key(&service);
+        if is_owed(footprint, &service, &plan) && needs_packages && cx.ledger.way_back.is_unconfirmed(&service) {
+            // They would remove the service's own package, and a node that is cut off cannot install that again.
+            cx.run.problems.push(format!("the removal of {service} is not confirmed"));
+        } else if is_owed(footprint, &service, &plan) && !is_retried {
             // Otherwise the units that come back would count as brought by that installation.
             steps.push(Step::listing("", packages::complete));
             steps.extend(restore_packages(footprint, &service, &plan));

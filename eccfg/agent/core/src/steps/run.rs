@@ -12,12 +12,12 @@ use cluster_api::{ReportState, StepReport};
 use super::loading::Loading;
 use super::prerequisites;
 use crate::difference::Difference;
-use crate::failed_plans::{Affected, FailedPlans};
+use crate::failed_plans::FailedPlans;
 use crate::ties::Survey;
 use crate::transition::{Course, Transition};
 use crate::work::files::{Compared, FileWork};
 use crate::{
-    Entry, Event, Failure, Footprint, Ledger, NodeRevisions, Observed, Plan, Progress, Refusal, Settings, Work,
+    Entry, Event, Failure, Footprint, Ledger, NodeRevisions, Observed, Plan, Progress, Refusal, Service, Settings, Work,
 };
 
 pub(crate) struct Step {
@@ -83,7 +83,7 @@ pub(crate) struct Run {
     pub(crate) changed_earlier: BTreeSet<String>,
     pub(crate) compared: Compared,
     /// In the order of their reloads.
-    pub(crate) affected: Vec<Affected>,
+    pub(crate) affected: Vec<Arc<Service>>,
     /// The services that were healthy before any has loaded a file.
     pub(crate) healthy: BTreeSet<String>,
     /// What an update records when it begins.

@@ -85,9 +85,11 @@ pub(super) fn stop_leaving(cx: &mut Context<'_>) -> Vec<Step> {
     })]
 }
 
+/// False for a service that was idle: the units that it names are still the machine's own.
 pub(super) fn is_retired(cx: &Context<'_>, service: &str) -> bool {
     let is_forward = matches!(cx.run.course(), Course::Update | Course::Resume);
     is_forward
+        && cx.run.from.runs(service)
         && cx.run.difference.stopping.contains(service)
         && cx.ledger.footprint.retired.iter().any(|one| one == service)
 }

@@ -53,6 +53,8 @@ pub struct Past {
     pub is_new: bool,
     /// The present update has reloaded the service before, so it ran, and what it is now is the update's doing.
     pub was_reloaded: bool,
+    /// The update was interrupted, perhaps during this reload.
+    pub may_be_reloading: bool,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -126,8 +126,6 @@ pub struct Compared {
     pub installed: BTreeSet<String>,
     /// The services that read a changed path of the working copy.
     pub readers: BTreeSet<String>,
-    /// For each of both: equal for equal changes of the same accepted files.
-    pub digests: BTreeMap<String, u64>,
     /// The services that lose their last installed file.
     pub emptied: BTreeSet<String>,
     /// By service: the others with which it exchanges paths. One cannot be rolled back without the other.

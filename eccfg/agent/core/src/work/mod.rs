@@ -25,7 +25,7 @@ use self::prerequisites::{
 };
 use self::queries::{Query, Removal};
 use self::units::{UnitState, UnitWork};
-use crate::{Installation, Plan, Refusal, Reverted};
+use crate::{Installation, Permissions, Plan, Refusal, Reverted};
 
 /// Makes an enum whose variants each wrap one type, and converts from these types.
 macro_rules! kinds {
@@ -82,6 +82,7 @@ kinds! {
         Snapshot(Installation),
         Removals(Removals),
         Brought(Brought),
+        Permissions(Option<Permissions>),
         Units(Vec<UnitState>),
         Ran(Ran),
         Obstacle(Obstacle),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cluster_documents::schema::prerequisites::{Directory, User};
 
 use super::units::UnitState;
-use crate::{Heads, Installation, MachinePath, Service};
+use crate::{Heads, Installation, MachinePath, Permissions, Service};
 
 /// Why the machine does not have what a service needs.
 #[derive(Debug, thiserror::Error)]
@@ -136,6 +136,10 @@ pub enum AccountWork {
         group: String,
     },
     Directories(Vec<Directory>),
+    /// Answer: those of the directory, if there is one.
+    ReadPermissions(MachinePath),
+    /// Creates no directory.
+    SetPermissions(MachinePath, Permissions),
     /// Lets a boot make these directories of a service. With none, it makes none.
     Tmpfiles(String, Vec<Directory>),
 }

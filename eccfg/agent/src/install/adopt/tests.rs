@@ -122,7 +122,7 @@ fn only_public_differences_are_found() {
     ]);
     let wanted = wanted_files(&files, std::slice::from_ref(&target)).unwrap();
     let mut selection = after_edits(&wanted, &[&format!("{to}/edited"), &format!("{to}/rendered")]);
-    selection.known.as_mut().unwrap().installed.remove(&format!("{to}/packaged"));
+    selection.known.as_mut().unwrap().installed.remove(format!("{to}/packaged").as_str());
     let found = find(&target, &wanted, &selection).unwrap().unwrap();
     let adopted: Vec<&str> = found.files.iter().map(|file| file.layer.as_str()).collect();
     assert_eq!(adopted, ["n1/app/edited", "default/app/new.sh", "default/app/ssl/inside"]);
@@ -151,8 +151,8 @@ fn only_public_differences_are_found() {
 }
 
 /// The agent has installed all wanted files, and some were edited since.
-fn after_edits(wanted: &BTreeMap<String, WantedFile>, edited: &[&str]) -> Selection {
-    let edited = edited.iter().map(|path| ((*path).to_owned(), wanted[*path].state.clone())).collect();
+fn after_edits(wanted: &BTreeMap<MachinePath, WantedFile>, edited: &[&str]) -> Selection {
+    let edited = edited.iter().map(|path| (MachinePath::new(*path), wanted[*path].state.clone())).collect();
     let known = Known { installed: wanted.keys().cloned().collect(), edited, ..Known::default() };
     Selection { known: Some(known), named: Vec::new(), layer: "default".into() }
 }

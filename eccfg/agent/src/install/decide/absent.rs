@@ -3,7 +3,7 @@
 //! Such a file is saved and removed whenever it is found. It counts as the machine's former file, so a revert
 //! of the rule brings it back.
 
-use eccfg_agent_core::InstallEntry;
+use eccfg_agent_core::{InstallEntry, MachinePath};
 
 use super::super::access;
 use super::super::inventory::AbsentFile;
@@ -34,8 +34,8 @@ impl Decision<'_> {
         let Some(entry) = self.facts.entry_of_absent(path, file) else { return Ok(()) };
         let accepted = self.facts.inventory.absent.get(path);
         if accepted != Some(file) {
-            self.plan.earlier.absent.extend(accepted.map(|file| (path.to_owned(), file.clone())));
-            self.plan.inventory.absent.insert(path.to_owned(), file.clone());
+            self.plan.earlier.absent.extend(accepted.map(|file| (MachinePath::new(path), file.clone())));
+            self.plan.inventory.absent.insert(MachinePath::new(path), file.clone());
             self.note(entry, path);
         }
         if self.facts.inventory.files.contains_key(path) {
@@ -55,7 +55,7 @@ impl Decision<'_> {
 
     /// The rule has gone.
     fn release(&mut self, path: &str, file: &AbsentFile) {
-        self.plan.earlier.absent.insert(path.to_owned(), file.clone());
+        self.plan.earlier.absent.insert(MachinePath::new(path), file.clone());
         let Some(entry) = self.facts.entry_of_absent(path, file) else { return };
         self.note(entry, path);
         let is_free = !self.facts.wanted.files.contains_key(path) && matches!(access::state(path), Ok(None));

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use eccfg_agent_core::InstallEntry;
+use eccfg_agent_core::{InstallEntry, MachinePath};
 use rustix::fs::{self, FileType};
 
 use super::Decision;
@@ -62,14 +62,18 @@ impl<'a> Decision<'a> {
     ) -> Result<(), NotInstallable> {
         let Some(directory) = access::directory(path)? else { return Ok(()) };
         let stat = fs::fstat(&directory).map_err(AccessError::io("read", path))?;
-        let old =
-            NewDirectory { path: path.to_owned(), uid: stat.st_uid, gid: stat.st_gid, mode: stat.st_mode & 0o7777 };
+        let old = NewDirectory {
+            path: MachinePath::new(path),
+            uid: stat.st_uid,
+            gid: stat.st_gid,
+            mode: stat.st_mode & 0o7777,
+        };
         self.plan.replaced_directories.push(old);
         for (name, kind) in access::entries(directory).map_err(AccessError::io("read", path))? {
             let inner = format!("{path}/{}", name.to_string_lossy());
             if kind == FileType::Directory {
                 self.clear(entry, file, &inner, is_forced)?;
-            } else if self.removed.contains(&inner) || self.edited.contains_key(&inner) {
+            } else if self.removed.contains(inner.as_str()) || self.edited.contains_key(inner.as_str()) {
                 continue;
             } else if is_forced {
                 let there = access::state(&inner)?;
@@ -94,7 +98,7 @@ impl<'a> Decision<'a> {
             let is_foreign = !plan.inventory.directories.remove(&old.path);
             plan.inventory.displaced.insert(old.path.clone(), Displaced { directory: old.clone(), is_foreign });
         }
-        let is_own = |path: &String| inventory.displaced.get(path).is_none_or(|displaced| !displaced.is_foreign);
+        let is_own = |path: &MachinePath| inventory.displaced.get(path).is_none_or(|displaced| !displaced.is_foreign);
         plan.inventory.directories.extend(plan.directories.iter().map(|new| new.path.clone()).filter(is_own));
     }
 
@@ -120,7 +124,7 @@ impl<'a> Decision<'a> {
                     true => (permissions.uid, permissions.gid, permissions.directory_mode()),
                     false => (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw(), 0o755),
                 };
-                missing.insert(directory, NewDirectory { path: directory.to_owned(), uid, gid, mode });
+                missing.insert(directory, NewDirectory { path: MachinePath::new(directory), uid, gid, mode });
             }
         }
         Ok(missing.into_values().collect())

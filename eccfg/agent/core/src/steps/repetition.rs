@@ -1,0 +1,53 @@
+//! Ends an update that would repeat a [costly failure](crate::failed_plans).
+//!
+//! A service gets another try when its own plan changes, or that of a service which may have caused its failure: one in
+//! its `after`, or one that reloads the same unit.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{Context, Step};
+use crate::Service;
+use crate::failed_plans::FailedPlan;
+use crate::work::queries::Query;
+
+/// Comes before any prerequisite. Whether another service is affected is not known yet.
+pub(super) fn guard_new(cx: &mut Context<'_>) -> Vec<Step> {
+    let is_new = |service: &&Arc<Service>| {
+        !cx.run.from.runs(&service.name) && !cx.run.transition.to.held.contains_key(&service.name)
+    };
+    cx.run.to.running().filter(is_new).flat_map(|service| guard(cx, service)).collect()
+}
+
+pub(super) fn guard_affected(cx: &mut Context<'_>) -> Vec<Step> {
+    cx.run.affected.iter().flat_map(|service| guard(cx, service)).collect()
+}
+
+fn guard(cx: &Context<'_>, service: &Service) -> Option<Step> {
+    let failed = cx.memory.failed_plans.of(service)?.clone();
+    let may_be_cause = |other: &&Arc<Service>| {
+        other.name == service.name || service.after.contains(&other.name) || service.shares_unit(other)
+    };
+    let causes = cx.run.to.services().iter().filter(may_be_cause).map(|other| other.name.clone()).collect();
+    Some(Step::listing("", |cx| refuse_unless_changed(cx, failed, causes)))
+}
+
+/// Asks about one service after the other whether it has changed since the failure.
+fn refuse_unless_changed(cx: &mut Context<'_>, failed: FailedPlan, mut services: Vec<String>) -> Vec<Step> {
+    let Some(name) = services.pop() else {
+        cx.refuse(failed.refusal);
+        return Vec::new();
+    };
+    let before = failed.revisions.of(&name).clone();
+    let after = cx.run.transition.to.of(&name).clone();
+    // A service that is held cannot bring the correction.
+    if before == after || cx.run.transition.to.held.contains_key(&name) {
+        return refuse_unless_changed(cx, failed, services);
+    }
+    if before.is_empty() {
+        return Vec::new();
+    }
+    vec![Step::of_node(Query::ChangedServices { before, after }).then(move |cx, changed: BTreeSet<String>| {
+        if changed.contains(&name) { Vec::new() } else { refuse_unless_changed(cx, failed, services) }
+    })]
+}
