@@ -4,7 +4,7 @@
 //! of its own and leaves its result in files, because it may upgrade and restart the agent.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -223,7 +223,8 @@ impl Runs {
     fn launch(&self, id: &str) -> Result<(), Failure> {
         let unit = format!("--unit=eccluster-maintenance-{id}");
         let has_units = os::has_systemd() && nix::unistd::geteuid().is_root();
-        let clean_up = format!("--property=ExecStopPost=/bin/sh -c 'rm {FIREWALL_DROP_IN} && systemctl daemon-reload'");
+        let remove_drop_in = format!("rm {FIREWALL_DROP_IN} && systemctl daemon-reload");
+        let clean_up = format!("--property=ExecStopPost=/bin/sh -c '{remove_drop_in}'");
         let mut starter = vec!["setsid", "--fork"];
         if has_units {
             // After an upgrade of a library, needrestart restarts every unit that uses it. This unit must be spared.
@@ -238,6 +239,10 @@ impl Runs {
             command.env_remove(private);
         }
         let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        if starter.contains(&clean_up.as_str()) && !status.as_ref().is_ok_and(ExitStatus::success) {
+            // No unit is going to remove it, and with it a start of nftables would load no rules.
+            run_program(&["sh", "-c", &remove_drop_in]).map_err(|error| Failure::of(&error))?;
+        }
         let is_started = status.map_err(|error| Failure::of(&error))?.success();
         let deadline = Instant::now() + START_TIMEOUT;
         while self.read("pid").is_empty() {

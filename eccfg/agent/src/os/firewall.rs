@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
 use cluster_daemon::os::files;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
@@ -87,13 +88,22 @@ impl FormerRules {
     }
 
     fn read(&self) -> Saved {
-        std::fs::read(&self.0).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+        read_record(&self.0)
     }
 
     fn write(&self, saved: &Saved) -> Result<(), Obstacle> {
-        let text = serde_json::to_vec(saved).expect("its maps have strings as keys");
-        files::write_atomic(&self.0, &text, 0o600).map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
+        write_record(&self.0, saved)
     }
+}
+
+/// A record that is missing or damaged is empty.
+pub(super) fn read_record<T: DeserializeOwned + Default>(path: &Path) -> T {
+    serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default()
+}
+
+pub(super) fn write_record(path: &Path, record: &impl Serialize) -> Result<(), Obstacle> {
+    let text = serde_json::to_vec(record).expect("its maps have strings as keys");
+    files::write_atomic(path, &text, 0o600).map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
 }
 
 fn names() -> Result<Vec<String>, Obstacle> {

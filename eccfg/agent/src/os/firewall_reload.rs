@@ -8,12 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
-use super::firewall::{FormerRules, OWN_PREFIX};
+use super::firewall::{FormerRules, OWN_PREFIX, read_record, write_record};
 use crate::recipe_steps::{Rules, run_program, run_with_input};
 
 /// In the data directory: [`FirewallReload::declared`].
@@ -129,13 +127,11 @@ impl FirewallReload {
 }
 
 fn read(data: &Path) -> BTreeMap<String, Origin> {
-    serde_json::from_slice(&std::fs::read(data.join(RECORD)).unwrap_or_default()).unwrap_or_default()
+    read_record(&data.join(RECORD))
 }
 
 fn store(data: &Path, declared: &BTreeMap<String, Origin>) -> Result<(), Obstacle> {
-    let text = serde_json::to_vec(declared).expect("its keys are strings");
-    files::write_atomic(&data.join(RECORD), &text, 0o600)
-        .map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
+    write_record(&data.join(RECORD), declared)
 }
 
 /// The kernel's tables and chains, without their rules.

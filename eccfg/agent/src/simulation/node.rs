@@ -280,18 +280,8 @@ impl Servers for Connection<'_> {
     async fn reverts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<Revert>, UpdateError> {
         let mut reverts =
             self.leader.ok_or_else(|| lost(repo))?.reverts(&repo.parse().unwrap(), (after, upto)).unwrap();
-        match self.broken {
-            Some(Promise::Revert) => reverts.clear(),
-            // Each commit seems to be a revert to the time before the first files.
-            Some(Promise::History) => {
-                reverts.clear();
-                for revision in after + 1..=upto {
-                    let commit = self.commit(repo, revision).await?;
-                    let replaced = self.commit(repo, revision - 1).await?;
-                    reverts.push(Revert { revision, after: 0, commit, replaced });
-                }
-            }
-            _ => {}
+        if self.broken == Some(Promise::Revert) {
+            reverts.clear();
         }
         Ok(reverts)
     }

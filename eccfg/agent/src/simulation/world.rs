@@ -568,6 +568,11 @@ impl World {
         if let Some(values) = values.filter(|values| values.exists()) {
             std::fs::write(values.join("pw@left-behind"), "").unwrap();
         }
+        // The agent finds the removal in its own copy of the history, so no answer of a server can mislead it.
+        let misspells = tree(&self.leader, 0, self.head(0)).values().any(|text| text.contains(TYPO));
+        if self.broken == Some(Promise::History) && misspells {
+            std::fs::remove_file(self.nodes[index].path("a/base")).unwrap();
+        }
         assert!(attempted.is_ok() || !self.nodes[index].is_connected, "{attempted:?}\n{}", self.story.join("\n"));
         self.report(index)?;
         let node = &self.nodes[index];

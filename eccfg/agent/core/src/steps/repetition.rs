@@ -26,7 +26,9 @@ pub(super) fn guard_affected(cx: &mut Context<'_>) -> Vec<Step> {
 fn guard(cx: &Context<'_>, service: &Service) -> Option<Step> {
     let failed = cx.memory.failed_plans.of(service)?.clone();
     let may_be_cause = |other: &&Arc<Service>| {
-        other.name == service.name || service.after.contains(&other.name) || service.shares_unit(other)
+        let is_related = service.after.contains(&other.name) || service.shares_unit(other);
+        // One that is held cannot bring the correction.
+        other.name == service.name || (is_related && !cx.run.transition.to.held.contains_key(&other.name))
     };
     let causes = cx.run.to.services().iter().filter(may_be_cause).map(|other| other.name.clone()).collect();
     Some(Step::listing("", |cx| refuse_unless_changed(cx, failed, causes)))
@@ -40,11 +42,10 @@ fn refuse_unless_changed(cx: &mut Context<'_>, failed: FailedPlan, mut services:
     };
     let before = failed.revisions.of(&name).clone();
     let after = cx.run.transition.to.of(&name).clone();
-    // A service that is held cannot bring the correction.
-    if before == after || cx.run.transition.to.held.contains_key(&name) {
+    if before == after {
         return refuse_unless_changed(cx, failed, services);
     }
-    if before.is_empty() {
+    if before.is_empty() || after.is_empty() {
         return Vec::new();
     }
     vec![Step::of_node(Query::ChangedServices { before, after }).then(move |cx, changed: BTreeSet<String>| {
