@@ -179,7 +179,7 @@ idle_or_failed_service_touches_nothing() {
   # The service has never had a file here, so its retirement leaves the machine's unit alone.
   file services.toml "$(declaration time clock "on_removal = 'retire'")"
   commit
-  file services.toml ''
+  rm ~/conf/default/services.toml
   commit
   state clock | has '<active enabled>'
 

@@ -42,7 +42,8 @@ killed_agent_rolls_back_only_the_failed_service() {
     wait $! || :
     agent a
     eccfg wait "$(revision)"
-    cat a/{mail,web}/conf | xargs | has "$point one"
+    # A start of the agent gives web another try.
+    eventually "cat a/{mail,web}/conf | xargs | has '$point one'"
     echo "<$(grep mail a/steps)>" | has "<mail=$point>"
     : > a/steps
   done
