@@ -215,6 +215,14 @@ services_of_one_unit_fail_together() {
   undo
   eccfg wait
   cat /etc/{base,site}/conf | xargs | has 'two one'
+
+  # The correction may also be the removal of the other service.
+  file base/conf three
+  file site/conf BAD
+  fails commit
+  file services.toml "$(declaration base web "$verify")"
+  commit
+  has three < /etc/base/conf
 }
 
 reload_of_a_killed_agent_costs_no_time() {

@@ -140,8 +140,29 @@ directory_of_the_machine_gets_its_mode_back() {
   revert "$(revision)"
   stat -c %a a/html | has 755
 
-  # The service may have put private data there.
+  # The former files are verified with the former mode, also if the directory was declared before.
+  local plain="$(logging extra | grep -v ^verify)\nverify = ['sh', '-c', 'stat -c %a $D/a/html | grep 755']\ntimeout = '2s'"
+  put default/services.toml "$plain\ndirectories = [{ path = '$D/a/html' }]"
   put default/extra/conf one --wait
+  fails put default/services.toml "$plain\ndirectories = [{ path = '$D/a/html', mode = '0700' }]" --wait > verdict 2>&1
+  has 'the revision before is back' < verdict
+  fails grep 'is back, and' verdict
+  stat -c %a a/html | has 755
+
+  # The service may have put private data there.
+  put default/services.toml "$table" --wait
   put default/services.toml "$(logging extra)" --wait
   stat -c %a a/html | has 700
+}
+
+first_rule_for_an_absent_file_is_reverted() {
+  three_services
+  mkdir a/extra
+  echo own > a/extra/conf
+  put default/services.toml "$(logging extra)"
+  put default/extra/.files.toml '[conf]\nabsent = true' --wait
+  test ! -e a/extra/conf
+  reloaded a extra=
+  revert "$(revision)"
+  has own < a/extra/conf
 }

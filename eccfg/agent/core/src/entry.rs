@@ -20,6 +20,9 @@ pub struct Entry {
     pub(crate) partial: Option<Plans>,
     /// Those that it affects or removes.
     pub(crate) services: Vec<String>,
+    /// Those of them that it stops.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) stopped: Vec<String>,
     /// Those of them that were not failing before.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) worked: Vec<String>,

@@ -14,6 +14,8 @@ pub(crate) struct FailedPlans(BTreeMap<String, FailedPlan>);
 #[derive(Clone, Debug)]
 pub(crate) struct FailedPlan {
     service: Arc<Service>,
+    /// The services that have reloaded one of its units. The correction may remove them.
+    pub(crate) partners: Vec<String>,
     /// What the node tried when the service failed.
     pub(crate) revisions: NodeRevisions,
     pub(crate) refusal: Refusal,
@@ -23,8 +25,13 @@ impl FailedPlans {
     /// Records the failure of a service's command at these revisions, which give `plan`.
     pub(crate) fn remember(&mut self, refusal: &Refusal, plan: &Plan, revisions: &NodeRevisions) {
         let Some(service) = refusal.failure.failed_command().and_then(|step| plan.get(&step.service)) else { return };
-        let failed =
-            FailedPlan { service: Arc::clone(service), revisions: revisions.clone(), refusal: refusal.clone() };
+        let partners = plan.services().iter().filter(|other| other.shares_unit(service));
+        let failed = FailedPlan {
+            service: Arc::clone(service),
+            partners: partners.map(|other| other.name.clone()).collect(),
+            revisions: revisions.clone(),
+            refusal: refusal.clone(),
+        };
         self.0.insert(service.name.clone(), failed);
     }
 

@@ -55,9 +55,9 @@ pub struct Footprint {
     pub(crate) displaced: BTreeMap<String, Displaced>,
     /// By service: those that the agent has added.
     pub(crate) memberships: BTreeMap<String, BTreeSet<Membership>>,
-    /// The directories that the machine had before a service declared them.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) directories: BTreeMap<MachinePath, TakenDirectory>,
+    /// The declarations that have found their directories on the machine, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) directories: Vec<TakenDirectory>,
     /// The units of forgotten services that had files with secrets.
     pub(crate) abandoned: BTreeMap<String, Vec<String>>,
 }
@@ -77,6 +77,8 @@ pub struct Installation {
     pub enabled: BTreeSet<String>,
     /// By package.
     pub versions: BTreeMap<String, String>,
+    #[serde(default)]
+    pub boot_id: String,
 }
 
 /// The packages that have given way to a service, and those that have come instead.
@@ -105,6 +107,10 @@ pub(crate) struct Membership {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TakenDirectory {
     pub(crate) service: String,
+    pub(crate) path: MachinePath,
+    /// As declared, like `mode`.
+    pub(crate) owner: Option<String>,
+    pub(crate) mode: Option<u32>,
     pub(crate) former: Permissions,
     /// Its declaration was accepted, and nothing has begun to take that back.
     pub(crate) is_settled: bool,

@@ -56,9 +56,9 @@ impl WayBack {
         self.entries.iter().filter_map(Entry::deadline).min()
     }
 
-    /// Whether the node may have to take a change of this service back while it is cut off.
-    pub(crate) fn is_unconfirmed(&self, service: &str) -> bool {
-        let names_it = |entry: &Entry| entry.services.iter().any(|name| name == service);
+    /// Whether the node may have to start this service again while it is cut off.
+    pub(crate) fn may_restart(&self, service: &str) -> bool {
+        let names_it = |entry: &Entry| entry.stopped.iter().any(|name| name == service);
         self.entries.iter().any(|entry| !entry.unconfirmed.is_empty() && names_it(entry))
     }
 
@@ -100,6 +100,7 @@ impl WayBack {
             to: to.revisions.clone(),
             partial: (!is_whole).then(|| Plans { before: from.clone(), after: to.clone() }),
             services: Vec::new(),
+            stopped: Vec::new(),
             worked: Vec::new(),
             dependants: BTreeMap::new(),
             verified: None,

@@ -21,7 +21,8 @@ pub(super) async fn perform(work: PackageWork, timeout: Duration) -> Result<Even
         PackageWork::Snapshot(service) => {
             let versions = || packages::manager().database().versions;
             return os::perform(move || {
-                Ok(Installation { service, enabled: enabled::units(), versions: versions() }.into())
+                Ok(Installation { service, enabled: enabled::units(), versions: versions(), ..Installation::default() }
+                    .into())
             })
             .await;
         }

@@ -37,7 +37,9 @@ impl Effects {
                 Event::Names(self.changed_services(&before, &after).await?.into_keys().collect())
             }
             Query::Continues { from, to } => Event::Answer(self.tree.continues(&from, &to)),
-            Query::Removal { service, at, commits } => self.find_removal(service, at, commits, servers).await?.into(),
+            Query::Removal { service, at, commits, counts_absent } => {
+                self.find_removal(service, counts_absent, at, commits, servers).await?.into()
+            }
             Query::Clearance(repos) => {
                 let request = ClearanceRequest { repos, systems: system::names() };
                 servers.clearance(&self.tree.node, &request).await.map_err(UpdateError::Server)?.into()

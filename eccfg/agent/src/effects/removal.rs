@@ -24,6 +24,8 @@ struct Search {
     tree: Tree,
     spec: NodeSpec,
     service: String,
+    /// A rule that a file must be absent counts as a file.
+    counts_absent: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,11 +48,12 @@ impl Effects {
     pub(super) async fn find_removal(
         &self,
         service: String,
+        counts_absent: bool,
         at: Heads,
         commits: u64,
         servers: &impl Servers,
     ) -> Result<Removal, UpdaterError> {
-        let search = Search { tree: self.tree.clone(), spec: self.spec(), service };
+        let search = Search { tree: self.tree.clone(), spec: self.spec(), service, counts_absent };
         if search.has_files(&at).await? {
             return Ok(Removal::HasFiles);
         }
@@ -144,7 +147,8 @@ impl Search {
             let plan = planner.plan_only(&self.spec, &[]);
             let own = plan.services.iter().find(|one| one.service.name() == self.service && !one.service.is_sources());
             let Some(own) = own else { return Ok(Presence::Undeclared) };
-            Ok(if own.any_file()?.is_some() { Presence::HasFiles } else { Presence::Empty })
+            let file = if self.counts_absent { own.any_name()? } else { own.any_file()? };
+            Ok(if file.is_some() { Presence::HasFiles } else { Presence::Empty })
         });
         match found {
             Ok(presence) => Ok(presence),

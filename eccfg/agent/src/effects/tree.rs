@@ -18,7 +18,7 @@ use eccfg_base::update;
 /// for; the update is tried again.
 const GIT_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// CommandRunner maintenance of the working copy.
+/// Running maintenance of the working copy.
 type Maintenance = JoinHandle<Result<Settled, WorktreeError>>;
 
 /// The working copy of this node. Cheap to clone.

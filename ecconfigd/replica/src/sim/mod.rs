@@ -15,7 +15,7 @@
 //!
 //!     ECCLUSTER_CHAOS_SECONDS=3600 ECCLUSTER_CHAOS_SEED=7 tests/run --system --timeout 4000 cluster::chaos
 //!
-//! The system tier runs 500 seeds, and the release tier 2,500 more and the mutants. More seeds; one seed with its trace;
+//! The release tier runs 3,000 seeds and the mutants. More seeds; one seed with its trace;
 //! the same with a mutant:
 //!
 //!     ECC_SIM_SEEDS=100000 ECC_SIM_START=100000 cargo test -p ecconfigd-replica --lib sim::tests::seeds_ -- --ignored --nocapture

@@ -243,7 +243,7 @@ impl Machine {
             }
             PackageWork::Snapshot(service) => {
                 let versions = self.packages.iter().map(|name| (name.clone(), String::new())).collect();
-                return Installation { service, enabled: self.enabled(), versions }.into();
+                return Installation { service, enabled: self.enabled(), versions, ..Installation::default() }.into();
             }
             PackageWork::Simulate(order) => {
                 let packages = &order.removable & &self.packages;

@@ -51,7 +51,7 @@ impl World {
             require(machine.packages.contains("d") && !old.is_running && !old.is_enabled, Promise::Plan, how)
         } else {
             let is_back = machine.packages.contains("old") && old.is_running && old.is_enabled;
-            require(is_back || ledger.way_back.is_unconfirmed("d"), Promise::Revert, how)
+            require(is_back || ledger.way_back.may_restart("d"), Promise::Revert, how)
         }
     }
 

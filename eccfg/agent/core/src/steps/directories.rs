@@ -3,9 +3,11 @@
 //! Invariant: a directory of the machine gets its owner and mode back if the commit that declares it does not stay. After
 //! any other commit it stays as it is, because the service's data may need that protection.
 
+use std::sync::Arc;
+
 use cluster_documents::schema::prerequisites::Directory;
 
-use super::{Context, Step, prerequisites};
+use super::{Context, Run, Step, prerequisites};
 use crate::footprint::TakenDirectory;
 use crate::transition::Course;
 use crate::work::prerequisites::AccountWork;
@@ -16,65 +18,85 @@ const VOLATILE: [&str; 2] = ["/run/", "/dev/shm/"];
 
 /// A service without files does not start, so it gets no directory yet.
 pub(super) fn provide(cx: &mut Context<'_>) -> Vec<Step> {
-    reopen(cx);
-    let mut steps = Vec::new();
+    let mut steps = reset_undone(cx);
     for service in prerequisites::due(cx).iter().filter(|service| !service.is_idle) {
-        let new = service.prerequisites.directories.iter().filter(|one| !is_declared(&cx.run.from, &one.path));
-        steps.extend(new.map(|directory| note_former(&service.name, MachinePath::new(&directory.path))));
+        let is_new = |directory: &&Directory| declared(&cx.run.from).all(|known| known != *directory);
+        let new = service.prerequisites.directories.iter().filter(is_new);
+        steps.extend(new.map(|directory| note_former(&service.name, directory.clone())));
         steps.extend(directories_of(service));
     }
     steps
 }
 
-fn note_former(service: &str, path: MachinePath) -> Step {
-    let name = service.to_owned();
-    Step::of(service, AccountWork::ReadPermissions(path.clone())).found(|cx, former: Option<Permissions>| {
-        if let Some(former) = former {
-            let taken = TakenDirectory { service: name, former, is_settled: false };
-            cx.ledger.footprint.directories.entry(path).or_insert(taken);
+fn note_former(service: &str, directory: Directory) -> Step {
+    let path = MachinePath::new(&directory.path);
+    let step = Step::of(service, AccountWork::ReadPermissions(path.clone()));
+    let service = service.to_owned();
+    step.found(move |cx, former: Option<Permissions>| {
+        let taken = &mut cx.ledger.footprint.directories;
+        // An interrupted try has changed the directory already.
+        if let Some(former) = former.filter(|_| !taken.iter().any(|known| is_of(known, &directory))) {
+            let mode = directory.mode.map(|mode| mode.0);
+            taken.push(TakenDirectory { service, path, owner: directory.owner, mode, former, is_settled: false });
         }
     })
 }
 
-/// Notes that the list takes commits of some services back, and so perhaps the declaration of a directory.
-fn reopen(cx: &mut Context<'_>) {
-    let transition = &cx.run.transition;
-    for taken in cx.ledger.footprint.directories.values_mut() {
-        let has_returned = transition.course == Course::Return && transition.services.contains(&taken.service);
-        taken.is_settled &= !has_returned && !transition.reverted.services.contains_key(&taken.service);
-    }
-}
-
 /// A way back needs the former owners and modes, and a reboot empties `/run`. Nothing may keep either from going on.
 pub(crate) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
-    reopen(cx);
     let log = |_: &mut Context<'_>, event| {
         if let Event::Obstacle(error) = event {
             tracing::warn!(%error, "a directory is not as declared");
         }
     };
-    cx.run.to.running().filter_map(|service| directories_of(service)).map(|step| step.on_any_answer(log)).collect()
+    let mut steps = reset_undone(cx);
+    steps.extend(cx.run.to.running().filter_map(|service| directories_of(service)));
+    steps.into_iter().map(|step| step.on_any_answer(log)).collect()
 }
 
-/// Ends the agent's claim on the directories that the accepted plan does not declare.
-pub(super) fn give_back(cx: &mut Context<'_>) -> Vec<Step> {
-    let plan = &cx.run.to;
-    let directories = &mut cx.ledger.footprint.directories;
-    directories.retain(|path, taken| !taken.is_settled || is_declared(plan, path));
+/// Returns the steps that undo the declarations which have failed, or which the list takes back.
+fn reset_undone(cx: &mut Context<'_>) -> Vec<Step> {
+    let Run { transition, from, to, .. } = &*cx.run;
     let mut steps = Vec::new();
-    for (path, taken) in directories {
-        taken.is_settled = is_declared(plan, path);
+    for taken in cx.ledger.footprint.directories.iter_mut().rev().filter(|taken| !is_in(taken, to)) {
+        // A later commit may have removed the service, which keeps its directories.
+        let revert = transition.reverted.services.get(&taken.service);
+        let is_reverted = revert.is_some_and(|revert| revert.withdraws || to.get(&taken.service).is_some());
+        if is_in(taken, from) && (is_reverted || transition.course == Course::Return) {
+            taken.is_settled = false;
+        }
         if !taken.is_settled {
-            let path = path.clone();
-            let step = Step::of_node(AccountWork::SetPermissions(path.clone(), taken.former));
-            steps.push(step.after(move |cx| cx.ledger.footprint.directories.retain(|other, _| *other != path)));
+            steps.push(Step::of_node(AccountWork::SetPermissions(taken.path.clone(), taken.former)));
         }
     }
     steps
 }
 
-fn is_declared(plan: &Plan, path: &str) -> bool {
-    plan.running().flat_map(|service| &service.prerequisites.directories).any(|directory| directory.path == path)
+/// Forgets what no revert of the accepted plan can undo. After a refusal or a crash, no list may have undone it yet.
+pub(super) fn settle(cx: &mut Context<'_>) -> Vec<Step> {
+    let is_undone = |taken: &TakenDirectory| !taken.is_settled && !is_in(taken, &cx.run.to);
+    let mut steps = if cx.ledger.footprint.directories.iter().any(is_undone) { restore(cx) } else { Vec::new() };
+    let plan = Arc::clone(&cx.run.to);
+    steps.push(Step::recording("", move |footprint| {
+        footprint.directories.retain_mut(|taken| {
+            taken.is_settled |= is_in(taken, &plan);
+            taken.is_settled && declared(&plan).any(|directory| directory.path == taken.path.as_str())
+        });
+    }));
+    steps
+}
+
+fn declared(plan: &Plan) -> impl Iterator<Item = &Directory> {
+    plan.running().flat_map(|service| &service.prerequisites.directories)
+}
+
+fn is_in(taken: &TakenDirectory, plan: &Plan) -> bool {
+    declared(plan).any(|directory| is_of(taken, directory))
+}
+
+fn is_of(taken: &TakenDirectory, directory: &Directory) -> bool {
+    let mode = directory.mode.map(|mode| mode.0);
+    directory.path == taken.path.as_str() && directory.owner == taken.owner && mode == taken.mode
 }
 
 fn directories_of(service: &Service) -> Option<Step> {

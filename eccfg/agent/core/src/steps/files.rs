@@ -155,6 +155,7 @@ fn record_beginning(cx: &mut Context<'_>) {
 fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     let Run { affected, difference, compared, .. } = &*cx.run;
     entry.services = affected.iter().map(|service| service.name.clone()).collect();
+    entry.stopped = difference.stopping.iter().cloned().collect();
     entry.worked = entry.services.iter().filter(|name| cx.seen.working.contains(*name)).cloned().collect();
     // Each service is listed after those that it names.
     for service in difference.plan.services().iter().filter(|service| !entry.services.contains(&service.name)) {

@@ -73,8 +73,10 @@ fn begin(cx: &mut Context<'_>, answer: &NodeChanges, earlier: &BTreeSet<String>,
         if earlier.iter().all(|name| cx.run.from.get(name).is_some()) {
             others.extend(cx.run.from.managed().cloned());
         }
-        // The working copy moves only if an earlier service reads it. All its readers move with it.
-        let moves_tree = others.iter().any(|other| earlier.contains(&other.name) && !other.paths.is_empty());
+        // The working copy waits, unless an earlier service reads it or an operator has moved it. Its readers follow it.
+        let is_moved = cx.seen.tree == cx.run.transition.to.revisions;
+        let moves_tree =
+            is_moved || others.iter().any(|other| earlier.contains(&other.name) && !other.paths.is_empty());
         others.retain(|other| !earlier.contains(&other.name) && (other.paths.is_empty() || !moves_tree));
         waiting.extend((!moves_tree).then(|| WORKING_COPY.to_owned()));
         waiting.extend(others.iter().map(|other| other.name.clone()));

@@ -39,15 +39,17 @@ fn guard(service: String) -> Step {
         let is_reverted = is_lower || !transition.reverted.forked.is_empty();
         let lacked =
             target.iter().map(|(repo, head)| head.revision.saturating_sub(revision_in(runs, repo))).sum::<u64>();
-        trace(service, target, lacked + SEARCHED_COMMITS, is_reverted)
+        trace(cx, service, target, lacked + SEARCHED_COMMITS, is_reverted)
     })
 }
 
 /// Asks why a service has no file at some revisions. `is_reverted`: a revert has led back to them.
-fn trace(service: String, at: Heads, commits: u64, is_reverted: bool) -> Vec<Step> {
-    let query = Query::Removal { service: service.clone(), at, commits };
+fn trace(cx: &Context<'_>, service: String, at: Heads, commits: u64, is_reverted: bool) -> Vec<Step> {
+    // A service that becomes idle also loses its rules for absent files.
+    let counts_absent = cx.run.to.get(&service).is_some_and(|new| new.is_idle);
+    let query = Query::Removal { service: service.clone(), at, commits, counts_absent };
     vec![Step::of_node(query).then(move |cx, removal| match removal {
-        Removal::Revert(earlier) => trace(service, earlier, SEARCHED_COMMITS, true),
+        Removal::Revert(earlier) => trace(cx, service, earlier, SEARCHED_COMMITS, true),
         Removal::Nothing | Removal::WithService if is_reverted => allow(cx, service),
         Removal::WithService if retires(cx, &service) => allow(cx, service),
         _ => refuse(cx, &service, is_reverted),

@@ -12,7 +12,7 @@
 //! | ran `reload` or a set-up command | `loading::load` with the former plan |
 //! | wrote a source | `sources::place` with the former plan |
 //! | added a user to a group | `prerequisites::end_memberships` |
-//! | changed the owner or mode of a directory | `directories::give_back` |
+//! | changed the owner or mode of a directory | `directories::restore` |
 //! | removed a package, stopped a unit of the machine | `replaced::restore` |
 //! | installed a package, made a user or a directory | nothing: no data is deleted |
 //!
@@ -173,7 +173,7 @@ pub(crate) const CLEAN_UP: &[Phase] = &[
     upkeep::begin_clean_up,
     sources::place,
     prerequisites::end_memberships,
-    directories::give_back,
+    directories::settle,
     replaced::restore,
     upkeep::end_clean_up,
 ];

@@ -13,24 +13,25 @@ use crate::plan::is_same_unit;
 use crate::transition::Course;
 use crate::work::prerequisites::{Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals};
 use crate::work::units::{UnitWork, Verb};
-use crate::{Event, Installation, Service};
+use crate::{Event, Footprint, Installation, Service};
 
 /// Ends an installation that a crash has interrupted.
 pub(super) fn complete(cx: &mut Context<'_>) -> Vec<Step> {
     let begun = cx.ledger.footprint.installation.as_ref().filter(|_| cx.memory.settings.is_managed);
     let Some(before) = begun.cloned() else { return Vec::new() };
     let service = before.service.clone();
-    let compare = Step::of(&service, PackageWork::Compare { before: before.clone(), units: Vec::new() });
-    vec![
-        Step::of(&service, PackageWork::Complete),
-        compare.then(move |_, brought: Brought| stop_booted(&before, brought)),
-        Step::listing(&service, end_installation),
-    ]
+    let mut steps = vec![Step::of(&service, PackageWork::Complete)];
+    if before.boot_id != cx.memory.settings.boot_id {
+        let compare = Step::of(&service, PackageWork::Compare { before: before.clone(), units: Vec::new() });
+        steps.push(compare.then(move |cx, brought: Brought| stop_booted(&cx.ledger.footprint, &before, &brought)));
+    }
+    steps.push(Step::listing(&service, end_installation));
+    steps
 }
 
 /// A reboot starts the units that new packages have enabled, with the packages' own configuration.
-fn stop_booted(before: &Installation, brought: Brought) -> Vec<Step> {
-    let new = brought.units.into_iter().filter(|(_, package)| !before.versions.contains_key(package));
+fn stop_booted(footprint: &Footprint, before: &Installation, brought: &Brought) -> Vec<Step> {
+    let new = new_units(footprint, brought).into_iter().filter(|(_, package)| !before.versions.contains_key(package));
     new.map(|(unit, _)| Step::of(&before.service, UnitWork::Change(Verb::Stop, unit))).collect()
 }
 
@@ -99,7 +100,10 @@ fn after_simulation(cx: &mut Context<'_>, service: &Service, order: Order, remov
 pub(super) fn installation(service: &str, step: Step) -> Vec<Step> {
     let snapshot = Step::of(service, PackageWork::Snapshot(service.to_owned()));
     vec![
-        snapshot.found(|cx, before: Installation| cx.ledger.footprint.installation = Some(before)),
+        snapshot.found(|cx, before: Installation| {
+            let boot_id = cx.memory.settings.boot_id.clone();
+            cx.ledger.footprint.installation = Some(Installation { boot_id, ..before });
+        }),
         step,
         Step::listing(service, end_installation),
     ]
@@ -156,10 +160,7 @@ fn record_end(cx: &mut Context<'_>, before: &Installation, brought: Brought) {
 fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought) -> Vec<Step> {
     let plan = Arc::clone(&cx.run.to);
     let footprint = &mut cx.ledger.footprint;
-    let is_operators =
-        |unit: &str| footprint.units.iter().any(|(name, own)| own.is_settled && is_same_unit(name, unit));
-    let mut new = brought.units.clone();
-    new.retain(|unit, _| !footprint.displaced.contains_key(unit) && !is_operators(unit));
+    let new = new_units(footprint, brought);
 
     let named = plan.packages();
     let is_declared = |unit: &str| plan.managed().flat_map(|one| &one.units).any(|name| is_same_unit(name, unit));
@@ -195,6 +196,15 @@ fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought) -> Vec<Ste
         }
     }
     steps
+}
+
+/// Returns the units that an installation has enabled and that the machine did not have, each with its package.
+fn new_units(footprint: &Footprint, brought: &Brought) -> BTreeMap<String, String> {
+    let is_operators =
+        |unit: &str| footprint.units.iter().any(|(name, own)| own.is_settled && is_same_unit(name, unit));
+    let mut new = brought.units.clone();
+    new.retain(|unit, _| !footprint.displaced.contains_key(unit) && !is_operators(unit));
+    new
 }
 
 /// Returns those of `candidates` that some units need, also through further candidates.

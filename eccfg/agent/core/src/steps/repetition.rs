@@ -25,12 +25,10 @@ pub(super) fn guard_affected(cx: &mut Context<'_>) -> Vec<Step> {
 
 fn guard(cx: &Context<'_>, service: &Service) -> Option<Step> {
     let failed = cx.memory.failed_plans.of(service)?.clone();
-    let may_be_cause = |other: &&Arc<Service>| {
-        let is_related = service.after.contains(&other.name) || service.shares_unit(other);
-        // One that is held cannot bring the correction.
-        other.name == service.name || (is_related && !cx.run.transition.to.held.contains_key(&other.name))
-    };
-    let causes = cx.run.to.services().iter().filter(may_be_cause).map(|other| other.name.clone()).collect();
+    let mut causes = [service.after.as_slice(), &failed.partners].concat();
+    // A service that is held cannot bring the correction.
+    causes.retain(|name| *name != service.name && !cx.run.transition.to.held.contains_key(name));
+    causes.push(service.name.clone());
     Some(Step::listing("", |cx| refuse_unless_changed(cx, failed, causes)))
 }
 

@@ -104,7 +104,7 @@ pub(super) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
         // The next try would replace them again.
         let is_retried = cx.memory.retry_pause.is_some() && !has_stopped;
         let needs_packages = footprint.replacements.contains_key(&service);
-        if is_owed(footprint, &service, &plan) && needs_packages && cx.ledger.way_back.is_unconfirmed(&service) {
+        if is_owed(footprint, &service, &plan) && needs_packages && cx.ledger.way_back.may_restart(&service) {
             // They would remove the service's own package, and a node that is cut off cannot install that again.
             cx.run.problems.push(format!("the removal of {service} is not confirmed"));
         } else if is_owed(footprint, &service, &plan) && !is_retried {

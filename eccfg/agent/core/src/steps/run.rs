@@ -47,7 +47,7 @@ pub(crate) struct Memory {
     /// The accepted plan.
     pub(crate) plan: Arc<Plan>,
     pub(crate) failed_plans: FailedPlans,
-    /// When each service last got new files. The first change of a burst is applied at once, and the others together.
+    /// When each service last got new files, or was started with them. The first change of a burst is applied at once, and the others together.
     pub(crate) switched: BTreeMap<String, Instant>,
     /// The services for which packages were installed, and that have not loaded since.
     pub(crate) got_packages: BTreeSet<String>,

@@ -141,8 +141,10 @@ pub(super) fn enable(cx: &mut Context<'_>) -> Vec<Step> {
         }
         footprint.units.insert(name, unit);
     }
-    let new: Vec<String> =
+    let mut new: Vec<String> =
         footprint.units.iter().filter(|(_, unit)| !unit.is_settled).map(|(name, _)| name.clone()).collect();
+    // A socket cannot start after its service.
+    new.sort_by_key(|name| !name.ends_with(".socket"));
     if new.is_empty() {
         return Vec::new();
     }
@@ -165,7 +167,11 @@ fn enable_unit(cx: &mut Context<'_>, unit: UnitState) -> Vec<Step> {
     let mut steps = Vec::new();
     // An earlier agent has started it, and the machine may have rebooted before the unit was enabled.
     if !unit.is_running && !claimed.was_running && !cx.memory.switched.contains_key(&claimed.service) {
-        steps.push(Step::of(&claimed.service, UnitWork::Change(Verb::Start, unit.name.clone())));
+        let service = claimed.service.clone();
+        let start = Step::of(&service, UnitWork::Change(Verb::Start, unit.name.clone()));
+        steps.push(start.after(|cx| {
+            cx.memory.switched.insert(service, cx.seen.now.instant);
+        }));
     }
     let enable = Step::of(&claimed.service, UnitWork::Change(Verb::Enable, unit.name.clone()));
     steps.push(enable.found(|cx, is_done: bool| {

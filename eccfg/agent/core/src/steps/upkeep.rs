@@ -53,7 +53,8 @@ fn expected(cx: &Context<'_>) -> Expected {
     for units in abandoned.values_mut() {
         units.retain(|unit| !footprint.needs_unit(unit, plan));
     }
-    let owed = footprint.replacements.iter().filter(|(service, _)| replaced::is_owed(footprint, service, plan));
+    let is_owed = |service| replaced::is_owed(footprint, service, plan) && !cx.ledger.way_back.may_restart(service);
+    let owed = footprint.replacements.iter().filter(|(service, _)| is_owed(service));
     let packages = plan.running().flat_map(|service| &service.packages);
     Expected {
         is_managed: true,

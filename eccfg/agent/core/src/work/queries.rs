@@ -19,7 +19,7 @@ pub enum Query {
     /// Answer: whether `to` has the commits of `from` in its history.
     Continues { from: Heads, to: Heads },
     /// Looks for the commit since which a service has had no file, among so many commits before `at`. Answer: [`Removal`].
-    Removal { service: String, at: Heads, commits: u64 },
+    Removal { service: String, at: Heads, commits: u64, counts_absent: bool },
     /// Answer: the servers' [`Clearance`](cluster_api::managed::Clearance) of these revisions.
     Clearance(Heads),
     /// Sends the node's first facts. Answer: whether the servers have made a revision of them.
