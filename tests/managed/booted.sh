@@ -216,9 +216,16 @@ services_of_one_unit_fail_together() {
   eccfg wait
   cat /etc/{base,site}/conf | xargs | has 'two one'
 
+  # A service that has failed alone is not loaded again for a commit of the other one.
+  file site/conf BAD
+  fails commit
+  file base/conf good
+  commit
+  cat /etc/{base,site}/conf | xargs | has 'good one'
+
   # The correction may also be the removal of the other service.
   file base/conf three
-  file site/conf BAD
+  file site/conf 'BAD again'
   fails commit
   file services.toml "$(declaration base web "$verify")"
   commit

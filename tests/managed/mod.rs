@@ -63,6 +63,8 @@ stories! {
     service_without_a_file_on_the_node_is_idle,
     returning_node_keeps_a_last_file,
     #[ignore = "system tier"]
+    renamed_service_loads_once,
+    #[ignore = "system tier"]
     first_rule_for_an_absent_file_is_reverted,
     #[ignore = "system tier"]
     directory_of_the_machine_gets_its_mode_back,

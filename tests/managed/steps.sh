@@ -166,3 +166,9 @@ first_rule_for_an_absent_file_is_reverted() {
   revert "$(revision)"
   has own < a/extra/conf
 }
+
+renamed_service_loads_once() {
+  three_services "on_removal = 'retire'"
+  put a/services.toml "$(logging app)\n$(logging mail)\n$(logging web | sed 's/service.web/service.www/')" --wait
+  reloaded a web=one
+}

@@ -424,7 +424,9 @@ impl Agent {
     fn fail_in_hold(&mut self, entry: Entry, target: Target, mut failure: Failure, seen: &Observed) {
         failure.message.insert_str(0, "during the hold, ");
         let refusal = Refusal { state: ReportState::Failed, ..failure.clone().into() };
-        self.memory.failed_plans.remember(&refusal, &self.memory.plan, &self.ledger.accepted());
+        let mut changed = self.memory.plan.services().to_vec();
+        changed.retain(|service| entry.services.contains(&service.name));
+        self.memory.failed_plans.remember(&refusal, &changed, &self.ledger.accepted());
         // If the rollout goes on without this node, its other services get their changes again.
         self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal, seen));
         self.begin_return(entry, failure, Some(target));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::{NodeRevisions, Plan, Refusal, Service};
+use crate::{NodeRevisions, Refusal, Service};
 
 #[derive(Debug, Default)]
 pub(crate) struct FailedPlans(BTreeMap<String, FailedPlan>);
@@ -14,7 +14,7 @@ pub(crate) struct FailedPlans(BTreeMap<String, FailedPlan>);
 #[derive(Clone, Debug)]
 pub(crate) struct FailedPlan {
     service: Arc<Service>,
-    /// The services that have reloaded one of its units. The correction may remove them.
+    /// The services that changed with it and reload one of its units. The failure may be theirs.
     pub(crate) partners: Vec<String>,
     /// What the node tried when the service failed.
     pub(crate) revisions: NodeRevisions,
@@ -22,10 +22,11 @@ pub(crate) struct FailedPlan {
 }
 
 impl FailedPlans {
-    /// Records the failure of a service's command at these revisions, which give `plan`.
-    pub(crate) fn remember(&mut self, refusal: &Refusal, plan: &Plan, revisions: &NodeRevisions) {
-        let Some(service) = refusal.failure.failed_command().and_then(|step| plan.get(&step.service)) else { return };
-        let partners = plan.services().iter().filter(|other| other.shares_unit(service));
+    /// Records the failure of a service's command at these revisions, in an update that changed these services.
+    pub(crate) fn remember(&mut self, refusal: &Refusal, changed: &[Arc<Service>], revisions: &NodeRevisions) {
+        let Some(step) = refusal.failure.failed_command() else { return };
+        let Some(service) = changed.iter().find(|service| service.name == step.service) else { return };
+        let partners = changed.iter().filter(|other| other.shares_unit(service));
         let failed = FailedPlan {
             service: Arc::clone(service),
             partners: partners.map(|other| other.name.clone()).collect(),

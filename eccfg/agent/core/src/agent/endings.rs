@@ -1,5 +1,6 @@
 //! What the end of a transition means for the ledger.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::{FailureCause, ReportState, StepReport, Target};
@@ -10,7 +11,9 @@ use crate::pursuit::{Pursuit, describe};
 use crate::revisions::target_at;
 use crate::steps::{End, Run, pending_update};
 use crate::transition::Course;
-use crate::{Action, Failure, NodeRevisions, Observed, PendingUpdate, Refusal, RejectedTarget, Rest, TrialResult};
+use crate::{
+    Action, Failure, NodeRevisions, Observed, PendingUpdate, Refusal, RejectedTarget, Rest, Service, TrialResult,
+};
 
 impl Agent {
     pub(super) fn end_transition(&mut self, run: Run, end: End, seen: &Observed) -> Action {
@@ -156,7 +159,10 @@ impl Agent {
             return self.fail(run, refusal.failure, seen);
         }
         if refusal.failure.failed_command().is_some_and(|command| self.is_costly(command, run)) {
-            self.memory.failed_plans.remember(&refusal, &run.to, &transition.to);
+            // Packages fail before it is known which services change.
+            let is_changed = |service: &Arc<Service>| !run.from.runs(&service.name) || run.affected.contains(service);
+            let changed: Vec<_> = run.to.running().filter(|service| is_changed(service)).cloned().collect();
+            self.memory.failed_plans.remember(&refusal, &changed, &transition.to);
         }
         let affected = run.affected.iter().map(|service| service.name.clone());
         self.pursuit().add_refusal(refusal, affected, seen.tree.clone());
@@ -237,7 +243,7 @@ impl Agent {
         let refusal =
             Refusal { state, ..Failure { message, steps: run.reports.clone(), stated: failure.stated }.into() };
         if has_failed_to_load {
-            self.memory.failed_plans.remember(&refusal, &run.from, &run.transition.from);
+            self.memory.failed_plans.remember(&refusal, &self.attempt.tried, &run.transition.from);
         }
         refusal
     }

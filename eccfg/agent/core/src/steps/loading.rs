@@ -44,6 +44,7 @@ pub(super) fn load(cx: &mut Context<'_>) -> Vec<Step> {
         services.retain(|service| !progress.passed.contains_key(&service.name));
         services = progress.ties().in_groups(services);
     }
+    services.retain(|service| !is_renamed(cx, service));
     let mut steps = Vec::new();
     if cx.memory.settings.reloads {
         steps.extend(note_reach(cx, &services));
@@ -52,6 +53,12 @@ pub(super) fn load(cx: &mut Context<'_>) -> Vec<Step> {
     let point = if cx.run.course().leads_back() { "agent.back-activated" } else { "agent.activated" };
     steps.push(Step::of_node(Work::Pass(point)));
     steps
+}
+
+/// Whether a service leaves, while another takes over its files and runs the same `reload`.
+fn is_renamed(cx: &Context<'_>, old: &Service) -> bool {
+    let is_heir = |new: &Arc<Service>| !new.is_idle && new.reload == old.reload && !cx.run.from.runs(&new.name);
+    old.is_idle && !cx.run.compared.installed.contains(&old.name) && cx.run.affected.iter().any(is_heir)
 }
 
 fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {

@@ -1,7 +1,7 @@
 //! Ends an update that would repeat a [costly failure](crate::failed_plans).
 //!
 //! A service gets another try when its own plan changes, or that of a service which may have caused its failure: one in
-//! its `after`, or one that reloads the same unit.
+//! its `after`, or one that changed with it and reloads the same unit.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
