@@ -4,7 +4,6 @@
 //! programs of our users.
 
 use std::io::Write as _;
-use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -89,8 +88,8 @@ fn follower_applies_refuses_and_restarts() {
 fn sender_counts_over_socket_and_datagrams() {
     let dir = tempfile::tempdir().unwrap();
     write(&dir.path().join("conf/default/cidr.toml"), "[as_logger]\nseries_include_default = \"all\"\n");
-    // A free port, since the datagrams need to know it before the daemon says so.
-    let address: SocketAddr = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    // The sender needs the port before the daemon names it. The daemon listens there for TCP, too.
+    let address = lab::reserve_port([127, 0, 0, 1]);
     let mut daemon = Command::new(lab::binary());
     let daemon = start(daemon.args(["cidr", "run", "--listen", &address.to_string()]), dir.path());
     let send = |arguments: &[&str], lines: &str| {
