@@ -185,7 +185,7 @@ impl CommandRunner<'_> {
     pub(super) async fn record(&mut self, report: StepReport) -> Result<(), Interrupted> {
         let StepReport { service, step, ok, duration_ms, .. } = &report;
         tracing::info!(service, step, ok, duration_ms, "ran");
-        if !ok && (self.stop.is_imminent().await || systemd::is_stopping().await) {
+        if !ok && systemd::is_interrupted(self.stop).await {
             tracing::info!(service, step, "interrupted by the stop of the agent; its next start resumes the update");
             return Err(Interrupted);
         }

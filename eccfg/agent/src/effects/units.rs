@@ -31,10 +31,9 @@ impl Effects {
         }
     }
 
-    /// A failure during a shutdown says nothing about the unit.
     async fn change_unit(&self, verb: Verb, unit: &str) -> Event {
         let is_done = systemctl(&[word_of(verb), "--", unit]).await;
-        if !is_done && (self.stop.is_imminent().await || systemd::is_stopping().await) {
+        if !is_done && systemd::is_interrupted(&self.stop).await {
             return Event::Interrupted;
         }
         Event::Answer(is_done)

@@ -17,6 +17,7 @@ use std::time::Duration;
 use cluster_api::{ServiceHealth, ServiceState};
 use eccfg_agent_core::work::commands::Past;
 
+use crate::stop::Stop;
 use crate::unit::Unit;
 use crate::{os, recipe_steps};
 
@@ -55,6 +56,11 @@ pub(crate) async fn adapt(reload: &[String], past: Past) -> Adapted {
 pub(crate) async fn is_stopping() -> bool {
     let argv = ["systemctl", "is-system-running"].map(str::to_owned);
     os::has_systemd() && output(&argv).await.is_some_and(|state| state.trim() == "stopping")
+}
+
+/// Whether the agent or the machine stops, so that a failure says nothing about a service.
+pub(crate) async fn is_interrupted(stop: &Stop) -> bool {
+    stop.is_imminent().await || is_stopping().await
 }
 
 /// Whether systemd is the service manager, and does not answer promptly.

@@ -39,7 +39,7 @@ enum Extent {
 }
 
 pub(super) fn load(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut services: Vec<Arc<Service>> = cx.run.affected.iter().map(Arc::clone).collect();
+    let mut services = cx.run.affected.clone();
     if let Some(progress) = cx.ledger.progress.as_ref().filter(|_| cx.run.course().can_fail()) {
         services.retain(|service| !progress.passed.contains_key(&service.name));
         services = progress.ties().in_groups(services);
