@@ -1,5 +1,5 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`, `alone.sh`, `steps.sh`, `machine.sh`, `machines.sh` or `previews.sh`.
+//! `stories.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh` or `previews.sh`.
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services.md`.
 
 mod booted;
@@ -13,7 +13,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,stories,alone,steps,machine,machines,previews}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,stories,alone,rings,steps,machine,machines,previews}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -92,6 +92,13 @@ stories! {
     each_failed_service_has_its_remedy,
     canary_has_to_stay_healthy,
     promote_names_the_awaited_confirmation,
+    abort_takes_only_its_own_service_back,
+    #[ignore = "system tier"]
+    pause_outlasts_its_rollout,
+    #[ignore = "system tier"]
+    ring_without_a_hold_awaits_health,
+    #[ignore = "system tier"]
+    canary_that_is_off_is_replaced,
     #[ignore = "system tier"]
     cut_off_node_takes_back_a_removal_too,
     #[ignore = "system tier"]

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::changes::is_later;
 use crate::spec::Declarations;
 use crate::{Head, NodeFailure, NodeReport, ServiceState};
 
@@ -72,7 +73,7 @@ impl Probation {
 pub struct Partial {
     /// The revisions of all other services, by repository.
     pub revisions: BTreeMap<String, Head>,
-    /// The services that have failed or wait, by name. `working copy` stands for what the daemons read.
+    /// The services that have failed, wait, or stay at later revisions, by name. `working copy` stands for what the daemons read.
     pub held: BTreeMap<String, HeldService>,
 }
 
@@ -92,6 +93,13 @@ pub struct HeldService {
     /// The message of that failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
+}
+
+impl HeldService {
+    /// Whether it has not failed, and [stays](crate::changes::Assignment::staying) at later revisions than `others` run.
+    pub fn stays(&self, others: &BTreeMap<String, Head>) -> bool {
+        self.failure.is_none() && self.behind.is_none() && is_later(&self.runs, others)
+    }
 }
 
 /// A revision that a node has rolled back by itself.

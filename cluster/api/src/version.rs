@@ -109,6 +109,9 @@ pub enum Feature {
     Sources,
     /// The records of which programs of a node have other CAs than the cluster.
     ProgramTrust,
+    /// Rollouts that judge and take back single services: the record of what outlasts a rollout, the services that stay in
+    /// a target, and the witnesses of single commits.
+    ServiceVerdicts,
 }
 
 impl Feature {
@@ -155,7 +158,7 @@ impl Feature {
             | Self::Authority
             | Self::NodeMoves
             | Self::PartialUpdates => 4,
-            Self::ProgramTrust => 5,
+            Self::ProgramTrust | Self::ServiceVerdicts => 5,
         }
     }
 }

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_api::changes::Assignment;
 use cluster_api::error::Chain;
 use cluster_api::{AgentTarget, ClientError};
 use cluster_daemon::client::{ApiClient, Call, Incoming, escape};
@@ -125,7 +126,7 @@ async fn run(
                     // The receiver only begins them. Without one the agent stops.
                     let _ = requests.commands.send(event.data).await;
                 }
-                Ok(Incoming::Event(event)) => match serde_json::from_str::<AgentTarget>(&event.data) {
+                Ok(Incoming::Event(event)) => match serde_json::from_str::<Assignment>(&event.data) {
                     Ok(target) => gatekeeper.offer(target),
                     Err(error) => tracing::warn!(%error, "the server sent a target that cannot be parsed"),
                 },
@@ -144,7 +145,7 @@ async fn run(
                 let names = servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 connection.missing(format!("no answer yet from {names}"));
             }
-            _ = poll.tick(), if !connection.is_established => match client.get_json::<AgentTarget>(&path).await {
+            _ = poll.tick(), if !connection.is_established => match client.get_json::<Assignment>(&path).await {
                 Ok(target) => {
                     gatekeeper.reconnected();
                     gatekeeper.offer(target);
@@ -226,7 +227,8 @@ struct Publisher {
 impl Publisher {
     /// Publishes a target unless its serial is lower than the known one's. Answers may arrive out of order, and the same
     /// target comes again with other timers.
-    async fn publish(&mut self, AgentTarget { target, timers }: AgentTarget) {
+    async fn publish(&mut self, Assignment { timed, staying }: Assignment) {
+        let AgentTarget { target, timers } = timed;
         let received = Instant::now().into_std();
         if !self.seen.accept(&target).await {
             return;
@@ -236,7 +238,7 @@ impl Publisher {
                 known.target.serial < target.serial || (known.target.serial == target.serial && known.timers != timers)
             });
             if is_newer {
-                *known = Some(Followed { target, timers, received });
+                *known = Some(Followed { target, timers, staying, received });
             }
             is_newer
         });
@@ -254,7 +256,8 @@ mod tests {
         let mut sender = Publisher { targets, seen: SeenEpoch::open(dir.path(), "a") };
         for serial in [3, 2, 4, 4] {
             let target = cluster_api::Target { serial, repos: Default::default(), frozen: Vec::new() };
-            sender.publish(AgentTarget { target, timers: Default::default() }).await;
+            let timed = AgentTarget { target, timers: Default::default() };
+            sender.publish(Assignment { timed, staying: Default::default() }).await;
         }
         assert_eq!(receiver.borrow().as_ref().map(|newest| newest.target.serial), Some(4));
     }

@@ -2,8 +2,9 @@
 //! Ignores the targets of another subcluster: after a move, the agent renews its certificate and
 //! [starts anew](cluster_daemon::relocation).
 
+use cluster_api::GLOBAL;
+use cluster_api::changes::Assignment;
 use cluster_api::error::Chain;
-use cluster_api::{AgentTarget, GLOBAL};
 use cluster_daemon::continuity::{TargetGuard, Withheld};
 use tokio::time::Instant;
 
@@ -15,7 +16,7 @@ pub(crate) struct Gatekeeper {
     /// That of the certificate at the agent's start.
     subcluster: String,
     /// The newest target that was not admitted yet.
-    offered: Option<AgentTarget>,
+    offered: Option<Assignment>,
     /// When it is tried again.
     retry: Option<Instant>,
 }
@@ -31,8 +32,8 @@ impl Gatekeeper {
     }
 
     /// Takes the target that a server has sent. It replaces one that is held back.
-    pub(crate) fn offer(&mut self, target: AgentTarget) {
-        let is_own = target.target.repos.keys().all(|repo| repo == GLOBAL || *repo == self.subcluster);
+    pub(crate) fn offer(&mut self, target: Assignment) {
+        let is_own = target.timed.target.repos.keys().all(|repo| repo == GLOBAL || *repo == self.subcluster);
         if !is_own {
             tracing::debug!("the target is of another subcluster, and waits for a new certificate");
         }
@@ -47,8 +48,8 @@ impl Gatekeeper {
     }
 
     /// Waits for a target that the node may follow. `None` when a target begins to be held back. Cancel safe.
-    pub(crate) async fn admitted(&mut self) -> Option<AgentTarget> {
-        let Some(offered) = self.offered.clone() else { return std::future::pending().await };
+    pub(crate) async fn admitted(&mut self) -> Option<Assignment> {
+        let Some(Assignment { timed: offered, .. }) = self.offered.clone() else { return std::future::pending().await };
         loop {
             if let Some(retry) = self.retry {
                 tokio::time::sleep_until(retry).await;

@@ -39,6 +39,8 @@ const OLD_DAEMON_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Reporter {
     outbox: watch::Sender<Outbox>,
     file: Arc<Mutex<StatesFile>>,
+    /// The serial in the last report that a server has stored.
+    stored: watch::Sender<Option<u64>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -62,7 +64,8 @@ impl Outbox {
         let mut report = recorded.for_servers();
         report.partial.clone_from(&self.partial);
         if was_healthy && report.progress.state == ReportState::Failed {
-            report.partial = Some(Partial { revisions: report.progress.repos.clone(), ..Partial::default() });
+            let whole = Partial { revisions: report.progress.repos.clone(), ..Partial::default() };
+            report.partial = Some(report.partial.take().unwrap_or(whole));
         }
         if let Some(partial) = &mut report.partial {
             self.states.add_unverified(partial);
@@ -86,13 +89,14 @@ impl Reporter {
     /// dropped, not at shutdown: the report of an update that is running then is still delivered.
     pub(crate) fn new(client: ApiClient, node: String, data: &Path) -> (Reporter, impl Future<Output = ()> + use<>) {
         let (reporter, outbox) = Reporter::without_delivery(data);
-        (reporter, deliver(client, node, outbox))
+        let stored = reporter.stored.clone();
+        (reporter, deliver(client, node, outbox, stored))
     }
 
     pub(crate) fn without_delivery(data: &Path) -> (Reporter, watch::Receiver<Outbox>) {
         let file = StatesFile::open(data);
         let (outbox, receiver) = watch::channel(Outbox { states: file.stored.clone(), ..Outbox::default() });
-        (Reporter { outbox, file: Arc::new(Mutex::new(file)) }, receiver)
+        (Reporter { outbox, file: Arc::new(Mutex::new(file)), stored: watch::Sender::new(None) }, receiver)
     }
 
     /// Queues a report; it replaces one that was not delivered yet.
@@ -101,6 +105,12 @@ impl Reporter {
             outbox.newest = Some(report);
             outbox.partial = partial;
         });
+    }
+
+    /// Waits until a server has stored a report about the target with this serial.
+    pub(crate) async fn until_stored(&self, serial: u64) {
+        // The channel stays open, because this reporter has a sender.
+        let _ = self.stored.subscribe().wait_for(|stored| *stored == Some(serial)).await;
     }
 
     /// Says in all reports whether the node waits for a new epoch. Returns true if that has changed.
@@ -147,7 +157,12 @@ impl Reporter {
     }
 }
 
-async fn deliver(client: ApiClient, node: String, mut reports: watch::Receiver<Outbox>) {
+async fn deliver(
+    client: ApiClient,
+    node: String,
+    mut reports: watch::Receiver<Outbox>,
+    stored: watch::Sender<Option<u64>>,
+) {
     let path = format!("/api/v1/nodes/{}", escape(&node));
     let mut backoff = Backoff::default();
     let mut daemons = DaemonVersions::default();
@@ -162,6 +177,7 @@ async fn deliver(client: ApiClient, node: String, mut reports: watch::Receiver<O
                 Ok(()) => {
                     backoff.reset();
                     delivered = Some(known);
+                    stored.send_replace(Some(report.progress.serial));
                     if known < version::known() {
                         wait = OLD_DAEMON_INTERVAL;
                     }

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::effects::driver::Servers;
 use super::effects::uplink::Uplink;
 use super::follow;
+use crate::report::Reporter;
 use eccfg_base::client::{ConfigClient, random_key};
 use eccfg_base::update::{self, UpdateError};
 
@@ -23,6 +24,8 @@ use eccfg_base::update::{self, UpdateError};
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// An update, and the report of a failure, wait this long for the servers to say what ties the services.
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(10);
+/// After so long without the acknowledgement of its report, the agent looks for a newer target before it waits again.
+const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Cluster {
     pub(super) client: ConfigClient,
@@ -73,6 +76,11 @@ impl Servers for Cluster {
     async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {
         let path = format!("/api/v1/nodes/{}/target?fresh=true", escape(node));
         Ok(self.unless_urgent(self.client.api().get_json(&path)).await.transpose()?)
+    }
+
+    async fn acknowledge(&self, reporter: &Reporter, serial: u64) -> bool {
+        let stored = tokio::time::timeout(ACKNOWLEDGE_TIMEOUT, reporter.until_stored(serial));
+        self.unless_urgent(stored).await.is_some_and(|stored| stored.is_ok())
     }
 
     async fn changes(&self, node: &str, request: &ChangesRequest) -> Option<NodeChanges> {

@@ -145,6 +145,9 @@ impl Agent {
 
     /// The revisions that the files of one service came from. Empty if that is not known.
     pub fn runs_of(&self, service: &str) -> &BTreeMap<String, Head> {
+        if let Some(runs) = self.evidence.staying.get(service) {
+            return runs;
+        }
         match &self.evidence.partial {
             Some(partial) => partial.held.get(service).map_or(&partial.revisions, |held| &held.runs),
             None => self.runs(),
@@ -192,6 +195,11 @@ impl Agent {
     /// The revisions that the newest report is about.
     pub(crate) fn tried(&self) -> Option<&BTreeMap<String, Head>> {
         self.report.as_ref().map(|report| &report.repos)
+    }
+
+    /// The cluster version that the programs on the node know.
+    pub(crate) fn known_version(&self) -> u32 {
+        self.report.as_ref().map_or(version::FIRST, |report| version::known_by(&report.version))
     }
 
     /// The node's services. An agent reports only changes, so its word holds only while it is heard.

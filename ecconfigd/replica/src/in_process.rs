@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::changes::{ChangesRequest, NodeChanges};
+use cluster_api::changes::{Assignment, ChangesRequest, NodeChanges};
 use cluster_api::report::Report;
-use cluster_api::{AgentTarget, Revert, RevisionSpec};
+use cluster_api::{Revert, RevisionSpec};
 use cluster_plan::gate::GateLimits;
 use openraft::EntryPayload;
 use repos::{RefName, TreeChange};
@@ -22,8 +22,8 @@ use crate::entry::{
 use crate::error::{Error, Result};
 use crate::raft::{Entry, log_id};
 use crate::rollout::{
-    Heads, Work, abort, announce, changed_services, confirm, meant, next, node_changes, observe, record_obstacle,
-    resume, reverts, timers,
+    Heads, Work, abort, announce, assignment, changed_services, confirm, meant, next, node_changes, observe, pause,
+    record_obstacle, resume, reverts,
 };
 use crate::state::{State, View};
 
@@ -100,6 +100,14 @@ impl Leader {
         Ok(aborted)
     }
 
+    /// Returns false if no rollout is running.
+    pub fn pause(&mut self, user: &str, repo: &RepoName) -> Result<bool> {
+        let ops = pause(&self.view(), repo, user);
+        let is_running = !ops.is_empty();
+        self.apply(ops, Vec::new())?;
+        Ok(is_running)
+    }
+
     pub fn resume(&mut self, repo: &RepoName) -> Result<()> {
         self.apply(resume(&self.view(), repo), Vec::new())
     }
@@ -138,14 +146,9 @@ impl Leader {
         self.apply(vec![Op::PutReport(record)], Vec::new())
     }
 
-    pub fn target(&self, node: &NodeName) -> Option<AgentTarget> {
+    pub fn target(&self, node: &NodeName) -> Option<Assignment> {
         let view = self.view();
-        let subcluster = &view.nodes.get(node)?.subcluster;
-        let target = view.targets_of(subcluster)?.of(node).clone();
-        Some(AgentTarget {
-            target: target.api(),
-            timers: timers(&view, subcluster, node, &target.record.repos, self.clock_ms),
-        })
+        assignment(&view, &view.nodes.get(node)?.subcluster, node, self.clock_ms)
     }
 
     pub fn reverts(&self, repo: &RepoName, range: (u64, u64)) -> Result<Vec<Revert>> {
@@ -176,8 +179,8 @@ impl Leader {
                 Some(Work::Propose(ops)) => self.apply(ops, Vec::new())?,
                 Some(Work::Commit(request)) => {
                     if let Err(error) = self.request(&request) {
-                        let op = record_obstacle(&self.state, &view, &request, error.to_string())?;
-                        self.apply(op.into_iter().collect(), Vec::new())?;
+                        let ops = record_obstacle(&self.state, &view, &request, error.to_string())?;
+                        self.apply(ops, Vec::new())?;
                     }
                 }
             }

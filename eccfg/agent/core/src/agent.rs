@@ -219,8 +219,8 @@ impl Agent {
 
     /// Whether all services have accepted their files.
     fn is_complete(&self) -> bool {
-        let record = &self.ledger.record;
-        !self.is_install_due && !record.applied.is_empty() && record.partial.is_none()
+        let accepted = self.ledger.accepted();
+        !self.is_install_due && !accepted.is_empty() && accepted.is_complete()
     }
 
     /// Whether no update is due, and none can be taken back.
@@ -429,7 +429,12 @@ impl Agent {
         self.memory.failed_plans.remember(&refusal, &changed, &self.ledger.accepted());
         // If the rollout goes on without this node, its other services get their changes again.
         self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal, seen));
-        self.begin_return(entry, failure, Some(target));
+        let accepted = self.ledger.accepted();
+        let Some(rest) = entry.without(&failure, &accepted) else {
+            return self.begin_return(entry, failure, Some(target));
+        };
+        tracing::warn!(why = failure.message, "the failed service and its ties go back to an earlier state");
+        self.ledger.way_back.begin_partial_return(Return::of_part(entry, &accepted, &rest, failure, target), &rest);
     }
 
     fn begin_return(&mut self, entry: Entry, failure: Failure, rejects: Option<Target>) {
@@ -451,6 +456,7 @@ impl Agent {
             to: if is_first_installation { NodeRevisions::default() } else { former },
             follows_servers: returning.rejects.is_some(),
             services: returning.entry.services,
+            spared: returning.spared.unwrap_or_default(),
             way_back: Some(returning.entry.number),
             ..Transition::default()
         });
@@ -502,17 +508,24 @@ impl Agent {
     /// False when the node has this target, or when the target was rejected and nothing has changed since.
     fn needs_update(&self, target: &Target, seen: &Observed) -> bool {
         let record = &self.ledger.record;
-        let is_tree_there = seen.tree == target.repos;
+        let accepted = record.accepted();
+        let desired = self.ledger.desired(target, self.followed());
+        // With the same revisions and a new serial, the servers take a service back that has stayed so far.
+        let is_untried = record.report.as_ref().is_none_or(|report| report.serial < target.serial);
+        if is_untried && accepted.staying().any(|name| !desired.held.contains_key(name)) {
+            return true;
+        }
         if let Some(rejected) = record.rejected.as_ref().filter(|rejected| rejected.repos == target.repos) {
             // An operator who moves the working copy to a rejected target asks for another try.
-            return is_tree_there && rejected.left_at != target.repos;
+            return seen.tree == target.repos && rejected.left_at != target.repos;
         }
         match &record.partial {
+            _ if accepted == desired => seen.tree != *desired.tree() || self.is_install_due,
             // Without a server nothing says whether the held services may follow the working copy.
             Some(partial) => {
                 self.followed().is_some() || self.memory.settings.is_manual || seen.tree != *partial.tree()
             }
-            None => record.applied != target.repos || !is_tree_there || self.is_install_due,
+            None => true,
         }
     }
 

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
+use cluster_api::report::HeldService;
 use cluster_api::{StepReport, Target, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
-use crate::{Heads, NodeRevisions, Now};
+use crate::ties::Split;
+use crate::{Failure, Heads, NodeRevisions, Now, Progress};
 
 /// An update that may be taken back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +25,8 @@ pub struct Entry {
     /// Those of them that it stops.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stopped: Vec<String>,
-    /// Those of them that were not failing before.
+    /// Those of them that were not failing before. Also the working services that have stayed after a stopped rollout: the
+    /// update need not change them, but its ring judges them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) worked: Vec<String>,
     /// The other services that were not failing and come after one of `services`, each with that service.
@@ -38,6 +41,9 @@ pub struct Entry {
     pub(crate) in_rings: bool,
     /// False until the services have accepted it.
     pub(crate) is_accepted: bool,
+    /// What ties its services, if they can fail one by one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ties: Option<Box<Progress>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +109,40 @@ impl Entry {
             }
         }
         None
+    }
+
+    /// Returns the services that its ring judges, although it has not changed them.
+    pub(crate) fn inherited(&self) -> impl Iterator<Item = &String> {
+        self.worked.iter().filter(|name| !self.services.contains(name))
+    }
+
+    /// Returns what is left of the accepted update without a failed service and its ties. `None` if all of it has to go back.
+    pub(crate) fn without(&self, failure: &Failure, accepted: &NodeRevisions) -> Option<Split> {
+        let cause = failure.cause();
+        let failed = cause.service.clone().filter(|_| self.after().runs_like(accepted))?;
+        if !self.inherited().any(|name| *name == failed) {
+            return self.ties.as_ref()?.without(failure, accepted);
+        }
+        // It has no earlier files here. They come with the target of the stopped rollout.
+        let runs = accepted.of(&failed).clone();
+        let mut revisions = accepted.clone();
+        revisions
+            .held
+            .insert(failed, HeldService { runs, behind: None, failure: Some(cause), reason: failure.message.clone() });
+        Some(Split { revisions, has_gain: false, held_commits: Vec::new() })
+    }
+
+    /// Takes the services and commits out that have been rolled back. Idempotent.
+    pub(crate) fn narrow(&mut self, rest: &Split) {
+        let is_held = |name: &String| rest.revisions.held.contains_key(name);
+        self.partial = Some(Plans { before: self.before(), after: rest.revisions.clone() });
+        self.services.retain(|name| !is_held(name));
+        self.worked.retain(|name| !is_held(name));
+        self.dependants.retain(|_, cause| !is_held(cause));
+        self.verified.iter_mut().for_each(|verified| verified.retain(|name| !is_held(name)));
+        // The deadline of a commit that stays out must not take back others.
+        let parts: Vec<_> = rest.held_commits.iter().flat_map(|commit| &commit.parts).collect();
+        self.unconfirmed.retain(|one| parts.iter().all(|part| part.repo != one.repo || part.revision != one.revision));
     }
 
     pub(crate) fn shares_service(&self, other: &Self) -> bool {

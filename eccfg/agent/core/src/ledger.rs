@@ -7,7 +7,7 @@ use cluster_api::{NodeFailure, ReportState, StepReport, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::revisions::target_at;
-use crate::{AgentReport, Failure, Footprint, Heads, NodeRevisions, Progress, Record, WayBack};
+use crate::{AgentReport, Failure, Followed, Footprint, Heads, NodeRevisions, Progress, Record, WayBack};
 
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
@@ -49,6 +49,14 @@ pub(crate) struct Reporting {
 impl Ledger {
     pub fn accepted(&self) -> NodeRevisions {
         self.record.accepted()
+    }
+
+    /// Returns what the node has to run with a target. `newest` is absent on a node that follows no server now.
+    pub(crate) fn desired(&self, target: &Target, newest: Option<&Followed>) -> NodeRevisions {
+        match newest {
+            Some(newest) => self.way_back.running(self.accepted()).toward(&target.repos, &newest.staying),
+            None => NodeRevisions::whole(target.repos.clone()),
+        }
     }
 
     /// Whether no update and no return has begun and not ended.
@@ -99,7 +107,8 @@ impl Ledger {
     /// Reports a newer target that wants the revisions that are here already, as a thaw makes one, and the end of a
     /// rollout whose revisions have failed here.
     pub(crate) fn acknowledge(&mut self, target: &Target) {
-        if self.record.applied != target.repos || self.record.partial.is_some() {
+        let accepted = self.accepted();
+        if accepted.revisions != target.repos || !accepted.is_complete() {
             return;
         }
         let Some(last) = self.record.report.as_mut().filter(|report| report.serial < target.serial) else { return };
@@ -135,6 +144,11 @@ impl Ledger {
         if !self.reporting.is_stuck {
             self.reporting.outgoing = Some(AgentReport { steps, ..self.report(target, state, detail) });
         }
+    }
+
+    /// Whether the progress of an update would hide an error, and is not reported.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.reporting.is_stuck
     }
 
     /// Ends the pending update.

@@ -87,9 +87,8 @@ impl Pursuit {
     pub(crate) fn next(&self, ledger: &Ledger, newest: Option<&Followed>, seen: &Observed) -> Next {
         let is_paused = self.paused_until.is_some_and(|until| seen.now.instant < until);
         let Some(reverted) = &self.reverted else { return if is_paused { Next::Wait } else { Next::Fetch } };
-        let Some(first) = self.refusals.first() else {
-            return Next::Try(NodeRevisions::whole(self.target.repos.clone()), Vec::new());
-        };
+        let desired = ledger.desired(&self.target, newest);
+        let Some(first) = self.refusals.first() else { return Next::Try(desired, Vec::new()) };
         if let Some(service) = self.needs_edits_dropped() {
             return Next::DropEdits(service);
         }
@@ -102,7 +101,8 @@ impl Pursuit {
         let split = if can_split { self.split(&running) } else { None };
         let mut overtaken = newest.map(|newest| self.overtaken(ledger, reverted, &newest.timers)).unwrap_or_default();
         let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
-        if let Some(Split { revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
+        if let Some(Split { mut revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
+            revisions.held.extend(desired.held);
             overtaken.retain(|entry| keeps_revert_out(&revisions, entry, reverted));
             return match overtaken.pop() {
                 Some(entry) => go_back(entry, first),
@@ -248,10 +248,10 @@ impl Pursuit {
 
 /// Whether a plan holds something back that an update has changed, and that a revert changes again.
 fn keeps_revert_out(revisions: &NodeRevisions, entry: &Entry, reverted: &Reverted) -> bool {
-    if entry.needs_tree && revisions.held.contains_key(WORKING_COPY) && !reverted.paths.is_empty() {
+    if entry.needs_tree && revisions.holds_back(WORKING_COPY) && !reverted.paths.is_empty() {
         return true;
     }
-    entry.services.iter().any(|service| revisions.held.contains_key(service) && reverted.services.contains_key(service))
+    entry.services.iter().any(|service| revisions.holds_back(service) && reverted.services.contains_key(service))
 }
 
 fn go_back(entry: &Entry, cause: &Refusal) -> Next {
@@ -262,7 +262,7 @@ fn go_back(entry: &Entry, cause: &Refusal) -> Next {
 pub(crate) fn describe(revisions: &NodeRevisions) -> String {
     let mut parts = Vec::new();
     let mut waiting = Vec::new();
-    for (name, held) in &revisions.held {
+    for (name, held) in revisions.held.iter().filter(|(name, _)| revisions.holds_back(name)) {
         match &held.behind {
             None => parts.push(held.reason.clone()),
             Some(_) if name == WORKING_COPY => {}

@@ -4,7 +4,8 @@
 //! fails during the hold of its ring. Or the target with the cluster's revert is rejected, as for another commit in it.
 //!
 //! Only the services that the update has changed go back. The working copy goes back as a whole, if the update is its
-//! newest or has changed what services or daemons read there.
+//! newest or has changed what services or daemons read there. After a failure during a hold, only the failed service and its
+//! ties go back, if the servers have said what those are.
 
 use cluster_api::report::HeldService;
 use cluster_api::{FailureCause, Target};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::refusal::blame;
 use crate::revisions::revision_in;
+use crate::ties::Split;
 use crate::{Entry, Failure, Heads, NodeRevisions};
 
 /// An entry that is being taken back.
@@ -28,6 +30,9 @@ pub(crate) struct Return {
     /// services have gone back, or none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     partial: Option<NodeRevisions>,
+    /// Present if the update is taken back only in part: its services that stay. It keeps its entry for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spared: Option<Vec<String>>,
 }
 
 impl Return {
@@ -56,7 +61,28 @@ impl Return {
         } else {
             Some(without_update(accepted, &entry))
         };
-        Self { entry, failure, left: accepted.revisions.clone(), moves_tree, rejects, partial }
+        Self { entry, failure, left: accepted.revisions.clone(), moves_tree, rejects, partial, spared: None }
+    }
+
+    /// Returns the return to what is left of an update without a failed service.
+    pub(crate) fn of_part(
+        mut entry: Entry,
+        accepted: &NodeRevisions,
+        rest: &Split,
+        failure: Failure,
+        target: Target,
+    ) -> Self {
+        let rest = rest.revisions.clone();
+        let spared = entry.services.extract_if(.., |name| !rest.held.contains_key(name)).collect();
+        Self {
+            entry,
+            failure,
+            left: accepted.revisions.clone(),
+            moves_tree: rest.tree() != accepted.tree(),
+            rejects: Some(target),
+            partial: Some(rest),
+            spared: Some(spared),
+        }
     }
 
     /// Returns the revisions that the record has afterwards.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::changes::WORKING_COPY;
+use cluster_api::changes::{WORKING_COPY, is_later};
 use cluster_api::report::{HeldService, Partial};
 use cluster_api::{Head, Target};
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,8 @@ pub type Revisions = BTreeMap<String, u64>;
 pub struct NodeRevisions {
     /// Those of all services that are not held. Empty on a new node.
     pub revisions: Heads,
-    /// The services that stay behind, by name. The working copy is among them as [`WORKING_COPY`].
+    /// The services that run other revisions, by name: they have failed, wait, or [stay](HeldService::stays).
+    /// The working copy is among them as [`WORKING_COPY`].
     pub held: BTreeMap<String, HeldService>,
 }
 
@@ -30,6 +31,30 @@ impl NodeRevisions {
 
     pub fn is_whole(&self) -> bool {
         self.held.is_empty()
+    }
+
+    /// Whether no service has failed or waits.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.held.values().all(|held| held.stays(&self.revisions))
+    }
+
+    /// Whether a service has failed or waits.
+    pub(crate) fn holds_back(&self, service: &str) -> bool {
+        self.held.get(service).is_some_and(|held| !held.stays(&self.revisions))
+    }
+
+    /// Returns the services that stay at later revisions than the others.
+    pub(crate) fn staying(&self) -> impl Iterator<Item = &String> {
+        self.held.keys().filter(|name| !self.holds_back(name))
+    }
+
+    /// Returns what a node that runs these revisions has to run with a target. No service gets later revisions that way.
+    pub(crate) fn toward(&self, target: &Heads, staying: &BTreeSet<String>) -> Self {
+        let mut desired = Self::whole(target.clone());
+        for name in staying.iter().filter(|name| is_later(self.of(name), target)) {
+            desired.held.insert(name.clone(), HeldService { runs: self.of(name).clone(), ..HeldService::default() });
+        }
+        desired
     }
 
     /// Whether the node has never accepted anything.

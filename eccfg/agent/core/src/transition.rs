@@ -50,6 +50,8 @@ pub(crate) struct Transition {
     pub(crate) tree: Option<Heads>,
     /// The services that have to load `to`, if an earlier transition has determined them.
     pub(crate) services: Vec<String>,
+    /// The services of an accepted update that a return leaves alone.
+    pub(crate) spared: Vec<String>,
     /// A rollback leaves the rest of the update in place.
     pub(crate) is_partial: bool,
     pub(crate) reverted: Reverted,

@@ -108,6 +108,7 @@ impl WayBack {
             unconfirmed,
             in_rings,
             is_accepted: false,
+            ties: None,
         })
     }
 
@@ -117,24 +118,15 @@ impl WayBack {
 
     /// Takes the services and commits out of the pending update's entry that a rollback has held back. Idempotent.
     pub(crate) fn narrow(&mut self, rest: &Split) {
-        let is_held = |name: &String| rest.revisions.held.contains_key(name);
-        let parts: Vec<_> = rest.held_commits.iter().flat_map(|commit| &commit.parts).collect();
         for entry in self.entries.iter_mut().filter(|entry| !entry.is_accepted) {
-            entry.partial = Some(Plans { before: entry.before(), after: rest.revisions.clone() });
-            entry.services.retain(|name| !is_held(name));
-            entry.worked.retain(|name| !is_held(name));
-            entry.dependants.retain(|_, cause| !is_held(cause));
-            // The deadline of a commit that stays out must not take back others.
-            entry
-                .unconfirmed
-                .retain(|one| parts.iter().all(|part| part.repo != one.repo || part.revision != one.revision));
+            entry.narrow(rest);
         }
     }
 
     /// Takes the steps of the update that is about to be accepted.
     pub(crate) fn note_verified(&mut self, steps: &[StepReport]) {
         for entry in self.entries.iter_mut().filter(|entry| !entry.is_accepted) {
-            entry.verified = Some(verified_by(steps));
+            entry.verified = Some(verified_by(steps).into_iter().chain(entry.inherited().cloned()).collect());
         }
     }
 
@@ -191,12 +183,21 @@ impl WayBack {
         self.returning = Some(returning);
     }
 
+    /// The same for a part of an update. Its entry stays for the rest.
+    pub(crate) fn begin_partial_return(&mut self, returning: Return, rest: &Split) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.number == returning.entry.number) {
+            entry.narrow(rest);
+        }
+        self.begin_return(returning);
+    }
+
     pub(crate) fn returning(&self) -> Option<&Return> {
         self.returning.as_ref()
     }
 
     pub(crate) fn end_return(&mut self) {
-        let number = self.returning.take().map(|returning| returning.entry.number);
+        let whole = self.returning.take().filter(|returning| returning.spared.is_none());
+        let number = whole.map(|returning| returning.entry.number);
         self.entries.retain(|entry| Some(entry.number) != number);
     }
 
@@ -247,7 +248,7 @@ mod tests {
     fn unconfirmed(remaining_ms: Option<u64>, received: Instant) -> Followed {
         let unconfirmed = vec![Unconfirmed { repo: "default".into(), revision: 5, remaining_ms }];
         let target = Target { serial: 1, repos: heads(5), frozen: Vec::new() };
-        Followed { target, timers: Timers { unconfirmed, ..Timers::default() }, received }
+        Followed { target, timers: Timers { unconfirmed, ..Timers::default() }, staying: BTreeSet::new(), received }
     }
 
     fn forked() -> BTreeSet<String> {

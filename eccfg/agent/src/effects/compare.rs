@@ -188,8 +188,8 @@ impl Inquiry {
         }
         match desired {
             Desired::Journal => Ok(Answer::Installable(None)),
-            Desired::WayBack { number, after } => {
-                Ok(installer.plan_return(*number, after, &[plan.entries(), withdrawn.clone()].concat())?.into())
+            Desired::WayBack { number, after, spared } => {
+                Ok(installer.plan_return(*number, after, &[plan.entries(), withdrawn.clone()].concat(), spared)?.into())
             }
             Desired::Layers(layers) if layers.only_lost && installer.lost().is_empty() => Ok(Answer::Installable(None)),
             Desired::Layers(layers) => self.ask_for_layers(layers, installer),

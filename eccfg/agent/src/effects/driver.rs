@@ -16,6 +16,7 @@ use super::Effects;
 use super::error::UpdaterError;
 use super::plans::Plans;
 use super::stored::LedgerFiles;
+use crate::report::Reporter;
 use crate::stop::Stop;
 
 /// What an update needs of the servers.
@@ -36,6 +37,10 @@ pub(crate) trait Servers {
 
     /// Returns the target as the leader has it now. `None` if the agent has something more urgent to do.
     async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError>;
+
+    /// Waits until a report about the target with this serial is stored. False if that takes too long, or the agent has
+    /// something more urgent to do.
+    async fn acknowledge(&self, reporter: &Reporter, serial: u64) -> bool;
 
     /// Says which commit changes which services of a node. `None` if no server has answered in time.
     async fn changes(&self, node: &str, request: &ChangesRequest) -> Option<NodeChanges>;

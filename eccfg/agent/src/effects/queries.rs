@@ -44,6 +44,7 @@ impl Effects {
                 let request = ClearanceRequest { repos, systems: system::names() };
                 servers.clearance(&self.tree.node, &request).await.map_err(UpdateError::Server)?.into()
             }
+            Query::Acknowledgement(serial) => Event::Answer(servers.acknowledge(&self.reporter, serial).await),
             Query::SendFacts => Event::Answer(self.send_facts(servers).await?),
         })
     }

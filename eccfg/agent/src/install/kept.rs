@@ -39,12 +39,13 @@ impl Installer {
     }
 
     /// Plans the return of the files that a kept installation has changed. `from` are the revisions before it. Other
-    /// files stay as later installations have left them.
+    /// files stay as later installations have left them, and so do those of the `spared` services.
     pub(crate) fn plan_return(
         &mut self,
         number: u64,
         from: &Revisions,
         entries: &[InstallEntry],
+        spared: &[String],
     ) -> Result<Result<Option<Preview>, NotInstallable>, InstallError> {
         self.abandon();
         let Some(journal) = Journal::load(&self.kept_journal(number))? else { return Ok(Ok(None)) };
@@ -78,6 +79,18 @@ impl Installer {
         }
         wanted.absent.clone_from(&journal.plan.earlier.absent);
         scope.extend(wanted.absent.keys().chain(journal.plan.inventory.absent.keys()).cloned());
+        for entry in entries.iter().filter(|entry| spared.contains(&entry.service)) {
+            for inventory in [&journal.plan.earlier, &journal.plan.inventory] {
+                let files = inventory.files.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
+                let absent = inventory.absent.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
+                for path in files.chain(absent) {
+                    scope.remove(path);
+                    wanted.files.remove(path);
+                    wanted.absent.remove(path);
+                    wanted.recalled.remove(path);
+                }
+            }
+        }
         wanted.scope = Some(scope);
         let undone = Undone { is_everything: true, after: from.clone(), ..Undone::default() };
         self.plan_wanted(wanted, &undone, entries, from, None)

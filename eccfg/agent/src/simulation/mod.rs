@@ -4,7 +4,7 @@
 //! The agents have their working copies, installers and commands; only the network and the clock are simulated
 //! ([`node`]). Half of the nodes are managed. Several users commit, change declarations, groups and a secret, revert,
 //! confirm, abort, edit and adopt, while commands fail, agents crash, connections are lost, servers lag, and the cluster is
-//! restored ([`world`]). The promises are checked after every event ([`model`], [`services`], [`restores`]). To see that
+//! restored ([`world`]). The promises are checked after every event ([`model`], [`services`], [`rings`], [`restores`]). To see that
 //! this notices, each is also broken on purpose, where the agent or the leader gets its input.
 //!
 //! `ECCLUSTER_SEED=N` plays one seed, and prints its events.
@@ -13,6 +13,7 @@
 mod model;
 mod node;
 mod restores;
+mod rings;
 mod services;
 mod world;
 
@@ -63,6 +64,23 @@ enum Promise {
     Leftover,
     /// A node does not go back because its server is behind.
     Forward,
+    /// A service goes back only if a commit that has changed it is taken back.
+    Stay,
+    /// No node gets a further change between a pause and its end.
+    Pause,
+    /// Each commit that reaches several nodes is tried in the first ring.
+    OwnWitness,
+    /// A node that never had a change is no evidence against it.
+    Bystander,
+    /// A failure during a hold takes only the failed service and its ties back.
+    Spared,
+}
+
+impl Promise {
+    /// Whether the rollouts of cluster version 4 break it.
+    fn needs_service_verdicts(self) -> bool {
+        matches!(self, Self::Stay | Self::Pause | Self::OwnWitness | Self::Bystander)
+    }
 }
 
 /// A promise that was broken, and how.
@@ -129,9 +147,30 @@ fn every_broken_promise_is_noticed() {
     use Promise::{Adopt, Alone, Blame, Canary, History, Hold, Meant, Mode, Once, Reload, Revert, Secret, Shown};
     use Promise::{Forward, Leftover, Rescue, Restore, Stop, WayBack, Witness};
     let of_services = [Alone, History, Once, Blame, Canary, Shown, Secret, Restore, Rescue, Leftover, Forward];
-    for promise in [Revert, WayBack, Reload, Witness, Hold, Stop, Meant, Adopt, Mode].into_iter().chain(of_services) {
-        assert_eq!(World::rely_on(promise, None), Ok(()), "{promise:?}");
-        let noticed = World::rely_on(promise, Some(promise)).map_err(|(noticed, _)| noticed);
-        assert_eq!(noticed, Err(promise));
-    }
+    [Revert, WayBack, Reload, Witness, Hold, Stop, Meant, Adopt, Mode]
+        .into_iter()
+        .chain(of_services)
+        .for_each(is_noticed);
+}
+
+#[test]
+fn every_broken_promise_of_rings_is_noticed() {
+    use Promise::{Bystander, OwnWitness, Pause, Spared, Stay};
+    [Stay, Pause, OwnWitness, Bystander, Spared].into_iter().for_each(is_noticed);
+}
+
+fn is_noticed(promise: Promise) {
+    assert_eq!(World::rely_on(promise, None), Ok(()), "{promise:?}");
+    let noticed = World::rely_on(promise, Some(promise)).map_err(|(noticed, _)| noticed);
+    assert_eq!(noticed, Err(promise));
+}
+
+#[test]
+fn staying_service_goes_back_with_its_own_revert() {
+    assert_eq!(World::revert_what_stays(), Ok(()));
+}
+
+#[test]
+fn failure_of_a_staying_service_stops_the_next_rollout() {
+    assert_eq!(World::break_what_stays(), Ok(()));
 }

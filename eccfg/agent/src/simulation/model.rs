@@ -62,6 +62,12 @@ pub(super) fn at(heads: &Heads) -> At {
     REPOS.map(|repo| heads.get(repo).map_or(0, |head| head.revision))
 }
 
+/// Those before a rollout, and its own.
+pub(super) fn revisions(rollout: &Rollout) -> [At; 2] {
+    [&rollout.from, &rollout.target.repos]
+        .map(|heads| REPOS.map(|repo| heads.get(&repo.parse().unwrap()).map_or(0, |head| head.revision)))
+}
+
 /// The files of a revision.
 pub(super) fn tree(leader: &Leader, repo: usize, revision: u64) -> Files {
     let Some(record) = leader.revision(&REPOS[repo].parse().unwrap(), revision).unwrap() else { return Files::new() };
@@ -232,8 +238,7 @@ impl Model {
 
     /// Checks a rollout during which all nodes were connected.
     pub(super) fn check_rings(&self, leader: &Leader, rollout: &Rollout, nodes: &[Node]) -> Result<(), Violation> {
-        let [from, to] = [&rollout.from, &rollout.target.repos]
-            .map(|heads| REPOS.map(|repo| heads.get(&repo.parse().unwrap()).map_or(0, |head| head.revision)));
+        let [from, to] = revisions(rollout);
         let ring = |node: &Node| rollout.ring_of(&node.name.parse().unwrap());
         for service in SERVICES.into_iter().filter(|_| rollout.active() > 1) {
             let of = |node: &Node, at| of_service(plan(leader, &node.name, at), service);

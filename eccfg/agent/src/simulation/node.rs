@@ -1,6 +1,7 @@
 //! A machine with a real agent and three services: `a`, `b`, and `c`, which comes after `b`.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -55,6 +56,10 @@ pub(super) struct Node {
     pub(super) is_connected: bool,
     /// The last target that has reached it.
     pub(super) newest: Option<Followed>,
+    /// The revisions of all targets that have reached it.
+    pub(super) has_had: BTreeSet<[u64; 2]>,
+    /// A report that the servers have acknowledged during an attempt. They store it even if the agent crashes.
+    pub(super) acknowledged: RefCell<Option<Report>>,
 }
 
 /// Stands in for the address of the servers, which a node that went back has to reach.
@@ -82,7 +87,18 @@ impl Node {
         WorkingCopy::create(&dir.join("wc"), CreateOptions { mounts, ownership: Default::default() }).unwrap();
         let (driver, outbox) = start(name, &dir, is_managed, client, now, broken);
         let rescue = Rescue::open(&dir.join("data"), name, Arc::clone(&driver.effects.installer));
-        Node { name: name.to_owned(), dir, is_managed, driver, rescue, outbox, is_connected: true, newest: None }
+        Node {
+            name: name.to_owned(),
+            dir,
+            is_managed,
+            driver,
+            rescue,
+            outbox,
+            is_connected: true,
+            newest: None,
+            has_had: BTreeSet::new(),
+            acknowledged: RefCell::default(),
+        }
     }
 
     /// Starts the agent anew, as after a crash.
@@ -254,6 +270,7 @@ pub(super) struct Connection<'a> {
     pub(super) broken: Option<Promise>,
     /// What a server that is behind passes off as the current target.
     pub(super) stale: Option<Target>,
+    pub(super) acknowledged: &'a RefCell<Option<Report>>,
 }
 
 impl Servers for Connection<'_> {
@@ -300,13 +317,20 @@ impl Servers for Connection<'_> {
     }
 
     async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {
-        let current = self.leader.and_then(|leader| leader.target(&node.parse().unwrap())).map(|timed| timed.target);
+        let current = self.leader.and_then(|leader| leader.target(&node.parse().unwrap())).map(|one| one.timed.target);
         Ok(self.stale.clone().or(current))
+    }
+
+    async fn acknowledge(&self, reporter: &Reporter, _: u64) -> bool {
+        if self.leader.is_some() {
+            self.acknowledged.replace(reporter.subscribe().borrow().report());
+        }
+        self.leader.is_some()
     }
 
     async fn changes(&self, node: &str, request: &ChangesRequest) -> Option<NodeChanges> {
         let mut changes = self.leader?.changes(&node.parse().unwrap(), request).unwrap();
-        changes.partial &= self.broken != Some(Promise::Alone);
+        changes.partial &= !matches!(self.broken, Some(Promise::Alone | Promise::Spared));
         Some(changes)
     }
 

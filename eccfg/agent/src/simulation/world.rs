@@ -2,10 +2,13 @@
 
 mod server_faults;
 mod stories;
+mod teams;
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant, SystemTime};
 
+use cluster_api::changes::Assignment;
+use cluster_api::report::Report;
 use cluster_api::spec::NodeSpec;
 use cluster_api::sync::locked;
 use cluster_api::{ReportState, ServiceHealth, Target, Timers, epoch};
@@ -20,6 +23,7 @@ use self::server_faults::Backup;
 use super::model::{Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, remembers_lost, require, tree};
 use super::node::{BAD, Connection, Node, SERVICES, client, services_toml};
 use super::restores::{Answers, Vault, check_restored};
+use super::rings::{Paused, check_evidence, check_stay, running};
 use super::services::{check_alone, check_secrets, check_shown, inputs};
 use super::{Promise, Violation};
 use crate::effects::error::UpdaterError;
@@ -51,6 +55,9 @@ type Checked = Result<(), Violation>;
 
 pub(super) struct World {
     random: fastrand::Rng,
+    /// For the events of [`teams`].
+    teams_random: fastrand::Rng,
+    paused: Option<Paused>,
     broken: Option<Promise>,
     seed: u64,
     leader: Leader,
@@ -111,8 +118,9 @@ impl World {
     pub(super) fn new(seed: u64, first_nodes: usize, broken: Option<Promise>) -> World {
         // In memory a thousand updates need not wait for a disk.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        let mut leader =
-            Leader::new(&dir.path().join("server"), cluster_api::version::NEWEST, &[repo(1), repo(0)]).unwrap();
+        let reached =
+            if broken.is_some_and(Promise::needs_service_verdicts) { 4 } else { cluster_api::version::NEWEST };
+        let mut leader = Leader::new(&dir.path().join("server"), reached, &[repo(1), repo(0)]).unwrap();
         let policy = format!("partial = {}\n{}", is_partial(seed), if seed % 2 == 1 { POLICY } else { "" });
         let mut first = vec![change(".rollout.toml", Some(&policy)), change(SECRET, Some(&reference(&version(0))))];
         first.extend(SERVICES.map(|service| change(&format!("default/{service}/base"), Some("base"))));
@@ -127,6 +135,8 @@ impl World {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut world = World {
             random: fastrand::Rng::with_seed(seed),
+            teams_random: fastrand::Rng::with_seed(!seed),
+            paused: None,
             broken,
             seed,
             leader,
@@ -158,6 +168,9 @@ impl World {
     pub(super) fn step(&mut self) -> Checked {
         let (user, node) = (USERS[self.random.usize(..2)], self.random.usize(..self.nodes.len()));
         let (pause_ms, fault_point) = (30_000 * self.random.u64(1..8), self.random.usize(..12));
+        if teams::share_rollouts(self.seed) {
+            self.step_of_teams()?;
+        }
         let kinds = if has_server_faults(self.seed) { 49 } else { 44 };
         match self.random.usize(..kinds) {
             0..7 => self.commit(user),
@@ -188,7 +201,7 @@ impl World {
     pub(super) fn finish(&mut self) -> Checked {
         self.nodes.iter_mut().for_each(|node| node.is_connected = true);
         for _ in 0..40 {
-            (0..REPOS.len()).for_each(|index| self.leader.resume(&repo(index)).unwrap());
+            self.resume();
             self.mend();
             for index in 0..self.nodes.len() {
                 let driver = &mut self.nodes[index].driver;
@@ -248,23 +261,31 @@ impl World {
         let connected = self.nodes.iter().filter(|node| node.is_connected);
         self.leader.heard = connected.map(|node| node.name.parse().unwrap()).collect();
         self.is_calm = (self.is_calm || self.rollout().is_none()) && self.nodes.iter().all(|node| self.is_heard(node));
-        let running = self.rollout().filter(|_| self.is_calm);
+        let running = self.rollout();
         let heads = [self.head(0), self.head(1)];
         if let Err(error) = self.leader.lead() {
             let view = self.leader.view();
             return Err((Promise::Plan, format!("{error}\n{:?}\n{:?}", view.reverts, view.rollouts)));
         }
+        let mut messages = Vec::new();
         for (index, known) in heads.into_iter().enumerate() {
             for revision in known + 1..=self.head(index) {
                 let record = self.leader.revision(&repo(index), revision).unwrap().unwrap();
                 self.tell(format!("r{revision} of {}: {:?}", REPOS[index], record.message));
+                messages.push(record.message);
             }
         }
-        if let Some(rollout) = running {
+        if let Some(rollout) = &running {
+            check_evidence(rollout, &messages, &self.nodes)?;
+        }
+        if let Some(rollout) = running.filter(|_| self.is_calm) {
             self.check_blame(&rollout, heads)?;
         }
-        let rollout = self.rollout().filter(|_| self.is_calm);
-        rollout.map_or(Ok(()), |rollout| self.model.check_rings(&self.leader, &rollout, &self.nodes))
+        let Some(rollout) = self.rollout().filter(|rollout| self.is_calm && rollout.active() > 1) else {
+            return Ok(());
+        };
+        self.model.check_rings(&self.leader, &rollout, &self.nodes)?;
+        self.model.check_own_witnesses(&self.leader, &rollout, &self.nodes)
     }
 
     /// Whether the leader knows what a node runs.
@@ -548,8 +569,11 @@ impl World {
     /// A node gets its target, makes an attempt, and reports. With `killed_at` it crashes at that fault point.
     fn act(&mut self, index: usize, killed_at: Option<usize>) -> Checked {
         self.receive(index);
+        self.check_pause(index)?;
         let node = &mut self.nodes[index];
         let before = node.files();
+        let ran = running(node);
+        let was_at_rest = node.driver.ledger().is_between_updates();
         // The bytes are there already, so nothing seems to need a reload.
         if self.broken == Some(Promise::Reload) && before.values().any(|text| text.starts_with("edit")) {
             let settings = Settings { is_managed: node.is_managed, ..Settings::default() };
@@ -560,7 +584,11 @@ impl World {
             node.driver.tell(Agent::retry_failed);
         }
         let values = (self.broken == Some(Promise::Secret)).then(|| node.dir.join("data/secrets"));
-        let Some(attempted) = crash::after(killed_at.unwrap_or(usize::MAX), || self.attempt(index, None)) else {
+        let attempted = crash::after(killed_at.unwrap_or(usize::MAX), || self.attempt(index, None));
+        if let Some(report) = self.nodes[index].acknowledged.take() {
+            self.store(index, report);
+        }
+        let Some(attempted) = attempted else {
             self.restart(index);
             self.tell(format!("w{index} crashes"));
             return Ok(());
@@ -588,6 +616,10 @@ impl World {
             if is_partial(self.seed) {
                 check_alone(&self.leader, node)?;
             }
+            let has_failed = node.record().report.as_ref().is_none_or(|report| report.state != ReportState::Healthy);
+            if is_partial(self.seed) && was_at_rest && !has_failed && self.leader.view().epoch() == 0 {
+                check_stay(&self.leader, node, ran)?;
+            }
         }
         self.lead()
     }
@@ -600,7 +632,7 @@ impl World {
         let answers = Answers { leader, vault: &self.vault, broken: self.broken };
         let newest = self.runtime.block_on(node.rescue.admit(node.newest.clone(), &answers));
         let situation = Situation { newest, has_waited: true, is_cut_off: !node.is_connected, only_restores: false };
-        let connection = Connection { leader, broken: self.broken, stale };
+        let connection = Connection { leader, broken: self.broken, stale, acknowledged: &node.acknowledged };
         self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now))
     }
 
@@ -613,9 +645,8 @@ impl World {
 
     fn receive(&mut self, index: usize) {
         let (received, node) = (self.now().instant, &mut self.nodes[index]);
-        let Some(mut timed) = self.leader.target(&node.name.parse().unwrap()).filter(|_| node.is_connected) else {
-            return;
-        };
+        let assignment = self.leader.target(&node.name.parse().unwrap()).filter(|_| node.is_connected);
+        let Some(Assignment { mut timed, staying }) = assignment else { return };
         if self.broken == Some(Promise::Restore) && epoch::of_serial(timed.target.serial) > 0 {
             return;
         }
@@ -633,7 +664,8 @@ impl World {
             timed.timers = Timers { unconfirmed: Vec::new(), ..timed.timers };
         }
         timed.timers.in_rings &= self.broken != Some(Promise::Hold);
-        node.newest = Some(Followed { target: timed.target, timers: timed.timers, received });
+        node.has_had.insert(at(&timed.target.repos));
+        node.newest = Some(Followed { target: timed.target, timers: timed.timers, staying, received });
     }
 
     fn report(&mut self, index: usize) -> Checked {
@@ -651,16 +683,27 @@ impl World {
         if self.broken != Some(Promise::Blame) {
             check_shown(&self.leader, node, &report)?;
         }
-        self.leader.report(&node.name.parse().unwrap(), &report).unwrap();
-        let progress = report.progress;
-        self.tell(format!("w{index} is {:?} at {:?} {}", progress.state, at(&progress.repos), progress.detail));
+        self.store(index, report);
         Ok(())
+    }
+
+    fn store(&mut self, index: usize, mut report: Report) {
+        report.progress.version = cluster_api::version::of_program();
+        self.leader.report(&self.nodes[index].name.parse().unwrap(), &report).unwrap();
+        let progress = report.progress;
+        let running = running(&self.nodes[index]);
+        self.tell(format!(
+            "w{index} is {:?} at {:?} and runs {running:?} {}",
+            progress.state,
+            at(&progress.repos),
+            progress.detail
+        ));
     }
 
     /// The services of a node die while its ring holds. Either `verify` notices it, or their probes do.
     fn fail_in_hold(&mut self, by_probes: bool) -> Checked {
         let is_holding = |node: &Node| {
-            let (timed, record) = (self.leader.target(&node.name.parse().unwrap()).unwrap(), node.record());
+            let (timed, record) = (self.leader.target(&node.name.parse().unwrap()).unwrap().timed, node.record());
             let report = record
                 .report
                 .as_ref()

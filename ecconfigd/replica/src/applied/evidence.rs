@@ -21,7 +21,10 @@ pub(super) struct Evidence {
     pub(super) services: BTreeMap<String, ServiceState>,
     pub(super) failure: Option<NodeFailure>,
     pub(super) installs: Vec<String>,
+    /// Without the services that stay.
     pub(super) partial: Option<Partial>,
+    /// The revisions of the services that stay at later ones than the others.
+    pub(super) staying: BTreeMap<String, BTreeMap<String, Head>>,
     pub(super) probations: BTreeMap<String, Probation>,
 }
 
@@ -29,12 +32,16 @@ impl Evidence {
     pub(super) fn of(whole: &Report) -> Evidence {
         let report = &whole.progress;
         let line = |text: Option<String>| text.as_deref().map(first_line);
+        let mut partial = whole.partial.clone();
+        let staying = partial.as_mut().map(take_staying).unwrap_or_default();
+        let is_partial = |partial: &Partial| !partial.held.is_empty() && report.state != ReportState::Healthy;
         let mut evidence = Evidence {
             runs: whole.runs.clone(),
             services: BTreeMap::new(),
             failure: whole.failure.clone().or_else(|| failed_command(report)),
             installs: whole.declarations.directories().into_iter().map(printable).collect(),
-            partial: whole.partial.clone().filter(|_| report.state != ReportState::Healthy).map(harmless_partial),
+            partial: partial.filter(is_partial).map(harmless_partial),
+            staying,
             probations: BTreeMap::new(),
         };
         for (name, probation) in whole.probations.clone().into_iter().filter(|(name, _)| is_name(name)) {
@@ -66,6 +73,12 @@ impl Evidence {
 
 fn is_name(name: &str) -> bool {
     item_name_error(name).is_none()
+}
+
+/// Removes the services that stay, and returns their revisions.
+fn take_staying(partial: &mut Partial) -> BTreeMap<String, BTreeMap<String, Head>> {
+    let Partial { revisions, held } = partial;
+    held.extract_if(.., |_, service| service.stays(revisions)).map(|(name, service)| (name, service.runs)).collect()
 }
 
 fn harmless_failure(NodeFailure { cause, service, path, .. }: NodeFailure) -> NodeFailure {

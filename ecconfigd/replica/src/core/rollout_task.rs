@@ -122,10 +122,11 @@ impl Rollouts<'_> {
                 tracing::error!("a revert is refused: {why}");
                 let state = self.core.inner.proposer.state.clone();
                 let recorded = blocking(move || rollout::record_obstacle(&state, &state.view(), &request, why));
-                match recorded.await.map_err(Error::internal)?? {
-                    Some(op) => self.core.inner.proposer.propose_one(op).await.map(drop),
-                    None => Ok(()),
+                let ops = recorded.await.map_err(Error::internal)??;
+                if !ops.is_empty() {
+                    self.core.inner.proposer.propose(ops, Vec::new()).await?;
                 }
+                Ok(())
             }
             // Another commit was faster: the next step is based on it.
             Ok(_) | Err(Error::Conflict { .. }) => Ok(()),

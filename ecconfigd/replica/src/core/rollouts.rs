@@ -16,7 +16,7 @@ use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _, PushOutcome, PushRequest};
 use crate::entry::{AuditEvent, Author, ConfirmationRecord, Op, Outcome, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
-use crate::rollout::{self, Aborted, Confirmed};
+use crate::rollout::{self, Aborted, Confirmed, Pause, TakenAlong};
 use crate::state::View;
 
 /// How long an operator's command waits for the rollout of a commit that was just made.
@@ -302,6 +302,16 @@ impl Rollouts<'_> {
     pub fn newest(self) -> BTreeMap<RepoName, Rollout> {
         let view = self.core.view();
         view.rollouts.iter().filter_map(|(name, record)| Some((name.clone(), record.newest.clone()?))).collect()
+    }
+
+    /// The pauses by subcluster, also those that have outlasted their rollout.
+    pub fn pauses(self) -> BTreeMap<RepoName, Pause> {
+        rollout::pauses(&self.core.view())
+    }
+
+    /// The commits that were reverted together with a failed one, and have not been committed again. Blocks.
+    pub fn taken_along(self) -> Result<Vec<TakenAlong>> {
+        rollout::taken_along(&self.core.inner.proposer.state, &self.core.view())
     }
 
     /// How long a revision may still wait for its confirmation, if it does.

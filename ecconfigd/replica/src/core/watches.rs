@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster_api::{AgentTarget, Timers};
+use cluster_api::Timers;
+use cluster_api::changes::Assignment;
 
 use super::Core;
 use crate::entry::{NodeName, RepoName};
@@ -55,13 +56,12 @@ impl Watches<'_> {
 
     /// The target of a node with its timers, both of one state. The second value is the same as before for as long as
     /// only time passes.
-    pub fn timed_target(self, node: &NodeName) -> Result<(AgentTarget, Timers)> {
+    pub fn timed_target(self, node: &NodeName) -> Result<(Assignment, Timers)> {
         let view = self.core.view();
         let subcluster = &view.nodes.get(node).ok_or_else(|| Error::no_node(node))?.subcluster;
-        let targets = view.targets_of(subcluster).ok_or_else(|| Error::no_repo(subcluster))?;
-        let target = targets.of(node);
-        let timers_at = |clock_ms| rollout::timers(&view, subcluster, node, &target.record.repos, clock_ms);
-        Ok((AgentTarget { target: target.api(), timers: timers_at(view.clock_now_ms()) }, timers_at(0)))
+        let at =
+            |clock_ms| rollout::assignment(&view, subcluster, node, clock_ms).ok_or_else(|| Error::no_repo(subcluster));
+        Ok((at(view.clock_now_ms())?, at(0)?.timed.timers))
     }
 
     /// Follows a node's target: the current one at once unless its serial is `after`, then every newer one.

@@ -306,6 +306,12 @@ pub enum Op {
         user: String,
         is_auditor: bool,
     },
+    /// Replaces what outlasts the rollouts of a subcluster. The whole entry is refused if that has changed meanwhile.
+    SetCarried {
+        subcluster: RepoName,
+        expected: u64,
+        record: Box<super::CarriedRecord>,
+    },
 }
 
 impl Op {
@@ -336,6 +342,7 @@ impl Op {
             Op::DeleteRepo { .. } => Feature::DeleteSubcluster.version(),
             Op::RebuildMember { .. } | Op::BeginEpoch { .. } => Feature::Continuity.version(),
             Op::SetWitnesses { .. } => Feature::Plans.version(),
+            Op::SetCarried { .. } => Feature::ServiceVerdicts.version(),
             Op::JoinToken(_) | Op::Diagnosis(DiagnosisChange::TimedSilence { .. }) => Feature::Lifetimes.version(),
             Op::Diagnosis(_) => Feature::Diagnosis.version(),
             Op::PutReport(report) if report.is_condition() => Feature::Diagnosis.version(),

@@ -50,8 +50,8 @@ pub use names::{BadName, NodeName, RepoName};
 pub use paths::{BadPattern, PathSet};
 pub use rebuild::RebuildRecord;
 pub use rollout::{
-    ConfirmationRecord, CorrectionRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord, RingRecord,
-    Rollout, RolloutRecord, WitnessRecord,
+    CarriedRecord, ConfirmationRecord, CorrectionRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord,
+    RingRecord, Rollout, RolloutRecord, StayingRecord, WitnessRecord,
 };
 pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;

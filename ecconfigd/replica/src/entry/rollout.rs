@@ -48,7 +48,7 @@ pub enum Phase {
     },
     /// All nodes have the target.
     Done,
-    /// All nodes have the revisions of before.
+    /// All nodes have the target of before. [`CarriedRecord`] names the services that stay.
     Stopped {
         why: String,
     },
@@ -106,7 +106,8 @@ impl Rollout {
 pub struct WitnessRecord {
     /// The revisions of that rollout. One that began before cluster version 3 has no record of its own.
     pub repos: BTreeMap<RepoName, Head>,
-    /// For each changed service, the nodes on which its plan changes.
+    /// For each changed service, the nodes on which its plan changes. A key such as `web in r7 of default` has the nodes
+    /// on which one commit changes it, if those are fewer.
     pub services: BTreeMap<String, BTreeSet<NodeName>>,
     /// Nodes that stay in their ring: members of DuraVIP that get its document together.
     pub fixed: BTreeSet<NodeName>,
@@ -119,7 +120,38 @@ pub struct WitnessRecord {
 pub struct JoinedRing {
     pub node: NodeName,
     pub ring: String,
+    /// A key of [`WitnessRecord::services`]. Empty if the ring had lost all its nodes.
     pub service: String,
+}
+
+/// What outlasts a rollout of a subcluster. It exists from cluster version 5 on.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct CarriedRecord {
+    /// Grows with every change.
+    pub version: u64,
+    /// Who had paused a rollout that has stopped since. No other one begins until somebody resumes.
+    pub paused_by: Option<String>,
+    /// The nodes that a stopped rollout has reached.
+    pub staying: BTreeMap<NodeName, StayingRecord>,
+    /// The epoch of `staying`. In a later one, the nodes may run commits that are lost.
+    pub epoch: u64,
+    /// The revisions that were taken back when `staying` was decided.
+    pub taken_back: BTreeSet<(RepoName, u64)>,
+    /// Revisions that were reverted only because a failed one could not be reverted alone. Oldest first.
+    pub taken_along: Vec<(RepoName, u64)>,
+    /// The nodes whose silence does not pause the newest rollout: it is older than the rollout, or has caused a pause.
+    pub known_silent: BTreeSet<NodeName>,
+    /// The nodes whose silence has caused the present pause.
+    pub fallen_silent: Vec<NodeName>,
+}
+
+/// The services of a node that keep what a stopped rollout has brought.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StayingRecord {
+    /// The revisions of that rollout.
+    pub reached: BTreeMap<RepoName, Head>,
+    /// Not empty.
+    pub services: BTreeSet<String>,
 }
 
 /// What the cluster itself has to revert, or may have to.

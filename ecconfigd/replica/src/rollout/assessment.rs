@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::NodeHealth;
-use cluster_api::report::HeldService;
+use cluster_api::report::{HeldService, Probation};
 use cluster_api::units::HumanDuration;
 
-use super::witnesses::{follows, has_accepted, is_blocked, is_down, works_later};
+use super::witnesses::{follows, has_accepted, is_blocked, is_down, service_of, works_later};
 use crate::entry::{NodeName, Phase, RingRecord, Rollout, WitnessRecord};
 
 /// Failed nodes that a reason names.
@@ -28,6 +28,12 @@ pub(crate) struct Observation {
     pub(crate) held: Option<BTreeMap<String, HeldService>>,
     /// The whole target has failed with services that were held before. The node has yet to try the others alone.
     pub(crate) repeats_failure: bool,
+    /// In a ring, its agent installs nothing before the servers have stored its report about the target.
+    pub(crate) reports_fetch: bool,
+    /// That report is stored.
+    pub(crate) has_fetched: bool,
+    /// The services that have not passed `health` since an update changed them.
+    pub(crate) probations: BTreeMap<String, Probation>,
 }
 
 impl Observation {
@@ -40,6 +46,38 @@ impl Observation {
             failed: BTreeSet::new(),
             held: None,
             repeats_failure: false,
+            reports_fetch: false,
+            has_fetched: false,
+            probations: BTreeMap::new(),
+        }
+    }
+
+    /// Whether the node is silent, and is known not to have its target. It is no evidence for or against that target.
+    pub(super) fn is_bystander(&self) -> bool {
+        self.health == NodeHealth::Silent && self.reports_fetch && !self.has_fetched
+    }
+
+    /// A healthy node has not finished before the `health` of each changed service has passed.
+    pub(super) fn judge_probations(&mut self, rollout: &Rollout, changed: &BTreeSet<String>) {
+        if self.health != NodeHealth::Healthy {
+            return;
+        }
+        let is_of_rollout = |probation: &Probation| {
+            let to = |repo: &str| probation.to.get(repo).map_or(0, |head| head.revision);
+            rollout.target.repos.keys().any(|repo| rollout.brings(repo, to(repo.as_str())))
+        };
+        for (service, probation) in &self.probations {
+            if !changed.contains(service) || !is_of_rollout(probation) {
+                continue;
+            }
+            if let Some(why) = &probation.failure {
+                self.health = NodeHealth::Failed;
+                self.failed.insert(service.clone());
+                self.summary = Some(format!("health of {service} failed"));
+                self.reason = Some(format!("health of {service} failed: {why}"));
+            } else if self.failed.is_empty() {
+                self.health = NodeHealth::Pending;
+            }
         }
     }
 
@@ -48,7 +86,8 @@ impl Observation {
         self.repeats_failure &= changed.is_some_and(|changed| changed.is_disjoint(&self.failed));
         let (NodeHealth::Failed, Some(held), Some(changed)) = (self.health, &self.held, changed) else { return self };
         if !held.keys().any(|service| changed.contains(service)) {
-            return Self { down: self.down, ..Self::new(NodeHealth::Healthy) };
+            let Self { down, reports_fetch, has_fetched, probations, .. } = self;
+            return Self { down, reports_fetch, has_fetched, probations, ..Self::new(NodeHealth::Healthy) };
         }
         self.failed.retain(|service| changed.contains(service));
         if let Some(first) = self.failed.first().and_then(|service| held.get(service)) {
@@ -106,7 +145,7 @@ impl Halt {
     fn unproven(ring: &RingRecord, service: &str, witness: &NodeName) -> Self {
         let shown = cluster_api::text::printable(service);
         let why = format!("no node of the ring {} has accepted the change of {shown}", ring.name);
-        let services = BTreeSet::from([service.to_owned()]);
+        let services = BTreeSet::from([service_of(service).to_owned()]);
         Self {
             failed: vec![FailedNode { services, ..FailedNode::without_service(witness, why.clone()) }],
             ..Self::because(why)
@@ -148,6 +187,8 @@ struct Count {
     pending: usize,
     /// Nodes that prove nothing: they were off or had failed before.
     absent: usize,
+    /// Those of them that never had the target.
+    bystanders: usize,
     /// Those of them that had failed before, and still do.
     still_failing: Vec<NodeName>,
 }
@@ -184,7 +225,8 @@ pub(super) fn assess(
     }
     // A ring whose nodes are all off says nothing about the revision.
     let is_unproven = counts.iter().all(|count| count.answered == 0) && counts.iter().any(|count| count.absent > 0);
-    if is_unproven && !rollout.is_in_last_ring() && is_late {
+    let has_only_bystanders = counts.iter().all(|count| count.absent == count.bystanders);
+    if is_unproven && !has_only_bystanders && !rollout.is_in_last_ring() && is_late {
         return Verdict::Stop(counts[newest].without_proof(ring));
     }
     let is_unproven = is_unproven && !rollout.is_in_last_ring();
@@ -219,7 +261,8 @@ fn unproven_service<'a>(
         let proves =
             |node: &NodeName| has_accepted(nodes, node, service) && !(must_work && is_down(nodes, node, service));
         let following = || affected.iter().filter(|node| follows(health(node)));
-        let in_ring = || following().filter(|node| rollout.ring_of(node) == newest);
+        let is_present = |node: &&NodeName| !nodes[*node].is_bystander();
+        let in_ring = || following().filter(|node| rollout.ring_of(node) == newest).filter(is_present);
         // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
         let has_borrowed = witnesses.joined.iter().any(|joined| affected.contains(&joined.node));
         let is_exhausted = has_borrowed && in_ring().any(|node| is_blocked(nodes, node, service));
@@ -254,6 +297,10 @@ impl Count {
                     whole: format!("{name}: {reason}"),
                     summary: format!("{name}: {}", node.summary.as_deref().unwrap_or("its update failed")),
                 });
+            }
+            NodeHealth::Silent if node.is_bystander() => {
+                self.absent += 1;
+                self.bystanders += 1;
             }
             NodeHealth::Silent | NodeHealth::Pending | NodeHealth::Unknown if was_absent => self.absent += 1,
             NodeHealth::Silent => self.failed.push(FailedNode::without_service(name, format!("{name} is silent"))),
@@ -446,6 +493,18 @@ mod tests {
             crate::rollout::witnesses::complete(&mut running, 0, &mut witnesses, &seen(down), |_| (false, false));
             assert_eq!(running.rings[0].nodes.len(), size);
         }
+    }
+
+    #[test]
+    fn only_a_node_that_has_fetched_counts_against_a_change() {
+        let running = rollout(ring(&["a", "b"], &[]));
+        let silent =
+            |has_fetched| Observation { reports_fetch: true, has_fetched, ..Observation::new(NodeHealth::Silent) };
+        let verdict = |a, b| assess(&running, None, &[(node("a"), a), (node("b"), b)].into(), 5000, false);
+        let healthy = || Observation::new(NodeHealth::Healthy);
+        assert_eq!(verdict(healthy(), silent(false)), Verdict::Hold);
+        assert_eq!(verdict(silent(false), silent(false)), Verdict::Wait, "also after the timeout");
+        assert!(matches!(verdict(healthy(), silent(true)), Verdict::Stop(why) if why.whole.ends_with("b is silent")));
     }
 
     #[test]

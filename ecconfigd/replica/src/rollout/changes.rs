@@ -13,7 +13,7 @@ use repos::Oid;
 use super::history::{is_by_cluster, reverted_by};
 use super::trees::{self, Heads, heads_of};
 use super::undoing::{self, has_all_paths};
-use crate::entry::{Head, NodeRecord, RepoName, RevisionRecord};
+use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -50,23 +50,62 @@ pub(crate) fn is_partial(state: &State, view: &View, subcluster: &RepoName, head
 
 /// Returns the services whose plans differ on a node between two targets.
 pub(crate) fn changed_services(view: &View, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
-    let changed = trees::changed_paths(view, from, to)?;
-    let before = trees::files(view, &node.subcluster, from)?;
-    let after = trees::files(view, &node.subcluster, to)?;
-    let mut services = BTreeSet::new();
-    if changed.iter().any(|path| is_list_of_cidr(path)) {
-        services.insert(WORKING_COPY.to_owned());
+    Ok(compare(view, &node.subcluster, &[node], from, to)?.remove(0).services)
+}
+
+/// The same for several nodes. A reader of the working copy changes with it, so the working copy is named too.
+pub(super) fn changed_with_working_copy(
+    view: &View,
+    subcluster: &RepoName,
+    nodes: &[&NodeRecord],
+    from: &Heads,
+    to: &Heads,
+) -> Result<BTreeMap<NodeName, BTreeSet<String>>> {
+    let mut by_node = BTreeMap::new();
+    for (node, mut changed) in nodes.iter().zip(compare(view, subcluster, nodes, from, to)?) {
+        changed.services.extend(changed.has_reader.then(|| WORKING_COPY.to_owned()));
+        by_node.insert(node.name.clone(), changed.services);
     }
-    // Without a `cluster.toml` that can be read, the node has no plan.
-    let Ok(change) = Change::new(&before, &after, &changed) else { return Ok(services) };
-    let diff = change.diff_or_whole(&view.spec(node)).map_err(Error::internal)?;
-    for service in diff.services().into_iter().filter(ServiceDiff::differs) {
-        services.insert(service.service().name().to_owned());
+    Ok(by_node)
+}
+
+/// What differs on one node.
+#[derive(Clone, Default)]
+struct Changed {
+    services: BTreeSet<String>,
+    /// One of them reads the working copy.
+    has_reader: bool,
+}
+
+/// Returns a result for each of the nodes.
+fn compare(
+    view: &View,
+    subcluster: &RepoName,
+    nodes: &[&NodeRecord],
+    from: &Heads,
+    to: &Heads,
+) -> Result<Vec<Changed>> {
+    let paths = trees::changed_paths(view, from, to)?;
+    let before = trees::files(view, subcluster, from)?;
+    let after = trees::files(view, subcluster, to)?;
+    let mut common = Changed::default();
+    if paths.iter().any(|path| is_list_of_cidr(path)) {
+        common.services.insert(WORKING_COPY.to_owned());
     }
-    if diff.has_other_settings() || diff.daemons().iter().any(DaemonDiff::differs) {
-        services.insert(WORKING_COPY.to_owned());
+    let mut all = vec![common; nodes.len()];
+    // Without a `cluster.toml` that can be read, no node has a plan.
+    let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(all) };
+    for (node, changed) in nodes.iter().zip(&mut all) {
+        let diff = change.diff_or_whole(&view.spec(node)).map_err(Error::internal)?;
+        for service in diff.services().into_iter().filter(ServiceDiff::differs) {
+            changed.services.insert(service.service().name().to_owned());
+            changed.has_reader |= !service.service().declared.paths.is_empty();
+        }
+        if diff.has_other_settings() || diff.daemons().iter().any(DaemonDiff::differs) {
+            changed.services.insert(WORKING_COPY.to_owned());
+        }
     }
-    Ok(services)
+    Ok(all)
 }
 
 fn is_list_of_cidr(path: &str) -> bool {
@@ -82,6 +121,35 @@ pub(crate) fn commit_effects(
     to: &Heads,
     compare: impl Fn(&Heads, &Heads) -> Result<BTreeSet<String>>,
 ) -> Result<Option<Vec<CommitEffect>>> {
+    let Some(commits) = commits(state, view, from, to)? else { return Ok(None) };
+    let mut effects = Vec::new();
+    for commit in commits {
+        effects.push(CommitEffect { services: compare(&commit.before, &commit.after)?, parts: commit.parts });
+    }
+    Ok(Some(effects))
+}
+
+/// A commit as a step between two targets.
+pub(super) struct Commit {
+    pub(super) parts: Vec<CommitPart>,
+    pub(super) before: Heads,
+    pub(super) after: Heads,
+}
+
+impl Commit {
+    /// Whether it is a revert of listed commits, or such a revert has undone it.
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.parts.iter().all(|part| part.undone.is_some())
+    }
+
+    pub(super) fn revisions(&self) -> impl Iterator<Item = (RepoName, u64)> {
+        let moved = self.after.iter().filter(|(repo, head)| self.before.get(*repo) != Some(*head));
+        moved.map(|(repo, head)| (repo.clone(), head.revision))
+    }
+}
+
+/// Like [`commit_effects`], without comparing any plan.
+pub(super) fn commits(state: &State, view: &View, from: &Heads, to: &Heads) -> Result<Option<Vec<Commit>>> {
     let mut queues = Vec::new();
     let mut undone = BTreeMap::new();
     for (repo, last) in to {
@@ -99,7 +167,7 @@ pub(crate) fn commit_effects(
         }
     }
 
-    let mut effects = Vec::new();
+    let mut commits = Vec::new();
     let mut before = from.clone();
     while let Some(records) = next_commit(state, &mut queues)? {
         let mut after = before.clone();
@@ -108,10 +176,10 @@ pub(crate) fn commit_effects(
             parts.push(CommitPart { repo: repo.to_string(), revision, undone: undone[&repo].get(&revision).copied() });
             after.insert(repo, Head { revision, commit });
         }
-        effects.push(CommitEffect { parts, services: compare(&before, &after)? });
+        commits.push(Commit { parts, before, after: after.clone() });
         before = after;
     }
-    Ok(Some(effects))
+    Ok(Some(commits))
 }
 
 /// Whether this history has a revision with that commit.

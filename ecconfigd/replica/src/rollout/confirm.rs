@@ -9,6 +9,7 @@ use cluster_api::released_texts::RevertReason;
 use cluster_api::units::HumanDuration;
 use repos::{Change, Oid};
 
+use super::carried;
 use super::step::set_reverts;
 use crate::entry::{Author, ConfirmationRecord, IdempotencyKey, NodeName, Op, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
@@ -122,8 +123,15 @@ fn arrival(view: &View, subcluster: &RepoName, repo: &RepoName, revision: u64) -
     match rollout.filter(|rollout| rollout.is_running() && rollout.brings(repo, revision)) {
         Some(rollout) if rollout.is_in_last_ring() => Arrival::Everywhere,
         Some(_) => Arrival::InRing,
+        None if stays(view, subcluster, repo, revision) => Arrival::InRing,
         None => Arrival::Waiting,
     }
+}
+
+/// Whether a stopped rollout may have left a revision on some nodes.
+fn stays(view: &View, subcluster: &RepoName, repo: &RepoName, revision: u64) -> bool {
+    let mut reached = carried::staying(view, subcluster).filter_map(|(_, staying)| staying.reached.get(repo));
+    reached.any(|head| revision <= head.revision)
 }
 
 fn arrivals<'a>(view: &'a View, confirmation: &'a ConfirmationRecord) -> impl Iterator<Item = (&'a RepoName, Arrival)> {

@@ -9,18 +9,23 @@
 //! Invariants:
 //! * No node gets a revision before its ring has been reached, wherever it was meanwhile: a node that joins or
 //!   returns gets the target of its ring.
-//! * A rollout that stops reaches no further node. Its nodes get the revisions of before with the same entry.
+//! * A rollout that stops reaches no further node. Its nodes get the target of before with the same entry.
+//! * A service goes back only if a commit that has changed it on that node is taken back ([`staying`]).
+//! * A pause lasts until somebody resumes, also if its rollout stops ([`pauses`]).
+//! * A silent node counts against a change only if it has fetched that change ([`silence`]).
 //! * A failed change is never tried again as it was. Either a revert of it or a correction is on `main`, or an
 //!   operator has decided. The other commits of its rollout begin again ([`verdict`]).
 //! * Deployments from a source are reverted together ([`deployments`]).
-//! * A ring passes only when, for each changed service, a node whose plan changes has accepted it ([`witnesses`]).
+//! * A ring passes only when, for each changed service and each commit, a node that it changes has accepted it
+//!   ([`witnesses`]).
 //! * A revision that a later one undoes reaches no further node ([`undoing`]).
 //! * The policy is the one of the revisions that the nodes have.
-//! * Every rollout ends, unless an operator pauses it or owes a confirmation.
+//! * Every rollout ends, unless it is paused, an operator owes a confirmation, or no node is heard.
 //!
 //! Non-goals: rings across subclusters, and going back further than to the last revisions that all nodes had.
 
 mod assessment;
+mod carried;
 mod changes;
 mod confirm;
 mod corrections;
@@ -29,14 +34,18 @@ mod doubts;
 mod history;
 mod observation;
 mod operator;
+mod pauses;
 mod plan;
 mod revert;
+mod silence;
 #[cfg(test)]
 mod simulation;
 mod status;
+mod staying;
 mod step;
 mod stop_reasons;
 mod stopping;
+mod taken_along;
 mod ties;
 mod timers;
 mod trees;
@@ -54,13 +63,17 @@ pub use history::was_unconfirmed;
 pub(crate) use history::{is_by_cluster, stops};
 pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
+pub use pauses::Pause;
+pub(crate) use pauses::pauses;
 pub(crate) use revert::{can_revert, revertible, tree_at, undo, with_contents};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};
 pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle, untried};
 pub(crate) use stop_reasons::expand as whole_reason;
+pub use taken_along::TakenAlong;
+pub(crate) use taken_along::taken_along;
 pub(crate) use ties::Ties;
-pub use timers::timers;
+pub(crate) use timers::assignment;
 pub(crate) use trees::{Heads, files, heads_of, paths_of};
 pub(crate) use undoing::{reverts, would_undo};
 pub(crate) use witnesses::is_used;

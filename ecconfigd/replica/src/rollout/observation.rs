@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::report::Report;
+use cluster_api::version::Feature;
 use cluster_api::{FailureCause, NodeHealth, NodeReport, ReportState, Target};
 use time::OffsetDateTime;
 
@@ -58,6 +59,11 @@ pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result
         };
         let down = agent.services().into_iter().filter(|(_, service)| service.needs_attention()).map(|(name, _)| name);
         seen.down = down.collect();
+        if view.supports_service_verdicts() && agent.known_version() >= Feature::ServiceVerdicts.version() {
+            seen.reports_fetch = true;
+            seen.has_fetched = agent.tried() == target.as_ref().map(|target| &target.repos);
+            seen.probations = agent.probations().clone();
+        }
         observed.nodes.insert(node.name.clone(), seen);
     }
     Ok(observed)

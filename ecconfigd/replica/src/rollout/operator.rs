@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use super::assessment::Halt;
 use super::history::{open_changes, other_parts, why_reverted};
+use super::pauses::carried_pause;
 use super::status::why_blocked;
 use super::step::{Ranges, is_blocked, running, set, set_reverts, untried, without};
 use super::stopping::stop;
-use super::{confirm, undoing};
+use super::{carried, confirm, undoing};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, Rollout, RolloutRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
@@ -19,18 +20,20 @@ pub type Aborted = BTreeMap<RepoName, Vec<u64>>;
 pub(crate) fn is_about_to_begin(view: &View, repo: &RepoName) -> bool {
     view.rollouts.iter().filter(|(name, _)| *name == repo || repo.is_global()).any(|(name, record)| {
         let is_behind = view.targets[name].record.repos != view.target_heads(name);
-        is_behind && running(record).is_none() && !is_blocked(view, name)
+        is_behind && running(record).is_none() && !is_blocked(view, name) && carried_pause(view, name).is_none()
     })
 }
 
 /// The subclusters with a running rollout of a repository.
 fn running_of<'a>(view: &'a View, repo: &RepoName) -> Vec<(&'a RepoName, &'a RolloutRecord, &'a Rollout)> {
-    let concerns = |name: &RepoName, rollout: &Rollout| {
-        let (after, upto) = rollout.range(repo);
-        name == repo || after < upto
-    };
     let all = view.rollouts.iter().filter_map(|(name, record)| Some((name, record.as_ref(), running(record)?)));
-    all.filter(|(name, _, rollout)| concerns(name, rollout)).collect()
+    all.filter(|(name, _, rollout)| concerns(repo, name, rollout)).collect()
+}
+
+/// Whether a command for a repository means the rollout of this subcluster.
+fn concerns(repo: &RepoName, subcluster: &RepoName, rollout: &Rollout) -> bool {
+    let (after, upto) = rollout.range(repo);
+    subcluster == repo || after < upto
 }
 
 fn change_phase(view: &View, repo: &RepoName, change: impl Fn(&mut Rollout)) -> Vec<Op> {
@@ -68,6 +71,14 @@ pub(crate) fn kept_by_resume(state: &State, view: &View, repo: &RepoName) -> Res
 pub(crate) fn resume(view: &View, repo: &RepoName) -> Vec<Op> {
     let is_stuck = |revert: &RevertRecord| is_stuck(view, revert, repo);
     let mut ops = change_phase(view, repo, |rollout| rollout.phase = Phase::Running);
+    for (name, record) in view.rollouts.iter() {
+        if record.newest.as_ref().is_some_and(|rollout| concerns(repo, name, rollout)) {
+            let mut resumed = carried::of(view, name);
+            resumed.paused_by = None;
+            resumed.fallen_silent.clear();
+            ops.extend(carried::set(view, name, resumed));
+        }
+    }
     if view.reverts.reverts.iter().any(is_stuck) {
         ops.push(without(view, is_stuck));
     }

@@ -573,6 +573,30 @@ fn operators_pause_promote_and_abort() {
 }
 
 #[test]
+fn several_silent_nodes_pause_the_rollout_once() {
+    let mut world = World::new();
+    for version in 3..=cluster_api::version::NEWEST {
+        let global = world.state.view().head(&name("global")).unwrap().revision;
+        let raise = Op::RaiseVersion { version, members: BTreeSet::new(), global };
+        assert_eq!(world.apply(vec![raise], Vec::new()), [Outcome::Done]);
+    }
+    let switch_off = |world: &mut World, number| {
+        world.nodes.get_mut(&node("default", number)).unwrap().is_on = false;
+        world.lead();
+        pauses(&world.state.view()).remove(&name("default")).map(|pause| pause.silent)
+    };
+    switch_off(&mut world, 2);
+    world.commit(&["default"], vec![put("gateway", "new\n")]).unwrap();
+    assert_eq!(switch_off(&mut world, 3), None, "the other one was off before");
+    assert_eq!(switch_off(&mut world, 4), Some(vec![node("default", 3), node("default", 4)]));
+    assert_eq!(world.stage("default", 2).reason.unwrap(), "the silence of default3, default4 has paused it");
+
+    world.apply(resume(&world.state.view(), &name("default")), Vec::new());
+    world.finish();
+    assert_eq!(world.text("default", "gateway").unwrap(), "new\n");
+}
+
+#[test]
 fn no_rollout_stops_without_its_revert() {
     let mut world = World::new();
     world.commit(&["default"], vec![put("f", "bad\n")]).unwrap();

@@ -7,6 +7,7 @@ use cluster_api::{RolloutRing, RolloutStage, SubclusterRollout};
 
 use super::confirm::confirm_within;
 use super::history::{counts_at, open_changes, why_reverted};
+use super::pauses::carried_pause;
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
 use super::{corrections, stop_reasons, undoing, witnesses};
@@ -68,7 +69,8 @@ fn begins_again(
 ) -> Result<bool> {
     let is_owed = view.reverts.reverts.iter().any(|revert| revert.includes(repo, revision));
     let is_behind = view.targets[subcluster].record.repos != view.target_heads(subcluster);
-    Ok(is_behind && !is_owed && undoing::superseded(state, view, stopped)?.is_none())
+    let undone = undoing::undone_later(state, view, repo, stopped.range(repo))?;
+    Ok(is_behind && !is_owed && undone.iter().all(|(undone, _)| *undone != revision))
 }
 
 /// `reverted` says why the cluster has reverted the revision, or which user has.
@@ -184,6 +186,9 @@ fn waits_for(view: &View, subcluster: &RepoName, newest: Option<&Rollout>) -> Op
     }
     if let Some(repo) = view.frozen(subcluster).first() {
         return Some(format!("{repo} is in CONFLICT until `eccfg subcluster resolve {repo}`"));
+    }
+    if let Some(by) = carried_pause(view, subcluster) {
+        return Some(format!("{by} has paused the rollouts until `eccfg rollout resume --repo {subcluster}`"));
     }
     let running = newest.filter(|rollout| rollout.is_running())?;
     let bringing = running.target.repos.iter().filter(|(repo, head)| running.brings(repo, head.revision));

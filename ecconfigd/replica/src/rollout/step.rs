@@ -10,10 +10,12 @@ use repos::{Change, Mode};
 
 use super::assessment::{Observation, Verdict, assess, discount_earlier_failures};
 use super::history::open_changes;
+use super::pauses::carried_pause;
 use super::revert::{self, Prepared};
-use super::stopping::{stop, stopped, widen};
+use super::staying::Staying;
+use super::stopping::{Decided, stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
-use super::{confirm, deployments, doubts, plan, undoing, witnesses};
+use super::{carried, confirm, deployments, doubts, plan, silence, undoing, witnesses};
 use crate::entry::{
     NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
     WitnessRecord,
@@ -80,14 +82,19 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         return Ok(Some(Work::Propose(vec![op])));
     }
     for (name, record) in view.rollouts.iter() {
-        let Some(rollout) = running(record) else { continue };
+        let Some(rollout) = running(record) else {
+            match (Staying { state, view, subcluster: name }).revise(record)? {
+                Some(ops) => return Ok(Some(Work::Propose(ops))),
+                None => continue,
+            }
+        };
         let why = match view.reverts.reverts.iter().find(|revert| overlaps(rollout, &revert.ranges)) {
             Some(revert) => Some(revert.why.clone()),
             // The next rollout brings what is left of this one.
             None => undoing::superseded(state, view, rollout)?,
         };
         let ops = match why {
-            Some(why) => Some(vec![stopped(view, name, record, rollout, &why)]),
+            Some(why) => Some(stopped(state, view, name, rollout, &why, &Decided::default())?),
             None if !view.frozen(name).is_empty() || observed.held.contains(name) => None,
             None => proceed(state, view, name, record, rollout, observed)?,
         };
@@ -102,7 +109,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         return Ok(Some(match revert::prepare(state, view, revert)? {
             Prepared::Commit(request) => Work::Commit(request),
             Prepared::Done => Work::Propose(vec![without(view, |other| other == revert)]),
-            Prepared::Blocked(why) => Work::Propose(vec![blocked(state, view, revert, why)?]),
+            Prepared::Blocked(why) => Work::Propose(blocked(state, view, revert, why)?),
         }));
     }
     for (name, record) in view.rollouts.iter() {
@@ -159,7 +166,25 @@ fn proceed(
     let witnesses = witnesses::of(view, name, rollout);
     let mut nodes = observed.of(view, name, witnesses);
     discount_earlier_failures(rollout, &mut nodes);
-    match assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early) {
+    if let Some(witnesses) = witnesses {
+        for (node, seen) in nodes.iter_mut().filter(|(node, _)| rollout.ring_of(node) < rollout.active()) {
+            seen.judge_probations(rollout, &witnesses::changed_on(witnesses, node));
+        }
+    }
+    if let Some(noted) = silence::note_absent(rollout, &nodes, observed.clock_ms) {
+        return Ok(Some(vec![set(name, record, noted, None)]));
+    }
+
+    let verdict = assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early);
+    if view.supports_service_verdicts() && !matches!(verdict, Verdict::Stop(_)) {
+        let mut noted = carried::of(view, name);
+        if let Some(paused) = silence::pause(rollout, &mut noted, &nodes) {
+            return Ok(Some(
+                [set(name, record, paused, None)].into_iter().chain(carried::set(view, name, noted)).collect(),
+            ));
+        }
+    }
+    match verdict {
         Verdict::Wait => match witnesses {
             Some(witnesses) => {
                 replace_blocked_witnesses(view, name, record, rollout, witnesses, nodes, observed.clock_ms)
@@ -198,7 +223,8 @@ fn replace_blocked_witnesses(
     clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
     let newest = rollout.active() - 1;
-    let has_blocked_node = nodes.iter().any(|(node, seen)| seen.is_blocked() && rollout.ring_of(node) == newest);
+    let cannot_try = |seen: &Observation| seen.is_blocked() || seen.is_bystander();
+    let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }
@@ -308,24 +334,24 @@ pub(super) fn without(view: &View, is_done: impl Fn(&RevertRecord) -> bool) -> O
 }
 
 /// A partial revert that cannot be committed gives way to that of the whole rollout. Any other waits for an operator.
-fn blocked(state: &State, view: &View, revert: &RevertRecord, why: String) -> Result<Op> {
-    if let Some(op) = widen(state, view, revert)? {
-        return Ok(op);
+fn blocked(state: &State, view: &View, revert: &RevertRecord, why: String) -> Result<Vec<Op>> {
+    if let Some(ops) = widen(state, view, revert)? {
+        return Ok(ops);
     }
     let mut record = view.reverts.as_ref().clone();
     for known in record.reverts.iter_mut().filter(|known| *known == revert) {
         known.obstacle = Some(Obstacle { why: why.clone(), heads: heads_of(view, revert) });
     }
-    Ok(set_reverts(view, record))
+    Ok(vec![set_reverts(view, record)])
 }
 
 /// Records why the gate has refused a revert. It is tried again when the repositories have changed. Blocks.
-pub(crate) fn record_obstacle(state: &State, view: &View, request: &CommitRequest, why: String) -> Result<Option<Op>> {
+pub(crate) fn record_obstacle(state: &State, view: &View, request: &CommitRequest, why: String) -> Result<Vec<Op>> {
     let is_its = |revert: &&RevertRecord| request.repos.keys().all(|repo| revert.ranges.contains_key(repo));
     let untried = view.reverts.reverts.iter().find(|revert| {
         is_its(revert) && revert.obstacle.as_ref().is_none_or(|obstacle| obstacle.heads != heads_of(view, revert))
     });
-    untried.map(|revert| blocked(state, view, revert, why)).transpose()
+    untried.map_or(Ok(Vec::new()), |revert| blocked(state, view, revert, why))
 }
 
 // ── the next rollout ──
@@ -357,10 +383,13 @@ fn begin(
         let record = Some(Box::new(RolloutRecord { version: expected + 1, newest: record.newest.clone() }));
         return Ok(Some(vec![Op::SetRollout { subcluster, expected, record, target: Some(target) }]));
     };
+    if carried_pause(view, name).is_some() {
+        return Ok(None);
+    }
     let together = trees::changed_members(view, name, &present.repos, &target.repos)?;
     let mut rings = plan::rings(&policy, &nodes, &together);
     let services = match view.supports_plans() {
-        true => witnesses::find(view, name, &present.repos, &target.repos)?,
+        true => witnesses::find(state, view, name, &present.repos, &target.repos)?,
         false => BTreeMap::new(),
     };
     if services.is_empty() {
@@ -381,7 +410,12 @@ fn begin(
         ring_clock_ms: observed.clock_ms,
         healthy_clock_ms: None,
     };
-    begin_ring(view, name, record, rollout, witnesses, observed)
+    let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed)? else { return Ok(None) };
+    let mut noted = carried::of(view, name);
+    noted.known_silent = silence::unheard(&observed.of(view, name, None));
+    noted.fallen_silent.clear();
+    ops.extend(carried::set(view, name, noted));
+    Ok(Some(ops))
 }
 
 /// Whether people have changed anything between two targets. A revision and its revert together change nothing.

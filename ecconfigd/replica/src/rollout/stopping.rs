@@ -6,39 +6,74 @@ use cluster_api::released_texts::RevertReason;
 
 use super::assessment::Halt;
 use super::history::{open_changes, other_parts};
+use super::staying::{Revisions, Staying};
 use super::step::{Ranges, overlaps, running, set, set_reverts};
 use super::verdict::{Case, Parts, ToRevert};
-use super::{corrections, stop_reasons};
-use crate::entry::{Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord};
+use super::{carried, corrections, stop_reasons, taken_along};
+use crate::entry::{Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, TargetRecord};
 use crate::error::Result;
 use crate::state::{State, View};
 
-/// All nodes get the revisions of before.
-pub(super) fn stopped(view: &View, name: &RepoName, record: &RolloutRecord, rollout: &Rollout, why: &str) -> Op {
+/// What the entry that stops a rollout has the cluster take back.
+#[derive(Default)]
+pub(super) struct Decided {
+    taken_back: Revisions,
+    /// Those of them against which nothing speaks.
+    taken_along: Revisions,
+}
+
+/// All nodes get the target of before. A pause goes on, and so do the services that nothing takes back.
+pub(super) fn stopped(
+    state: &State,
+    view: &View,
+    name: &RepoName,
+    rollout: &Rollout,
+    why: &str,
+    decided: &Decided,
+) -> Result<Vec<Op>> {
+    let mut record = carried::of(view, name);
+    if let Phase::Paused { by } = &rollout.phase {
+        record.paused_by = Some(by.clone());
+    }
+    Staying { state, view, subcluster: name }.stop(&mut record, rollout, &decided.taken_back)?;
+    taken_along::remember(&mut record, decided.taken_along.clone());
+
     let repos = view.targets[name].record.repos.clone();
     let target = TargetRecord { serial: rollout.target.serial + 1, repos };
-    set(name, record, Rollout { phase: Phase::Stopped { why: why.to_owned() }, ..rollout.clone() }, Some(target))
+    let ended = Rollout { phase: Phase::Stopped { why: why.to_owned() }, ..rollout.clone() };
+    let end = set(name, &view.rollouts[name], ended, Some(target));
+    Ok([end].into_iter().chain(carried::set(view, name, record)).collect())
 }
 
 /// Stops the rollout of a subcluster, and those of others that bring what is to be reverted.
 pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> Result<Vec<Op>> {
     let Some(rollout) = view.rollouts.get(name).and_then(|record| running(record)) else { return Ok(Vec::new()) };
+    let mut decided = Decided::default();
     let (reverts, corrected) = match (Case { state, view, subcluster: name, rollout }).judge(halt)? {
         ToRevert::All => (all_changes(state, view, rollout)?, Vec::new()),
+        ToRevert::AllFor { blamed } => {
+            let reverts = all_changes(state, view, rollout)?;
+            let blamed = revisions_in(state, view, &some_changes(state, view, &blamed)?)?;
+            decided.taken_along = &revisions_in(state, view, &reverts)? - &blamed;
+            (reverts, Vec::new())
+        }
         ToRevert::Only { blamed, corrected } => (some_changes(state, view, &blamed)?, corrected),
     };
+    decided.taken_back = revisions_in(state, view, &reverts)?;
+    decided.taken_back.extend(corrected.iter().map(|record| (record.repo.clone(), record.revision)));
+
     let mut ops = Vec::new();
     // First: if it is refused, the rollouts go on until the next decision, and none stops without its revert.
     if !reverts.is_empty() {
         let why = RevertReason::RolloutStopped { subcluster: name.as_str(), why: &halt.summary }.to_string();
         ops.push(set_reverts(view, owing(view.reverts.as_ref().clone(), &reverts, &why)));
     }
-    for (other, record) in view.rollouts.iter() {
+    ops.extend(stopped(state, view, name, rollout, &halt.whole, &decided)?);
+    decided.taken_along.clear();
+    for (other, record) in view.rollouts.iter().filter(|(other, _)| *other != name) {
         let Some(rollout) = running(record) else { continue };
-        if other == name {
-            ops.push(stopped(view, other, record, rollout, &halt.whole));
-        } else if reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
-            ops.push(stopped(view, other, record, rollout, &format!("{name}: {}", halt.whole)));
+        if reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
+            ops.extend(stopped(state, view, other, rollout, &format!("{name}: {}", halt.whole), &decided)?);
         }
     }
     ops.extend(stop_reasons::record(state, view, rollout, halt)?);
@@ -46,14 +81,23 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
     Ok(ops)
 }
 
+/// Returns the users' revisions that these reverts take back.
+fn revisions_in<'a>(state: &State, view: &View, reverts: impl IntoIterator<Item = &'a Ranges>) -> Result<Revisions> {
+    let mut revisions = Revisions::new();
+    for (repo, range) in reverts.into_iter().flatten() {
+        revisions.extend(open_changes(state, view, repo, *range)?.iter().map(|one| (repo.clone(), one.revision)));
+    }
+    Ok(revisions)
+}
+
 /// Replaces a partial revert that cannot be committed by the revert of its whole rollout. Returns `None` if that is
 /// what it is already.
-pub(super) fn widen(state: &State, view: &View, revert: &RevertRecord) -> Result<Option<Op>> {
+pub(super) fn widen(state: &State, view: &View, revert: &RevertRecord) -> Result<Option<Vec<Op>>> {
     let RevertReason::RolloutStopped { subcluster, .. } = RevertReason::of(&revert.why) else {
         return Ok(None);
     };
-    let record = subcluster.parse::<RepoName>().ok().and_then(|name| view.rollouts.get(&name));
-    let newest = record.and_then(|record| record.newest.as_ref());
+    let Ok(name) = subcluster.parse::<RepoName>() else { return Ok(None) };
+    let newest = view.rollouts.get(&name).and_then(|record| record.newest.as_ref());
     let Some(rollout) = newest.filter(|rollout| matches!(rollout.phase, Phase::Stopped { .. })) else {
         return Ok(None);
     };
@@ -62,8 +106,13 @@ pub(super) fn widen(state: &State, view: &View, revert: &RevertRecord) -> Result
     if whole.iter().all(|ranges| record.reverts.iter().any(|owed| is_within(ranges, &owed.ranges))) {
         return Ok(None);
     }
+    let blamed = revisions_in(state, view, record.reverts.iter().map(|owed| &owed.ranges))?;
+    let mut noted = carried::of(view, &name);
+    taken_along::remember(&mut noted, &revisions_in(state, view, &whole)? - &blamed);
+
     record.reverts.retain(|owed| owed.why != revert.why);
-    Ok(Some(set_reverts(view, owing(record, &whole, &revert.why))))
+    let widened = set_reverts(view, owing(record, &whole, &revert.why));
+    Ok(Some([widened].into_iter().chain(carried::set(view, &name, noted)).collect()))
 }
 
 fn is_within(inner: &Ranges, outer: &Ranges) -> bool {

@@ -1,33 +1,45 @@
-//! What a node has to know to take its target back by itself, and to watch it during a hold.
+//! What a node has to know beside its target: when to take it back by itself, how long to watch it, and what stays.
 
+use cluster_api::changes::Assignment;
 use cluster_api::version::Feature;
-use cluster_api::{Timers, Unconfirmed};
+use cluster_api::{AgentTarget, Timers, Unconfirmed};
 
+use super::carried;
 use super::confirm::has_begun;
 use super::step::running;
 use super::trees::Heads;
 use crate::entry::{NodeName, RepoName, Rollout};
 use crate::state::View;
 
-/// The timers of a node's target at a time of the cluster clock. Those at 0 change only with the records.
-pub fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Heads, clock_ms: u64) -> Timers {
+/// The target of a node at a time of the cluster clock. The timers at 0 change only with the records.
+pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, clock_ms: u64) -> Option<Assignment> {
+    let target = view.targets_of(subcluster)?.of(node).clone();
+    let staying = carried::staying_on(view, subcluster, node, &target.record.repos);
+    let runs = staying.map_or(&target.record.repos, |staying| &staying.reached);
+    let timers = timers(view, subcluster, node, &target.record.repos, runs, clock_ms);
+    let staying = staying.map(|staying| staying.services.clone()).unwrap_or_default();
+    Some(Assignment { timed: AgentTarget { target: target.api(), timers }, staying })
+}
+
+/// `runs` are the latest revisions that a service of the node may run with this target.
+fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Heads, runs: &Heads, clock_ms: u64) -> Timers {
     if !view.supports_plans() {
         return Timers::default();
     }
     let mut unconfirmed = Vec::new();
-    let mut add = |repo: &RepoName, revision: u64, remaining_ms: Option<u64>| {
-        if target.get(repo).is_some_and(|head| revision <= head.revision) {
+    let mut add = |heads: &Heads, repo: &RepoName, revision: u64, remaining_ms: Option<u64>| {
+        if heads.get(repo).is_some_and(|head| revision <= head.revision) {
             unconfirmed.push(Unconfirmed { repo: repo.to_string(), revision, remaining_ms });
         }
     };
     for confirmation in view.reverts.confirmations.iter().filter(|found| has_begun(view, found)) {
         let deadline = confirmation.deadline_clock_ms.filter(|_| !confirmation.is_paused());
         let remaining_ms = deadline.map(|deadline| deadline.saturating_sub(clock_ms));
-        confirmation.revisions.iter().for_each(|(repo, revision)| add(repo, *revision, remaining_ms));
+        confirmation.revisions.iter().for_each(|(repo, revision)| add(runs, repo, *revision, remaining_ms));
     }
     // Until its revert is committed, a revision must not look like one that was confirmed.
     for (repo, (after, upto)) in view.reverts.reverts.iter().flat_map(|revert| &revert.ranges) {
-        (after + 1..=*upto).for_each(|revision| add(repo, revision, Some(0)));
+        (after + 1..=*upto).for_each(|revision| add(target, repo, revision, Some(0)));
     }
     let rollout = view.rollouts.get(subcluster).and_then(|record| running(record));
     let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());

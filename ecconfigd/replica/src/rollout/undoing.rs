@@ -50,28 +50,40 @@ pub(crate) fn reverts(state: &State, view: &View, repo: &RepoName, (after, upto)
 /// Why a rollout is pointless, if it is: a revision that waits behind it undoes a part of it. Blocks.
 pub(super) fn superseded(state: &State, view: &View, rollout: &Rollout) -> Result<Option<String>> {
     for repo in rollout.target.repos.keys() {
-        let (after, upto) = rollout.range(repo);
-        let newest = view.head(repo).map_or(0, |head| head.revision);
-        if after == upto || newest <= upto {
-            continue;
-        }
-        let records = state.revisions(repo, after + 1, newest).map_err(Error::internal)?;
-        let (brought, waiting): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.revision <= upto);
-        for record in waiting.into_iter().filter(|record| !is_by_cluster(view, record)) {
-            if !brought.iter().any(|earlier| share_a_path(earlier, record)) {
-                continue;
-            }
-            // Every deletion returns a file to a state that it once had.
-            let is_claimed = Revert::is_claimed_by(&record.message);
-            let floor = if is_claimed { record.revision.saturating_sub(SEARCHED) } else { after };
-            let mut undone = undone_by(state, view, record, floor)?;
-            undone.extend(reverting_parts(state, view, record)?.into_iter().flat_map(|(_, undone)| undone));
-            if let Some(undone) = undone.into_iter().find(|revision| rollout.brings(repo, *revision)) {
-                return Ok(Some(describe(record, undone)));
-            }
+        if let Some((_, why)) = undone_later(state, view, repo, rollout.range(repo))?.into_iter().next() {
+            return Ok(Some(why));
         }
     }
     Ok(None)
+}
+
+/// Returns the revisions of a range that later ones of users undo, wholly or in part, each with a sentence. Blocks.
+pub(super) fn undone_later(
+    state: &State,
+    view: &View,
+    repo: &RepoName,
+    (after, upto): (u64, u64),
+) -> Result<Vec<(u64, String)>> {
+    let mut found = Vec::new();
+    let newest = view.head(repo).map_or(0, |head| head.revision);
+    if after >= upto || newest <= upto {
+        return Ok(found);
+    }
+    let records = state.revisions(repo, after + 1, newest).map_err(Error::internal)?;
+    let (brought, waiting): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.revision <= upto);
+    for record in waiting.into_iter().filter(|record| !is_by_cluster(view, record)) {
+        if !brought.iter().any(|earlier| share_a_path(earlier, record)) {
+            continue;
+        }
+        // Every deletion returns a file to a state that it once had.
+        let is_claimed = Revert::is_claimed_by(&record.message);
+        let floor = if is_claimed { record.revision.saturating_sub(SEARCHED) } else { after };
+        let mut undone = undone_by(state, view, record, floor)?;
+        undone.extend(reverting_parts(state, view, record)?.into_iter().flat_map(|(_, undone)| undone));
+        undone.retain(|revision| after < *revision && *revision <= upto);
+        found.extend(undone.into_iter().map(|revision| (revision, describe(record, revision))));
+    }
+    Ok(found)
 }
 
 /// Names the user's revert that has undone all of a revision, unless that revert was undone in turn. Blocks.

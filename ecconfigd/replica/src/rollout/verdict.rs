@@ -35,6 +35,10 @@ type Records = BTreeMap<RepoName, Vec<RevisionRecord>>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ToRevert {
     All,
+    /// All, because these commits cannot be reverted alone.
+    AllFor {
+        blamed: Vec<Parts>,
+    },
     /// The other commits begin again.
     Only {
         /// Oldest first. Empty if waiting commits correct all failures.
@@ -86,10 +90,12 @@ impl Case<'_> {
         // Revisions of one repository keep their order.
         blamed.sort();
         blamed.dedup();
-        if blamed.is_empty() || self.can_revert_only(&blamed)? {
+        if !blamed.is_empty() && !is_partial(self.state, self.view, self.subcluster, &self.rollout.from)? {
+            Ok(ToRevert::All)
+        } else if blamed.is_empty() || self.can_revert_only(&blamed)? {
             Ok(ToRevert::Only { blamed, corrected })
         } else {
-            Ok(ToRevert::All)
+            Ok(ToRevert::AllFor { blamed })
         }
     }
 
@@ -161,9 +167,6 @@ impl Case<'_> {
     }
 
     fn can_revert_only(&self, blamed: &[Parts]) -> Result<bool> {
-        if !is_partial(self.state, self.view, self.subcluster, &self.rollout.from)? {
-            return Ok(false);
-        }
         let mut changes = BTreeMap::new();
         for (repo, records) in self.records(blamed)? {
             let Ok(change) = revert::reverted(self.state, self.view, &repo, &records)? else { return Ok(false) };

@@ -2,7 +2,10 @@
 //!
 //! A canary that has its own version of a file, or that is updated by hand, is healthy whatever the change is. So a
 //! ring that has no witness for a changed service gets one from a later ring when it begins. It also gets one when its
-//! own witnesses turn out to be blocked by a failure that they had before.
+//! own witnesses turn out to be blocked by a failure that they had before, or fall silent without the change.
+//!
+//! A witness of a service may not be changed by each of that service's commits. So a commit that reaches other nodes than
+//! the rollout does needs a witness of its own. A *subject* is a service, or one commit's change of a service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,20 +16,53 @@ use cluster_documents::{DocumentKind, services};
 use cluster_plan::{Change, NodeSpec};
 
 use super::assessment::Observation;
+use super::changes;
 use super::trees::{self, Heads};
 use crate::entry::{JoinedRing, NodeKind, NodeName, RepoName, Rollout, WitnessRecord};
 use crate::error::Result;
-use crate::state::View;
+use crate::state::{State, View};
 
-/// For each service that differs between two targets of a subcluster, the nodes on which it does. Nodes whose agents
-/// declare no services are none of them. Blocks.
-pub(super) fn find(
-    view: &View,
-    name: &RepoName,
-    from: &Heads,
-    to: &Heads,
-) -> Result<BTreeMap<String, BTreeSet<NodeName>>> {
-    let mut services: BTreeMap<String, BTreeSet<NodeName>> = BTreeMap::new();
+/// The nodes that can be witnesses, by subject.
+type Affected = BTreeMap<String, BTreeSet<NodeName>>;
+
+/// Returns the subjects that differ between two targets of a subcluster. Blocks.
+pub(super) fn find(state: &State, view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<Affected> {
+    let mut subjects = changed_services(view, name, from, to)?;
+    if !view.supports_service_verdicts() || subjects.is_empty() {
+        return Ok(subjects);
+    }
+    let mut commits = changes::commits(state, view, from, to)?.unwrap_or_default();
+    commits.retain(|commit| !commit.is_cancelled());
+    if commits.len() < 2 {
+        return Ok(subjects);
+    }
+
+    let lasting = trees::changed_paths(view, from, to)?;
+    for commit in commits {
+        if trees::changed_paths(view, &commit.before, &commit.after)?.is_disjoint(&lasting) {
+            continue;
+        }
+        let part = &commit.parts[0];
+        for (service, nodes) in changed_services(view, name, &commit.before, &commit.after)? {
+            let Some(nodes) = subjects.get(&service).map(|all| all & &nodes) else { continue };
+            let is_known = subjects.iter().any(|(other, known)| service_of(other) == service && *known == nodes);
+            if nodes.len() > 1 && !is_known {
+                subjects.insert(format!("{service} in r{} of {}", part.revision, part.repo), nodes);
+            }
+        }
+    }
+    Ok(subjects)
+}
+
+/// Returns the service of a subject. No service has a space in its name.
+pub(super) fn service_of(subject: &str) -> &str {
+    subject.split_once(' ').map_or(subject, |(service, _)| service)
+}
+
+/// For each service that differs between two targets, the nodes on which it does. Nodes whose agents declare no services
+/// are none of them. Blocks.
+fn changed_services(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<Affected> {
+    let mut services = Affected::new();
     let changed = trees::changed_paths(view, from, to)?;
     let (before, after) = (trees::files(view, name, from)?, trees::files(view, name, to)?);
     // Without a `cluster.toml` that can be read, no node has a plan.
@@ -97,12 +133,13 @@ pub(super) fn changed_on(record: &WitnessRecord, node: &NodeName) -> BTreeSet<St
 }
 
 /// To an agent, the documents of daemons are a part of the working copy.
-fn name_on_node(service: &str) -> &str {
+fn name_on_node(subject: &str) -> &str {
+    let service = service_of(subject);
     let is_document = service == services::FILE || DocumentKind::of_file_name(service).is_some();
     if is_document { WORKING_COPY } else { service }
 }
 
-/// Gives the ring `at` a witness for every service that later rings would otherwise be the first to load. `nodes` are
+/// Gives the ring `at` a witness for every subject that later rings would otherwise be the first to load. `nodes` are
 /// those of the subcluster that have an agent.
 pub(super) fn complete(
     rollout: &mut Rollout,
@@ -113,12 +150,23 @@ pub(super) fn complete(
 ) {
     let health = |node: &NodeName| nodes.get(node).map(|seen| seen.health);
     let works = |node: &NodeName| matches!(health(node), Some(NodeHealth::Healthy | NodeHealth::Pending));
-    for (service, affected) in &record.services {
+    let is_lost =
+        |node: &NodeName| nodes.get(node).is_some_and(|seen| seen.reports_fetch && seen.health == NodeHealth::Silent);
+    let rank = |rollout: &Rollout, node: &NodeName| {
+        (!works(node), rollout.ring_of(node), health(node) != Some(NodeHealth::Healthy), is_important(node))
+    };
+    // The witness of a commit is one of its service, too.
+    let mut subjects: Vec<_> = record.services.iter().collect();
+    subjects
+        .sort_by_key(|(subject, affected)| if service_of(subject) == *subject { usize::MAX } else { affected.len() });
+    for (service, affected) in subjects {
         let in_ring = |node: &&NodeName| rollout.ring_of(node) == at;
-        // A first ring that is off is waited for, as its operator has planned it. So is one that has failed.
+        // A first ring that has failed is waited for, as its operator has planned it. So are released agents that are off.
         let is_waited_for = at == 0 && !nodes.keys().filter(in_ring).any(works);
         let can_testify = |node: &NodeName| {
-            works(node) || has_accepted(nodes, node, service) || (is_waited_for && follows(health(node)))
+            works(node)
+                || has_accepted(nodes, node, service)
+                || (is_waited_for && follows(health(node)) && !is_lost(node))
         };
         let must_work = works_later(rollout, at, service, affected, nodes);
         let is_useless =
@@ -130,21 +178,32 @@ pub(super) fn complete(
         // The change may be what mends a node that has failed.
         let is_heard = |node: &&NodeName| works(node) || health(node) == Some(NodeHealth::Failed);
         let later = affected.iter().filter(|node| rollout.ring_of(node) > at && !record.fixed.contains(*node));
-        let rank = |node: &&NodeName| {
-            (!works(node), rollout.ring_of(node), health(node) != Some(NodeHealth::Healthy), is_important(node))
-        };
-        let Some(node) = later.filter(is_heard).filter(is_up).min_by_key(rank) else { continue };
-        rollout.rings.iter_mut().for_each(|ring| ring.nodes.retain(|other| other != node));
-        let ring = &mut rollout.rings[at];
-        ring.nodes.push(node.clone());
-        ring.nodes.sort();
-        record.joined.push(JoinedRing { node: node.clone(), ring: ring.name.clone(), service: service.clone() });
+        let Some(node) = later.filter(is_heard).filter(is_up).min_by_key(|node| rank(rollout, node)) else { continue };
+        record.joined.push(borrow(rollout, at, node, service));
     }
+
+    let members: Vec<&NodeName> =
+        nodes.keys().filter(|node| rollout.ring_of(node) == at && follows(health(node))).collect();
+    if !members.is_empty() && members.into_iter().all(is_lost) {
+        let later = nodes.keys().filter(|node| rollout.ring_of(node) > at && !record.fixed.contains(*node));
+        if let Some(node) = later.filter(|node| works(node)).min_by_key(|node| rank(rollout, node)) {
+            record.joined.push(borrow(rollout, at, node, ""));
+        }
+    }
+}
+
+/// Moves a node into the ring `at`.
+fn borrow(rollout: &mut Rollout, at: usize, node: &NodeName, subject: &str) -> JoinedRing {
+    rollout.rings.iter_mut().for_each(|ring| ring.nodes.retain(|other| other != node));
+    let ring = &mut rollout.rings[at];
+    ring.nodes.push(node.clone());
+    ring.nodes.sort();
+    JoinedRing { node: node.clone(), ring: ring.name.clone(), service: subject.to_owned() }
 }
 
 /// Whether a service is failing on a node, or was left alone there.
 pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
-    nodes.get(node).is_some_and(|seen| seen.down.iter().any(|name| name == service))
+    nodes.get(node).is_some_and(|seen| seen.down.iter().any(|name| name == service_of(service)))
 }
 
 /// Whether a failure that a rollout has not caused keeps a service's change from a node.
@@ -186,6 +245,9 @@ pub(super) fn importance(view: &View, cluster: &Cluster, node: &NodeName) -> (bo
 /// Says which nodes have joined an earlier ring, if any has.
 pub(super) fn describe(record: &WitnessRecord) -> Option<String> {
     let sentence = |JoinedRing { node, ring, service }: &JoinedRing| {
+        if service.is_empty() {
+            return format!("no node of the ring {ring} is heard, so {node} joins it");
+        }
         let service = cluster_api::text::printable(service);
         format!("no node of the ring {ring} can test the change of {service}, so {node} joins it")
     };

@@ -340,6 +340,7 @@ impl Applying<'_, '_> {
                 self.set_rollout(subcluster, *expected, record.as_deref(), target.as_ref())
             }
             Op::SetReverts { expected, record } => self.set_reverts(*expected, record),
+            Op::SetCarried { subcluster, record, .. } => self.set_carried(subcluster, record),
             Op::SetWitnesses { subcluster, record } => self.set_witnesses(subcluster, record),
             // They only say something about the audit log.
             Op::By(_) | Op::Audit(_) => Ok(Outcome::Done),

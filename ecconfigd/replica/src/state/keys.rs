@@ -110,6 +110,7 @@ const PARTS: &[u8] = b"parts/";
 pub(super) const TARGETS: &[u8] = b"target/";
 pub(super) const ROLLOUTS: &[u8] = b"rollout/";
 pub(super) const WITNESSES: &[u8] = b"witness/";
+pub(super) const CARRIED: &[u8] = b"carried/";
 pub(super) const SECRETS: &[u8] = b"secret/";
 pub(super) const SEALED: &[u8] = b"sealed/";
 pub(super) const USERS: &[u8] = b"user/";
@@ -200,6 +201,10 @@ pub(super) fn rollout(subcluster: &RepoName) -> Vec<u8> {
 
 pub(super) fn witnesses(subcluster: &RepoName) -> Vec<u8> {
     join(&[WITNESSES, subcluster.as_str().as_bytes()])
+}
+
+pub(super) fn carried(subcluster: &RepoName) -> Vec<u8> {
+    join(&[CARRIED, subcluster.as_str().as_bytes()])
 }
 
 pub(super) fn together(subcluster: &RepoName) -> Vec<u8> {

@@ -13,8 +13,8 @@ use super::records::{damaged, decode, encode, scan_table};
 use super::view::{RepoView, View};
 use super::{database_file, keys};
 use crate::entry::{
-    KeyRecord, MemberRecord, NodeName, NodeRecord, RepoName, RepoRecord, ReportRecord, RolloutRecord, TargetRecord,
-    WitnessRecord,
+    CarriedRecord, KeyRecord, MemberRecord, NodeName, NodeRecord, RepoName, RepoRecord, ReportRecord, RolloutRecord,
+    TargetRecord, WitnessRecord,
 };
 use crate::environment::Environment;
 #[cfg(test)]
@@ -145,6 +145,9 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
     let witnesses: Vec<(RepoName, WitnessRecord)> =
         scan_table(&table, keys::WITNESSES, |key, value| Ok((repo_name(key, keys::WITNESSES)?, decode(key, value)?)))?;
     view.witnesses = Arc::new(witnesses.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());
+    let carried: Vec<(RepoName, CarriedRecord)> =
+        scan_table(&table, keys::CARRIED, |key, value| Ok((repo_name(key, keys::CARRIED)?, decode(key, value)?)))?;
+    view.carried = Arc::new(carried.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());
     if let Some(value) = get(keys::REVERTS)? {
         view.reverts = Arc::new(decode(keys::REVERTS, &value)?);
     }

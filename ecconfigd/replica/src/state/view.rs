@@ -15,9 +15,9 @@ use repos::{RefMap, Store};
 
 use crate::applied::AGENT;
 use crate::entry::{
-    AuthorityRecord, BackupRecord, CorrectionRecord, Head, KeyRecord, MemberRecord, NodeName, NodeRecord,
-    RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord,
-    WitnessRecord,
+    AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord, MemberRecord, NodeName,
+    NodeRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord, RestoreRecord, RevertsRecord,
+    RolloutRecord, WitnessRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
@@ -98,6 +98,8 @@ pub struct View {
     pub ahead: Arc<BTreeMap<RepoName, Arc<Ahead>>>,
     /// By subcluster.
     pub witnesses: Arc<BTreeMap<RepoName, Arc<WitnessRecord>>>,
+    /// By subcluster.
+    pub carried: Arc<BTreeMap<RepoName, Arc<CarriedRecord>>>,
     pub reverts: Arc<RevertsRecord>,
 }
 
@@ -152,6 +154,7 @@ impl View {
             rollouts: Arc::default(),
             ahead: Arc::default(),
             witnesses: Arc::default(),
+            carried: Arc::default(),
             reverts: Arc::default(),
         }
     }
@@ -209,6 +212,11 @@ impl View {
     /// Whether the cluster has reached the version that builds on the plans of nodes.
     pub fn supports_plans(&self) -> bool {
         self.version >= Feature::Plans.version()
+    }
+
+    /// Whether the cluster has reached the version in which rollouts judge and take back single services.
+    pub fn supports_service_verdicts(&self) -> bool {
+        self.version >= Feature::ServiceVerdicts.version()
     }
 
     pub fn head(&self, repo: &RepoName) -> Option<Head> {

@@ -76,7 +76,7 @@ impl Agent {
 
         let steps = std::mem::take(&mut self.attempt.earlier_steps);
         let remarks = std::mem::take(&mut self.attempt.earlier_remarks);
-        if accepted.is_whole() {
+        if accepted.is_complete() {
             tracing::info!(serial, repos = ?target.repos, "at target");
             self.ledger.record.applied_serial = serial;
             let skipped = steps.iter().filter(|step| step.step == "reload" && step.is_skipped());

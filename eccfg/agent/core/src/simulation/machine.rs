@@ -175,8 +175,9 @@ impl Machine {
         let mut journal = Journal::default();
         match desired {
             Desired::Journal => journal = self.journal.clone().unwrap_or_default(),
-            Desired::WayBack { number, .. } => {
+            Desired::WayBack { number, spared, .. } => {
                 let changes = self.kept.get(number).into_iter().flat_map(|kept| &kept.changes);
+                let changes = changes.filter(|(service, _)| !spared.contains(service));
                 wanted.extend(changes.map(|(service, (before, _))| (service.clone(), *before)));
                 journal.is_way_back = true;
             }
@@ -360,6 +361,7 @@ fn answer(query: Query, servers: Servers<'_>) -> Event {
             removal => removal.into(),
         },
         Query::Clearance(_) => Clearance { unreviewed: Vec::new(), is_final: true }.into(),
+        Query::Acknowledgement(_) => Event::Answer(true),
         Query::SendFacts => Event::Answer(false),
     }
 }

@@ -150,7 +150,7 @@ impl World {
     fn deliver(&mut self, timers: Timers, crashes: usize) -> Checked {
         let revision = self.history.head();
         let target = Target { serial: revision, repos: heads(revision), frozen: Vec::new() };
-        self.newest = Some(Followed { target, timers, received: self.now.instant });
+        self.newest = Some(Followed { target, timers, staying: Default::default(), received: self.now.instant });
         self.story.push(format!("the node gets r{revision}"));
         if self.broken == Some(Promise::NotRepeated) {
             self.agent.retry_failed();

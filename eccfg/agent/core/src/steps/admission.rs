@@ -1,4 +1,4 @@
-//! What a managed node settles with the servers before it uses the services of a target.
+//! What a node settles with the servers before it uses the services of a target.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,6 +15,24 @@ use crate::work::queries::Query;
 pub(super) const PAUSE: Duration = Duration::from_secs(3);
 /// Files that a message names.
 const NAMED: usize = 5;
+
+/// In a ring, nothing changes before the servers know that the node has the target. If it falls silent afterwards, that
+/// counts against the change. Otherwise it does not.
+pub(super) fn report_fetch(cx: &mut Context<'_>) -> Vec<Step> {
+    let serial = cx.run.transition.serial;
+    let has_result = cx.ledger.record.report.as_ref().is_some_and(|report| report.serial == serial);
+    if !cx.run.transition.in_rings || has_result || cx.memory.acknowledged == Some(serial) || cx.ledger.is_stuck() {
+        return Vec::new();
+    }
+    cx.announce(ReportState::Fetched, String::new());
+    vec![Step::of_node(Query::Acknowledgement(serial)).found(move |cx, is_stored: bool| {
+        if is_stored {
+            cx.memory.acknowledged = Some(serial);
+        } else {
+            cx.end(End::Postponed(PAUSE));
+        }
+    })]
+}
 
 /// Gives a new node its working copy before its services have accepted it, so that DuraVIP votes and logs are kept
 /// whatever becomes of them.

@@ -21,7 +21,9 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     let transition = &cx.run.transition;
     let desired = match (transition.course, transition.way_back) {
         (Course::Resume | Course::Rollback, _) => Desired::Journal,
-        (Course::Return, Some(number)) => Desired::WayBack { number, after: transition.reverted.after.clone() },
+        (Course::Return, Some(number)) => {
+            Desired::WayBack { number, after: transition.reverted.after.clone(), spared: transition.spared.clone() }
+        }
         _ => Desired::Layers(layers(cx.run)),
     };
     let comparison = Comparison {
@@ -157,6 +159,9 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     entry.services = affected.iter().map(|service| service.name.clone()).collect();
     entry.stopped = difference.stopping.iter().cloned().collect();
     entry.worked = entry.services.iter().filter(|name| cx.seen.working.contains(*name)).cloned().collect();
+    let stayed = cx.run.transition.from.staying().filter(|name| !entry.services.contains(name));
+    entry.worked.extend(stayed.filter(|name| cx.seen.working.contains(*name)).cloned());
+    entry.ties = cx.run.progress.clone().filter(|_| entry.in_rings).map(Box::new);
     // Each service is listed after those that it names.
     for service in difference.plan.services().iter().filter(|service| !entry.services.contains(&service.name)) {
         let cause_of = |name| entry.services.iter().find(|changed| *changed == name).or(entry.dependants.get(name));

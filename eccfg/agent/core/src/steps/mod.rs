@@ -51,6 +51,7 @@ use crate::transition::Course;
 
 /// Nothing that a service reads changes before `files::begin`.
 const UPDATE: &[Phase] = &[
+    admission::report_fetch,
     plans::read_from,
     admission::check_out_early,
     plans::read_to,

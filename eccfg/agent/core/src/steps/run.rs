@@ -57,6 +57,8 @@ pub(crate) struct Memory {
     pub(crate) retry_pause: Option<Duration>,
     /// The services that wait for a source of packages, each with the package manager's message.
     pub(crate) failing_sources: BTreeMap<String, String>,
+    /// The serial of the last target whose fetch the servers have acknowledged.
+    pub(crate) acknowledged: Option<u64>,
     /// After a failed clean-up: when it is repeated, and how long the pause is.
     pub(crate) clean_up_retry: Option<(Instant, Duration)>,
 }

@@ -79,6 +79,8 @@ pub enum Desired {
     WayBack {
         number: u64,
         after: Revisions,
+        /// The services of that update which keep their files.
+        spared: Vec<String>,
     },
 }
 

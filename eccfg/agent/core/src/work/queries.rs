@@ -22,6 +22,8 @@ pub enum Query {
     Removal { service: String, at: Heads, commits: u64, counts_absent: bool },
     /// Answer: the servers' [`Clearance`](cluster_api::managed::Clearance) of these revisions.
     Clearance(Heads),
+    /// Waits until the servers have stored a report about the target with this serial. Answer: whether they have.
+    Acknowledgement(u64),
     /// Sends the node's first facts. Answer: whether the servers have made a revision of them.
     SendFacts,
 }

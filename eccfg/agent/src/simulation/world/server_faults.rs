@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ecconfigd_replica::entry::NodeName;
 
-use super::super::model::{REPOS, require};
+use super::super::model::require;
 use super::{Checked, Promise, World, repo};
 
 pub(super) struct Backup {
@@ -35,6 +35,7 @@ impl World {
         let kept = [self.head(0), self.head(1)];
         self.model.restore(lost, kept);
         self.is_calm = false;
+        self.paused = None;
         self.tell(format!("the cluster is restored from {lost:?} to {kept:?}"));
     }
 
@@ -54,7 +55,7 @@ impl World {
 
         self.tell(format!("{user} continues what the restore has paused"));
         self.leader.confirm_paused().unwrap();
-        (0..REPOS.len()).for_each(|index| self.leader.resume(&repo(index)).unwrap());
+        self.resume();
         Ok(())
     }
 

@@ -1,8 +1,10 @@
 //! For each promise, the shortest story that relies on it.
 
+use cluster_api::ServiceHealth;
+
 use super::super::model::{Commit, require};
 use super::super::node::{self, BAD};
-use super::{CONFIRM_MS, Checked, Promise, USERS, World, change};
+use super::{CONFIRM_MS, Checked, Promise, USERS, Violation, World, change};
 
 /// Seeds whose worlds have no rings, have rings, and have a canary with its own `a/x`. `w1` is managed in all.
 const PLAIN: u64 = 0;
@@ -13,7 +15,8 @@ impl World {
     /// Plays the story of a promise. `broken` is the promise that is broken on purpose.
     pub(in crate::simulation) fn rely_on(promise: Promise, broken: Option<Promise>) -> Checked {
         let seed = match promise {
-            Promise::Witness => OWN_FILE,
+            Promise::Witness | Promise::OwnWitness => OWN_FILE,
+            Promise::Stay | Promise::Pause | Promise::Bystander | Promise::Spared => RINGS,
             Promise::Hold | Promise::Canary | Promise::Stop | Promise::Blame => RINGS,
             _ => PLAIN,
         };
@@ -56,6 +59,34 @@ impl World {
                 self.lead()?;
                 self.undo(alice, commit)?;
             }
+            Promise::Stay => {
+                let (_, page) = self.share_the_canary()?;
+                self.undo(bob, page)?;
+            }
+            Promise::Pause => {
+                let (_, page) = self.share_the_canary()?;
+                self.pause();
+                self.undo(bob, page)?;
+            }
+            Promise::OwnWitness => {
+                self.put(alice, "a/x", "for two", false);
+                self.put(bob, "a/y", "for all", false);
+                (0..3).try_for_each(|node| self.deliver(node))?;
+                self.pass(70_000);
+            }
+            Promise::Bystander => {
+                self.put(alice, "b/x", "new", false);
+                self.deliver(0)?;
+                self.pass(70_000);
+                self.lead()?;
+                self.switch(2);
+            }
+            Promise::Spared => {
+                self.share_the_canary()?;
+                self.fail_probes_of("a")?;
+                self.expect(0, "b/x", Some("rotated"), promise)?;
+                self.expect(0, "a/y", None, promise)?;
+            }
             Promise::Meant => {
                 self.put(alice, "a/y", "risky", true);
                 self.put(bob, "b/x", "risky too", true);
@@ -97,6 +128,64 @@ impl World {
             }
         }
         self.deliver(0)
+    }
+
+    /// A service stays after another team's revert. Its own revert takes it back at once, although rollouts are paused.
+    pub(in crate::simulation) fn revert_what_stays() -> Checked {
+        let mut world = World::new(RINGS, 3, None);
+        let (rotation, page) = world.share_the_canary()?;
+        world.pause();
+        world.undo(USERS[1], page)?;
+        (0..3).try_for_each(|node| world.deliver(node))?;
+        world.expect(0, "a/y", None, Promise::Stop)?;
+        world.expect(0, "b/x", Some("rotated"), Promise::Stay)?;
+        world.expect(1, "b/x", None, Promise::Pause)?;
+
+        world.restart(0);
+        world.deliver(0)?;
+        world.expect(0, "b/x", Some("rotated"), Promise::Stay)?;
+        world.put(USERS[1], "c/x", "waits", false);
+        world.undo(USERS[0], rotation)?;
+        world.deliver(0)?;
+        world.expect(0, "b/x", None, Promise::Stop)?;
+        world.finish()
+    }
+
+    /// The rollout that brings a staying service again changes nothing on the canary, and still watches that service.
+    pub(in crate::simulation) fn break_what_stays() -> Checked {
+        let mut world = World::new(RINGS, 3, None);
+        let (_, page) = world.share_the_canary()?;
+        world.pause();
+        world.undo(USERS[1], page)?;
+        world.deliver(0)?;
+        world.resume();
+        world.deliver(0)?;
+        world.fail_probes_of("b")?;
+        world.deliver(0)?;
+        world.expect(0, "b/x", None, Promise::Canary)?;
+        world.finish()
+    }
+
+    /// Brings a commit of each team to the canary, in one rollout.
+    fn share_the_canary(&mut self) -> Result<(Commit, Commit), Violation> {
+        let rotation = self.put(USERS[0], "b/x", "rotated", false);
+        let page = self.put(USERS[1], "a/y", "page", false);
+        self.deliver(0)?;
+        Ok((rotation, page))
+    }
+
+    /// The probes of one service of the canary fail for the time of one attempt.
+    fn fail_probes_of(&mut self, service: &str) -> Checked {
+        let reporter = &self.nodes[0].driver.effects.reporter;
+        reporter.change_states(|states| states.services.get_mut(service).unwrap().state = ServiceHealth::Failing);
+        self.attempt(0, None).unwrap();
+        self.nodes[0].set_health(ServiceHealth::Healthy);
+        self.report(0)
+    }
+
+    fn expect(&self, index: usize, name: &str, text: Option<&str>, promise: Promise) -> Checked {
+        let loaded = self.nodes[index].loaded();
+        require(loaded.get(name).map(String::as_str) == text, promise, || format!("w{index} has loaded {loaded:?}"))
     }
 
     /// Restores the cluster to before a rotation that has reached `w0`.

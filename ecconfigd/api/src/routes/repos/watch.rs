@@ -16,9 +16,10 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use cluster_api::Timers;
+use cluster_api::changes::Assignment;
 use cluster_api::epoch::X_EPOCH;
 use cluster_api::version::Feature;
-use cluster_api::{AgentTarget, Timers};
 use cluster_api::{Problem, RevisionSpec, Target, WatchEvent, X_REVISION};
 use cluster_daemon::client::X_HEARTBEAT;
 use ecconfigd_replica::applied::AGENT;
@@ -261,8 +262,8 @@ async fn target(
     let reached = query.min_revision.is_none_or(|min| min <= now.record.serial);
     if !wants_stream && !known && reached {
         if is_timed {
-            let (timed, _) = app.core.watches().timed_target(&node)?;
-            return Ok(json(timed.target.serial, timed_json(&timed)));
+            let (assignment, _) = app.core.watches().timed_target(&node)?;
+            return Ok(json(assignment.timed.target.serial, json_of(&assignment)));
         }
         return Ok(json(now.record.serial, now.json.clone()));
     }
@@ -351,19 +352,20 @@ impl Timed {
     /// Waits for the next event. `None` when the server stops. Cancel safe.
     async fn next(&mut self, targets: &mut TargetWatch) -> Option<Bytes> {
         loop {
-            let (timed, fixed) = self.core.watches().timed_target(&self.node).ok()?;
-            let present = Some((timed.target.serial, fixed));
+            let (assignment, fixed) = self.core.watches().timed_target(&self.node).ok()?;
+            let serial = assignment.timed.target.serial;
+            let present = Some((serial, fixed));
             if self.sent != present {
                 self.sent = present;
-                return Some(frame("target", timed.target.serial, &timed_json(&timed)));
+                return Some(frame("target", serial, &json_of(&assignment)));
             }
             targets.changed().await?;
         }
     }
 }
 
-fn timed_json(timed: &AgentTarget) -> Bytes {
-    serde_json::to_vec(timed).expect("a target is JSON").into()
+fn json_of(assignment: &Assignment) -> Bytes {
+    serde_json::to_vec(assignment).expect("a target is JSON").into()
 }
 
 impl App {

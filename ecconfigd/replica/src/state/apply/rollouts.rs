@@ -13,7 +13,8 @@ use cluster_api::version::Feature;
 
 use super::{Applying, check_invariant};
 use crate::entry::{
-    Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord, TargetRecord, WitnessRecord,
+    CarriedRecord, Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord, TargetRecord,
+    WitnessRecord,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -32,6 +33,9 @@ impl Applying<'_, '_> {
                 self.view.rollouts.get(subcluster).is_none_or(|record| record.version != *expected)
             }
             Op::SetReverts { expected, .. } => self.view.reverts.version != *expected,
+            Op::SetCarried { subcluster, expected, .. } => {
+                self.view.carried.get(subcluster).map_or(0, |record| record.version) != *expected
+            }
             _ => false,
         }
     }
@@ -85,7 +89,19 @@ impl Applying<'_, '_> {
         if Arc::make_mut(&mut self.view.witnesses).remove(subcluster).is_some() {
             self.table.remove(&keys::witnesses(subcluster))?;
         }
+        if Arc::make_mut(&mut self.view.carried).remove(subcluster).is_some() {
+            self.table.remove(&keys::carried(subcluster))?;
+        }
         Ok(())
+    }
+
+    pub(super) fn set_carried(&mut self, subcluster: &RepoName, record: &CarriedRecord) -> Result<Outcome, StateError> {
+        if self.is_outdated || !self.view.rollouts.contains_key(subcluster) {
+            return Ok(Outcome::Refused(CHANGED.into()));
+        }
+        self.table.put_record(&keys::carried(subcluster), record)?;
+        Arc::make_mut(&mut self.view.carried).insert(subcluster.clone(), Arc::new(record.clone()));
+        Ok(Outcome::Done)
     }
 
     pub(super) fn set_witnesses(

@@ -1,0 +1,134 @@
+//! The promises about rollouts that several teams share.
+
+use std::collections::BTreeSet;
+
+use ecconfigd_replica::entry::{RepoName, Rollout};
+use ecconfigd_replica::in_process::Leader;
+
+use super::model::{At, Model, REPOS, at, plan, require, revisions, tree};
+use super::node::{Node, SERVICES};
+use super::services::inputs;
+use super::{Promise, Violation};
+
+/// The revisions that each of [`SERVICES`] runs.
+pub(super) type Running = [At; 3];
+
+pub(super) fn running(node: &Node) -> Running {
+    let accepted = node.record().accepted();
+    SERVICES.map(|service| at(accepted.of(service)))
+}
+
+/// Checks a node that has taken a target without a failure. `before` is what it ran.
+pub(super) fn check_stay(leader: &Leader, node: &Node, before: Running) -> Result<(), Violation> {
+    let name = &node.name;
+    for ((service, old), new) in SERVICES.into_iter().zip(before).zip(running(node)) {
+        let has_gone_back = new[0] <= old[0] && new[1] <= old[1];
+        if has_gone_back && inputs(leader, name, service, old) != inputs(leader, name, service, new) {
+            // A node that was away may have missed a rollout whose commits tie the service.
+            let newest = [0, 1].map(|repo| head(leader, repo));
+            let how = || format!("{service} on {name} has gone back from {old:?} to {new:?}");
+            require(may_go_back(leader, name, new, newest).contains(service), Promise::Stay, how)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the services of the commits between two targets that are taken back, and those that other commits tie to them.
+fn may_go_back(leader: &Leader, node: &str, from: At, to: At) -> BTreeSet<&'static str> {
+    let mut back = BTreeSet::new();
+    let mut commits = Vec::new();
+    for repo in 0..REPOS.len() {
+        for revision in from[repo] + 1..=to[repo] {
+            let changed = changed_by(leader, node, (repo, revision), from[1 - repo]..=to[1 - repo]);
+            back.extend(changed.iter().filter(|_| is_taken_back(leader, repo, revision)));
+            commits.push(changed);
+        }
+    }
+    for _ in SERVICES {
+        for changed in &commits {
+            back.extend(if changed.is_disjoint(&back) { BTreeSet::new() } else { changed.clone() });
+        }
+    }
+    back
+}
+
+/// Returns the services that a revision changes, with the other repository at any of these revisions.
+fn changed_by(
+    leader: &Leader,
+    node: &str,
+    (repo, revision): (usize, u64),
+    others: impl Iterator<Item = u64>,
+) -> BTreeSet<&'static str> {
+    let mut changed = BTreeSet::new();
+    for other in others {
+        let [before, after] = [revision - 1, revision].map(|own| if repo == 0 { [own, other] } else { [other, own] });
+        let differs = |service: &&str| inputs(leader, node, service, before) != inputs(leader, node, service, after);
+        changed.extend(SERVICES.into_iter().filter(differs));
+    }
+    changed
+}
+
+/// Whether the cluster owes the revert of a revision, or a later commit has changed one of its files.
+fn is_taken_back(leader: &Leader, repo: usize, revision: u64) -> bool {
+    let name: RepoName = REPOS[repo].parse().unwrap();
+    let paths = |revision| leader.revision(&name, revision).unwrap().unwrap().paths;
+    let own = paths(revision);
+    leader.view().reverts.reverts.iter().any(|owed| owed.includes(&name, revision))
+        || (revision + 1..=head(leader, repo)).flat_map(paths).any(|path| own.contains(&path))
+}
+
+fn head(leader: &Leader, repo: usize) -> u64 {
+    leader.view().head(&REPOS[repo].parse().unwrap()).unwrap().revision
+}
+
+/// What the nodes had when an operator paused.
+pub(super) struct Paused {
+    /// The target of all nodes.
+    pub(super) usual: At,
+    /// That of each node that was there.
+    pub(super) targets: Vec<At>,
+}
+
+impl Paused {
+    /// Checks the target of the node with this index.
+    pub(super) fn check(&self, leader: &Leader, index: usize, target: At) -> Result<(), Violation> {
+        let Some(had) = self.targets.get(index) else { return Ok(()) };
+        let changes_nothing =
+            (0..REPOS.len()).all(|repo| tree(leader, repo, target[repo]) == tree(leader, repo, self.usual[repo]));
+        let how = || format!("w{index} gets {target:?} during a pause at {had:?}");
+        require(target == *had || changes_nothing, Promise::Pause, how)
+    }
+}
+
+/// Checks the reverts that the cluster has committed for a rollout.
+pub(super) fn check_evidence(rollout: &Rollout, messages: &[String], nodes: &[Node]) -> Result<(), Violation> {
+    for node in nodes {
+        let is_blamed = messages.iter().any(|message| message.contains(&format!("{} is silent", node.name)));
+        let how = || format!("{} never had {:?}, and is blamed: {messages:?}", node.name, rollout.target);
+        require(!is_blamed || node.has_had.contains(&revisions(rollout)[1]), Promise::Bystander, how)?;
+    }
+    Ok(())
+}
+
+impl Model {
+    /// Checks a rollout that has passed its first ring while all nodes were connected.
+    pub(super) fn check_own_witnesses(
+        &self,
+        leader: &Leader,
+        rollout: &Rollout,
+        nodes: &[Node],
+    ) -> Result<(), Violation> {
+        let [from, to] = revisions(rollout);
+        for commit in self.commits.iter().filter(|one| from[one.repo] < one.revision && one.revision <= to[one.repo]) {
+            let Some(text) = &commit.text else { continue };
+            let mut then = to;
+            then[commit.repo] = commit.revision;
+            let has_it = |node: &Node, at| plan(leader, &node.name, at).values().any(|other| other == text);
+            let reached: Vec<&Node> = nodes.iter().filter(|node| has_it(node, then) && has_it(node, to)).collect();
+            let is_tried = reached.iter().any(|node| rollout.ring_of(&node.name.parse().unwrap()) == 0);
+            let how = || format!("no node of the first ring has loaded {commit:?}");
+            require(reached.len() < 2 || is_tried, Promise::OwnWitness, how)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,49 @@
+//! Reads and replaces the record of what outlasts a rollout.
+
+use super::trees::Heads;
+use crate::entry::{CarriedRecord, NodeName, Op, RepoName, StayingRecord};
+use crate::state::View;
+
+/// Returns a copy of a subcluster's record, without the nodes on which nothing stays any more.
+pub(super) fn of(view: &View, subcluster: &RepoName) -> CarriedRecord {
+    let mut record = view.carried.get(subcluster).map(|record| record.as_ref().clone()).unwrap_or_default();
+    record.staying = staying(view, subcluster).map(|(node, staying)| (node.clone(), staying.clone())).collect();
+    record.epoch = view.epoch();
+    record
+}
+
+/// Returns the operation that stores a record, unless that changes nothing or the cluster's version has no such record.
+pub(super) fn set(view: &View, subcluster: &RepoName, record: CarriedRecord) -> Option<Op> {
+    if !view.supports_service_verdicts() || record == of(view, subcluster) {
+        return None;
+    }
+    let expected = record.version;
+    let record = Box::new(CarriedRecord { version: expected + 1, ..record });
+    Some(Op::SetCarried { subcluster: subcluster.clone(), expected, record })
+}
+
+/// The nodes with services that may run later revisions than all nodes have.
+pub(super) fn staying<'a>(
+    view: &'a View,
+    subcluster: &RepoName,
+) -> impl Iterator<Item = (&'a NodeName, &'a StayingRecord)> + use<'a> {
+    let record = view.carried.get(subcluster).filter(|record| record.epoch == view.epoch());
+    let usual = view.targets.get(subcluster);
+    let nodes = record.into_iter().flat_map(|record| &record.staying);
+    nodes.filter(move |(_, staying)| usual.is_some_and(|usual| is_beyond(&staying.reached, &usual.record.repos)))
+}
+
+/// What stays on a node that has this target.
+pub(super) fn staying_on<'a>(
+    view: &'a View,
+    subcluster: &RepoName,
+    node: &NodeName,
+    target: &Heads,
+) -> Option<&'a StayingRecord> {
+    let record = view.carried.get(subcluster).filter(|record| record.epoch == view.epoch())?;
+    record.staying.get(node).filter(|staying| is_beyond(&staying.reached, target))
+}
+
+fn is_beyond(heads: &Heads, other: &Heads) -> bool {
+    heads.iter().any(|(repo, head)| other.get(repo).is_none_or(|other| other.revision < head.revision))
+}

@@ -1,0 +1,70 @@
+//! What the silence of nodes means for a running rollout.
+//!
+//! An agent in a ring installs nothing before the servers have stored its report about the target. So a silent node whose
+//! last report is about other revisions never had the change, and is a [bystander](Observation::is_bystander). A change
+//! can still cut such nodes off, as one of a gateway does. That is no evidence against any commit, so it pauses the rollout.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_api::NodeHealth;
+
+use super::assessment::Observation;
+use super::witnesses::follows;
+use crate::entry::{CarriedRecord, NodeName, Phase, Rollout};
+
+/// Silent nodes that a pause names.
+const NAMED: usize = 3;
+
+/// Returns the nodes whose silence a rollout that begins now has not caused.
+pub(super) fn unheard(nodes: &BTreeMap<NodeName, Observation>) -> BTreeSet<NodeName> {
+    let unheard = nodes.iter().filter(|(_, seen)| matches!(seen.health, NodeHealth::Silent | NodeHealth::Unknown));
+    unheard.map(|(name, _)| name.clone()).collect()
+}
+
+/// Returns the paused rollout if several nodes, and more than a tenth, have fallen silent since it began.
+pub(super) fn pause(
+    rollout: &Rollout,
+    carried: &mut CarriedRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+) -> Option<Rollout> {
+    let silent = nodes.iter().filter(|(_, seen)| seen.health == NodeHealth::Silent).map(|(name, _)| name);
+    let fallen: Vec<NodeName> = silent.filter(|name| !carried.known_silent.contains(*name)).cloned().collect();
+    if rollout.phase != Phase::Running || fallen.len() < 2 || fallen.len() * 10 <= nodes.len() {
+        return None;
+    }
+    let named: Vec<&str> = fallen.iter().take(NAMED).map(NodeName::as_str).collect();
+    let more = if fallen.len() > NAMED { format!(" and {} more", fallen.len() - NAMED) } else { String::new() };
+    let by = format!("the silence of {}{more}", named.join(", "));
+    carried.known_silent.extend(fallen.iter().cloned());
+    carried.fallen_silent = fallen;
+    Some(Rollout { phase: Phase::Paused { by }, ..rollout.clone() })
+}
+
+/// Returns the rollout with other absent nodes in its newest ring, if that changes.
+///
+/// A bystander that returns is not late, like a node that was off when the ring began. Only a ring without any other node
+/// waits for it, from now on.
+pub(super) fn note_absent(
+    rollout: &Rollout,
+    nodes: &BTreeMap<NodeName, Observation>,
+    clock_ms: u64,
+) -> Option<Rollout> {
+    let newest = rollout.active() - 1;
+    let is_member =
+        |(name, seen): &(&NodeName, &Observation)| rollout.ring_of(name) == newest && follows(Some(seen.health));
+    let members: Vec<_> = nodes.iter().filter(is_member).collect();
+    let mut absent: BTreeSet<NodeName> = rollout.rings[newest].absent.iter().cloned().collect();
+    let was_empty = !rollout.is_in_last_ring() && members.iter().all(|(name, _)| absent.contains(*name));
+
+    let mut noted = rollout.clone();
+    for (name, seen) in members {
+        if seen.is_bystander() {
+            absent.insert(name.clone());
+        } else if was_empty && seen.reports_fetch && seen.health == NodeHealth::Pending {
+            absent.remove(name);
+            noted.ring_clock_ms = clock_ms;
+        }
+    }
+    noted.rings[newest].absent = absent.into_iter().collect();
+    (noted != *rollout).then_some(noted)
+}

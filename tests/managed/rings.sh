@@ -1,0 +1,77 @@
+# The tests of mod.rs in which several teams share a rollout. site.sh and alone.sh have the commands.
+
+# shared_rollout: the canary a has a change of mail and one of web, in one rollout. They are the revisions $mail and $web.
+shared_rollout() {
+  web_and_mail
+  canary 1h
+  put default/web/first one --wait
+  # These two wait, and form the next rollout.
+  put default/mail/conf rotated
+  mail=$(revision)
+  put default/web/conf page
+  web=$(revision)
+  eccfg rollout promote
+  eventually "eccfg rollout $web | has '1 of 1 healthy'"
+  eventually 'has one < b/web/first'
+  : > a/steps
+  : > b/steps
+}
+
+abort_takes_only_its_own_service_back() {
+  shared_rollout
+  eccfg rollout abort "$web"
+  eventually 'has one < a/web/conf'
+  eccfg wait "$mail"
+  reloaded a web
+  reloaded b
+  eccfg rollout promote
+  eccfg wait "$mail" --all-rings
+  reloaded a
+  reloaded b mail
+}
+
+pause_outlasts_its_rollout() {
+  shared_rollout
+  eccfg rollout pause
+  put default/mail/later waits
+  eccfg revert --commit "$web" --repo default
+  eventually "eccfg rollout $mail | has 'is waiting: admin has paused'"
+  eventually 'has one < a/web/conf'
+  is a healthy
+  eccfg service list --node a | grep ^mail | has "r$web"
+  reloaded a web
+  test ! -e a/mail/later
+
+  # The pause holds back no revert.
+  eccfg rollout abort "$mail"
+  eventually 'has one < a/mail/conf'
+  reloaded b
+  eccfg rollout resume
+  eventually 'has waits < a/mail/later'
+}
+
+ring_without_a_hold_awaits_health() {
+  web_and_mail "health = ['sh', '-c', '! grep -q deadly $D/a/mail/conf']\nhealth_interval = '50ms'"
+  canary 0s
+  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  : > b/steps
+  put default/mail/conf deadly
+  eventually "eccfg rollout | has 'was stopped and reverted: ring ring1: a: health of mail failed'"
+  eventually 'has one < a/mail/conf'
+  reloaded b
+}
+
+canary_that_is_off_is_replaced() {
+  web_and_mail
+  canary 0s
+  put c/services.toml "$(service mail c)"
+  node c --managed
+  eccfg wait --all-rings
+  stop a
+  put default/mail/conf rotated
+  change=$(revision)
+  eventually 'has rotated < b/mail/conf'
+  eventually "eccfg rollout | has 'so b joins it'"
+  eventually 'has rotated < c/mail/conf'
+  test "$(revision)" = "$change"
+}
