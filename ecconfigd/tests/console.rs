@@ -248,7 +248,9 @@ async fn rollback_keeps_the_hold_of_the_version() {
     let server = TestServer::start().await;
     let mut browser = Browser::logged_in(&server).await;
     server.commit("global", &[(".version.toml", "hold = true\n"), ("motd", "new\n")]).await;
-    let head = browser.get("/configuration/global/rollback?to=1").await.value("head");
+    let preview = browser.get("/configuration/global/rollback?to=1").await;
+    preview.has(200, &["keeps the plan for the cluster version"]);
+    let head = preview.value("head");
     browser
         .submit("/", "/configuration/global/rollback", &[("to", "1"), ("head", &head), ("step", "commit")])
         .await

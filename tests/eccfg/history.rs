@@ -1,5 +1,8 @@
 //! Reading the configuration: log, show, diff between revisions, effective documents.
 
+use cluster_api::Revert;
+use lab::agents::Servers;
+
 use crate::eccfg::session::{Server, Session};
 
 #[test]
@@ -233,4 +236,65 @@ fn rollback_keeps_the_hold_of_the_version() {
     assert!(exists(".version.toml") && !exists("motd"));
     eccfg(&["rollback", "r1", "global/.version.toml"]);
     assert!(!exists(".version.toml"));
+}
+
+/// The revisions that the servers recognise as reverts, each with the revision after which it undoes changes.
+fn reverts(server: &Server, repo: &str) -> Vec<(u64, u64)> {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let path = format!("/api/v1/repos/{repo}/reverts");
+    let reverts: Vec<Revert> = runtime.block_on(server.client().get_json(&path)).unwrap();
+    reverts.iter().map(|revert| (revert.revision, revert.after)).collect()
+}
+
+#[test]
+fn rollback_keeps_the_entries_of_newer_nodes() {
+    let server = Server::start();
+    let session = Session::new(&server);
+    session.checkout("a");
+    let eccfg = |args: &[&str]| {
+        let output = session.command(args).current_dir(session.dir().join("a")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    let path = "a/global/cluster.toml";
+    let append = |lines: &str| {
+        std::fs::write(session.dir().join(path), session.read(path) + lines).unwrap();
+        eccfg(&["commit", "-m", "Entries"]);
+    };
+    append("\n[node.planned]\nduravip = false\n");
+    append("labels = [\"wrong\"]\n");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let servers = Servers { leader: server.client(), urls: vec![server.url().parse().unwrap()] };
+    runtime.block_on(servers.enroll(0, session.dir()));
+    eccfg(&["pull"]);
+    append("labels = [\"right\"]\n");
+
+    let said = eccfg(&["rollback", "r1", "global"]);
+    assert!(said.contains("enrolled or moved since: agent0"), "{said}");
+    let text = session.read(path);
+    assert!(text.contains("[node.agent0]") && text.contains("\"right\"") && !text.contains("node.planned"), "{text}");
+    assert_eq!(reverts(&server, "global"), [(6, 1)]);
+
+    eccfg(&["rollback", "r1", "global/cluster.toml"]);
+    assert!(!session.read(path).contains("agent0"));
+}
+
+#[test]
+fn only_reverts_merge_neighbouring_variables() {
+    let server = Server::start();
+    let mut session = Session::new(&server);
+    session.checkout("a");
+    let commit = |session: &mut Session<'_>, wc: &str, pool: u32, title: u32| {
+        session.edit(&format!("{wc}/default/vars.toml"), &format!("pool = {pool}\ntitle = {title}\n"));
+        session.run(wc, &["commit", "--add-all", "-m", "Variables"]).status.code()
+    };
+    assert_eq!(commit(&mut session, "a", 5, 1), Some(0));
+    session.checkout("b");
+    assert_eq!(commit(&mut session, "a", 0, 1), Some(0));
+    assert_eq!(commit(&mut session, "b", 5, 2), Some(3));
+    assert_eq!(commit(&mut session, "a", 0, 2), Some(0));
+
+    assert!(session.run("a", &["revert", "--commit", "r3"]).status.success());
+    assert_eq!(session.read("a/default/vars.toml"), "pool = 5\ntitle = 2\n");
+    assert_eq!(reverts(&server, "default"), [(5, 2)]);
 }

@@ -33,6 +33,7 @@ mod plan;
 mod planner;
 pub mod preview;
 pub mod reading;
+pub mod rollback;
 mod scope;
 pub mod secrets;
 mod service;
@@ -58,7 +59,8 @@ pub const CLUSTER_FILE: &str = "global/cluster.toml";
 pub mod templates {
     pub use cluster_templates::{
         ANSIBLE_RULES, Dialect, EXTENSION, Edition, LayerFile, Limits, NEWEST_RULES, PlannedContent, ROLES_KEY,
-        RULES_FILE, Rules, WORKER_ARGUMENT, YAML_VARIABLES, end_idle_workers, facts, rendered_name, use_workers, yaml,
+        RULES_FILE, Rules, VARIABLES, WORKER_ARGUMENT, YAML_VARIABLES, end_idle_workers, facts, rendered_name,
+        use_workers, yaml,
     };
 }
 

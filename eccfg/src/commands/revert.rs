@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use cluster_api::{CommitDetail, LogEntry, RevisionSpec};
 use cluster_daemon::control::ControlError;
 use cluster_plan::gate::GLOBAL;
+use cluster_plan::rollback::revert_message;
 use repos::RepoPath;
 use repos::worktree::WorktreeError;
 
@@ -109,7 +110,8 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
         cx.ui.note(format!("{name} is only the last of the commits of r{number}; {how}"));
     }
     let paths = rollback::paths_of(&subjects);
-    let part = stored::restore(&client, &repo, (&undone, &before), &paths, None, wc).await?;
+    let differences = stored::differences(&client, &repo, (&undone, &before), &paths).await?;
+    let part = stored::restore(&client, &repo, (&undone, &before), differences, wc).await?;
     let mut request = stored::request_of(&repo, part);
     request.emergency.clone_from(&args.emergency);
     if request.is_empty() {
@@ -123,7 +125,7 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
     }
     let subject = detail.message.lines().next().unwrap_or_default();
     let message = args.message.clone().unwrap_or_else(|| format!("Revert {name}: {subject}"));
-    let message = rollback::revert_message(message, &repo, &before, &undone);
+    let message = revert_message(message, &repo, &name_of(&before), &name_of(&undone));
     commit::deliver(&args.undo.delivery(), request, message, &client, wc, cx).await.map_err(|error| match error {
         CommandError::Conflict { paths, .. } if !paths.is_empty() => CommandError::Conflict {
             message: format!("later revisions overlap with {name}; nothing was committed"),

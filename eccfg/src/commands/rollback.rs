@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 
-use cluster_api::{REVERTS_TRAILER, Revert, RevisionSpec};
-use cluster_documents::schema::version_plan;
+use cluster_api::{DiffEntry, RevisionSpec};
 use cluster_documents::secrets::{Reference, name_at};
-use cluster_plan::gate::GLOBAL;
-use repos::RepoPath;
+use cluster_plan::rollback::{DOCUMENT, Documents, Rollback, document_change, revert_message};
 use repos::worktree::WorkingCopy;
+use repos::{Mode, RepoPath};
 
 use super::commit::{self, Delivery, RepoPart};
 use super::stored::{self, Subject, name_of};
@@ -15,12 +14,15 @@ use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::working_copy;
 
 /// Return to an earlier revision
 ///
 /// Makes a new commit with the files that the repository had at REV, or only with those at PATH. The revisions
 /// in between stay in the history, and `eccfg rollback` leads back to them, too. Secrets return to their earlier values,
 /// with a warning for each.
+///
+/// Without PATH, newer secrets stay, and so do the entries, facts and accepted files of nodes.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg rollback 45 --wait
@@ -63,14 +65,6 @@ impl Undo {
     }
 }
 
-/// The message of a revert. Nodes treat a commit as one only if its message says so.
-pub(super) fn revert_message(message: String, repo: &str, before: &RevisionSpec, undone: &RevisionSpec) -> String {
-    if Revert::is_claimed_by(&message) || message.trim().is_empty() {
-        return message;
-    }
-    format!("{}\n\n{REVERTS_TRAILER}{repo} {}..{}\n", message.trim_end(), name_of(before), name_of(undone))
-}
-
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let to = super::revision(&args.revision)?;
     let wc = cx.working_copy_if_any()?;
@@ -80,9 +74,24 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let newest = client.base(&repo).await?.revision;
     let head = RevisionSpec::Number(newest);
     let paths = paths_of(&subjects);
-    // A hold of the cluster version must not end in passing: the version cannot be lowered again.
-    let hold = (repo == GLOBAL && paths.is_empty()).then_some(version_plan::FILE);
-    let part = stored::restore(&client, &repo, (&head, &to), &paths, hold, wc).await?;
+    let differences = stored::differences(&client, &repo, (&head, &to), &paths).await?;
+    let rollback = if paths.is_empty() {
+        of_repository(&client, &repo, (&head, &to), differences).await?
+    } else {
+        Rollback::exact(differences)
+    };
+    let mut part = stored::restore(&client, &repo, (&head, &to), rollback.changes, wc).await?;
+    if let Some(text) = rollback.document {
+        let path = DOCUMENT.parse().expect("the name of a file is a path");
+        part.lines.push(("Sending", working_copy::shown_path(wc, &repo, DOCUMENT)));
+        part.changes.push(stored::file(path, Mode::File.to_string(), text.into()));
+    }
+    for kept in &rollback.kept {
+        cx.ui.note(kept);
+    }
+    if !rollback.kept.is_empty() {
+        cx.ui.note("to roll such a file back too, name its path");
+    }
     for name in replaced_secrets(&client, &repo, newest, &part).await? {
         cx.ui.warning(format!(
             "this brings back the value that the secret {name} had in {}, which has been replaced since; if that value \
@@ -103,8 +112,29 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             format!("Roll back {} to {}", shown(&subjects, wc), name_of(&to))
         }
     });
-    let message = revert_message(message, &repo, &to, &head);
+    let message = revert_message(message, &repo, &name_of(&to), &name_of(&head));
     commit::deliver(&args.undo.delivery(), request, message, &client, wc, cx).await
+}
+
+/// Leaves out of the differences what a rollback of a whole repository keeps.
+async fn of_repository(
+    client: &ConfigClient,
+    repo: &str,
+    (head, to): (&RevisionSpec, &RevisionSpec),
+    differences: Vec<DiffEntry>,
+) -> Result<Rollback, CommandError> {
+    let mut documents = Documents::default();
+    if document_change(repo, &differences).is_some() {
+        documents.present = document_at(client, repo, head).await?;
+        documents.earlier = document_at(client, repo, to).await?;
+    }
+    let nodes = client.nodes().await?;
+    Ok(Rollback::of_repository(repo, differences, &nodes, &documents))
+}
+
+async fn document_at(client: &ConfigClient, repo: &str, revision: &RevisionSpec) -> Result<String, CommandError> {
+    let data = client.file_at(repo, DOCUMENT, revision).await?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&data).into_owned())
 }
 
 /// Returns the secrets to which these changes give another version than they have in this revision.

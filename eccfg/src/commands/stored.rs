@@ -96,23 +96,34 @@ pub fn request_of(repo: &str, part: RepoPart) -> Request {
     request
 }
 
-/// The changes on top of the revision `from` that give files the state that they have at `to`: all that
-/// differ, or those at and below `only`, but not the file `except`.
-pub async fn restore(
+/// The files that differ between two revisions: all, or those at and below `only`.
+pub async fn differences(
     client: &ConfigClient,
     repo: &str,
     (from, to): (&RevisionSpec, &RevisionSpec),
     only: &[RepoPath],
-    except: Option<&str>,
+) -> Result<Vec<DiffEntry>, CommandError> {
+    let mut chosen = Vec::new();
+    for entry in client.diff(repo, from, Some(to)).await?.changes {
+        let path = parsed(&entry.path)?;
+        if only.is_empty() || only.iter().any(|above| path.starts_with(above)) {
+            chosen.push(entry);
+        }
+    }
+    Ok(chosen)
+}
+
+/// The changes on top of the revision `from` that give these files the state that they have at `to`.
+pub async fn restore(
+    client: &ConfigClient,
+    repo: &str,
+    (from, to): (&RevisionSpec, &RevisionSpec),
+    differences: Vec<DiffEntry>,
     wc: Option<&WorkingCopy>,
 ) -> Result<RepoPart, CommandError> {
     let mut wanted = Vec::new();
-    for entry in client.diff(repo, from, Some(to)).await?.changes {
-        let path = parsed(&entry.path)?;
-        let is_chosen = only.is_empty() || only.iter().any(|above| path.starts_with(above));
-        if is_chosen && except != Some(&entry.path) {
-            wanted.push((path, entry));
-        }
+    for entry in differences {
+        wanted.push((parsed(&entry.path)?, entry));
     }
     let files = wanted.iter().filter(|(_, entry)| entry.new.is_some()).map(|(path, _)| path.clone()).collect();
     let mut contents = contents(client, repo, to, files).await?.into_iter();

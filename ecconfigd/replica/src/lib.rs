@@ -23,6 +23,7 @@ pub mod environment;
 pub mod error;
 pub mod first_files;
 pub mod in_process;
+pub mod merge;
 pub mod node_addresses;
 pub mod node_entries;
 pub mod peer;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
 use cluster_documents::{FileKind, Files, FilesError};
-use repos::{Mode, Oid, Reader, Store};
+use repos::{Mode, Oid, Reader, RepoPath, Store};
 
 use crate::entry::RepoName;
 
@@ -23,6 +23,16 @@ pub(crate) fn in_working_copy(repo: &RepoName, path: &impl std::fmt::Display) ->
 /// The repository that has a file of a subcluster's working copy, and its path there.
 pub(crate) fn in_repository<'p>(subcluster: &RepoName, path: &'p str) -> (RepoName, &'p str) {
     path.strip_prefix("global/").map_or_else(|| (subcluster.clone(), path), |inner| (RepoName::global(), inner))
+}
+
+/// The text of a document in a tree. `None` if there is no such file, or if it is too large or not UTF-8.
+pub(crate) fn text_at(reader: &Reader, tree: Oid, path: &RepoPath) -> Result<Option<String>, repos::Error> {
+    let Some(entry) = reader.entry(tree, path)?.filter(|entry| entry.mode.is_file()) else { return Ok(None) };
+    match reader.blob(entry.id, MAX_DOCUMENT_BYTES) {
+        Ok(data) => Ok(String::from_utf8(data).ok()),
+        Err(repos::Error::TooLarge { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// The files of one tree, read through an owned or a borrowed reader.

@@ -156,6 +156,19 @@ async fn pages_show_and_revert_a_whole_push() {
 }
 
 #[tokio::test]
+async fn revert_with_own_message_keeps_neighbouring_line() {
+    let server = TestServer::start().await;
+    let path = "default/vars.toml";
+    for text in ["a = 1\nb = 1\n", "a = 2\nb = 1\n", "a = 2\nb = 2\n"] {
+        server.commit("default", &[(path, text)]).await;
+    }
+    let mut browser = Browser::logged_in(&server).await;
+    let fields = [("revert", "3"), ("head", "4"), ("message", "Too many"), ("step", "commit")];
+    browser.submit(EDIT, BACK, &fields).await.has(303, &[]);
+    assert_eq!(file(&server, path).await.as_deref(), Some("a = 1\nb = 2\n"));
+}
+
+#[tokio::test]
 async fn nodes_with_equal_changes_form_a_group() {
     let server = TestServer::start().await;
     declare_web(&server, "n1").await;

@@ -98,11 +98,14 @@ impl Review {
         }
     }
 
-    /// Takes a step with a commit. The user's message replaces that of the request.
-    pub(super) async fn of_request(&mut self, visit: &Visit, mut request: CommitRequest, step: Step) {
-        if !self.message.trim().is_empty() {
-            request.message = self.message.trim().to_owned();
-        }
+    /// Returns the user's message, or this one if the user has written none.
+    pub(super) fn message_or(&self, default: &str) -> String {
+        let own = self.message.trim();
+        if own.is_empty() { default.to_owned() } else { own.to_owned() }
+    }
+
+    /// Takes a step with a commit.
+    pub(super) async fn of_request(&mut self, visit: &Visit, request: CommitRequest, step: Step) {
         let done = match step {
             Step::Check => self.check(visit, &request).await,
             Step::Try => self.try_on_nodes(visit, request).await,
@@ -158,7 +161,7 @@ impl Review {
                 }
             }
         }
-        let message = draft::default_message(drafts);
+        let message = self.message_or(&draft::default_message(drafts));
         Ok(Some(CommitRequest { base: head.into(), message, changes: draft::in_order(changes) }))
     }
 

@@ -6,13 +6,14 @@
 
 use axum::extract::RawQuery;
 use axum::response::Response;
-use cluster_api::{ChangeRequest, ChangeStatus, CommitDetail, CommitRequest, Diff, DiffEntry, RevisionSpec};
+use cluster_api::{ChangeRequest, ChangeStatus, CommitDetail, CommitRequest, Diff, DiffEntry, NodeInfo, RevisionSpec};
 use cluster_daemon::client::{escape, escape_path};
 use cluster_documents::schema::version_plan;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
+use ecconfigd_api::terms::rollback::{DOCUMENT, Documents, Rollback, document_change, revert_message};
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -25,10 +26,11 @@ use crate::submission::{Fields, Submission};
 use crate::visit::Visit;
 
 #[derive(Serialize)]
-struct Rollback {
+struct RollbackPage {
     #[serde(flatten)]
     review: Review,
-    changes: Vec<DiffEntry>,
+    #[serde(flatten)]
+    rollback: Rollback,
     head: u64,
     #[serde(skip)]
     goal: Goal,
@@ -80,27 +82,29 @@ async fn take_step(visit: &Visit, repo: RepoName, fields: Fields, step: Step) ->
         "" => Goal::rollback(head, fields.get("to"), path)?,
         commit => Goal::revert(visit, &repo, commit).await?,
     };
-    let changes = goal.changes(visit, &repo, path).await?;
+    let rollback = goal.content(visit, &repo, path).await?;
     let mut restored = Vec::new();
-    for change in &changes {
+    for change in &rollback.changes {
         restored.push(former(visit, &repo, &goal.to, change).await?);
     }
-    // The server merges a commit on an older base with the later ones, which is what a revert needs.
-    let request = CommitRequest { base: goal.from.clone(), message: goal.message.clone(), changes: in_order(restored) };
+    if let Some(text) = &rollback.document {
+        restored.push(ChangeRequest::put(DOCUMENT, text.clone().into_bytes()));
+    }
     let is_renewed = step == Step::Commit && fields.get("head").parse::<u64>().ok() != Some(head);
     let mut review = Review::new(visit, repo, &fields).await;
+    let message = review.message_or(&goal.message);
+    let message = revert_message(message, review.repo.as_str(), &name_of(&goal.to), &name_of(&goal.from));
+    // The server merges a commit on an older base with the later ones, which is what a revert needs.
+    let request = CommitRequest { base: goal.from.clone(), message, changes: in_order(restored) };
     review.of_request(visit, request, if is_renewed { Step::Check } else { step }).await;
-    let page = Rollback { review, changes, head, goal, fields, is_renewed };
+    let page = RollbackPage { review, rollback, head, goal, fields, is_renewed };
     Ok(page.review.respond(visit, &page))
 }
 
 impl Goal {
     fn rollback(head: u64, to: &str, path: &str) -> Result<Self, ApiError> {
         let to = to.parse::<RevisionSpec>().map_err(|error| ApiError::bad_request(error.to_string()))?;
-        let name = match &to {
-            RevisionSpec::Number(number) => format!("r{number}"),
-            RevisionSpec::Commit(commit) => commit.clone(),
-        };
+        let name = name_of(&to);
         let message =
             if path.is_empty() { format!("Roll back to {name}") } else { format!("Roll back {path} to {name}") };
         Ok(Self { from: head.into(), to, message, is_revert: false })
@@ -121,19 +125,50 @@ impl Goal {
         })
     }
 
-    async fn changes(&self, visit: &Visit, repo: &RepoName, path: &str) -> Result<Vec<DiffEntry>, ApiError> {
+    async fn content(&self, visit: &Visit, repo: &RepoName, path: &str) -> Result<Rollback, ApiError> {
         let query = format!("diff?from={}&to={}&path={}", self.from, self.to, escape(path));
         let mut diff: Diff = visit.get(&api_address(repo, &query)).await?;
-        if repo.is_global() && path.is_empty() {
+        if self.is_revert && repo.is_global() && path.is_empty() {
             // A hold of the cluster version must not end in passing: the version cannot be lowered again.
             diff.changes.retain(|change| change.path != version_plan::FILE);
         }
-        if diff.changes.is_empty() {
-            let what = if path.is_empty() { repo.as_str() } else { path };
-            let detail = format!("{what} is the same at revision {}: there is nothing to roll back", self.to);
-            return Err(ApiError::new(Code::NotPossible, detail));
+        let rollback = if path.is_empty() && !self.is_revert {
+            let documents = self.documents(visit, repo, &diff.changes).await?;
+            let nodes: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
+            Rollback::of_repository(repo.as_str(), diff.changes, &nodes, &documents)
+        } else {
+            Rollback::exact(diff.changes)
+        };
+        if !rollback.is_empty() {
+            return Ok(rollback);
         }
-        Ok(diff.changes)
+        let what = if path.is_empty() { repo.as_str() } else { path };
+        let detail = if rollback.kept.is_empty() {
+            format!("{what} is the same at revision {}: there is nothing to roll back", self.to)
+        } else {
+            format!("there is nothing to roll back; {}", rollback.kept.join("; "))
+        };
+        Err(ApiError::new(Code::NotPossible, detail))
+    }
+
+    /// Reads both versions of `cluster.toml`, if they differ.
+    async fn documents(&self, visit: &Visit, repo: &RepoName, changes: &[DiffEntry]) -> Result<Documents, ApiError> {
+        let mut documents = Documents::default();
+        let Some(change) = document_change(repo.as_str(), changes) else { return Ok(documents) };
+        if change.old.is_some() {
+            documents.present = String::from_utf8_lossy(&read(visit, repo, &self.from, DOCUMENT).await?).into_owned();
+        }
+        if change.new.is_some() {
+            documents.earlier = String::from_utf8_lossy(&read(visit, repo, &self.to, DOCUMENT).await?).into_owned();
+        }
+        Ok(documents)
+    }
+}
+
+fn name_of(revision: &RevisionSpec) -> String {
+    match revision {
+        RevisionSpec::Number(number) => format!("r{number}"),
+        RevisionSpec::Commit(commit) => commit.clone(),
     }
 }
 
@@ -145,12 +180,16 @@ async fn former(
     change: &DiffEntry,
 ) -> Result<ChangeRequest, ApiError> {
     let Some(side) = &change.new else { return Ok(ChangeRequest::delete(&change.path)) };
-    let address = format!("files/{}?revision={to}", escape_path(change.path.as_bytes()));
-    let answer = visit.get_raw(&api_address(repo, &address), "*/*").await?;
-    Ok(ChangeRequest::put(&change.path, answer.body.to_vec()).with_mode(&side.mode))
+    let data = read(visit, repo, to, &change.path).await?;
+    Ok(ChangeRequest::put(&change.path, data).with_mode(&side.mode))
 }
 
-impl Rollback {
+async fn read(visit: &Visit, repo: &RepoName, revision: &RevisionSpec, path: &str) -> Result<Vec<u8>, ApiError> {
+    let address = format!("files/{}?revision={revision}", escape_path(path.as_bytes()));
+    Ok(visit.get_raw(&api_address(repo, &address), "*/*").await?.body.to_vec())
+}
+
+impl RollbackPage {
     /// Such as `deletes 3 files and changes 1 file`.
     fn extent(&self) -> String {
         let verbs = [
@@ -160,7 +199,10 @@ impl Rollback {
         ];
         let mut parts = Vec::new();
         for (status, verb) in verbs {
-            let count = self.changes.iter().filter(|change| change.status == status).count();
+            let mut count = self.rollback.changes.iter().filter(|change| change.status == status).count();
+            if status == ChangeStatus::Modified && self.rollback.document.is_some() {
+                count += 1;
+            }
             if count > 0 {
                 parts.push(format!("{verb} {}", counted(count, "file")));
             }
@@ -180,7 +222,7 @@ impl Rollback {
     }
 }
 
-impl Page for Rollback {
+impl Page for RollbackPage {
     fn title(&self) -> String {
         format!("{}?", self.goal.message)
     }
@@ -204,6 +246,7 @@ impl Page for Rollback {
                 b { "It " (self.extent()) "." }
                 @if authorize(&visit.caller, Action::Read(repo)).is_err() { " Files that your account may not read stay as they are." }
             }
+            @for kept in &self.rollback.kept { p.note { "Note: " (kept) "." } }
             form.review method="post" action=(repo_address(repo.as_str(), "rollback")) autocomplete="off" {
                 (form_start(visit, &[]))
                 @for name in ["to", "path", "revert"] { input type="hidden" name=(name) value=(self.fields.get(name)); }

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
 use repos::{Content, Draft, Merge, MergeMode, Oid, RepoPath, TreeChange};
 use toml::Table;
 
 use super::FILE;
 use super::text::{self, nodes_of};
 use crate::error::{Error, Result};
+use crate::tree_files::text_at;
 
 /// The tree of a commit to `global`, without the servers' entries of nodes that the commit names a second time.
 pub(crate) fn without_repeated_entries(draft: &mut Draft, tree: Oid) -> Result<Oid> {
@@ -59,13 +59,7 @@ pub(crate) fn merge(draft: &mut Draft, base: Option<Oid>, newest: Oid, theirs: O
 
 /// The document's text; `None` if it is not one, which the gate refuses.
 pub(super) fn read(draft: &Draft, tree: Oid, path: &RepoPath) -> Result<Option<String>> {
-    let entry = draft.entry(tree, path).map_err(Error::internal)?;
-    let Some(entry) = entry.filter(|entry| entry.mode.is_file()) else { return Ok(None) };
-    match draft.blob(entry.id, MAX_DOCUMENT_BYTES) {
-        Ok(data) => Ok(String::from_utf8(data).ok()),
-        Err(repos::Error::TooLarge { .. }) => Ok(None),
-        Err(error) => Err(Error::internal(error)),
-    }
+    text_at(draft, tree, path).map_err(Error::internal)
 }
 
 pub(super) fn write(draft: &mut Draft, tree: Oid, path: &RepoPath, text: String) -> Result<Oid> {

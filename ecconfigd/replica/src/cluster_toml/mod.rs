@@ -3,6 +3,7 @@
 
 mod deployed;
 mod merge;
+mod rollback;
 mod subcluster;
 pub(crate) mod text;
 
@@ -10,6 +11,7 @@ use repos::TreeChange;
 
 pub(crate) use self::deployed::{has_settings_of_operator, is_same_for_operator, with_server_entries};
 pub(crate) use self::merge::{merge, without_repeated_entries};
+pub(crate) use self::rollback::EntriesChange;
 pub(crate) use self::subcluster::with_subcluster;
 
 pub(crate) const FILE: &str = "cluster.toml";

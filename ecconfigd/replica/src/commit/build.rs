@@ -11,8 +11,8 @@ use cluster_api::version::Feature;
 use cluster_api::{ConflictPath, Finding, RevisionSpec};
 use cluster_plan::gate::GateLimits;
 use repos::{
-    ApplyError, ApplyProblem, Change, Conflict, ConflictKind, Content, Draft, MergeMode, NewCommit, ObjectKind, Oid,
-    RefName, RepoPath, Signature, TreeChange,
+    ApplyError, ApplyProblem, Change, Conflict, ConflictKind, Content, Draft, NewCommit, ObjectKind, Oid, RefName,
+    RepoPath, Signature, TreeChange,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::state::{State, View};
-use crate::{cluster_toml, rollout};
+use crate::{cluster_toml, merge, rollout};
 
 /// A repository to create, with the files of its first commit.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -270,11 +270,8 @@ impl BatchBuilder {
             theirs
         } else {
             let base = (!base_commit.is_null()).then_some(base_tree);
-            let merge = if name.is_global() {
-                cluster_toml::merge(&mut pending.draft, base, pending.tree, theirs)?
-            } else {
-                pending.draft.merge(base, pending.tree, theirs, &MergeMode::Refuse).map_err(Error::internal)?
-            };
+            let sides = merge::Sides { base, newest: pending.tree, changed: theirs };
+            let merge = merge::of_commit(&mut pending.draft, name, sides, &request.message)?;
             merge.tree.ok_or_else(|| Error::Conflict { paths: conflict_paths(name, &merge.conflicts) })?
         };
         self.candidate_of_tree(name, tree, signature.clone(), signature, &request.message)

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::RevisionSpec;
-use repos::{Change, Conflict, Content, Draft, MergeMode, Oid, Reader, TreeChange};
+use repos::{Change, Conflict, Content, Draft, Oid, Reader, TreeChange};
 
 use super::history::{Reverted, open_changes};
-use crate::cluster_toml;
 use crate::entry::{Author, RepoName, RevertRecord, RevisionRecord};
 use crate::error::{Error, Result};
+use crate::merge::{self, Sides};
 use crate::request::{CommitRequest, RepoChange};
 use crate::state::{State, View};
 
@@ -125,11 +125,7 @@ pub(crate) fn undo(
     tree: Oid,
     (with, without): (Oid, Oid),
 ) -> Result<std::result::Result<Oid, Vec<Conflict>>> {
-    let merge = if repo.is_global() {
-        cluster_toml::merge(draft, Some(with), tree, without)?
-    } else {
-        draft.merge(Some(with), tree, without, &MergeMode::Refuse).map_err(Error::internal)?
-    };
+    let merge = merge::of_revert(draft, repo, Sides { base: Some(with), newest: tree, changed: without })?;
     Ok(merge.tree.ok_or(merge.conflicts))
 }
 

@@ -4,14 +4,16 @@
 //! becomes what the inverse of one revision makes of it, as after `revert --commit`.
 //! A push or a merge may bring a revert among other commits. That commit is then judged in the same way.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::Revert;
-use repos::{Change, Draft, MergeMode, Oid, Reader};
+use repos::{Change, Draft, MergeMode, Oid, Reader, RepoPath};
 
 use super::history::{is_by_cluster, reverted_after, reverted_by};
+use crate::cluster_toml::{self, EntriesChange};
 use crate::entry::{Head, RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
+use crate::merge::{Sides, resolve_variables};
 use crate::state::{State, View};
 
 /// How many revisions a revert may reach back.
@@ -178,40 +180,91 @@ fn claims(reader: &Reader, from: Oid, to: Oid) -> Result<Vec<(Oid, Oid)>, repos:
 
 /// The revisions that the step from one commit to another undoes.
 fn search(draft: &mut Draft, (from, to): (Oid, Oid), earlier: &[RevisionRecord]) -> Result<Vec<u64>, repos::Error> {
+    let Some(RevisionRecord { repo, .. }) = earlier.first() else { return Ok(Vec::new()) };
     let replaced = draft.tree_of(from)?;
-    let changes = draft.changes(Some(replaced), draft.tree_of(to)?)?;
+    let result = draft.tree_of(to)?;
+    let changes = draft.changes(Some(replaced), result)?;
+    if changes.is_empty() {
+        return Ok(Vec::new());
+    }
     let paths: BTreeSet<String> =
         changes.iter().map(|change| String::from_utf8_lossy(change.path.as_bytes()).into_owned()).collect();
-    let mut undone = Vec::new();
+    // A rollback keeps some entries of `cluster.toml`, so that file is also compared by its entries.
+    let has_entries = repo.is_global() && paths.contains(cluster_toml::FILE);
+    let entries = if has_entries { Some(EntriesChange::between(draft, replaced, result)?) } else { None };
+    let other_changes = || changes.iter().filter(|change| change.path.as_str() != Some(cluster_toml::FILE));
+    let mut steps = Vec::new();
     for (before, candidate) in earlier.iter().zip(&earlier[1..]).rev() {
         if !candidate.paths_truncated && !candidate.paths.iter().any(|path| paths.contains(path)) {
             continue;
         }
-        undone.insert(0, candidate.revision);
         let without = draft.tree_of(before.commit)?;
-        if has_results(draft, without, &changes)? {
-            return Ok(undone);
-        }
         let with = draft.tree_of(candidate.commit)?;
+        steps.insert(0, Step { record: candidate, without, with });
+        if has_results(draft, without, &BTreeMap::new(), &changes)? {
+            return Ok(steps.iter().map(|step| step.record.revision).collect());
+        }
         // Conflicts in files that the revision leaves alone do not matter.
-        if let Some(inverse) = draft.merge(Some(with), replaced, without, &MergeMode::Ours)?.tree
-            && has_results(draft, inverse, &changes)?
+        let inverse = draft.merge(Some(with), replaced, without, &MergeMode::Ours)?;
+        let sides = Sides { base: Some(with), newest: replaced, changed: without };
+        let resolved = resolve_variables(draft, repo, sides, &inverse.conflicts)?;
+        if let Some(inverse) = inverse.tree
+            && has_results(draft, inverse, &resolved, &changes)?
         {
             return Ok(vec![candidate.revision]);
+        }
+        if let Some(entries) = &entries
+            && has_results(draft, without, &BTreeMap::new(), other_changes())?
+            && entries.returns_to(draft, without)?
+        {
+            return without_kept(draft, &steps, &paths, entries);
         }
     }
     Ok(Vec::new())
 }
 
-/// Whether a tree has at each changed path what the change has put there.
-fn has_results(draft: &Draft, tree: Oid, changes: &[Change]) -> Result<bool, repos::Error> {
+/// A revision with the trees before and after it.
+struct Step<'a> {
+    record: &'a RevisionRecord,
+    without: Oid,
+    with: Oid,
+}
+
+/// The revisions that a rollback of these paths undoes: all but those that changed only entries which it keeps.
+fn without_kept(
+    reader: &Reader,
+    steps: &[Step<'_>],
+    paths: &BTreeSet<String>,
+    entries: &EntriesChange,
+) -> Result<Vec<u64>, repos::Error> {
+    let mut undone = Vec::new();
+    for Step { record, without, with } in steps {
+        let has_other_path = record.paths.iter().any(|path| path != cluster_toml::FILE && paths.contains(path));
+        if record.paths_truncated
+            || has_other_path
+            || entries.overlaps(&EntriesChange::between(reader, *without, *with)?)
+        {
+            undone.push(record.revision);
+        }
+    }
+    Ok(undone)
+}
+
+/// Whether a tree has at each changed path what the change has put there. The blobs in `resolved` replace the tree's.
+fn has_results<'a>(
+    draft: &Draft,
+    tree: Oid,
+    resolved: &BTreeMap<RepoPath, Oid>,
+    changes: impl IntoIterator<Item = &'a Change>,
+) -> Result<bool, repos::Error> {
     for change in changes {
         let file = draft.entry(tree, &change.path)?.filter(|entry| entry.mode.is_blob());
-        if file.map(|entry| (entry.mode, entry.id)) != change.new {
+        let blob = resolved.get(&change.path).copied();
+        if file.map(|entry| (entry.mode, blob.unwrap_or(entry.id))) != change.new {
             return Ok(false);
         }
     }
-    Ok(!changes.is_empty())
+    Ok(true)
 }
 
 /// A rollback of some paths leaves the others.

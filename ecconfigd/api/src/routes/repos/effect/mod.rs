@@ -16,8 +16,9 @@ use cluster_documents::{Files, Mounted};
 use cluster_plan::preview::Preview;
 use cluster_plan::{Change, Comparison, NodeSpec};
 use ecconfigd_replica::entry::RepoName;
+use ecconfigd_replica::merge::{self, Sides};
 use ecconfigd_replica::tree_files::{LazyFiles, TreeFiles};
-use repos::{Draft, MergeMode, Oid, Reader};
+use repos::{Draft, Oid, Reader};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -101,7 +102,8 @@ async fn of_change(
         let base = draft.tree_of(base)?;
         let head = draft.tree_of(head)?;
         let edited = draft.apply(base, &change.changes)?;
-        let merged = draft.merge(Some(base), head, edited, &MergeMode::Refuse)?.tree;
+        let sides = Sides { base: Some(base), newest: head, changed: edited };
+        let merged = merge::of_commit(&mut draft, &repo, sides, &request.message)?.tree;
         let merged =
             merged.ok_or_else(|| ApiError::new(Code::Conflict, "later commits have changed the same lines"))?;
         compare(&shared, &caller, &repo, Trees { reader: &draft, before: head, after: merged, is_revert: false }, None)
