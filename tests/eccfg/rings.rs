@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use cluster_api::ReportState;
+use cluster_daemon::client::Call;
 use lab::agents::Servers;
 use lab::node::{Node, conf_path};
 use lab::{eventually, fails, ok};
@@ -123,4 +124,40 @@ fn revert_skips_the_holds_on_request() {
     ok(&mut eccfg(&node, &["revert", "--commit", &bad.to_string(), "--skip-holds"]));
     wait_for_all_rings(&node);
     assert_eq!(node.content("web"), "first");
+}
+
+#[test]
+fn skip_holds_names_what_is_in_the_way() {
+    let node = node_with_ring("n1", "1h");
+    let running = node.commit(&[("web", "second")]);
+    node.wait_healthy(running);
+    let other = node.commit(&[("web", "third")]);
+    let bad = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
+    let revert = ["revert", "--commit", &bad.to_string(), "--skip-holds", "--wait", "--timeout", "1s"];
+    let said = fails(&mut eccfg(&node, &revert));
+    let expected = format!("the rollout of default {running} comes first; `eccfg rollout promote --repo default`");
+    assert!(said.contains(&expected), "{said}");
+
+    // The next rollout brings the revert together with the other commit.
+    ok(&mut eccfg(&node, &["rollout", "promote", "--repo", "default"]));
+    node.wait_healthy(bad + 1);
+    let call = Call::post(&format!("/api/v1/repos/default/rollouts/{}/skip-holds", bad + 1));
+    let Err(refusal) = node.server.runtime.block_on(node.server.client().send(call)) else { panic!("no refusal") };
+    let said = format!("{refusal:?}");
+    assert!(said.contains(&format!("`eccfg rollout abort {other} --repo default`")), "{said}");
+}
+
+#[test]
+fn abort_keeps_a_neighbouring_variable() {
+    let node = node_with_ring("n1", "1h");
+    let running = node.commit(&[("web", "second")]);
+    node.wait_healthy(running);
+    let commit = |text: &str| node.server.commit("default", "Waits", &[("default/vars.yml", text)]).unwrap().revision;
+    commit("pool: 5\ntitle: old\n");
+    let pool = commit("pool: 0\ntitle: old\n");
+    let title = commit("pool: 0\ntitle: new\n");
+    ok(&mut eccfg(&node, &["rollout", "abort", &pool.to_string()]));
+    eventually("the revert", || (node.server.head("default").revision > title).then_some(()));
+    let shown = ok(&mut eccfg(&node, &["show", &(title + 1).to_string()]));
+    assert!(shown.contains("-pool: 0\n+pool: 5\n title: new\n"), "{shown}");
 }

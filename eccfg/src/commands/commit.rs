@@ -8,6 +8,7 @@ use cluster_api::units::HumanDuration;
 use cluster_api::version::{self, Feature};
 use cluster_api::{
     ChangeRequest, Finding, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout, RolloutStage,
+    SubclusterRollout,
 };
 use repos::worktree::{ChangeKind, LocalChange, MountStatus, StageOptions, Status, Targets, WorkingCopy, blob_oid};
 use repos::{Content, Mode, Oid, TreeChange};
@@ -231,19 +232,17 @@ async fn skip_holds(
 ) -> Result<(), CommandError> {
     for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
         let failed = |error| CommandError::caused_by("the revert is committed, and keeps its holds", error);
-        let mut has_waited = false;
+        let mut shown = BTreeSet::new();
         loop {
             let rollout = client.rollout(repo, &RevisionSpec::Number(committed.revision)).await?;
             client.skip_holds(repo, committed.revision).await.map_err(failed)?;
-            let Some(stage) = rollout.subclusters.iter().find(|stage| stage.state == RolloutStage::Waiting) else {
+            for note in rollout.subclusters.iter().filter_map(in_the_way) {
+                if shown.insert(note.clone()) {
+                    cx.ui.note(note);
+                }
+            }
+            if rollout.subclusters.iter().all(|stage| stage.state != RolloutStage::Waiting) {
                 break;
-            };
-            if let Some(why) = stage.reason.as_ref().filter(|_| !has_waited) {
-                let hint = stage.behind.map(|first| {
-                    format!("; `eccfg rollout abort {first} --repo {repo}` or `eccfg rollout promote` makes way")
-                });
-                cx.ui.note(format!("waiting for the rollout of the revert: {why}{}", hint.unwrap_or_default()));
-                has_waited = true;
             }
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Err(CommandError::failed("the revert is committed, still waits, and keeps its holds"));
@@ -252,6 +251,24 @@ async fn skip_holds(
         }
     }
     Ok(())
+}
+
+/// Says what holds a revert up in a subcluster, apart from holds, and which commands end that.
+fn in_the_way(stage: &SubclusterRollout) -> Option<String> {
+    let subcluster = &stage.subcluster;
+    let waits = format!("the revert waits in {subcluster}: {}", stage.reason.as_ref()?);
+    // The name of the subcluster selects its rollout, also one that brings only revisions of `global`.
+    let resume = format!("`eccfg rollout resume --repo {subcluster}` ends a pause");
+    match stage.state {
+        // The reason has the commands.
+        RolloutStage::Waiting if stage.blocked => Some(waits),
+        RolloutStage::Waiting => Some(format!(
+            "{waits}; `eccfg rollout promote --repo {subcluster}` ends one ring of that rollout, \
+             `eccfg rollout abort --repo {subcluster}` reverts it, and {resume}"
+        )),
+        RolloutStage::Paused => Some(format!("{waits}; {resume}")),
+        _ => None,
+    }
 }
 
 /// Waits until the commit has arrived on every node.

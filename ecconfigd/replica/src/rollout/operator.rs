@@ -121,7 +121,14 @@ pub(crate) fn skip_holds(state: &State, view: &View, repo: &RepoName, revision: 
 }
 
 fn require_reverts(state: &State, view: &View, rollout: &Rollout) -> Result<()> {
-    let refuse = |why: String| Err(Error::NotPossible(format!("{why}; `eccfg rollout promote` ends one hold")));
+    let subcluster = rollout.target.repos.keys().find(|repo| !repo.is_global()).map_or("global", RepoName::as_str);
+    let promote = format!("`eccfg rollout promote --repo {subcluster}` ends one hold");
+    let refuse = |why: String, repo: &RepoName, revision: u64| {
+        let abort = format!("`eccfg rollout abort {revision} --repo {repo}` reverts r{revision}");
+        Err(Error::NotPossible(format!(
+            "the rollout in {subcluster} brings r{revision} of {repo}, {why}; {promote}, and {abort}"
+        )))
+    };
     for repo in rollout.target.repos.keys() {
         let mut unproven = Vec::new();
         for change in open_changes(state, view, repo, rollout.range(repo)).map_err(Error::internal)? {
@@ -131,15 +138,12 @@ fn require_reverts(state: &State, view: &View, rollout: &Rollout) -> Result<()> 
                 continue;
             };
             if let Some(why) = why_reverted(state, view, repo, restored).map_err(Error::internal)? {
-                return refuse(format!(
-                    "r{} of {repo} returns to r{restored}, which has failed: {why}",
-                    change.revision
-                ));
+                return refuse(format!("a return to r{restored}, which has failed: {why}"), repo, change.revision);
             }
             unproven.retain(|revision| !undone.contains(revision));
         }
         if let Some(revision) = unproven.first() {
-            return refuse(format!("the rollout brings r{revision} of {repo}, which is no revert"));
+            return refuse("which is no revert".to_owned(), repo, *revision);
         }
     }
     Ok(())
