@@ -100,6 +100,25 @@ previews_name_what_they_cannot_see() {
   eccfg validate me 2>&1 | has "$D/a/web/conf was edited by hand"
 }
 
+trial_agrees_with_its_commit_beside_a_failure() {
+  operator
+  fails put default/web/conf BAD --wait
+  eccfg pull --wc me
+  echo two > me/default/mail/conf
+  eccfg try --wc me --node a > said
+  has 'another change of web has failed' < said
+  has 'a: ok; affected: mail' < said
+  commit
+
+  echo three | tee me/default/{mail/conf,web/more}
+  fails commit
+  echo four > me/default/mail/conf
+  fails eccfg try --wc me --node a | has 'mail waits for web'
+  echo corrected > me/default/web/conf
+  eccfg try --wc me --node a | grep 'a: ok; affected: ' | grep web | has mail
+  commit
+}
+
 checks_change_no_separate_mount() {
   server
   put default/app/conf one

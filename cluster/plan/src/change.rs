@@ -8,6 +8,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
+use cluster_api::changes::WORKING_COPY;
 use cluster_documents::services::is_source;
 use cluster_documents::{DocumentKind, Files, FilesError};
 
@@ -16,7 +17,7 @@ use crate::listing::is_shared;
 use crate::planner::{Node, Part};
 use crate::scope::paths_below;
 use crate::tree::{NodeTree, name_in_layer};
-use crate::{CLUSTER_FILE, Names, NodeSpec, PlanDiff, PlanError, Planner, Scope};
+use crate::{CLUSTER_FILE, DaemonDiff, Names, NodeSpec, PlanDiff, PlanError, Planner, Scope, ServiceDiff};
 
 /// A change of a subcluster's tree, with the nodes that get it.
 #[derive(Clone, Copy)]
@@ -118,6 +119,20 @@ impl<'a> Change<'a> {
         }
     }
 
+    /// Returns the services whose plans differ on a node. [`WORKING_COPY`] stands for what the daemons read.
+    pub fn services_on(&self, spec: &NodeSpec) -> Result<BTreeSet<String>, FilesError> {
+        let diff = self.diff_or_whole(spec)?;
+        let mut names = BTreeSet::new();
+        for service in diff.services().into_iter().filter(ServiceDiff::differs) {
+            names.insert(service.service().name().to_owned());
+        }
+        let changes_list = self.changed.iter().any(|path| is_list_of_cidr(path));
+        if changes_list || diff.has_other_settings() || diff.daemons().iter().any(DaemonDiff::differs) {
+            names.insert(WORKING_COPY.to_owned());
+        }
+        Ok(names)
+    }
+
     fn touched(&self, node: &Node<'a>) -> Result<Scope, FilesError> {
         let mut scope = Scope::default();
         if node.services.iter().all(|service| service.declared.directories.is_empty()) {
@@ -154,6 +169,10 @@ impl<'a> Change<'a> {
         }
         touched
     }
+}
+
+fn is_list_of_cidr(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(_, name)| name.starts_with("cidr/"))
 }
 
 /// Whether a change of these paths may give nodes other layers or other services.

@@ -12,6 +12,7 @@
 
 mod chores;
 mod endings;
+mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use cluster_api::changes::CommitEffect;
 use cluster_api::{FailureCause, ReportState, StepReport, Target};
 
 use self::chores::Settled;
+use self::trial::Trial;
 use crate::entry::verified_by;
 use crate::pursuit::{Next, Pursuit};
 use crate::refusal::{blame, failed_step};
@@ -33,7 +35,7 @@ use crate::work::files::FileWork;
 use crate::work::queries::Query;
 use crate::{
     Action, Entry, Event, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, PendingUpdate, Plan, Refusal,
-    Rest, Service, Settings, Situation, TrialResult,
+    Rest, Service, Settings, Situation,
 };
 
 pub struct Agent {
@@ -85,6 +87,9 @@ enum Purpose {
     DropEdits(String),
     VerifyAgain(Box<Entry>, Target),
     Close(Rest),
+    /// One try of a trial run.
+    Trial(Box<Trial>),
+    TrialSurvey(Box<Trial>),
 }
 
 impl Agent {
@@ -111,15 +116,6 @@ impl Agent {
     pub fn start(&mut self, situation: Situation, seen: &Observed) -> Action {
         self.attempt = Attempt { situation, ..Attempt::default() };
         self.chore(Purpose::Chore, Vec::new(), seen)
-    }
-
-    /// Begins a trial run, unless an update has not ended.
-    pub fn start_trial(&mut self, heads: Heads, seen: &Observed) -> Action {
-        if !self.ledger.is_between_updates() {
-            return Action::Answer(TrialResult::Busy);
-        }
-        let trial = self.transition(Course::Trial, self.ledger.record.applied_serial, NodeRevisions::whole(heads));
-        self.begin(list_of(trial), seen)
     }
 
     /// Returns the reports of the running list's commands so far. A trial run shows them one by one.
@@ -234,6 +230,8 @@ impl Agent {
         match (purpose, end) {
             (Purpose::Transition, end) => return self.end_transition(run, end, seen),
             (Purpose::Close(rest), _) => return Action::Rest(rest),
+            (Purpose::Trial(trial), end) => return self.end_trial_try(*trial, run, end, seen),
+            (Purpose::TrialSurvey(trial), end) => return self.end_trial_survey(*trial, run, end, seen),
             (_, End::Interrupted) => return self.close(Rest::Interrupted, seen),
             (_, End::Postponed(wait)) => return self.close(Rest::Postponed(wait), seen),
             (Purpose::Chore, _) => {}

@@ -21,6 +21,13 @@ pub(crate) struct FailedPlan {
     pub(crate) refusal: Refusal,
 }
 
+impl FailedPlan {
+    /// Returns the failure of a service that has no partners.
+    pub(crate) fn alone(service: Arc<Service>, revisions: NodeRevisions, refusal: Refusal) -> Self {
+        Self { service, partners: Vec::new(), revisions, refusal }
+    }
+}
+
 impl FailedPlans {
     /// Records the failure of a service's command at these revisions, in an update that changed these services.
     pub(crate) fn remember(&mut self, refusal: &Refusal, changed: &[Arc<Service>], revisions: &NodeRevisions) {

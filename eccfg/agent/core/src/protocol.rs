@@ -30,8 +30,12 @@ pub enum Rest {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrialResult {
-    /// With the affected services.
-    Accepted(Vec<String>),
+    Accepted {
+        /// The services that would get other files.
+        affected: Vec<String>,
+        /// The services that fail, and hold back nothing that the edit changes.
+        failed: Vec<String>,
+    },
     Refused(String),
     /// An update has not ended.
     Busy,

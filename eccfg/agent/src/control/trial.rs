@@ -9,6 +9,7 @@
 use std::pin::pin;
 
 use cluster_api::error::Failure;
+use cluster_api::{Head, StepReport};
 use cluster_daemon::control::{Parts, Router, programs};
 use cluster_daemon::delegation::trial::{Accepted, BadRevisions, REFUSED, Revisions};
 use eccfg_agent_core::{Heads, TrialResult};
@@ -16,7 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::effects::driver::Driver;
+use crate::effects::driver::{Driver, Servers as _};
 use crate::effects::error::UpdaterError;
 use crate::servers::Cluster;
 use crate::stop::Stop;
@@ -91,21 +92,44 @@ async fn rehearse(
     stop: &Stop,
 ) -> Result<TrialResult, UpdaterError> {
     let wc = driver.effects.tree.wc.clone();
-    let mut heads = Heads::new();
+    let mut committed = Heads::new();
+    let mut edited = Heads::new();
     for mount in wc.mounts() {
-        let head = match revisions.0.get(&mount.name) {
-            Some(head) => head.clone(),
-            None => cluster.client.head(&mount.name).await.map_err(UpdateError::from)?,
-        };
-        heads.insert(mount.name.clone(), head);
+        let tried = revisions.0.get(&mount.name);
+        let base = base_of(cluster, &mount.name, tried).await?;
+        edited.insert(mount.name.clone(), tried.unwrap_or(&base).clone());
+        committed.insert(mount.name.clone(), base);
     }
-    update::fetch(&cluster.client, &wc, &update::targets_of(&wc, &heads)?).await?;
-    driver.rehearse(heads, cluster, parts, stop).await
+    update::fetch(&cluster.client, &wc, &update::targets_of(&wc, &edited)?).await?;
+    let result = driver.rehearse(committed, edited, cluster, parts, stop).await?;
+    if let TrialResult::Accepted { failed, .. } = &result {
+        for service in failed {
+            // If the receiver is gone, no client waits for the answer.
+            let _ = parts.send(remark_on_failure(service)).await;
+        }
+    }
+    Ok(result)
+}
+
+/// Returns the revision of a repository that the edits were put on. That is the newest one, unless a commit has come since.
+async fn base_of(cluster: &Cluster, repo: &str, tried: Option<&Head>) -> Result<Head, UpdateError> {
+    let newest = cluster.client.head(repo).await?;
+    let revision = tried.map_or(newest.revision, |tried| tried.revision.saturating_sub(1));
+    if revision == newest.revision {
+        return Ok(newest);
+    }
+    Ok(Head { revision, commit: cluster.commit(repo, revision).await? })
+}
+
+/// Clients print the output of a step that has not run.
+fn remark_on_failure(service: &str) -> StepReport {
+    let output = format!("another change of {service} has failed, and does not hold these edits back");
+    StepReport { service: service.to_owned(), step: "check".into(), ok: true, exit: None, duration_ms: 0, output }
 }
 
 fn answer_of(result: TrialResult) -> Answer {
     match result {
-        TrialResult::Accepted(services) => Ok(json!(Accepted { services })),
+        TrialResult::Accepted { affected, .. } => Ok(json!(Accepted { services: affected })),
         TrialResult::Refused(why) => Err(Failure::new(why).code(REFUSED)),
         TrialResult::Busy => {
             Err(Failure::new("an update of this node has not ended").hint("try again later").code("busy"))

@@ -121,15 +121,16 @@ impl Driver {
         Ok(if let Action::Rest(Rest::Postponed(wait)) = last? { Some(wait) } else { None })
     }
 
-    /// Checks revisions whose objects are here, and discards them. `parts` gets the report of each check.
+    /// Checks the edit between revisions whose objects are here, and discards it. `parts` gets the report of each check.
     pub(crate) async fn rehearse(
         &mut self,
-        heads: Heads,
+        committed: Heads,
+        edited: Heads,
         servers: &impl Servers,
         parts: &Parts,
         stop: &Stop,
     ) -> Result<TrialResult, UpdaterError> {
-        let first = self.agent.start_trial(heads, &self.observe(system_clock())?);
+        let first = self.agent.start_trial(committed, edited, &self.observe(system_clock())?);
         Ok(match self.run(first, servers, &system_clock, stop, Some(parts)).await? {
             Action::Answer(result) if !stop.has_expired() => result,
             _ => TrialResult::Interrupted,

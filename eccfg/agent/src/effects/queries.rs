@@ -1,5 +1,6 @@
 //! Asks the servers and the history.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use cluster_api::error::Chain;
 use cluster_api::managed::{ClearanceRequest, FirstFacts};
 use cluster_api::sync::blocking;
 use cluster_documents::recipes::system;
+use cluster_plan::{Change, PlanError};
 use eccfg_agent_core::work::queries::Query;
 use eccfg_agent_core::{Entry, Event, Heads, NodeRevisions};
 use eccfg_base::update::{self, UpdateError};
@@ -16,6 +18,7 @@ use super::Effects;
 use super::driver::Servers;
 use super::error::UpdaterError;
 use crate::fault;
+use crate::install::InstallError;
 
 /// How long the agent waits for a newer target before it asks again whether its own is outdated.
 const OUTDATED_PAUSE: Duration = Duration::from_secs(3);
@@ -33,9 +36,7 @@ impl Effects {
                 self.read_plan(&revisions, is_managed, is_strict).await?
             }
             Query::Changes(request) => Event::Changes(servers.changes(&self.tree.node, &request).await),
-            Query::ChangedServices { before, after } => {
-                Event::Names(self.changed_services(&before, &after).await?.into_keys().collect())
-            }
+            Query::ChangedServices { before, after } => Event::Names(self.differing_services(before, after).await?),
             Query::Continues { from, to } => Event::Answer(self.tree.continues(&from, &to)),
             Query::Removal { service, at, commits, counts_absent } => {
                 self.find_removal(service, counts_absent, at, commits, servers).await?.into()
@@ -81,6 +82,24 @@ impl Effects {
         let Some(mut current) = servers.current_target(&self.tree.node).await? else { return Ok(false) };
         current.keep_frozen(&base);
         Ok(current.repos == to.repos)
+    }
+
+    /// Returns the services whose plans differ between two trees, as the servers name them for a commit.
+    async fn differing_services(&self, before: Heads, after: Heads) -> Result<BTreeSet<String>, UpdaterError> {
+        let spec = self.spec();
+        let tree = self.tree.clone();
+        let compare = move || -> Result<BTreeSet<String>, UpdaterError> {
+            let paths: BTreeSet<String> =
+                tree.changed_paths(&before, &after)?.iter().map(ToString::to_string).collect();
+            // The objects of the former revisions may be missing, as after the store was made anew.
+            let Ok(before) = tree.files_at(&before) else { return Ok(BTreeSet::new()) };
+            let after = tree.files_at(&after)?;
+            // Without a `cluster.toml` that can be used, no service has a plan. The update says so.
+            let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(BTreeSet::new()) };
+            let names = change.services_on(&spec).map_err(|error| InstallError::Template(PlanError::from(error)))?;
+            Ok(names)
+        };
+        blocking(compare).await.map_err(UpdateError::Died)?
     }
 
     /// Returns true if the servers have made a revision of them.

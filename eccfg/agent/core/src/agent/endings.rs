@@ -11,14 +11,11 @@ use crate::pursuit::{Pursuit, describe};
 use crate::revisions::target_at;
 use crate::steps::{End, Run, pending_update};
 use crate::transition::Course;
-use crate::{
-    Action, Failure, NodeRevisions, Observed, PendingUpdate, Refusal, RejectedTarget, Rest, Service, TrialResult,
-};
+use crate::{Action, Failure, NodeRevisions, Observed, PendingUpdate, Refusal, RejectedTarget, Rest, Service};
 
 impl Agent {
     pub(super) fn end_transition(&mut self, run: Run, end: End, seen: &Observed) -> Action {
         match (run.course(), end) {
-            (Course::Trial, end) => Action::Answer(result_of_trial(run, end)),
             (_, End::Postponed(wait)) => self.close(Rest::Postponed(wait), seen),
             (_, End::Interrupted) => self.close(Rest::Interrupted, seen),
             (_, End::NeedsInterim(interim)) => self.update(run.transition.serial, interim, seen),
@@ -297,15 +294,6 @@ impl Agent {
             tracing::warn!(why, "a problem with the files that the reboot has removed");
         }
         self.chore(Purpose::Chore, self.tidying(), seen)
-    }
-}
-
-fn result_of_trial(run: Run, end: End) -> TrialResult {
-    match end {
-        End::Refused(refusal) => TrialResult::Refused(refusal.failure.message),
-        End::Reached if !run.problems.is_empty() => TrialResult::Refused(run.problems.join("; ")),
-        End::Reached => TrialResult::Accepted(run.affected.iter().map(|one| one.name.clone()).collect()),
-        _ => TrialResult::Interrupted,
     }
 }
 

@@ -1,5 +1,7 @@
 //! One node, its servers, and the events that happen to them.
 
+mod trials;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 

@@ -45,12 +45,25 @@ pub(super) fn check_again(cx: &mut Context<'_>) -> Vec<Step> {
 /// A trial run has all refusals in its answer.
 pub(super) fn check_sealed(cx: &mut Context<'_>) -> Vec<Step> {
     let note = |cx: &mut Context<'_>, ran: Ran| {
-        cx.run.reports.extend(ran.reports);
-        cx.run.problems.extend(ran.failure);
+        if let Some(why) = ran.failure {
+            cx.run.failed_checks.push(Failure::of_commands(why, ran.reports.clone()));
+        }
+        for report in ran.reports {
+            report_once(cx, report);
+        }
     };
     let mut steps: Vec<Step> = checks(cx, true).into_iter().map(|check| check.found(note)).collect();
     steps.push(Step::of_node(FileWork::Abandon));
     steps
+}
+
+/// A further try of a trial run repeats checks, whose output the client has already.
+fn report_once(cx: &mut Context<'_>, report: StepReport) {
+    let is_same =
+        |known: &StepReport| known.service == report.service && known.ok == report.ok && known.output == report.output;
+    if !cx.run.reports.iter().any(is_same) {
+        cx.run.reports.push(report);
+    }
 }
 
 fn checks(cx: &Context<'_>, is_sealed: bool) -> Vec<Step> {
@@ -134,5 +147,5 @@ fn leave_out(cx: &mut Context<'_>, service: &Service, lacking: Vec<LackingPackag
     cx.run.difference.plan = Arc::new(cx.plan().with_services(others));
     let output = format!("not checked: a trial run does not install {}", missing.join(", "));
     let service = service.name.clone();
-    cx.run.reports.push(StepReport { service, step: "check".into(), ok: true, exit: None, duration_ms: 0, output });
+    report_once(cx, StepReport { service, step: "check".into(), ok: true, exit: None, duration_ms: 0, output });
 }

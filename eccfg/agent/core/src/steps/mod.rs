@@ -44,7 +44,7 @@ pub(crate) use self::directories::restore as restore_directories;
 pub(crate) use self::files::pending_update;
 pub(crate) use self::loading::{recover, verify_again};
 pub(crate) use self::plans::read_accepted;
-pub(crate) use self::plans::survey;
+pub(crate) use self::plans::{survey, survey_of_edit};
 use self::run::Phase;
 pub(crate) use self::run::{Advance, Context, End, Memory, Run, Step};
 use crate::transition::Course;
@@ -160,11 +160,14 @@ const TRIAL: &[Phase] = &[
     plans::read_to,
     admission::ask_for_clearance,
     last_file::guard_plan,
+    repetition::guard_new,
     plans::compare,
     checks::leave_out_unprovided,
+    repetition::guard_left_out,
     files::stage,
     files::compare,
     last_file::guard_installed,
+    repetition::guard_affected,
     checks::check_sealed,
 ];
 

@@ -3,7 +3,7 @@
 //! Invariant: no plan has commands of `services.toml` that the servers have not cleared, except the one that an update or
 //! a trial run is about to have cleared.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_api::changes::NodeChanges;
@@ -15,7 +15,7 @@ use crate::ties::{self, ServiceTies, Survey};
 use crate::transition::{Course, Transition};
 use crate::work::node::NodeWork;
 use crate::work::queries::Query;
-use crate::{Footprint, Heads, NodeRevisions, Plan, Progress, Work};
+use crate::{Event, Footprint, Heads, NodeRevisions, Plan, Progress, Work};
 
 /// Makes the accepted plan that of the list, and has its services probed.
 pub(crate) fn read_accepted(cx: &mut Context<'_>) -> Vec<Step> {
@@ -113,9 +113,22 @@ pub(super) fn ask_for_ties(cx: &mut Context<'_>) -> Vec<Step> {
 
 /// Returns the steps that find out what ties the services of the accepted plan and of a target.
 pub(crate) fn survey(target: Heads) -> Vec<Step> {
-    let ask = |cx: &mut Context<'_>| {
+    survey_up_to(target.clone(), target)
+}
+
+/// Like [`survey`], for an edit that is not committed. The list's answer names the services that the edit changes.
+pub(crate) fn survey_of_edit(committed: Heads, edited: Heads) -> Vec<Step> {
+    let mut steps = survey_up_to(committed.clone(), edited.clone());
+    let compare = Step::of_node(Query::ChangedServices { before: committed, after: edited });
+    steps.push(compare.found(|cx, changed: BTreeSet<String>| cx.run.answer = Some(Event::Names(changed))));
+    steps
+}
+
+/// The servers are asked for the commits up to `committed`.
+fn survey_up_to(committed: Heads, target: Heads) -> Vec<Step> {
+    let ask = move |cx: &mut Context<'_>| {
         let running = cx.ledger.way_back.running(cx.ledger.accepted());
-        let request = ties::request(&running, &target);
+        let request = ties::request(&running, &committed);
         let revisions = NodeRevisions::whole(target);
         let plan = Query::Plan { revisions, is_managed: cx.memory.settings.is_managed, is_strict: false };
         vec![

@@ -101,6 +101,8 @@ pub(crate) struct Run {
     pub(crate) reports: Vec<StepReport>,
     /// What has failed in a list that goes on after a failure.
     pub(crate) problems: Vec<String>,
+    /// The checks that have failed in a trial run, in their order.
+    pub(crate) failed_checks: Vec<Failure>,
     /// What an operator should know about the installed files.
     pub(crate) remarks: Vec<String>,
     /// What ties the services, if the list has asked for that.

@@ -14,7 +14,7 @@ pub enum Query {
     Plan { revisions: NodeRevisions, is_managed: bool, is_strict: bool },
     /// Asks which commit changes which service. Answer: `None` if no server has answered.
     Changes(ChangesRequest),
-    /// Answer: the names of the services whose plans differ.
+    /// Answer: the names of the services whose plans differ. The working copy counts as one.
     ChangedServices { before: Heads, after: Heads },
     /// Answer: whether `to` has the commits of `from` in its history.
     Continues { from: Heads, to: Heads },

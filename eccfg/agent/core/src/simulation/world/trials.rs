@@ -1,0 +1,95 @@
+//! Trial runs beside a failure, each compared with what its commit then does.
+
+use cluster_api::Timers;
+
+use super::World;
+use crate::simulation::history::{Flaw, Part, Text, heads};
+use crate::{Action, TrialResult};
+
+/// The services that get a new file, each with its flaw.
+type Commit = &'static [(&'static str, Option<Flaw>)];
+
+const BAD_CHECK: Commit = &[("b", Some(Flaw::FailsCheck))];
+const BAD_VERIFY: Commit = &[("b", Some(Flaw::FailsVerify))];
+
+impl World {
+    fn write(&mut self, commit: Commit) {
+        let id = self.history.head() + 1;
+        let mut changes = Vec::new();
+        for &(name, flaw) in commit {
+            changes.push((name, Part { file: Some(Text { id, flaw }), ..self.newest_part(name) }));
+        }
+        self.record(&changes, None);
+    }
+
+    /// Tries the newest revision as an edit of the one before it.
+    fn try_newest(&mut self) -> TrialResult {
+        let revision = self.history.head();
+        let mut action = self.agent.start_trial(heads(revision - 1), heads(revision), &self.observe());
+        while let Action::Perform(work) = action {
+            let event = self.perform(work, false);
+            action = self.agent.handle(event, &self.observe());
+        }
+        self.machine.checks.clear();
+        let Action::Answer(result) = action else { panic!("a trial run ends with an answer") };
+        result
+    }
+}
+
+/// Returns what a trial run says about an edit after these commits. The commit of the edit has to agree.
+fn tried(is_partial: bool, commits: &[Commit], edit: Commit) -> TrialResult {
+    let mut world = World::new(1, None);
+    world.is_partial = is_partial;
+    world.deliver(Timers::default(), 0).unwrap();
+    for commit in commits {
+        world.write(commit);
+        world.deliver(Timers::default(), 0).unwrap();
+    }
+    world.write(edit);
+    let result = world.try_newest();
+
+    world.deliver(Timers::default(), 0).unwrap();
+    let accepted = world.agent.ledger.accepted();
+    let has_arrived = edit.iter().all(|(name, _)| *accepted.of(name) == heads(world.history.head()));
+    assert_eq!(matches!(result, TrialResult::Accepted { .. }), has_arrived, "{result:?}, and then {accepted:?}");
+    result
+}
+
+fn refusal(result: TrialResult) -> String {
+    let TrialResult::Refused(why) = result else { panic!("{result:?} is no refusal") };
+    why
+}
+
+#[test]
+fn edit_beside_a_failure_is_accepted() {
+    for failure in [BAD_CHECK, BAD_VERIFY] {
+        let expected = TrialResult::Accepted { affected: vec!["a".into()], failed: vec!["b".into()] };
+        assert_eq!(tried(true, &[failure], &[("a", None)]), expected);
+    }
+}
+
+#[test]
+fn edit_that_would_wait_is_refused() {
+    // `c` comes after `b`.
+    assert_eq!(refusal(tried(true, &[BAD_CHECK], &[("c", None)])), "check of b failed; c waits for b");
+
+    let why = refusal(tried(true, &[&[("a", None), ("b", Some(Flaw::FailsVerify))]], &[("a", None)]));
+    assert!(why.starts_with("verify of b failed") && why.ends_with("a waits for b"), "{why}");
+
+    let why = refusal(tried(true, &[], &[("a", None), ("b", Some(Flaw::FailsCheck))]));
+    assert_eq!(why, "check of b failed; a waits for b");
+}
+
+#[test]
+fn correction_affects_the_waiting_services() {
+    let expected = TrialResult::Accepted { affected: vec!["b".into(), "c".into()], failed: Vec::new() };
+    assert_eq!(tried(true, &[BAD_VERIFY, &[("c", None)]], &[("b", None)]), expected);
+}
+
+#[test]
+fn without_partial_updates_any_failure_refuses() {
+    for failure in [BAD_CHECK, BAD_VERIFY] {
+        let why = refusal(tried(false, &[failure], &[("a", None)]));
+        assert!(why.contains("of b failed") && why.contains("`partial = true`"), "{why}");
+    }
+}
