@@ -31,6 +31,7 @@ pub mod manual;
 mod node_specs;
 mod one_hyphen;
 pub mod options;
+mod outdated;
 pub mod output;
 mod overview;
 mod plain_tree;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cluster_api::report::Partial;
 use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
 use cluster_api::{NodeInfo, version};
 use cluster_documents::conf::read_cluster;
@@ -32,6 +33,10 @@ pub struct Reported {
     pub is_behind: bool,
     /// The files that were edited by hand, by node. It has only nodes with such files, whose reports the caller may read.
     pub hand_edits: BTreeMap<String, Vec<String>>,
+    /// The revisions that the services run, by node. It lacks the nodes that run only the newest ones.
+    pub runs: BTreeMap<String, Partial>,
+    /// The service that the failure of a node is blamed on, by node.
+    pub failed_services: BTreeMap<String, String>,
 }
 
 impl Reported {
@@ -47,9 +52,10 @@ impl Context<'_> {
     pub async fn nodes_if_reachable(&mut self, wc: &WorkingCopy, subcluster: &str) -> Option<Reported> {
         let client = self.connect(Some(wc), Access::Unprompted).await.ok()?;
         let is_behind = tokio::time::timeout(SERVER_TIMEOUT, is_behind(wc, &client)).await.ok()?;
-        let specs = tokio::time::timeout(SERVER_TIMEOUT, client.node_specs(subcluster)).await.ok()?;
+        let specs = tokio::time::timeout(SERVER_TIMEOUT, client.node_specs_with_runs(subcluster)).await.ok()?;
         let nodes = tokio::time::timeout(SERVER_TIMEOUT, client.nodes()).await.ok().and_then(Result::ok);
         let hand_edits = hand_edits_of(nodes.as_deref().unwrap_or_default());
+        let failed_services = failed_services_of(nodes.as_deref().unwrap_or_default());
         if let Ok(specs) = specs {
             let cluster_version = specs.cluster_version;
             return Some(Reported {
@@ -58,6 +64,8 @@ impl Context<'_> {
                 has_only_directories: false,
                 is_behind,
                 hand_edits,
+                runs: specs.runs,
+                failed_services,
             });
         }
         let mut nodes = nodes?;
@@ -67,7 +75,15 @@ impl Context<'_> {
             return None;
         }
         let nodes = nodes.iter().map(with_directories).collect();
-        Some(Reported { nodes, cluster_version: version::known(), has_only_directories: true, is_behind, hand_edits })
+        Some(Reported {
+            nodes,
+            cluster_version: version::known(),
+            has_only_directories: true,
+            is_behind,
+            hand_edits,
+            runs: BTreeMap::new(),
+            failed_services,
+        })
     }
 
     /// Asks a server about one node. `None` if none answers soon, or if the node's agent has reported no service.
@@ -113,6 +129,10 @@ async fn is_behind(wc: &WorkingCopy, client: &ConfigClient) -> bool {
 fn hand_edits_of(nodes: &[NodeInfo]) -> BTreeMap<String, Vec<String>> {
     let edited = nodes.iter().filter(|node| !node.edited.is_empty());
     edited.map(|node| (node.name.clone(), node.edited.clone())).collect()
+}
+
+fn failed_services_of(nodes: &[NodeInfo]) -> BTreeMap<String, String> {
+    nodes.iter().filter_map(|node| Some((node.name.clone(), node.failure.as_ref()?.service.clone()?))).collect()
 }
 
 fn with_directories(node: &NodeInfo) -> NodeSpec {

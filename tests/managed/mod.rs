@@ -130,6 +130,7 @@ stories! {
     preview_shows_last_files_and_exact_modes,
     ignored_files_reach_no_preview,
     previews_name_what_they_cannot_see,
+    preview_names_what_a_correction_lets_in,
     trial_agrees_with_its_commit_beside_a_failure,
     version_on_a_held_node_is_in_use,
     #[ignore = "release tier"]

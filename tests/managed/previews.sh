@@ -100,6 +100,31 @@ previews_name_what_they_cannot_see() {
   eccfg validate me 2>&1 | has "$D/a/web/conf was edited by hand"
 }
 
+preview_names_what_a_correction_lets_in() {
+  web_and_mail "$(service app a)\nafter = ['web']"
+  good=$(revision)
+  fails put default/web/conf BAD --wait
+  bad=$(revision)
+  fails put default/app/conf two --wait
+  newest=$(revision)
+  eccfg bootstrap --clustername default --wc me
+  state="of default on a, and its files differ in $newest of default"
+
+  echo two > me/default/mail/conf
+  preview > shown
+  has "web runs $good $state; it has failed" < shown
+  has "app runs $bad $state; it waits for web" < shown
+  fails grep 'mail runs' shown
+
+  echo corrected > me/default/web/conf
+  preview > shown
+  has "app runs $bad $state; if these edits correct web, app gets $newest of default too" < shown
+  fails grep app/conf shown
+  commit
+  preview > shown
+  fails grep ' runs r' shown
+}
+
 trial_agrees_with_its_commit_beside_a_failure() {
   operator
   fails put default/web/conf BAD --wait

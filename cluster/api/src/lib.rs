@@ -13,6 +13,7 @@ pub mod columns;
 pub mod error;
 pub mod maintenance;
 pub mod names;
+pub mod node_specs;
 pub mod panics;
 pub mod report;
 pub mod source;

@@ -18,16 +18,6 @@ pub struct NodeSpec {
     pub declarations: Arc<Declarations>,
 }
 
-/// The nodes of a subcluster, for previews that a client makes from its own files.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct NodeSpecs {
-    /// The cluster version, which decides which keys the gate accepts.
-    pub cluster_version: u32,
-    /// The enrolled nodes.
-    pub nodes: Vec<NodeSpec>,
-}
-
 /// The services that an agent reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

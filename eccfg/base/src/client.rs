@@ -410,8 +410,13 @@ impl ConfigClient {
     }
 
     /// The nodes that get a repository, with their services.
-    pub async fn node_specs(&self, repo: &str) -> Result<cluster_api::spec::NodeSpecs, ClientError> {
+    pub async fn node_specs(&self, repo: &str) -> Result<cluster_api::node_specs::NodeSpecs, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/nodes", escape(repo))).await
+    }
+
+    /// The same with the revisions that their services run. Released servers leave those out.
+    pub async fn node_specs_with_runs(&self, repo: &str) -> Result<cluster_api::node_specs::NodeSpecs, ClientError> {
+        self.client.get_json(&format!("/api/v1/repos/{}/nodes?runs=true", escape(repo))).await
     }
 
     /// The present state of every server.

@@ -51,6 +51,19 @@ impl CommittedFiles {
         Ok(Self { mounts, listed: RefCell::default() })
     }
 
+    /// Returns the paths at which these files differ from those of other commits of the same working copy.
+    pub fn paths_changed_since(&self, former: &Self) -> Result<BTreeSet<String>, repos::Error> {
+        let mut paths = BTreeSet::new();
+        for mount in &self.mounts {
+            let former_tree = former.mounts.iter().find(|other| other.at == mount.at).map(|other| other.tree);
+            for change in mount.reader.changes(former_tree, mount.tree)? {
+                let Some(inside) = change.path.as_str() else { continue };
+                paths.insert(if mount.at.is_empty() { inside.to_owned() } else { format!("{}/{inside}", mount.at) });
+            }
+        }
+        Ok(paths)
+    }
+
     /// The mount of a path, and the path inside of it. A mount hides what the outer tree has there.
     fn locate<'p>(&self, path: &'p str) -> Option<(&Mount, &'p str)> {
         self.mounts.iter().find_map(|mount| Some((mount, mount.inside(path)?)))

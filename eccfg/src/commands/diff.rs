@@ -19,6 +19,7 @@ use crate::context::{Context, blocking};
 use crate::error::{CommandError, finding_line};
 use crate::hand_edits;
 use crate::node_specs;
+use crate::outdated;
 use crate::output::Style;
 use crate::trees::{CommittedFiles, edited_paths, with_edits};
 use crate::working_copy;
@@ -98,6 +99,9 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
     if let Some(reported) = &reported {
         for note in hand_edits::notes(&wc, &subcluster, reported, args.node.as_deref()).await? {
             cx.ui.note(finding_line(&note));
+        }
+        for (service, nodes) in outdated::services(&wc, &edited, reported, args.node.as_deref()).await? {
+            cx.ui.note(service.note(&named(&nodes)));
         }
     }
     let has_services = reported.as_ref().is_some_and(|reported| !reported.has_only_directories);

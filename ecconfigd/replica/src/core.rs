@@ -59,6 +59,7 @@ mod resumption;
 mod review;
 mod rollout_task;
 mod rollouts;
+mod runs;
 mod secrets;
 mod sources;
 mod subclusters;

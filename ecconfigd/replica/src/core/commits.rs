@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster_api::spec::{NodeSpec, NodeSpecs};
+use cluster_api::node_specs::NodeSpecs;
+use cluster_api::spec::NodeSpec;
 use std::time::Duration;
 
 use cluster_api::sync::{blocking, locked};
@@ -50,7 +51,7 @@ impl Core {
     /// The nodes that get a repository, with what their agents have declared.
     pub fn node_specs(&self, repo: &crate::entry::RepoName) -> NodeSpecs {
         let view = self.view();
-        NodeSpecs { cluster_version: view.version, nodes: view.specs(repo) }
+        NodeSpecs { cluster_version: view.version, nodes: view.specs(repo), ..NodeSpecs::default() }
     }
 
     /// Fails before the cluster version that has typed reports.

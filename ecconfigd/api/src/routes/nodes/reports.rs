@@ -4,19 +4,22 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
+use cluster_api::node_specs::NodeSpecs;
 use cluster_api::report::Report;
-use cluster_api::spec::{Declarations, NodeSpecs, has_plain_names};
+use cluster_api::spec::{Declarations, has_plain_names};
 use cluster_api::{NodeReport, Problem};
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::{NodeName, RepoName, ReportRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use http::StatusCode;
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::diagnosis::moved;
-use crate::extract::{Json, Path, Payload};
+use crate::extract::{Json, Path, Payload, Query};
 use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;
 
@@ -97,10 +100,19 @@ async fn agent_report(
     Ok(StatusCode::NO_CONTENT)
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct SpecsQuery {
+    /// Also name the revisions that the services run.
+    #[serde(default)]
+    runs: bool,
+}
+
 /// Lists the nodes that get a repository, with the services that their agents report. With these, a client can make the
 /// nodes' plans from its own files.
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/nodes", tag = "nodes", operation_id = "listNodeSpecs", params(
     ("repo" = String, Path, description = "The repository"),
+    SpecsQuery,
 ), responses(
     (status = 200, description = "The nodes by name", body = NodeSpecs),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
@@ -109,6 +121,7 @@ async fn specs(
     State(app): State<Arc<App>>,
     caller: Caller,
     Path(repo): Path<RepoName>,
+    Query(query): Query<SpecsQuery>,
 ) -> Result<JsonBody<NodeSpecs>, ApiError> {
     authorize(&caller, Action::ReadCluster)?;
     authorize(&caller, Action::Read(&repo))?;
@@ -117,7 +130,12 @@ async fn specs(
     for node in app.core.nodes().all().iter().filter(|node| repo.is_global() || node.subcluster == repo) {
         authorize(&caller, Action::ReadReports(&node.name))?;
     }
-    Ok(JsonBody(app.core.node_specs(&repo)))
+    let mut specs = app.core.node_specs(&repo);
+    if query.runs {
+        let core = app.core.clone();
+        specs.runs = app.blocking(move || Ok(core.runs_of_nodes(&repo)?)).await?;
+    }
+    Ok(JsonBody(specs))
 }
 
 /// The gate lists these directories for every commit, so one node's mistake must not reach it.
