@@ -314,6 +314,28 @@ version_on_a_held_node_is_in_use() {
   eccfg secret list pw | grep -c ' yes$' | has 1
 }
 
+# version_of SECRET: the version on main.
+version_of() { eccfg secret list | awk -v name="$1" '$1 == name { print $3 }'; }
+
+version_of_a_running_update_is_in_use() {
+  web_and_mail "[service.app]\n$(keys app a app)\nverify = ['sh', '-c', 'while test -e $D/hold; do sleep 0.05; done']"
+  eccfg secret set pw --generate --service app --node a
+  put default/app/key.j2 "{{ secret('pw') }}" --wait
+  first=$(version_of pw)
+  touch hold
+  eccfg secret set pw --generate
+  second=$(version_of pw)
+  eventually "eccfg secret list pw | grep '^a ' | has $second"
+  eccfg secret list pw | grep '^a ' | has "$first"
+
+  # No target has the second version any more.
+  eccfg secret set pw --generate
+  fails eccfg secret destroy pw "$second" | has 'is in use'
+  rm hold
+  eccfg wait
+  eccfg secret destroy pw "$first" "$second"
+}
+
 taker_of_a_held_path_waits_too() {
   # The directory of app is inside that of web, so either can install a/web/app/page.
   web_and_mail "$(service app a | sed "s|$D/a/app|$D/a/web/app|")"

@@ -41,6 +41,36 @@ failed_move_keeps_the_former_files() {
   is a healthy
 }
 
+moved_node_keeps_its_secret_in_use() {
+  web_and_mail
+  east
+  echo BAD > me/default/web/conf
+  eccfg commit --wc me -m Bad
+  echo old > value
+  eccfg secret set pw=value --service web --group all
+  put default/web/key.j2 "{{ secret('pw') }}" --wait
+  old=$(version_of pw)
+
+  # The move drops the node's report.
+  stop a
+  eccfg node move a east
+  echo new > value
+  eccfg secret set pw=value
+  eccfg secret list pw | grep '^a ' | has "$old"
+  fails eccfg secret destroy pw "$old" | has 'is in use'
+
+  agent a
+  is a failed
+  has old < a/web/key
+  fails eccfg secret destroy pw "$old" | has 'is in use'
+
+  echo good > me/default/web/conf
+  eccfg commit --wc me -m Good --wait
+  eccfg secret list pw > listed
+  fails grep '^a ' listed
+  eccfg secret destroy pw "$old"
+}
+
 node_enrolled_elsewhere_keeps_its_working_copy() {
   web_and_mail
   east

@@ -123,6 +123,8 @@ stories! {
     moved_node_follows_and_retires_nothing,
     #[ignore = "release tier"]
     failed_move_keeps_the_former_files,
+    #[ignore = "system tier"]
+    moved_node_keeps_its_secret_in_use,
     node_enrolled_elsewhere_keeps_its_working_copy,
     several_nodes_are_removed_or_none,
     agent_recovers_from_damaged_state_and_packs,
@@ -133,6 +135,7 @@ stories! {
     preview_names_what_a_correction_lets_in,
     trial_agrees_with_its_commit_beside_a_failure,
     version_on_a_held_node_is_in_use,
+    version_of_a_running_update_is_in_use,
     #[ignore = "release tier"]
     taker_of_a_held_path_waits_too,
     #[ignore = "release tier"]

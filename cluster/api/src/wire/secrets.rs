@@ -23,7 +23,7 @@ pub struct SecretInfo {
     pub grant: SecretGrant,
     /// The versions whose values the servers have, newest first.
     pub versions: Vec<SecretVersion>,
-    /// Where the present targets of the nodes use it.
+    /// Where the nodes use it.
     pub uses: Vec<SecretUse>,
 }
 
@@ -70,7 +70,7 @@ pub struct SecretVersion {
     pub author: String,
     /// When the first of its certificates expires, in milliseconds since 1970; null if it has none.
     pub expires_ms: Option<u64>,
-    /// `main`, a target or a pending revert names it, so it cannot be destroyed.
+    /// `main`, a node, a target or a pending revert has it, so it cannot be destroyed.
     pub in_use: bool,
 }
 
@@ -84,7 +84,7 @@ pub struct SecretUse {
     pub service: String,
     /// The template, by its path in a working copy.
     pub file: String,
-    /// The version in the node's target.
+    /// The version that the node has. While that is not known, the version in its target.
     pub version: String,
     /// False while the node gets no values, because it lacks an administrator's approval.
     pub approved: bool,

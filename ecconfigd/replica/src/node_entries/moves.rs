@@ -32,11 +32,13 @@ impl NodeEntries {
         let (reader, name, subcluster) = (core.clone(), node.clone(), to.clone());
         let prepare = move || {
             check_addresses(&reader, &name, &subcluster)?;
-            Owed::read(&reader, &name)
+            let owed = Owed::read(&reader, &name)?;
+            reader.secrets().uses_before_move(&name, &subcluster).map(|uses| (owed, uses))
         };
-        // The move drops it with the node's reports.
-        let owed_before = blocking(prepare).await.map_err(Error::internal)??;
+        // The move drops both with the node's reports.
+        let (owed_before, uses) = blocking(prepare).await.map_err(Error::internal)??;
         core.nodes().move_to(actor, node, to).await?;
+        core.secrets().save_uses_after_move(node, uses).await;
 
         let of_node = Actor::node(node.as_str(), from);
         let committed = in_time(core, move_entries(core, &of_node, [node.clone()].into())).await;

@@ -11,7 +11,8 @@ use cluster_plan::Planner;
 use cluster_plan::secrets::SecretSearch;
 
 use super::Secrets;
-use crate::applied::AGENT;
+use super::moved::FormerUse;
+use crate::core::runs::runs_of_services;
 use crate::entry::{NodeRecord, RepoName, SecretId};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
@@ -19,9 +20,12 @@ use crate::state::View;
 use crate::tree_files::TreeFiles;
 
 /// Services of a node that run the same revisions.
-struct Running {
+pub(super) struct Running {
     node: Arc<NodeRecord>,
     services: Services,
+    /// False for the revisions of an update that has failed. An error may have left their files in place, so their versions
+    /// only count as in use.
+    pub(super) is_listed: bool,
 }
 
 enum Services {
@@ -36,14 +40,6 @@ impl Services {
             Self::Except(others) => !others.contains(name),
         }
     }
-}
-
-/// Returns the revisions that the services of a node run.
-fn what_runs(report: Report) -> Partial {
-    if report.progress.state == ReportState::Healthy {
-        return Partial { revisions: report.progress.repos, ..Partial::default() };
-    }
-    report.partial.unwrap_or(Partial { revisions: report.runs, ..Partial::default() })
 }
 
 impl Secrets<'_> {
@@ -75,19 +71,29 @@ impl Secrets<'_> {
         let mut all = self.all()?;
         all.retain(|secret| secret.repo.parse::<RepoName>().is_ok_and(|repo| is_readable(&repo)));
         let view = self.core.view();
+        let mut uses = Vec::new();
         for subcluster in view.targets.keys().filter(|name| is_readable(name)) {
-            for (heads, nodes) in self.running(&view, subcluster)? {
-                for (id, used) in self.uses(&view, subcluster, &heads, &nodes)? {
-                    if let Some(secret) = all.iter_mut().find(|one| one.repo == id.repo.as_str() && one.name == id.name)
-                    {
-                        secret.uses.push(used);
-                    }
-                }
+            for (heads, mut nodes) in self.running(&view, subcluster)? {
+                nodes.retain(|running| running.is_listed);
+                uses.extend(self.uses(&view, subcluster, &heads, &nodes)?);
             }
         }
-        for secret in &mut all {
-            secret.uses.sort_by(|one, other| one.node.cmp(&other.node));
-            secret.uses.dedup();
+        for FormerUse { subcluster, id, used } in self.uses_of_moved_nodes(&view)? {
+            if is_readable(&subcluster) {
+                uses.push((id, used));
+            }
+        }
+
+        // During an update, both sides may have the same use.
+        let mut listed = BTreeSet::new();
+        uses.retain(|(id, used)| {
+            listed.insert((id.clone(), used.node.clone(), used.service.clone(), used.file.clone()))
+        });
+        uses.sort_by(|(_, one), (_, other)| one.node.cmp(&other.node));
+        for (id, used) in uses {
+            if let Some(secret) = all.iter_mut().find(|one| one.repo == id.repo.as_str() && one.name == id.name) {
+                secret.uses.push(used);
+            }
         }
         Ok(all)
     }
@@ -95,29 +101,52 @@ impl Secrets<'_> {
     /// Groups the services of a subcluster's nodes by the revisions that they run.
     fn running(self, view: &View, subcluster: &RepoName) -> Result<HashMap<Heads, Vec<Running>>> {
         let mut alike: HashMap<Heads, Vec<Running>> = HashMap::new();
-        let Some(targets) = view.targets_of(subcluster) else { return Ok(alike) };
         for node in view.nodes.values().filter(|node| node.subcluster == *subcluster) {
-            let target = &targets.of(&node.name).record.repos;
-            // What a node waits for shows its operator that it needs an approval.
-            let report = if self.is_approved(node)? { self.agents_report(node)? } else { None };
-            let Partial { revisions, held } = report.map(what_runs).unwrap_or_default();
-            let others = Services::Except(held.keys().cloned().collect());
-            let heads = self.known(node, &revisions)?.unwrap_or_else(|| target.clone());
-            alike.entry(heads).or_default().push(Running { node: Arc::clone(node), services: others });
-            for (name, service) in held {
-                let Some(heads) = self.known(node, &service.runs)? else { continue };
-                alike
-                    .entry(heads)
-                    .or_default()
-                    .push(Running { node: Arc::clone(node), services: Services::Only(name) });
+            for (heads, running) in self.running_on(view, node)? {
+                alike.entry(heads).or_default().push(running);
             }
         }
         Ok(alike)
     }
 
-    fn agents_report(self, node: &NodeRecord) -> Result<Option<Report>> {
-        let stored = self.core.replicated().state().report(&node.name, AGENT)?;
-        Ok(stored.and_then(|stored| Report::from_stored(&stored.json)))
+    /// Returns the revisions of its subcluster whose files a node has, or may have.
+    pub(super) fn running_on(self, view: &View, node: &Arc<NodeRecord>) -> Result<Vec<(Heads, Running)>> {
+        let mut found = Vec::new();
+        let Some(targets) = view.targets_of(&node.subcluster) else { return Ok(found) };
+        let report = self.report_with_values(node)?;
+        let Partial { revisions, held } =
+            report.as_ref().map(|report| runs_of_services(&node.name, report)).unwrap_or_default();
+
+        let services = Services::Except(held.keys().cloned().collect());
+        let others = Running { node: Arc::clone(node), services, is_listed: true };
+        if let Some(heads) = self.known(node, &revisions)? {
+            found.push((heads, others));
+        } else if self.former_uses(node)?.is_none() {
+            // What a node waits for shows its operator that it needs an approval.
+            found.push((targets.of(&node.name).record.repos.clone(), others));
+        }
+        for (name, service) in held {
+            if let Some(heads) = self.known(node, &service.runs)? {
+                let services = Services::Only(name);
+                found.push((heads, Running { node: Arc::clone(node), services, is_listed: true }));
+            }
+        }
+
+        // The update that the report is about. Its target may have been replaced since.
+        if let Some(Report { progress, .. }) = report
+            && progress.state != ReportState::Healthy
+            && let Some(heads) = self.known(node, &progress.repos)?
+        {
+            let is_listed = !matches!(progress.state, ReportState::Failed | ReportState::Refused);
+            let services = Services::Except(BTreeSet::new());
+            found.push((heads, Running { node: Arc::clone(node), services, is_listed }));
+        }
+        Ok(found)
+    }
+
+    /// Returns the report of a node's agent, unless the node gets no values.
+    pub(super) fn report_with_values(self, node: &NodeRecord) -> Result<Option<Report>> {
+        if self.is_approved(node)? { self.core.report_of_agent(&node.name) } else { Ok(None) }
     }
 
     /// Returns revisions that a node has named, if they are of this history.
@@ -132,7 +161,7 @@ impl Secrets<'_> {
     }
 
     /// The uses by services that run the same revisions.
-    fn uses(
+    pub(super) fn uses(
         self,
         view: &View,
         subcluster: &RepoName,
@@ -143,7 +172,7 @@ impl Secrets<'_> {
         let search = SecretSearch::new(&files).map_err(Error::internal)?;
         let mut found = Vec::new();
         let Some(planner) = Planner::new(&files).ok().filter(|_| !search.is_empty()) else { return Ok(found) };
-        for Running { node: record, services } in nodes {
+        for Running { node: record, services, .. } in nodes {
             let (node, approved) = (record.name.as_str(), self.is_approved(record)?);
             let spec = view.spec(record);
             for service in planner.services(&spec).iter().filter(|service| services.include(service.name())) {
@@ -164,7 +193,7 @@ impl Secrets<'_> {
         Ok(found)
     }
 
-    /// The versions that `main` or a target names, that a node runs, or that a revert by the cluster could bring back.
+    /// The versions that `main` or a target names, that a node may have, or that a revert by the cluster could bring back.
     pub(super) fn in_use(self, view: &View, repo: &RepoName) -> Result<BTreeSet<SecretId>> {
         let targets = view.targets.values().chain(view.ahead.values().map(|ahead| &ahead.target));
         let heads = targets.filter_map(|target| target.record.repos.get(repo).copied()).chain(view.head(repo));
@@ -185,7 +214,16 @@ impl Secrets<'_> {
                 }
             }
         }
+        found.extend(self.uses_of_moved_nodes(view)?.into_iter().map(|former| former.id).filter(|id| id.repo == *repo));
         Ok(found)
+    }
+
+    fn uses_of_moved_nodes(self, view: &View) -> Result<Vec<FormerUse>> {
+        let mut uses = Vec::new();
+        for node in view.nodes.values() {
+            uses.extend(self.former_uses(node)?.unwrap_or_default());
+        }
+        Ok(uses)
     }
 
     fn references(self, view: &View, repo: &RepoName, revision: u64) -> Result<Vec<Reference>> {

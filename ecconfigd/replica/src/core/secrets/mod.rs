@@ -9,6 +9,7 @@
 
 mod listing;
 mod lost;
+mod moved;
 mod planned;
 
 use cluster_api::sync::blocking;
@@ -109,7 +110,9 @@ impl Secrets<'_> {
         let (view, repo) = (self.core.view(), id.repo.clone());
         let head = view.head(&repo).ok_or_else(|| Error::no_repo(&repo))?.commit;
         if self.off_thread(move |core| core.secrets().in_use(&view, &repo)).await?.contains(&id) {
-            return Err(Error::NotPossible(format!("{id} is in use: on main, in a target, or for a pending revert")));
+            return Err(Error::NotPossible(format!(
+                "{id} is in use: on main, on a node, in a target, or for a pending revert"
+            )));
         }
         let name = id.to_string();
         self.change(actor, SecretChange::Destroy { id, head }, "version", &name).await
