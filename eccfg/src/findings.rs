@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cluster_api::Level;
 use cluster_api::diagnosis::ClusterFinding;
-use cluster_api::text::{names, printable};
+use cluster_api::text::{many_names, printable};
 
 use crate::output::{Style, Ui};
 
@@ -20,7 +20,7 @@ pub(crate) fn lines(group: &[&ClusterFinding], ui: &Ui) -> Vec<String> {
     let mut lines = vec![format!("{label}  {}  {}: {}", place(first), first.check, printable(&first.message))];
     if !others.is_empty() {
         let others: Vec<&str> = others.iter().map(|other| other.node.as_deref().unwrap_or(&other.subject)).collect();
-        lines.push(format!("      likewise {}; `eccfg doctor --all` lists them", printable(&names(&others))));
+        lines.push(format!("      likewise {}; `eccfg doctor --all` lists them", printable(&many_names(&others))));
     }
     // Passed checks have no code, and neither have the findings of released servers.
     if !first.code.is_empty() {

@@ -155,7 +155,7 @@ mod tests {
         let ui = Ui::with_streams(Box::new(std::io::sink()), Box::new(std::io::sink()), None);
         let lines = report(&results, false, &ui);
         assert_eq!(lines[..2], ["ok    300 nodes  certificate: 0; 1; 10; …", "BAD   n0  target: 0"]);
-        assert!(lines.len() == 5 && lines[2].contains("n1, n2, n3 and 296 more"), "{lines:?}");
+        assert!(lines.len() == 5 && lines[2].contains("n10, n11 and 288 more"), "{lines:?}");
         assert_eq!(report(&results, true, &ui).len(), 1200);
     }
 }

@@ -2,6 +2,7 @@
 
 use cluster_api::Level;
 use cluster_api::diagnosis::{ClusterFinding, grouped};
+use cluster_api::remedies::offered_revert;
 use cluster_daemon::client::escape;
 use ecconfigd_api::findings::codes::DAEMON_DOWN;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -35,6 +36,7 @@ fn concern(group: &[&ClusterFinding]) -> Option<Concern> {
         None if first.level == Level::Bad => (Tone::Bad, first.remedy.clone()),
         None => (Tone::Warn, first.remedy.clone()),
     };
+    let blamed = offered_revert(&remedy);
     Some(Concern {
         tone,
         what: if places.is_empty() { first.title.clone() } else { format!("{}: {}", first.title, names(&places)) },
@@ -43,6 +45,8 @@ fn concern(group: &[&ClusterFinding]) -> Option<Concern> {
         link: link(first, group.len()),
         code: first.code.clone(),
         since: group.iter().map(|finding| &finding.since).min()?.clone(),
+        nodes: group.iter().filter_map(|finding| finding.node.clone()).collect(),
+        blamed,
     })
 }
 
@@ -100,5 +104,34 @@ impl Notices {
 
     pub(super) fn show(&self) -> Markup {
         html! { @for concern in concerns(&self.findings) { (concern.notice()) } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_api::diagnosis::DoctorEvent;
+    use cluster_api::{BlamedRevision, DoctorLine, FailureCause, NodeFailure};
+
+    use super::*;
+
+    fn failed_update(node: &str) -> ClusterFinding {
+        let blamed = Some(BlamedRevision { repo: "default".into(), revision: 5 });
+        let failure = NodeFailure { blamed, ..FailureCause::Change.into() };
+        let message = format!("check failed on {node}");
+        let line = DoctorLine::Finding { node: node.into(), check: "target".into(), level: Level::Bad, message };
+        ClusterFinding { remedy: failure.remedy(node), ..DoctorEvent::from(line).into_finding().unwrap() }
+    }
+
+    #[test]
+    fn shared_failure_lists_nodes_and_offers_revert() {
+        let findings = [failed_update("web1"), failed_update("web2")];
+        let shown = concerns(&findings);
+        assert_eq!(shown.len(), 1);
+
+        let page = shown[0].show(|repo| repo == "default").into_string();
+        for link in ["/nodes/web1", "/nodes/web2", "/configuration/default/rollback?revert=5"] {
+            assert!(page.contains(&format!("href=\"{link}\"")), "{page}");
+        }
+        assert!(!shown[0].show(|_| false).into_string().contains("rollback?revert"));
     }
 }

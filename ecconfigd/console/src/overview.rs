@@ -14,8 +14,9 @@ use cluster_api::diagnosis::ClusterFinding;
 use cluster_api::source::SourceStatus;
 use cluster_api::{ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo};
 use cluster_daemon::client::escape;
+use ecconfigd_api::accounts::Action;
 use ecconfigd_api::problem::{ApiError, Code};
-use ecconfigd_api::terms::coarse;
+use ecconfigd_api::terms::{RepoName, coarse};
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -148,12 +149,12 @@ impl Page for Overview {
         Section::Overview
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Markup {
         let every = if self.is_awaited() { "1" } else { "5" };
         html! {
             // Addresses and logs change without an event.
             div #live data-live data-every=(every) {
-                (self.verdict())
+                (self.verdict(visit))
                 div.cards {
                     section.card.full[self.nodes.len() > FEW_NODES] aria-labelledby="nodes" {
                         h2 #nodes { a href="/nodes" { "Nodes" } }
@@ -181,7 +182,8 @@ impl Overview {
         matches!(self.daemons, Coverage::Awaited | Coverage::Outdated)
     }
 
-    fn verdict(&self) -> Markup {
+    fn verdict(&self, visit: &Visit) -> Markup {
+        let may_commit_to = |repo: &str| repo.parse::<RepoName>().is_ok_and(|repo| visit.may(Action::Commit(&repo)));
         let silenced = findings::concerns(self.findings.iter().filter(|finding| finding.silenced.is_some()));
         let best = if silenced.is_empty() { Tone::Good } else { Tone::Busy };
         let worst = self.concerns.iter().map(|concern| concern.tone).min().unwrap_or(best);
@@ -194,7 +196,7 @@ impl Overview {
                         "Servers that agree: " (self.servers.len()) "."
                     }
                 } @else {
-                    ul.concerns { @for concern in self.concerns.iter().chain(&silenced) { li { (concern.show()) } } }
+                    ul.concerns { @for concern in self.concerns.iter().chain(&silenced) { li { (concern.show(may_commit_to)) } } }
                 }
                 @if let Some(reservation) = self.reservation() {
                     p.quiet { (reservation) @if self.is_awaited() { noscript { " " a href="/" { "Reload the page." } } } }

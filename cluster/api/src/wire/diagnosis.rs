@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::remedies::offered_revert;
 use super::symptoms::Symptom;
 use super::{DoctorLine, Level};
 use crate::units::HumanDuration;
 
-/// More findings of one kind are shown as a group.
+/// More findings of one kind are shown as a group, even if their messages differ.
 const SHOWN_SINGLY: usize = 3;
 
 /// Something that needs a person.
@@ -41,23 +42,34 @@ pub struct ClusterFinding {
     pub hidden: bool,
 }
 
-/// Sorts findings, the worst first. Many that probably have one cause form a group, and each other one is alone.
+/// Sorts findings, the worst first. Those that probably have one cause form a group, and each other one is alone.
 pub fn grouped<'a>(findings: impl IntoIterator<Item = &'a ClusterFinding>) -> Vec<Vec<&'a ClusterFinding>> {
     let mut kinds: BTreeMap<_, Vec<&ClusterFinding>> = BTreeMap::new();
     for finding in findings {
         let shared_subject = finding.node.as_ref().map(|_| &finding.subject);
-        let kind = (finding.silenced.is_some(), finding.level != Level::Bad, &finding.code, shared_subject);
+        let blamed = offered_revert(&finding.remedy).map(|blamed| (blamed.repo, blamed.revision));
+        let kind = (finding.silenced.is_some(), finding.level != Level::Bad, &finding.code, shared_subject, blamed);
         kinds.entry(kind).or_default().push(finding);
     }
     let mut groups = Vec::new();
     for kind in kinds.into_values() {
-        if kind.len() > SHOWN_SINGLY {
+        if kind.len() > SHOWN_SINGLY || is_same_failure(&kind) {
             groups.push(kind);
         } else {
             groups.extend(kind.into_iter().map(|finding| vec![finding]));
         }
     }
     groups
+}
+
+/// Whether findings of one kind are one failure on several nodes. The output of a command may have times and process
+/// ids, so the messages of findings that blame a revision are not compared.
+fn is_same_failure(kind: &[&ClusterFinding]) -> bool {
+    let Some(first) = kind.first() else { return false };
+    if first.node.is_none() || first.hidden {
+        return false;
+    }
+    offered_revert(&first.remedy).is_some() || kind.iter().all(|finding| finding.message == first.message)
 }
 
 /// A line of `GET /api/v1/doctor`.
@@ -174,4 +186,43 @@ pub enum DaemonState {
     /// It cannot be asked, or does not know the question.
     #[serde(other)]
     Unknown,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::BlamedRevision;
+    use crate::remedies::revert_command;
+
+    /// The nodes of each group. A finding is given as its message, and the revision that it blames.
+    fn groups_of(given: &[(&str, Option<u64>)]) -> Vec<String> {
+        let mut findings = Vec::new();
+        for (number, (message, revision)) in given.iter().enumerate() {
+            let line = DoctorLine::Finding {
+                node: number.to_string(),
+                check: "services".into(),
+                level: Level::Bad,
+                message: (*message).to_owned(),
+            };
+            let blamed = revision.map(|revision| BlamedRevision { repo: "default".into(), revision });
+            let remedy = blamed.as_ref().map(revert_command).unwrap_or_default();
+            findings.push(ClusterFinding { remedy, ..DoctorEvent::from(line).into_finding().unwrap() });
+        }
+        let mut groups = Vec::new();
+        for group in grouped(&findings) {
+            groups.push(group.iter().filter_map(|finding| finding.node.as_deref()).collect::<String>());
+        }
+        groups
+    }
+
+    #[test]
+    fn same_failure_on_several_nodes_is_one_group() {
+        assert_eq!(groups_of(&[("down", None), ("down", None)]), ["01"]);
+        assert_eq!(groups_of(&[("down", None), ("slow", None)]), ["0", "1"]);
+        assert_eq!(groups_of(&[("pid 7", Some(5)), ("pid 8", Some(5))]), ["01"]);
+        assert_eq!(
+            groups_of(&[("down", Some(5)), ("down", Some(6)), ("down", Some(5)), ("down", None)]),
+            ["3", "02", "1"]
+        );
+    }
 }

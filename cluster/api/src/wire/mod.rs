@@ -29,6 +29,7 @@ mod nodes;
 mod old_form;
 mod problem;
 pub mod released_texts;
+pub mod remedies;
 mod repos;
 mod revision;
 mod rollouts;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::remedies::revert_command;
 use crate::text::shell_word;
 
 /// What the agent has found out about a service.
@@ -148,10 +149,10 @@ impl NodeFailure {
         let path = self.path.as_deref().filter(|path| path.starts_with('/') && !path.contains('`')).map(shell_word);
         let disk = path.as_ref().map_or_else(|| "the disk".to_owned(), |path| format!("the disk of {path}"));
         match (self.cause, &self.blamed) {
-            (FailureCause::Change, Some(blamed @ BlamedRevision { repo, revision })) => format!(
-                "mend {blamed}, or undo it with `eccfg revert --commit r{revision} --repo {repo}`; if the cause is on \
-                 {node}, remove it and run {retry}"
-            ),
+            (FailureCause::Change, Some(blamed)) => {
+                let revert = revert_command(blamed);
+                format!("mend {blamed}, or undo it with {revert}; if the cause is on {node}, remove it and run {retry}")
+            }
             (FailureCause::Change | FailureCause::Other, _) => format!("remove the cause, then run {retry}"),
             (FailureCause::Edits, _) => match self.service.as_deref().map(shell_word) {
                 // Without the service, the commands would also take the edits of others.

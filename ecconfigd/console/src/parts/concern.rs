@@ -1,9 +1,11 @@
 //! Something that needs a person, with its cause and its remedy.
 
+use cluster_api::BlamedRevision;
+use cluster_daemon::client::escape;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::{Tone, ago, with_code};
+use super::{Tone, ago, repo_address, with_code};
 
 #[derive(Debug, Clone, Serialize, PartialEq, Eq)]
 pub(crate) struct Concern {
@@ -18,14 +20,31 @@ pub(crate) struct Concern {
     pub(crate) link: String,
     pub(crate) code: String,
     pub(crate) since: String,
+    /// The nodes that have it. In JSON, each has a finding of its own.
+    #[serde(skip)]
+    pub(crate) nodes: Vec<String>,
+    /// The revision that the remedy would revert.
+    #[serde(skip)]
+    pub(crate) blamed: Option<BlamedRevision>,
 }
 
 impl Concern {
-    pub(crate) fn show(&self) -> Markup {
+    /// `may_commit_to` says whether the visitor may commit to a repository.
+    pub(crate) fn show(&self, may_commit_to: impl Fn(&str) -> bool) -> Markup {
+        let revertible = self.blamed.as_ref().filter(|blamed| may_commit_to(&blamed.repo));
         html! {
             a.what.(self.tone.class()) href=(self.link) { (self.what) }
             p.why { (self.why) }
+            @if self.nodes.len() > 1 {
+                details {
+                    summary { (self.nodes.len()) " nodes" }
+                    p { @for node in &self.nodes { a href={ "/nodes/" (escape(node)) } { (node) } " " } }
+                }
+            }
             p.remedy { (with_code(&self.remedy)) }
+            @if let Some(blamed) = revertible {
+                p { a.button href=(revert_page(blamed)) { "Revert " (blamed.to_string()) "…" } }
+            }
             p.quiet { code { (self.code) } ", first noticed " (ago(&self.since)) }
         }
     }
@@ -40,4 +59,8 @@ impl Concern {
             }
         }
     }
+}
+
+fn revert_page(BlamedRevision { repo, revision }: &BlamedRevision) -> String {
+    repo_address(repo, &format!("rollback?revert={revision}"))
 }
