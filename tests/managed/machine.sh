@@ -188,6 +188,30 @@ wait_outlasts_a_warm_up() {
   put default/app/conf three --wait 2>&1 | has '1 degraded'
 }
 
+# redeclare_app KEYS [OPTION…]: commits the services of app_with_health, with these keys in place of its health.
+redeclare_app() { put a/services.toml "$(service web a)\n$(service mail a)\n$(service app a)\n$1" "${@:2}"; }
+
+wait_awaits_a_changed_health() {
+  app_with_health
+  : > a/steps
+  redeclare_app "health = ['false']\nhealth_interval = '50ms'"
+  is a degraded
+  fails eccfg wait --timeout 2s | has 'app has not passed its health'
+
+  # The probation ends with the health. The first probe of a new one does not wait for the interval.
+  redeclare_app '' --wait
+  redeclare_app "health = ['touch', '$D/probed']\nhealth_interval = '1h'" --wait
+  test -e probed
+  reloaded a
+}
+
+changed_health_that_fails_is_blamed() {
+  app_with_health
+  fails redeclare_app "health = ['false']\nhealth_interval = '50ms'" --wait | has 'app fails since the update'
+  bad=$(revision)
+  revert "$bad"
+}
+
 commit_that_breaks_health_fails() {
   app_with_health
   fails put default/app/conf deadly --wait | has 'app fails since the update'

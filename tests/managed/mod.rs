@@ -111,6 +111,9 @@ stories! {
     retired_service_loses_its_files_and_returns,
     renamed_service_is_not_retired,
     wait_outlasts_a_warm_up,
+    wait_awaits_a_changed_health,
+    #[ignore = "system tier"]
+    changed_health_that_fails_is_blamed,
     #[ignore = "release tier"]
     commit_that_breaks_health_fails,
     sources_and_maintenance_need_control,

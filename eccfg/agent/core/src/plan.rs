@@ -174,6 +174,11 @@ impl Service {
         self.paths.iter().any(|pattern| pattern.matches(path))
     }
 
+    /// Returns the command that probes it, if it is watched.
+    pub(crate) fn health(&self) -> Option<&[String]> {
+        self.watch.as_ref()?.health.as_deref()
+    }
+
     /// Whether it installs the same directory of the layers at the same place.
     pub(crate) fn has_directory(&self, other: &InstallEntry) -> bool {
         self.install.iter().any(|own| own.install.from == other.install.from && own.install.to == other.install.to)

@@ -48,7 +48,11 @@ impl Effects {
                     states.probations.remove(&name);
                     continue;
                 };
-                states.probations.entry(name).or_insert(Probation::new(from, has_worked)).extend_to(to);
+                states
+                    .probations
+                    .entry(name)
+                    .or_insert_with(|| Probation::new(from.clone(), has_worked))
+                    .extend(&from, to);
             }
         });
     }

@@ -1,7 +1,10 @@
-//! A service that an update has changed is on probation until its `health` has been probed. Reports name it, so that
-//! `eccfg wait` sees the result.
+//! A service is on probation from an update of its files or of its `health` until that `health` has been probed. Reports
+//! name it, so that `eccfg wait` and the rings see the result.
 //!
-//! Invariant: only a probe counts that began after the whole update, with the service's new declaration.
+//! Invariants:
+//! * Only a probe counts that began after the whole update, with the service's new declaration.
+//! * A probation is decided within `health_fall` or `health_rise` equal results after the warm-up. It also ends when the
+//!   service has no probes any more. One with a failure lasts until the service recovers.
 //!
 //! Non-goals: delaying the next update, and going back. The update is accepted, whatever the probes find.
 
@@ -40,7 +43,13 @@ impl Probation {
     }
 
     /// Includes a further update, after which the service gets a new chance.
-    pub(crate) fn extend_to(&mut self, to: Heads) {
+    pub(crate) fn extend(&mut self, from: &Heads, to: Heads) {
+        // A target may lead back, and then forward again over the same revisions.
+        for (repo, first) in &mut self.reported.from {
+            if let Some(older) = from.get(repo).filter(|head| head.revision < first.revision) {
+                first.clone_from(older);
+            }
+        }
         self.reported.to = to;
         self.reported.failure = None;
         self.since = None;
@@ -69,6 +78,16 @@ impl Probation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn revision_that_returns_is_covered() {
+        let at =
+            |revision| Heads::from([("default".to_owned(), cluster_api::Head { revision, commit: String::new() })]);
+        let mut probation = Probation::new(at(5), true);
+        probation.extend(&at(5), at(4));
+        probation.extend(&at(4), at(5));
+        assert_eq!((probation.reported.from, probation.reported.to), (at(4), at(5)));
+    }
 
     #[test]
     fn only_a_lasting_new_failure_is_broken() {

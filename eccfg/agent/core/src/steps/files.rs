@@ -274,11 +274,13 @@ pub(super) fn finish(cx: &mut Context<'_>) -> Vec<Step> {
     steps
 }
 
+/// A change of `health` needs no reload, so it does not make a service affected. It needs a probe all the same.
 fn probations(run: &Run) -> BTreeMap<String, Option<NewProbation>> {
+    let has_other_health =
+        |service: &&Arc<Service>| run.from.get(&service.name).is_some_and(|former| former.health() != service.health());
     let mut probations = BTreeMap::new();
-    for service in &run.affected {
-        let has_health = service.watch.as_ref().is_some_and(|watch| watch.health.is_some());
-        let is_testable = has_health && !service.is_idle && !service.health_depends_on_users;
+    for service in run.affected.iter().chain(run.to.services().iter().filter(has_other_health)) {
+        let is_testable = service.health().is_some() && !service.is_idle && !service.health_depends_on_users;
         let from = run.transition.from.of(&service.name).clone();
         let has_worked = !from.is_empty() && run.healthy.contains(&service.name);
         let probation = NewProbation { from, to: run.transition.to.of(&service.name).clone(), has_worked };
