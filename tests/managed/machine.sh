@@ -209,6 +209,10 @@ changed_health_that_fails_is_blamed() {
   app_with_health
   fails redeclare_app "health = ['false']\nhealth_interval = '50ms'" --wait | has 'app fails since the update'
   bad=$(revision)
+  put default/web/conf two --wait
+  fails eccfg doctor > findings
+  has "after $bad of default, app is failing" < findings
+  has "eccfg revert --commit $bad --repo default" < findings
   revert "$bad"
 }
 

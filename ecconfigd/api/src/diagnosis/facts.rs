@@ -8,7 +8,7 @@ use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::source::SourceStatus;
 use cluster_api::sync::locked;
 use cluster_api::version::{Feature, Reached};
-use cluster_api::{NodeFailure, NodeReport, SecretInfo, Stop, Target};
+use cluster_api::{BlamedRevision, NodeFailure, NodeReport, SecretInfo, Stop, Target};
 use cluster_documents::Files as _;
 use cluster_plan::templates::RULES_FILE;
 use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
@@ -102,6 +102,8 @@ pub(super) struct NodeFacts {
     pub failure: Option<NodeFailure>,
     /// Of further services that have failed on a node with a part of its target, each with its reason.
     pub other_failures: Vec<(NodeFailure, String)>,
+    /// By service: the revision since which its probes fail.
+    pub broken_by: BTreeMap<String, BlamedRevision>,
     /// The daemons that its documents give work.
     pub needs: Vec<String>,
     pub past: Past,
@@ -204,6 +206,7 @@ impl NodeFacts {
             target: core.watches().target(name).ok().map(|target| target.api()),
             failure,
             other_failures,
+            broken_by: core.effects().blame_broken_services(&record, &agent),
             agent,
             needs: needs.get(name).cloned().unwrap_or_default(),
             past: Past::read(core, name)?,

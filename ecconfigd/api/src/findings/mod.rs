@@ -140,7 +140,7 @@ impl Found {
     }
 
     /// Only plain words get into a command, because a node chooses some of them.
-    fn remedy(&self) -> String {
+    pub fn remedy(&self) -> String {
         let (repo, revision) = self.revision.as_ref().map(|(repo, number)| (repo, format!("r{number}"))).unzip();
         let values = [
             ("NODE", self.node.as_ref()),

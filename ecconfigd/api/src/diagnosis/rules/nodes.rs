@@ -2,7 +2,8 @@
 
 use cluster_api::clock::is_of_the_future;
 use cluster_api::diagnosis::DaemonState;
-use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
+use cluster_api::remedies::revert_command;
+use cluster_api::{BlamedRevision, FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::NodeKind;
@@ -173,12 +174,22 @@ fn services(node: &NodeFacts, verdicts: &mut Verdicts) {
     for (name, service) in node.agent.services() {
         let found = |kind| Found::new(kind, format!("{name} is {service}")).on(node.name()).about(&name);
         match service.state {
-            ServiceHealth::Failing => verdicts.add(found(&codes::SERVICE_FAILING)),
+            ServiceHealth::Failing => {
+                verdicts.add(after_change(found(&codes::SERVICE_FAILING), node.broken_by.get(&name)));
+            }
             _ if !service.skipped.is_empty() => verdicts.add(found(&codes::SERVICE_SKIPPED)),
             ServiceHealth::Healthy => verdicts.pass(node.name(), "services", format!("{} is healthy", one_line(&name))),
             ServiceHealth::Unknown => {}
         }
     }
+}
+
+/// Names the revision that has broken a service, if one has. The subject stays, so silences and the time hold.
+fn after_change(found: Found, blamed: Option<&BlamedRevision>) -> Found {
+    let Some(blamed) = blamed else { return found };
+    let revert = revert_command(blamed);
+    let remedy = format!("Correct {blamed}, or undo it with {revert}. If the cause is on the node: {}", found.remedy());
+    Found { message: format!("after {blamed}, {}", found.message), own_remedy: Some(remedy), ..found }
 }
 
 /// A program that follows the servers itself.
