@@ -19,6 +19,7 @@ use ecconfigd_replica::entry::{
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
 use ecconfigd_replica::node_entries::owed::Owed;
+use ecconfigd_replica::rollout::{Pause, TakenAlong};
 use time::OffsetDateTime;
 
 use super::conditions::{OF_AGENT, OF_SERVER, Stored};
@@ -52,6 +53,9 @@ pub(super) struct Facts {
     pub repos: Vec<RepoFacts>,
     /// The newest of each subcluster with rings.
     pub rollouts: BTreeMap<RepoName, Rollout>,
+    /// By subcluster. A pause may have outlasted its rollout.
+    pub pauses: BTreeMap<RepoName, Pause>,
+    pub taken_along: Vec<TakenAlong>,
     pub secrets: std::result::Result<Vec<SecretInfo>, String>,
     pub secret_notice: std::time::Duration,
     pub owed_reverts: Vec<RevertRecord>,
@@ -145,6 +149,8 @@ impl Facts {
             repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
             recorded: core.diagnosis().findings()?,
             rollouts: core.rollouts().newest(),
+            pauses: core.rollouts().pauses(),
+            taken_along: core.rollouts().taken_along()?,
             secrets: core.secrets().all().map_err(|error| error.to_string()),
             secret_notice: app.limits.current().secret_notice,
             owed_reverts: core.rollouts().owed_reverts(),

@@ -130,6 +130,11 @@ impl Found {
         Self { revision: Some((repo.to_owned(), revision)), ..self.about(format!("{repo}:r{revision}")) }
     }
 
+    /// For a finding that outlasts revisions. Its remedy has no `{REV}`.
+    pub fn about_repo(self, repo: &str) -> Self {
+        self.about_revision(repo, 0).about(repo)
+    }
+
     pub fn sent_as(self, event: AlertEvent, subject: &str, key_suffix: String, message: &str) -> Self {
         let event = NamedEvent { event, subject: subject.to_owned(), message: one_line(message), key_suffix };
         Self { event: Some(event), ..self }

@@ -29,6 +29,15 @@ kinds! {
     ROLLOUT_PAUSED = warn("rollout-paused", topic::ROLLOUT,
         "A rollout is paused, and later commits wait for it",
         "Run `eccfg rollout resume --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.");
+    ROLLOUT_LOST_NODES = bad("rollout-lost-nodes", topic::ROLLOUT,
+        "The cluster has paused a rollout, because nodes have fallen silent since it began",
+        "If the change has cut them off, run `eccfg rollout abort --repo {REPO}`. If they are silent for another \
+         reason, run `eccfg rollout resume --repo {REPO}`.");
+    CHANGE_TAKEN_ALONG = warn("change-taken-along", topic::ROLLOUT,
+        "The cluster had to revert a commit together with a failed one",
+        "`eccfg show {REV} --repo {REPO}` prints its changes. Make them again in a working copy, and run `eccfg \
+         commit`. If you no longer need them, run `eccfg silence change-taken-along --subject {SUBJECT} --for 366d \
+         --reason obsolete`.");
     CHANGE_REVERTED = warn("change-reverted", topic::ROLLOUT,
         "The cluster has stopped and reverted a change",
         "Correct the change, and commit it again. The finding ends when any later commit to {REPO} has reached all \
