@@ -52,6 +52,24 @@ failed_service_holds_back_only_its_ties() {
   eccfg wait
 }
 
+# counts PAGE PATTERN: what a page of the console counts after the first match of the pattern, which is without blanks.
+counts() {
+  curl --silent --show-error --fail --cacert "$ECCFG_CA" --user "admin:$(cat n1/data/admin-password)" \
+    --header 'Accept: application/json' "https://$LISTEN$1" | tr -d ' "\n' | grep -oP "$2.*?\Khealthy:.*?]" | sed -n 1p
+}
+
+console_agrees_with_the_commands() {
+  web_and_mail
+  fails put default/web/conf BAD --wait
+  bad=$(revision)
+  put default/mail/conf two --wait
+  eccfg rollout | has 'is done'
+  counts / message:Changedefault/mail/conf | has 'healthy:1,failed:0,blocked:0'
+  counts / message:Changedefault/web/conf | has 'healthy:0,failed:1,blocked:0'
+  fails put default/web/more two --wait
+  counts /rollouts/default rollouts: | has "healthy:0,failed:0,blocked:1,blocked_by:[${bad}ofdefault]"
+}
+
 new_node_gets_the_services_that_work() {
   server
   put default/web/conf BAD

@@ -204,6 +204,13 @@ fn play_from_release(release: Release, story: &str) {
 
 #[test]
 #[ignore = "system tier"]
+fn console_agrees_with_the_commands() {
+    tiers::needs(&[tiers::Need::Tool("curl")]);
+    play("console_agrees_with_the_commands");
+}
+
+#[test]
+#[ignore = "system tier"]
 fn lost_files_return_without_a_server() {
     tiers::needs(&[tiers::Need::Root]);
     play("lost_files_return_without_a_server");

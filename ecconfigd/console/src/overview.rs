@@ -12,7 +12,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::diagnosis::ClusterFinding;
 use cluster_api::source::SourceStatus;
-use cluster_api::{ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo};
+use cluster_api::{ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole};
 use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -86,21 +86,18 @@ pub(super) async fn page(
         Err(error) if error.code() == Code::Unauthorized => return Ok(login::instead_of_overview(&console)),
         Err(error) => return Ok(error.into_response()),
     };
-    let (cluster, servers, nodes, repos, last, findings, sources) = tokio::join!(
+    let (cluster, servers, nodes, commits, last, findings, sources) = tokio::join!(
         visit.get::<ClusterInfo>("/api/v1/cluster"),
         member_states(&visit),
         visit.get::<Vec<NodeInfo>>("/api/v1/nodes"),
-        visit.get::<Vec<RepoInfo>>("/api/v1/repos"),
+        newest_commits(&visit),
         heard(&visit),
         findings::read(&visit),
         visit.get::<Vec<SourceStatus>>("/api/v1/sources"),
     );
     let (cluster, mut servers, nodes) = (cluster?, servers?, nodes?);
     servers.sort_by(|one, other| one.node.cmp(&other.node));
-    // A server that is out of service has no repositories to show, and says why among its states.
-    let repos = repos.unwrap_or_default();
     let sources = sources.unwrap_or_default();
-    let commits = newest_commits(&visit, &repos, &nodes).await;
     let LatestSummary { heard, coverage: daemons, age } = last;
     let findings = findings?;
     let concerns = findings::concerns(findings.iter().filter(|finding| finding.silenced.is_none()));

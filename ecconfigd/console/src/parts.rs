@@ -83,10 +83,12 @@ pub(super) fn state_of(node: &NodeInfo) -> (Tone, String) {
 
 /// The same for a revision on a node.
 pub(super) fn state_in(rollout: &Rollout, node: &RolloutNode) -> (Tone, String) {
-    match node.failure.as_ref().and_then(|failure| failure.blocker_of(&rollout.repo, rollout.revision)) {
-        Some(_) => (Tone::Warn, "blocked".to_owned()),
-        None => health(node.state, node.degraded),
+    let blocker = node.failure.as_ref().and_then(|failure| failure.blocker_of(&rollout.repo, rollout.revision));
+    // A healthy node has a failure too, if that is of a service which the revision does not change.
+    if node.state == NodeHealth::Failed && blocker.is_some() {
+        return (Tone::Warn, "blocked".to_owned());
     }
+    health(node.state, node.degraded)
 }
 
 pub(super) fn state_badge((tone, word): (Tone, String)) -> Markup {

@@ -304,7 +304,8 @@ pub(super) fn stage_badge(stage: &SubclusterRollout) -> Markup {
         RolloutStage::Done => Tone::Good,
         RolloutStage::Waiting | RolloutStage::Stopped | RolloutStage::Reverted => Tone::Bad,
     };
-    badge(tone, &stage.state.to_string())
+    let word = if stage.corrected_by.is_some() { "replaced".to_owned() } else { stage.state.to_string() };
+    badge(tone, &word)
 }
 
 /// The hold of a ring, and for the current ring what is left of it.

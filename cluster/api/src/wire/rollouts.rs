@@ -184,6 +184,24 @@ pub struct RolloutSummary {
     pub subclusters: Vec<SubclusterRollout>,
     /// The revision is reverted unless it is confirmed.
     pub unconfirmed: bool,
+    /// Present on request, if the caller may read the reports of the nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counts: Option<NodeCounts>,
+}
+
+/// On how many nodes a revision is in force.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct NodeCounts {
+    /// The nodes that get the repository and have an agent, also those of later rings.
+    pub nodes: u64,
+    pub healthy: u64,
+    /// The nodes that have failed with this revision.
+    pub failed: u64,
+    /// The nodes on which it waits behind the failure of another revision.
+    pub blocked: u64,
+    /// These other revisions, such as `r4 of default`.
+    pub blocked_by: Vec<String>,
 }
 
 /// Nodes that get a revision together.

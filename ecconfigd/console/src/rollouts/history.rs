@@ -1,7 +1,7 @@
 //! What became of each revision of a repository.
 
 use axum::response::Response;
-use cluster_api::{LogEntry, NodeInfo, RolloutStage, RolloutSummary};
+use cluster_api::{LogEntry, RolloutStage, RolloutSummary};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
@@ -27,9 +27,6 @@ struct Entry {
     #[serde(flatten)]
     summary: RolloutSummary,
     commit: LogEntry,
-    /// On how many nodes it runs.
-    #[serde(skip)]
-    arrival: String,
 }
 
 #[derive(Serialize)]
@@ -49,17 +46,14 @@ pub(crate) async fn page(
     let log: Vec<LogEntry> =
         visit.get(&format!("/api/v1/repos/{repo}/log?limit={COMMITS}&only_revisions=true{at}")).await?;
     let newest = log.iter().filter_map(|commit| commit.revision).max().unwrap_or(0);
-    let address =
-        format!("/api/v1/repos/{repo}/rollouts?after={}&upto={newest}", newest.saturating_sub(COMMITS as u64));
-    let (summaries, nodes) =
-        tokio::join!(visit.get::<Vec<RolloutSummary>>(&address), visit.get::<Vec<NodeInfo>>("/api/v1/nodes"));
-    let nodes = nodes?;
+    let after = newest.saturating_sub(COMMITS as u64);
+    let summaries: Vec<RolloutSummary> =
+        visit.get(&format!("/api/v1/repos/{repo}/rollouts?after={after}&upto={newest}&counts=true")).await?;
     let mut rollouts = Vec::new();
-    for summary in summaries? {
+    for summary in summaries {
         // The log of a limited account skips the revisions that it may not read.
         let Some(commit) = log.iter().find(|commit| commit.revision == Some(summary.revision)) else { continue };
-        let arrival = arrival_words(repo.as_str(), summary.revision, &nodes);
-        rollouts.push(Entry { summary, commit: commit.clone(), arrival });
+        rollouts.push(Entry { summary, commit: commit.clone() });
     }
     Ok(visit.show(&History { repo: repo.to_string(), rollouts, is_newest: upto.is_none() }))
 }
@@ -96,7 +90,7 @@ impl Page for History {
 }
 
 impl History {
-    fn row(&self, Entry { summary, commit, arrival }: &Entry) -> Markup {
+    fn row(&self, Entry { summary, commit }: &Entry) -> Markup {
         // Without rings, "done" says only that the revision was sent.
         let stages = summary.subclusters.iter().filter(|stage| !stage.at_once || stage.state != RolloutStage::Done);
         html! {
@@ -112,7 +106,7 @@ impl History {
                         }
                     }
                     @if summary.unconfirmed { (badge(Tone::Busy, "unconfirmed")) " " }
-                    @if !is_reverted(summary) { span.reason { (arrival) } }
+                    @if !is_reverted(summary) { span.reason { (arrival_words(summary.counts.as_ref())) } }
                 }
             }
         }

@@ -6,6 +6,7 @@
 
 mod broken_services;
 mod probations;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -15,7 +16,7 @@ use cluster_api::changes::{ChangesRequest, CommitEffect, NodeChanges};
 use cluster_api::spec::Declarations;
 use cluster_api::sync::locked;
 use cluster_api::version::Feature;
-use cluster_api::{BlamedRevision, FailureCause, NodeFailure, NodeHealth, RolloutNode};
+use cluster_api::{BlamedRevision, FailureCause, NodeFailure};
 use repos::Oid;
 
 use super::Core;
@@ -56,72 +57,6 @@ impl Effects<'_> {
         let view = self.core.view();
         let key = (node.name.clone(), compact(from), compact(to));
         self.core.inner.effects.services.get(&view, key, || rollout::changed_services(&view, node, from, to))
-    }
-
-    /// Judges a revision on a failed node by the services that it changes. The failure of another service is a warning.
-    pub fn judge_revision(
-        self,
-        record: &NodeRecord,
-        agent: &Agent,
-        repo: &RepoName,
-        revision: u64,
-        mut node: RolloutNode,
-    ) -> RolloutNode {
-        let Some(mut failure) = node.failure.take() else { return node };
-        // A report may name revisions that a restore has lost. The failure is true all the same.
-        if let Ok(Some(blockers)) = self.blockers(record, agent, repo, revision) {
-            if blockers.is_empty() {
-                node.state = NodeHealth::Healthy;
-                node.warnings.push(format!("another change has failed: {}", node.reason.as_deref().unwrap_or("")));
-            } else if let Some((failed, waiting)) = blockers.first_key_value()
-                && let Some((other, reason)) = agent.failure_of(failed)
-            {
-                failure = other;
-                let mut parts = vec![reason];
-                if waiting != failed {
-                    let ties = self.ties(record, agent, failed).unwrap_or_default();
-                    parts.extend(ties.chain(waiting).iter().map(ToString::to_string));
-                }
-                node.reason = Some(parts.join("; "));
-            }
-        }
-        RolloutNode { failure: Some(self.blame(record, agent, failure)), ..node }
-    }
-
-    /// Returns the failed services that keep a revision from a node. `None` if the node's failure is not limited to some.
-    ///
-    /// Each comes with a service that the revision changes: itself, or else one that waits for it.
-    fn blockers(
-        self,
-        node: &NodeRecord,
-        agent: &Agent,
-        repo: &RepoName,
-        revision: u64,
-    ) -> Result<Option<BTreeMap<String, String>>> {
-        let (Some(held), Some(tried)) = (agent.held(), agent.tried()) else { return Ok(None) };
-        let Some(mut to) = rollout::heads_of(node, tried).filter(|_| revision > 0) else { return Ok(None) };
-        to.insert(repo.clone(), self.head_at(repo, revision)?);
-        let mut from = to.clone();
-        from.insert(repo.clone(), self.head_at(repo, revision - 1)?);
-        // A commit to both repositories is judged as a whole.
-        for (other, part) in self.core.replicated().state().parts(repo, revision)? {
-            if let Some(head) = to.get_mut(&other) {
-                *head = part;
-                from.insert(other.clone(), self.head_at(&other, part.revision - 1)?);
-            }
-        }
-        let changed = self.changed_services(node, &from, &to)?;
-        let mut blockers = BTreeMap::new();
-        for (name, service) in held {
-            let lacks_it = service.runs.get(repo.as_str()).is_none_or(|head| head.revision < revision);
-            if changed.contains(name) && (lacks_it || Some(&service.runs) == agent.tried()) {
-                let failed = service.behind.as_ref().unwrap_or(name);
-                if failed == name || !blockers.contains_key(failed) {
-                    blockers.insert(failed.clone(), name.clone());
-                }
-            }
-        }
-        Ok(Some(blockers))
     }
 
     /// Returns the commits that tie services of a node to a failed one.

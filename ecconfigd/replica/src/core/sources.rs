@@ -4,11 +4,10 @@ use cluster_api::NodeHealth;
 use cluster_api::source::SourceStatus;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
-use time::OffsetDateTime;
 
 use super::Core;
 use crate::actor::Actor;
-use crate::applied::{Agent, Contacts, parse_reports};
+use crate::applied::Contacts;
 use crate::commit::{CommitRequest, Propose as _, RepoChange, TriedDeployment, try_deployment};
 use crate::entry::{Op, RepoName, SourceChange};
 use crate::error::{Error, Result};
@@ -119,20 +118,14 @@ impl Sources<'_> {
         status.unconfirmed = unconfirmed_revisions(state, &view, repo)?;
         let Some(revision) = standing.revision_to_run() else { return Ok(Examined { status, newly_healthy: None }) };
 
+        let stages = self.core.rollouts().stages(repo, revision)?;
         let mut has_healthy_node = false;
-        for node in view.nodes.values().filter(|node| repo.is_global() || node.subcluster == *repo) {
-            let reports = parse_reports(&state.reports(&node.name)?);
-            let agent = Agent::new(&node.name, &reports, contacts, OffsetDateTime::now_utc());
-            if !agent.exists() {
-                continue;
-            }
-            let target = self.core.watches().target(&node.name).ok().map(|event| event.api());
-            let progress = agent.rollout(repo.as_str(), revision, target.as_ref());
-            let progress = self.core.effects().judge_probations(node, &agent, repo, revision, progress);
+        for (node, agent) in self.core.effects().followers(repo, contacts)? {
+            let verdict = self.core.effects().verdict(&node, &agent, repo, revision, &stages);
+            let is_in_force = verdict.is_some_and(|verdict| verdict.state == NodeHealth::Healthy);
             // An earlier deployment may have broken it, whose change this one contains.
             let has_broken_service = agent.probations().values().any(|probation| probation.failure.is_some());
-            let (whole_node, _) = agent.health(target.as_ref());
-            if progress.state == NodeHealth::Healthy && whole_node != NodeHealth::Failed && !has_broken_service {
+            if is_in_force && agent.failure().is_none() && !has_broken_service {
                 has_healthy_node = true;
             } else {
                 status.lagging_nodes.push(node.name.to_string());

@@ -1,13 +1,17 @@
-//! The outcomes of many revisions at once. It reads no reports, so it is quick with any number of nodes.
+//! The outcomes of many revisions at once. It reads the nodes' reports only on request, and then once for all revisions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use cluster_api::{Problem, RolloutSummary};
+use cluster_api::{NodeCounts, NodeHealth, Problem, RolloutNode, RolloutSummary};
 use ecconfigd_replica::entry::RepoName;
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
+use super::rollouts::{authorize_following, authorize_reports};
 use super::undo::Range;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
@@ -21,9 +25,18 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(list))
 }
 
+/// What the list has beside the stages.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Details {
+    /// Also count the nodes on which each revision is in force.
+    #[serde(default)]
+    counts: bool,
+}
+
 /// Lists how far each revision has come, for the newest 100 of a range.
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/rollouts", tag = "nodes", operation_id = "listRollouts",
-    params(("repo" = String, Path, description = "The repository"), Range), responses(
+    params(("repo" = String, Path, description = "The repository"), Range, Details), responses(
     (status = 200, description = "The revisions, newest first", body = Vec<RolloutSummary>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
@@ -32,26 +45,55 @@ async fn list(
     caller: Caller,
     Path(repo): Path<RepoName>,
     Query(range): Query<Range>,
+    Query(details): Query<Details>,
 ) -> Result<Json<Vec<RolloutSummary>>, ApiError> {
-    authorize(&caller, Action::Read(&repo))?;
+    authorize_following(&caller, &repo)?;
     let newest = app.core.repos().get_or_catch_up(&repo).await?.head.revision;
     let revisions = range.after.unwrap_or(0).saturating_add(1)..=range.upto.unwrap_or(newest).min(newest);
     // A reason quotes the output of a node, which may quote any file.
     let sees_reasons =
         app.core.nodes().all().iter().all(|node| authorize(&caller, Action::ReadReports(&node.name)).is_ok());
+    let is_counted = details.counts && authorize_reports(&app, &caller, &repo).is_ok();
+    let contacts = if is_counted { Some(app.core.agents().contacts().await) } else { None };
     let core = app.core.clone();
     app.blocking(move || {
+        let followers = contacts.map(|contacts| core.effects().followers(&repo, &contacts)).transpose()?;
         let mut summaries = Vec::new();
         for revision in revisions.rev().take(MAX_REVISIONS) {
-            let mut subclusters: Vec<_> = core.rollouts().stages(&repo, revision)?.into_values().collect();
+            let stages = core.rollouts().stages(&repo, revision)?;
+            let mut verdicts = Vec::new();
+            for (node, agent) in followers.iter().flatten() {
+                verdicts.push(core.effects().verdict(node, agent, &repo, revision, &stages));
+            }
+            let counts = is_counted.then(|| count(repo.as_str(), revision, &verdicts));
+            let mut subclusters: Vec<_> = stages.into_values().collect();
             for stage in &mut subclusters {
                 stage.rings.clear();
                 stage.reason = stage.reason.take().filter(|_| sees_reasons);
             }
             let unconfirmed = core.rollouts().confirm_within(&repo, revision).is_some();
-            summaries.push(RolloutSummary { revision, subclusters, unconfirmed });
+            summaries.push(RolloutSummary { revision, subclusters, unconfirmed, counts });
         }
         Ok(Json(summaries))
     })
     .await
+}
+
+/// A node without a verdict is in a ring that the revision has not reached.
+fn count(repo: &str, revision: u64, verdicts: &[Option<RolloutNode>]) -> NodeCounts {
+    let mut counts = NodeCounts { nodes: verdicts.len() as u64, ..NodeCounts::default() };
+    let mut blockers = BTreeSet::new();
+    for verdict in verdicts.iter().flatten() {
+        let blocker = verdict.failure.as_ref().and_then(|failure| failure.blocker_of(repo, revision));
+        match (verdict.state, blocker) {
+            (NodeHealth::Healthy, _) => counts.healthy += 1,
+            (NodeHealth::Failed, None) => counts.failed += 1,
+            (NodeHealth::Failed, Some(blocker)) => {
+                counts.blocked += 1;
+                blockers.insert(blocker.to_string());
+            }
+            _ => {}
+        }
+    }
+    NodeCounts { blocked_by: blockers.into_iter().collect(), ..counts }
 }

@@ -17,11 +17,10 @@ use cluster_api::{
     RolloutRequest, RolloutStage, RolloutState, SubclusterRollout,
 };
 use cluster_documents::schema::rollout_policy;
-use ecconfigd_replica::applied::{AGENT, Agent, Contacts, parse_reports};
-use ecconfigd_replica::entry::{NodeName, NodeRecord, RepoName, ReportRecord};
+use ecconfigd_replica::applied::Contacts;
+use ecconfigd_replica::entry::RepoName;
 use futures::Stream;
 use http::{HeaderMap, StatusCode};
-use time::OffsetDateTime;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
@@ -84,8 +83,16 @@ async fn rollout(
 }
 
 /// A committer always learns whether its change has arrived, even if it may not read the whole repository.
-fn authorize_following(caller: &Caller, repo: &RepoName) -> Result<(), ApiError> {
+pub(super) fn authorize_following(caller: &Caller, repo: &RepoName) -> Result<(), ApiError> {
     authorize(caller, Action::Commit(repo)).or_else(|_| authorize(caller, Action::Read(repo)))?;
+    Ok(())
+}
+
+/// Refuses a caller that may not read the reports of all nodes that get a repository.
+pub(super) fn authorize_reports(app: &App, caller: &Caller, repo: &RepoName) -> Result<(), ApiError> {
+    for node in app.core.nodes().all().iter().filter(|node| repo.is_global() || node.subcluster == *repo) {
+        authorize(caller, Action::ReadReports(&node.name))?;
+    }
     Ok(())
 }
 
@@ -212,42 +219,18 @@ fn nodes_of(
     revision: u64,
     contacts: &Contacts,
 ) -> Result<Rollout, ApiError> {
-    let concerned = |record: &NodeRecord| repo.is_global() || record.subcluster == *repo;
-    let mut stages = app.core.rollouts().stages(repo, revision)?;
-    let mut reports: BTreeMap<NodeName, Vec<cluster_api::report::Report>> = BTreeMap::new();
-    // The others say which program an unnamed watch may be of.
-    let counts = |record: &ReportRecord| record.program == AGENT || contacts.unnamed.contains_key(&record.node);
-    for record in app.core.reports().all()?.into_iter().filter(counts) {
-        reports.entry(record.node.clone()).or_default().extend(parse_reports(&[record]));
+    let mut is_hidden = false;
+    // An answer without some of the nodes would look like success.
+    if let Err(denied) = authorize_reports(app, caller, repo) {
+        authorize(caller, Action::Commit(repo)).map_err(|_| denied)?;
+        is_hidden = true;
     }
-    let (mut nodes, mut is_hidden) = (BTreeMap::new(), false);
-    for record in app.core.nodes().all().iter().filter(|record| concerned(record)) {
-        // An answer without some of the nodes would look like success.
-        if let Err(denied) = authorize(caller, Action::ReadReports(&record.name)) {
-            authorize(caller, Action::Commit(repo)).map_err(|_| denied)?;
-            is_hidden = true;
+    let mut stages = app.core.rollouts().stages(repo, revision)?;
+    let mut nodes: BTreeMap<String, RolloutNode> = BTreeMap::new();
+    for (node, agent) in app.core.effects().followers(repo, contacts)? {
+        if let Some(verdict) = app.core.effects().verdict(&node, &agent, repo, revision, &stages) {
+            nodes.insert(node.name.to_string(), verdict);
         }
-        let reports = reports.remove(&record.name).unwrap_or_default();
-        let agent = Agent::new(&record.name, &reports, contacts, OffsetDateTime::now_utc());
-        if !agent.exists() {
-            continue;
-        }
-        let target = app.core.watches().target(&record.name).ok().map(|event| event.api());
-        let mut node = agent.rollout(repo.as_str(), revision, target.as_ref());
-        if let Some(stage) = stages.get(&record.subcluster).filter(|stage| stage.state != RolloutStage::Done) {
-            let ring = stage.rings.iter().find(|ring| ring.nodes.iter().any(|name| *name == *record.name.as_str()));
-            if ring.is_some_and(|ring| !ring.reached) || stage.state == RolloutStage::Waiting {
-                continue;
-            }
-            if matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted) {
-                let why = stage.reason.as_deref().unwrap_or("it was reverted");
-                (node.state, node.reason) = (NodeHealth::Failed, Some(format!("the rollout has stopped: {why}")));
-                node.failure = None;
-            }
-        }
-        let node = app.core.effects().judge_revision(record, &agent, repo, revision, node);
-        nodes
-            .insert(record.name.to_string(), app.core.effects().judge_probations(record, &agent, repo, revision, node));
     }
     // The next ring of a rollout whose first rings have no agents begins at once.
     let is_beginning = |stage: &SubclusterRollout| match stage.state {

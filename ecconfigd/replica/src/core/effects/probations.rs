@@ -13,7 +13,7 @@ use crate::rollout;
 impl Effects<'_> {
     /// A node that runs a revision is pending while a changed service is on probation, and has failed if the revision
     /// has broken that service.
-    pub fn judge_probations(
+    pub(super) fn judge_probations(
         self,
         record: &NodeRecord,
         agent: &Agent,
