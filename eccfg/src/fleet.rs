@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_api::units::HumanDuration;
-use cluster_api::{Head, NodeHealth, NodeInfo, RolloutNode};
+use cluster_api::{Head, NodeHealth, NodeInfo, RolloutNode, revision_ranges};
 
 /// Shorter silence means nothing: it is the time that a lost connection takes to return.
 const NOW: HumanDuration = HumanDuration::from_secs(5);
@@ -19,8 +19,23 @@ pub fn heard(ago: Option<HumanDuration>) -> String {
 
 /// Revisions, such as `default 48, global 12`; the node's own subcluster is first.
 pub fn revisions(subcluster: &str, heads: &BTreeMap<String, Head>) -> String {
-    let (own, others): (Vec<_>, Vec<_>) = heads.iter().partition(|(repo, _)| *repo == subcluster);
-    let text = own.into_iter().chain(others).map(|(repo, head)| format!("{repo} {}", head.revision));
+    by_repo(subcluster, heads, |head| head.revision.to_string())
+}
+
+/// What a node runs, such as `default 45 to 48, global 12` if its services differ. `None` if that is not known.
+pub fn runs(node: &NodeInfo) -> Option<String> {
+    let ranges = revision_ranges(node);
+    let text = by_repo(&node.subcluster, &ranges, |range| match (range.start(), range.end()) {
+        (oldest, newest) if oldest == newest => newest.to_string(),
+        (oldest, newest) => format!("{oldest} to {newest}"),
+    });
+    (!ranges.is_empty()).then_some(text)
+}
+
+/// Lists a value for each repository. The node's own subcluster is first.
+pub fn by_repo<T>(subcluster: &str, values: &BTreeMap<String, T>, show: impl Fn(&T) -> String) -> String {
+    let (own, others): (Vec<_>, Vec<_>) = values.iter().partition(|(repo, _)| *repo == subcluster);
+    let text = own.into_iter().chain(others).map(|(repo, value)| format!("{repo} {}", show(value)));
     text.collect::<Vec<_>>().join(", ")
 }
 

@@ -70,6 +70,25 @@ console_agrees_with_the_commands() {
   counts /rollouts/default rollouts: | has "healthy:0,failed:0,blocked:1,blocked_by:[${bad}ofdefault]"
 }
 
+each_service_shows_its_own_revision() {
+  web_and_mail "health = ['true']\n$(service app a)\nhealth = ['true']"
+  listed() { eventually "eccfg service list | tr -s ' ' | grep -E '^$1'"; }
+  put default/app/conf two --wait
+  good=$(revision)
+  fails put default/app/conf BAD --wait
+  put default/mail/conf two --wait
+  newest=$(revision)
+  listed "app a default ${good#r}, global [0-9]+ no healthy"
+  listed "mail a default ${newest#r}, global [0-9]+ yes healthy"
+  eccfg node list | has "default ${good#r} to ${newest#r}, global"
+
+  # A newer revision concerns only the services that it changes.
+  stop a
+  put default/web/conf two
+  listed "web a default ${newest#r}, global [0-9]+ no"
+  listed "mail a default ${newest#r}, global [0-9]+ yes"
+}
+
 new_node_gets_the_services_that_work() {
   server
   put default/web/conf BAD

@@ -51,6 +51,7 @@ stories! {
     #[ignore = "system tier"]
     node_without_servers_takes_a_declaration_back,
     failed_service_holds_back_only_its_ties,
+    each_service_shows_its_own_revision,
     new_node_gets_the_services_that_work,
     good_service_loads_once_between_two_failures,
     #[cfg(debug_assertions)] // a release has no fault points

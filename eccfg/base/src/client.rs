@@ -409,6 +409,11 @@ impl ConfigClient {
         self.client.get_json("/api/v1/nodes").await
     }
 
+    /// Like [`nodes`](Self::nodes), and says whether each service is up to date.
+    pub async fn compared_nodes(&self) -> Result<Vec<NodeInfo>, ClientError> {
+        self.client.get_json("/api/v1/nodes?up_to_date=true").await
+    }
+
     /// The nodes that get a repository, with their services.
     pub async fn node_specs(&self, repo: &str) -> Result<cluster_api::node_specs::NodeSpecs, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/nodes", escape(repo))).await

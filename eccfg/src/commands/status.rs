@@ -290,10 +290,10 @@ fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), 
     }
     print_services(&node.services, cx)?;
     if let Some(failure) = &node.failure {
-        if !node.runs.is_empty() {
+        if let Some(runs) = fleet::runs(node) {
             let blamed =
                 failure.blamed.as_ref().map(|blamed| format!(", and has failed since {blamed}")).unwrap_or_default();
-            cx.ui.line(format!("  it runs {}{blamed}", fleet::revisions(&node.subcluster, &node.runs)))?;
+            cx.ui.line(format!("  it runs {runs}{blamed}"))?;
         }
         cx.ui.note(failure.remedy(&node.name));
     }

@@ -1,7 +1,9 @@
 //! One node: what it runs, why it does not, and its documents and files as it gets them.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::{EffectiveDocument, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, StepReport};
+use cluster_api::{
+    EffectiveDocument, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, StepReport, revision_ranges,
+};
 use cluster_daemon::client::{escape, escape_path};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
@@ -48,7 +50,7 @@ struct Node {
 }
 
 pub(super) async fn page(visit: Visit, Path(name): Path<NodeName>) -> Result<Response, ApiError> {
-    let info: NodeInfo = visit.get(&format!("/api/v1/nodes/{name}")).await?;
+    let info: NodeInfo = visit.get(&format!("/api/v1/nodes/{name}?up_to_date=true")).await?;
     // A node that has not joined has none, and a mistake in the layers is shown where the documents are.
     let files = format!("/api/v1/nodes/{name}/files");
     let (files, documents, notices, findings) = tokio::join!(
@@ -116,6 +118,7 @@ impl Page for Node {
 
     fn main(&self, visit: &Visit) -> Markup {
         let info = &self.info;
+        let states = services::of_node(info);
         html! {
             nav.path aria-label="Nodes" { a href="/nodes" { "nodes" } " / " b { (info.name) } }
             h1 { (info.name) }
@@ -138,7 +141,7 @@ impl Page for Node {
                 }
                 (self.notices.show())
                 (self.facts())
-                @if !info.services.is_empty() { section { h2 { "Services" } (services::list(&services::of_node(info))) } }
+                @if !states.is_empty() { section { h2 { "Services" } (services::list(&states, &info.service_revisions)) } }
                 @if !info.edited.is_empty() {
                     section {
                         h2 { "Edited by hand" }
@@ -158,14 +161,15 @@ impl Page for Node {
 impl Node {
     fn facts(&self) -> Markup {
         let info = &self.info;
+        let runs = revision_ranges(info);
         html! {
             dl.facts {
                 dt { "Subcluster" } dd { a href={ "/configuration/" (escape(&info.subcluster)) } { (info.subcluster) } }
                 dt { "Role" } dd { @match info.role { Some(role) => { (role) } None => { "has not joined" } } }
                 @if let Some(address) = &info.address { dt { "Address" } dd { (address) } }
-                @if !info.runs.is_empty() {
+                @if !runs.is_empty() {
                     dt { "Runs" }
-                    dd { @for (repo, head) in &info.runs { span.item { (revision(repo, head)) } } }
+                    dd { @for (repo, range) in &runs { span.item { (revision_range(repo, *range.start(), *range.end())) } } }
                 }
                 @if let Some(target) = &info.target {
                     dt { "Target" }
@@ -255,6 +259,15 @@ impl Node {
                 }
             }
         }
+    }
+}
+
+/// Such as `default r5 to r10`, or one revision if both are the same.
+fn revision_range(repo: &str, oldest: u64, newest: u64) -> Markup {
+    html! {
+        (repo) " "
+        @if oldest != newest { a href=(repo_address(repo, &format!("commit/{oldest}"))) { "r" (oldest) } " to " }
+        a href=(repo_address(repo, &format!("commit/{newest}"))) { "r" (newest) }
     }
 }
 

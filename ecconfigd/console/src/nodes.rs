@@ -1,7 +1,7 @@
 //! All nodes in a table.
 
 use axum::response::Response;
-use cluster_api::{NodeHealth, NodeInfo};
+use cluster_api::{NodeHealth, NodeInfo, revision_ranges};
 use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
@@ -114,7 +114,7 @@ impl Nodes {
 }
 
 fn row(node: &NodeInfo) -> Markup {
-    let runs = node.runs.get(&node.subcluster).map(|head| head.revision);
+    let runs = revision_ranges(node).remove(&node.subcluster).map(|range| range.into_inner());
     let target = node.target.as_ref().and_then(|target| target.repos.get(&node.subcluster)).map(|head| head.revision);
     let reason = node.reason.as_deref().filter(|_| node.health != Some(NodeHealth::Healthy));
     html! {
@@ -129,9 +129,10 @@ fn row(node: &NodeInfo) -> Markup {
                 @if !node.edited.is_empty() { " " span.reason { (counted(node.edited.len(), "file")) " edited by hand" } }
             }
             td {
-                @if let Some(runs) = runs {
-                    "r" (runs)
-                    @if let Some(target) = target.filter(|target| *target != runs) { ", target r" (target) }
+                @if let Some((oldest, newest)) = runs {
+                    @if oldest != newest { "r" (oldest) " to " }
+                    "r" (newest)
+                    @if let Some(target) = target.filter(|target| *target != oldest || *target != newest) { ", target r" (target) }
                 }
             }
             td data-label="Heard" { @if node.health.is_some() { (heard(node.heard)) } }

@@ -1,9 +1,10 @@
-//! The services of all nodes, with their health.
+//! The services of all nodes, with their revisions and their health.
 
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceState};
+use cluster_api::changes::WORKING_COPY;
+use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
 use cluster_daemon::client::escape;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
@@ -38,6 +39,7 @@ impl Filter {
 struct NodeServices {
     node: String,
     services: BTreeMap<String, ServiceState>,
+    service_revisions: BTreeMap<String, ServiceRevisions>,
     #[serde(skip)]
     state: (Tone, String),
 }
@@ -53,13 +55,14 @@ struct Services {
 }
 
 pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<Response, ApiError> {
-    let all: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
+    let all: Vec<NodeInfo> = visit.get("/api/v1/nodes?up_to_date=true").await?;
     let mut nodes = Vec::new();
     for node in &all {
         let mut services = of_node(node);
         services.retain(|name, service| filter.matches(node, name, service));
         if !services.is_empty() {
-            nodes.push(NodeServices { node: node.name.clone(), services, state: state_of(node) });
+            let service_revisions = node.service_revisions.clone();
+            nodes.push(NodeServices { node: node.name.clone(), services, service_revisions, state: state_of(node) });
         }
     }
     nodes.sort_by_key(|node| (!node.services.values().any(ServiceState::needs_attention), node.state.0));
@@ -69,6 +72,10 @@ pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<R
 /// The last report of a silent node is no evidence that its services are healthy.
 pub(super) fn of_node(node: &NodeInfo) -> BTreeMap<String, ServiceState> {
     let mut services = node.services.clone();
+    // A service that waits for its first installation has no state.
+    for name in node.service_revisions.keys().filter(|name| *name != WORKING_COPY) {
+        services.entry(name.clone()).or_default();
+    }
     if node.health == Some(NodeHealth::Silent) {
         for service in services.values_mut().filter(|service| service.state == ServiceHealth::Healthy) {
             service.state = ServiceHealth::Unknown;
@@ -87,18 +94,36 @@ fn tone(state: ServiceHealth) -> Tone {
 }
 
 /// The services of one node.
-pub(super) fn list(services: &BTreeMap<String, ServiceState>) -> Markup {
+pub(super) fn list(
+    services: &BTreeMap<String, ServiceState>,
+    revisions: &BTreeMap<String, ServiceRevisions>,
+) -> Markup {
     html! {
         ul.services {
             @for (name, service) in services {
                 li {
                     (name) " " (badge(tone(service.state), &service.state.to_string()))
+                    @if let Some(runs) = revisions.get(name) { " " (show_revisions(runs)) }
                     @for step in &service.skipped { " " (badge(Tone::Warn, &format!("{step} skipped"))) }
                     @if let Some(reason) = &service.reason { " " span.reason { (with_code(reason)) } }
                 }
             }
         }
     }
+}
+
+/// Whether a service is up to date, and the revisions that it runs.
+fn show_revisions(runs: &ServiceRevisions) -> Markup {
+    let mut words: Vec<String> = runs.revisions.iter().map(|(repo, revision)| format!("{repo} r{revision}")).collect();
+    if words.is_empty() {
+        words.push("never installed".to_owned());
+    }
+    let mark = match runs.up_to_date {
+        Some(true) => badge(Tone::Good, "up to date"),
+        Some(false) => badge(Tone::Warn, "not up to date"),
+        None => html! {},
+    };
+    html! { (mark) " " span.quiet { (words.join(", ")) } }
 }
 
 impl Page for Services {
@@ -166,7 +191,7 @@ impl Services {
                         tr {
                             th scope="row" { (node_link(&node.node)) }
                             td { (state_badge(node.state.clone())) }
-                            td.long { (list(&node.services)) }
+                            td.long { (list(&node.services, &node.service_revisions)) }
                         }
                     }
                 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -91,12 +92,40 @@ pub struct NodeInfo {
     /// The services by name. Agents of former releases report none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, ServiceState>,
-    /// The revisions that the node's services have accepted last, by repository. Empty if that is not known.
+    /// The last revisions that all services of the node have accepted, by repository. Empty if that is not known.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub runs: BTreeMap<String, Head>,
     /// Present while `health` is `failed`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<NodeFailure>,
+    /// What each service runs, by name, as far as that is known. `working copy` stands for what the daemons read.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub service_revisions: BTreeMap<String, ServiceRevisions>,
+}
+
+/// What a service runs on one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ServiceRevisions {
+    /// The revisions that its files came from, by repository. Empty if it was never installed.
+    pub revisions: BTreeMap<String, u64>,
+    /// True if the newest revisions give it the same plan. Present on request, if the servers can tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub up_to_date: Option<bool>,
+}
+
+/// Returns the oldest and the newest revision that something on a node runs, by repository.
+pub fn revision_ranges(node: &NodeInfo) -> BTreeMap<String, RangeInclusive<u64>> {
+    let mut ranges: BTreeMap<String, RangeInclusive<u64>> = BTreeMap::new();
+    for (repo, &revision) in node.service_revisions.values().flat_map(|service| &service.revisions) {
+        let range = ranges.entry(repo.clone()).or_insert(revision..=revision);
+        *range = revision.min(*range.start())..=revision.max(*range.end());
+    }
+    // Servers of former releases name only the revisions of the whole node.
+    for (repo, head) in &node.runs {
+        ranges.entry(repo.clone()).or_insert(head.revision..=head.revision);
+    }
+    ranges
 }
 
 /// The progress of a program with a target.

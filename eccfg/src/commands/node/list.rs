@@ -10,7 +10,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::findings;
-use crate::fleet::{heard, one_line, revisions};
+use crate::fleet::{self, heard, one_line, revisions};
 
 /// List the nodes of the cluster
 ///
@@ -80,9 +80,9 @@ fn of<'a>(node: &NodeInfo, states: &'a [MemberState]) -> Option<&'a MemberState>
 fn row(node: &NodeInfo, state: Option<&MemberState>) -> Vec<String> {
     let role = node.role.map_or_else(|| "not joined".to_owned(), |role| role.to_string());
     let address = node.address.clone().unwrap_or_else(|| "-".to_owned());
-    let shown = |heads: Option<_>| heads.map_or_else(|| "-".to_owned(), |heads| revisions(&node.subcluster, heads));
-    let runs = shown(Some(&node.runs).filter(|runs| !runs.is_empty()));
-    let target = shown(agent_report(node).and(node.target.as_ref()).map(|target| &target.repos));
+    let runs = fleet::runs(node).unwrap_or_else(|| "-".to_owned());
+    let target = agent_report(node).and(node.target.as_ref());
+    let target = target.map_or_else(|| "-".to_owned(), |target| revisions(&node.subcluster, &target.repos));
     let reported = [runs, target, configuration(node), heard(node.heard)];
     let reported = reported.map(|text| if node.hidden { "hidden".to_owned() } else { text });
     [node.name.clone(), node.subcluster.clone(), role, address]

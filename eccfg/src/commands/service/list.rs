@@ -1,17 +1,21 @@
 //! `eccfg service list`.
 
+use cluster_api::changes::WORKING_COPY;
 use cluster_api::columns::columns;
 use cluster_api::text::printable;
-use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceState};
+use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
 use serde::Serialize;
 
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::fleet;
 
 /// Show which node has which service, and its state
 ///
-/// The state is healthy, failing or unknown, as the node's agent has last reported it.
+/// RUNS has the revisions that the service's files came from. A service is up to date if the newest revisions would not
+/// change it on that node. The state says whether it works: healthy, failing or unknown, as the node's agent has last
+/// reported it.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Only the services of this node
@@ -25,11 +29,31 @@ struct Row {
     node: String,
     #[serde(flatten)]
     state: ServiceState,
+    #[serde(flatten)]
+    runs: ServiceRevisions,
+    #[serde(skip)]
+    subcluster: String,
+}
+
+impl Row {
+    fn cells(&self) -> Vec<String> {
+        let mut runs = fleet::by_repo(&self.subcluster, &self.runs.revisions, u64::to_string);
+        if runs.is_empty() {
+            runs.push('-');
+        }
+        let up_to_date = match self.runs.up_to_date {
+            Some(true) => "yes",
+            Some(false) => "no",
+            None => "unknown",
+        };
+        let state = self.state.to_string();
+        [self.service.as_str(), self.node.as_str(), runs.as_str(), up_to_date, state.as_str()].map(printable).to_vec()
+    }
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
-    let mut nodes = cx.connect(wc.as_ref(), Access::Read).await?.nodes().await?;
+    let mut nodes = cx.connect(wc.as_ref(), Access::Read).await?.compared_nodes().await?;
     if let Some(name) = &args.node {
         nodes.retain(|node| node.name == *name);
         if nodes.is_empty() {
@@ -41,10 +65,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if cx.ui.json() {
         cx.ui.json_document(&rows)?;
     } else {
-        let mut table = vec![["SERVICE", "NODE", "STATE"].map(str::to_owned).to_vec()];
-        for row in rows {
-            table.push([row.service, row.node, row.state.to_string()].map(|text| printable(&text)).to_vec());
-        }
+        let mut table = vec![["SERVICE", "NODE", "RUNS", "UP-TO-DATE", "STATE"].map(str::to_owned).to_vec()];
+        table.extend(rows.iter().map(Row::cells));
         columns(&table).into_iter().try_for_each(|line| cx.ui.line(line))?;
     }
     for node in nodes.iter().filter(|node| matches!(node.health, Some(NodeHealth::Failed | NodeHealth::Pending))) {
@@ -67,5 +89,14 @@ fn rows_of(node: &NodeInfo) -> Vec<Row> {
             ..ServiceState::default()
         });
     }
-    services.into_iter().map(|(service, state)| Row { service, node: node.name.clone(), state }).collect()
+    // A service that waits for its first installation has no state.
+    for name in node.service_revisions.keys().filter(|name| *name != WORKING_COPY) {
+        services.entry(name.clone()).or_default();
+    }
+    let mut rows = Vec::new();
+    for (service, state) in services {
+        let runs = node.service_revisions.get(&service).cloned().unwrap_or_default();
+        rows.push(Row { service, node: node.name.clone(), state, runs, subcluster: node.subcluster.clone() });
+    }
+    rows
 }

@@ -6,6 +6,7 @@
 
 mod broken_services;
 mod probations;
+mod services;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

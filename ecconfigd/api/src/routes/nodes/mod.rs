@@ -28,7 +28,9 @@ use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
 use ecconfigd_replica::core::{Core, Group, Retried};
 use ecconfigd_replica::entry::{Head, NodeKind, NodeName, NodeRecord, RepoName};
 use http::StatusCode;
+use serde::Deserialize;
 use time::OffsetDateTime;
+use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::nodes::effective::named_nodes;
@@ -105,8 +107,17 @@ async fn member_states(State(app): State<Arc<App>>, caller: Caller) -> Result<Js
     Ok(JsonBody(app.core.member_states().await))
 }
 
+/// What the answer has beside the nodes' reports.
+#[derive(Debug, Clone, Copy, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Details {
+    /// Also say whether each service is up to date. That compares the plans of nodes which lack the newest revisions.
+    #[serde(default)]
+    up_to_date: bool,
+}
+
 /// Lists every node that joined, enrolled, or is named in `global/cluster.toml`.
-#[utoipa::path(get, path = "/api/v1/nodes", tag = "nodes", operation_id = "listNodes", params(MinRevision), responses(
+#[utoipa::path(get, path = "/api/v1/nodes", tag = "nodes", operation_id = "listNodes", params(MinRevision, Details), responses(
     (status = 200, description = "The nodes by name", body = Vec<NodeInfo>,
         headers(("X-Revision" = u64, description = "The revision of global, whose cluster.toml was read"))),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
@@ -115,14 +126,15 @@ async fn list(
     State(app): State<Arc<App>>,
     caller: Caller,
     Query(min): Query<MinRevision>,
+    Query(details): Query<Details>,
 ) -> Result<Response, ApiError> {
-    let nodes_view = app.nodes_view(caller, min.min_revision).await?;
+    let nodes_view = app.nodes_view(caller, min.min_revision, details).await?;
     app.blocking(move || Ok(with_revision(nodes_view.head, JsonBody(nodes_view.all()?)))).await
 }
 
 /// Returns one node.
 #[utoipa::path(get, path = "/api/v1/nodes/{node}", tag = "nodes", operation_id = "getNode", params(
-    ("node" = String, Path, description = "The node"), MinRevision,
+    ("node" = String, Path, description = "The node"), MinRevision, Details,
 ), responses(
     (status = 200, description = "The node", body = NodeInfo,
         headers(("X-Revision" = u64, description = "The revision of global, whose cluster.toml was read"))),
@@ -133,8 +145,9 @@ async fn node(
     caller: Caller,
     Path(node): Path<NodeName>,
     Query(min): Query<MinRevision>,
+    Query(details): Query<Details>,
 ) -> Result<Response, ApiError> {
-    let nodes_view = app.nodes_view(caller, min.min_revision).await?;
+    let nodes_view = app.nodes_view(caller, min.min_revision, details).await?;
     app.blocking(move || Ok(with_revision(nodes_view.head, JsonBody(nodes_view.node(&node)?)))).await
 }
 
@@ -229,13 +242,14 @@ impl App {
     }
 
     /// The nodes as this caller may see them.
-    async fn nodes_view(&self, caller: Caller, min: Option<u64>) -> Result<NodesView, ApiError> {
+    async fn nodes_view(&self, caller: Caller, min: Option<u64>, details: Details) -> Result<NodesView, ApiError> {
         authorize(&caller, Action::ReadCluster)?;
         let global = RepoName::global();
         self.wait_min_revision(&global, min).await?;
         let (contacts, needs) = tokio::join!(self.core.agents().contacts(), self.required_daemons());
         let (group, head) = (self.core.group(), self.core.repos().head(&global)?);
-        Ok(NodesView { core: self.core.clone(), caller, group, head, contacts, needs, now: OffsetDateTime::now_utc() })
+        let now = OffsetDateTime::now_utc();
+        Ok(NodesView { core: self.core.clone(), caller, details, group, head, contacts, needs, now })
     }
 }
 
@@ -245,6 +259,7 @@ impl App {
 struct NodesView {
     core: Core,
     caller: Caller,
+    details: Details,
     group: Group,
     head: Head,
     contacts: Contacts,
@@ -313,6 +328,12 @@ impl NodesView {
         (info.degraded, info.services, info.runs) = (agent.is_degraded(), agent.services(), agent.runs().clone());
         let failure = agent.failure().filter(|_| health == NodeHealth::Failed);
         info.failure = failure.map(|failure| self.core.effects().blame(record, &agent, failure));
+        info.service_revisions = self.core.effects().service_revisions(&agent);
+        if self.details.up_to_date {
+            for (name, service) in &mut info.service_revisions {
+                service.up_to_date = self.core.effects().is_up_to_date(record, &agent, name);
+            }
+        }
         info.needs = self.needs.get(&record.name).cloned().unwrap_or_default();
         Ok(())
     }
