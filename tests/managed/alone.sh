@@ -305,6 +305,24 @@ canary_has_to_stay_healthy() {
   has one < b/mail/conf
 }
 
+confirm_needs_a_node_that_runs_it() {
+  web_and_mail
+  fails put default/web/conf BAD --wait
+  bad=$(revision)
+  fails put default/web/more risky --confirm 1h --wait
+  risky=$(revision)
+  fails eccfg confirm > said
+  has "no node runs $risky of default yet: on a, " < said
+  has "of web failed with $bad of default" < said
+
+  # The failure does not concern the commit of another service.
+  put default/mail/conf two --confirm 1h --wait
+  eccfg confirm "$(revision)"
+  revert "$bad"
+  has risky < a/web/more
+  eccfg confirm | has "Confirmed revision ${risky#r}"
+}
+
 promote_names_the_awaited_confirmation() {
   web_and_mail
   canary 0s

@@ -100,6 +100,7 @@ stories! {
     ring_without_a_hold_awaits_health,
     #[ignore = "system tier"]
     canary_that_is_off_is_replaced,
+    confirm_needs_a_node_that_runs_it,
     #[ignore = "system tier"]
     cut_off_node_takes_back_a_removal_too,
     #[ignore = "system tier"]

@@ -12,6 +12,8 @@ use crate::error::CommandError;
 /// `eccfg commit --confirm 10m` is reverted by the cluster unless this command follows in time, from any machine. So a
 /// change that cuts off its author undoes itself. Where the revision comes in rings, the time begins anew with each
 /// ring, and the commit is kept once it was confirmed in the last one.
+///
+/// A commit that a failure keeps from the nodes cannot be confirmed until a node that it changes runs it.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg confirm

@@ -5,6 +5,7 @@
 //! remembered for as long as the nodes declare the same services. All of it blocks.
 
 mod broken_services;
+mod confirmations;
 mod probations;
 mod services;
 mod verdict;

@@ -162,10 +162,12 @@ impl Rollouts<'_> {
         find: impl Fn(&View) -> Result<Option<ConfirmationRecord>> + Clone + Send + 'static,
     ) -> Result<Option<Confirmed>> {
         let (client, event) = (actor.clone(), actor.event("commit.confirm", ""));
+        let contacts = self.core.agents().contacts().await;
         let make = move |core: &Core, view: &View| -> Result<_> {
             let Some(found) = find(view)? else { return Ok(None) };
             let (op, confirmed) = rollout::confirm(view, &found)?;
             core.rollouts().check_kept(&client, confirmed.revisions.clone())?;
+            core.effects().check_confirmable(&confirmed.revisions, &contacts)?;
             let event = AuditEvent { on: names_of(&confirmed.revisions), ..event.clone() };
             Ok(Some((vec![op, Op::Audit(event)], confirmed)))
         };

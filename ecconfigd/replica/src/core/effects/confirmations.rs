@@ -1,0 +1,61 @@
+//! Whether a commit may be confirmed, as far as the nodes are concerned.
+//!
+//! A confirmation says that the change has done no harm. A commit that waits behind a failure has had no effect yet, and
+//! once it is confirmed, it would arrive without a way back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_api::{NodeHealth, RolloutNode};
+
+use super::Effects;
+use super::verdict::runs;
+use crate::applied::{Agent, Contacts};
+use crate::entry::{NodeName, RepoName};
+use crate::error::{Error, Result};
+
+impl Effects<'_> {
+    /// Refuses a commit that a failure keeps from some node, unless another node that it changes runs it.
+    pub(crate) fn check_confirmable(self, revisions: &BTreeMap<RepoName, u64>, contacts: &Contacts) -> Result<()> {
+        let mut refusal = None;
+        for (repo, &revision) in revisions {
+            let stages = self.core.rollouts().stages(repo, revision)?;
+            for (node, agent) in self.followers(repo, contacts)? {
+                // A report may name revisions that a restore has lost. Such a node is no evidence.
+                let changed = self.changed_by(&node, &agent, repo, revision).ok().flatten().unwrap_or_default();
+                if changed.is_empty() {
+                    continue;
+                }
+                if changed.iter().all(|service| runs(&agent, service, repo, revision)) {
+                    return Ok(());
+                }
+                if refusal.is_none()
+                    && let Some(verdict) = self.verdict(&node, &agent, repo, revision, &stages)
+                    && is_behind_failure(&verdict, &agent, &changed)
+                {
+                    refusal = Some(describe(&node.name, &agent, &verdict, repo, revision));
+                }
+            }
+        }
+        refusal.map_or(Ok(()), |why| Err(Error::NotPossible(why)))
+    }
+}
+
+fn is_behind_failure(verdict: &RolloutNode, agent: &Agent, changed: &BTreeSet<String>) -> bool {
+    if verdict.state == NodeHealth::Failed {
+        return verdict.failure.is_some();
+    }
+    // The node has yet to try the commit, or is silent.
+    agent.held().is_some_and(|held| changed.iter().any(|service| held.contains_key(service)))
+}
+
+/// Quotes no output of the node, because the client may not have the right to read that.
+fn describe(node: &NodeName, agent: &Agent, verdict: &RolloutNode, repo: &RepoName, revision: u64) -> String {
+    let failure = agent.summary().unwrap_or_else(|| "the update failed".to_owned());
+    let blamed = verdict.failure.as_ref().and_then(|failure| failure.blamed.as_ref());
+    let since = blamed.map(|blamed| format!(" with {blamed}")).unwrap_or_default();
+    format!(
+        "no node runs r{revision} of {repo} yet: on {node}, {failure}{since}. `eccfg wait {revision} --repo {repo}` \
+         names the remedy. Confirm the commit when it has arrived, or revert it with \
+         `eccfg rollout abort {revision} --repo {repo}`"
+    )
+}
