@@ -257,6 +257,29 @@ canary_keeps_its_dependants_healthy() {
   eventually "cat {a,b}/web/conf a/mail/more | xargs | has 'one one kept'"
 }
 
+corrected_revision_fails_without_rings_too() {
+  web_and_mail "$(service app a)\ncheck = ['test', '!', '-e', '$D/broken']"
+  for correction in one two; do
+    fails put default/web/conf BAD --wait
+    bad=$(revision)
+    fails put default/web/$correction waits --wait
+    waiting=$(revision)
+    put default/web/conf $correction --wait
+    fails eccfg wait "$bad" | has "has failed, and the nodes get revision $(revision | tr -d r) instead"
+    # The cause of its failure was in another file.
+    eccfg wait "$waiting"
+  done
+
+  # A revision that has run stays healthy when its lines change.
+  touch broken
+  fails put default/app/conf two --wait
+  retried=$(revision)
+  rm broken
+  eccfg node retry a
+  put default/app/conf three --wait
+  eccfg wait "$retried"
+}
+
 reverted_revision_is_never_healthy() {
   web_and_mail
   fails put default/web/conf BAD --wait

@@ -90,6 +90,7 @@ stories! {
     #[ignore = "system tier"]
     canary_keeps_its_dependants_healthy,
     reverted_revision_is_never_healthy,
+    corrected_revision_fails_without_rings_too,
     each_failed_service_has_its_remedy,
     canary_has_to_stay_healthy,
     promote_names_the_awaited_confirmation,

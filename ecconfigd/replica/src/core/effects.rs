@@ -6,6 +6,7 @@
 
 mod broken_services;
 mod confirmations;
+mod corrections;
 mod probations;
 mod services;
 mod verdict;

@@ -58,6 +58,7 @@ pub(crate) use confirm::{
     Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, has_begun, is_announced, key_of_push,
     meant, waiting_in,
 };
+pub(crate) use corrections::corrected_on;
 pub(crate) use deployments::{changes_after, is_taken_back};
 pub use history::was_unconfirmed;
 pub(crate) use history::{is_by_cluster, stops};
