@@ -189,7 +189,7 @@ waiting_correction_gets_its_own_try() {
   put default/web/conf BAD
   put default/web/conf mended
   agent a
-  eccfg wait --all-rings
+  eccfg wait "$(revision)" --all-rings
   has mended < b/web/conf
   eccfg log --repo default --limit 1 | has 'Change default/web/conf'
 }
@@ -344,6 +344,45 @@ confirm_needs_a_node_that_runs_it() {
   revert "$bad"
   has risky < a/web/more
   eccfg confirm | has "Confirmed revision ${risky#r}"
+}
+
+wait_lasts_until_the_rollout_ends() {
+  web_and_mail
+  canary 1h
+  put default/web/conf two --wait
+  # These two wait, and form the next rollout.
+  put default/mail/conf two
+  rotation=$(revision)
+  put default/web/more risky --confirm 1h
+  risky=$(revision)
+  eccfg rollout promote
+  waits_for() { eventually "fails eccfg wait $rotation --all-rings --timeout 500ms | has '$1'"; }
+  waits_for 'the end of a hold'
+  eccfg rollout promote
+  eccfg wait "$risky" --all-rings
+  waits_for "the confirmation of $risky"
+  eccfg confirm
+  eccfg wait "$rotation" --all-rings
+}
+
+bare_wait_names_a_reverted_commit() {
+  web_and_mail
+  canary 1h
+  put default/web/conf two --wait
+  # These two wait, and form the next rollout.
+  put default/mail/conf two
+  rotation=$(revision)
+  put default/web/more kept
+  eccfg rollout promote
+  eccfg wait --all-rings > said 2>&1 &
+  job=$!
+  eventually "has 'a  healthy' < said"
+  eccfg rollout abort "$rotation"
+  eventually "eccfg rollout promote; eccfg rollout | has 'is done'"
+  fails wait $job
+  has "$rotation is reverted" < said
+  # It has outlasted the stop.
+  has 'b  healthy' < said
 }
 
 promote_names_the_awaited_confirmation() {

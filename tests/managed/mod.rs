@@ -101,6 +101,8 @@ stories! {
     ring_without_a_hold_awaits_health,
     #[ignore = "system tier"]
     canary_that_is_off_is_replaced,
+    bare_wait_names_a_reverted_commit,
+    wait_lasts_until_the_rollout_ends,
     confirm_needs_a_node_that_runs_it,
     #[ignore = "system tier"]
     cut_off_node_takes_back_a_removal_too,

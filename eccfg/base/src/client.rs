@@ -11,7 +11,7 @@ use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
-use cluster_api::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, Stop};
+use cluster_api::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, RolloutSummary, Stop};
 use cluster_api::{
     AccountRights, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
     CommitDetail, ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo,
@@ -448,6 +448,11 @@ impl ConfigClient {
     /// What has become of a revision on the nodes.
     pub async fn rollout(&self, repo: &str, revision: &RevisionSpec) -> Result<Rollout, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/rollouts/{}", escape(repo), spec(revision))).await
+    }
+
+    /// How far the newest 100 revisions after the first number, up to the second, have come. The newest is first.
+    pub async fn rollouts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<RolloutSummary>, ClientError> {
+        self.client.get_json(&format!("/api/v1/repos/{}/rollouts?after={after}&upto={upto}", escape(repo))).await
     }
 
     /// Changes the running rollouts of a repository.

@@ -1,13 +1,17 @@
 //! `eccfg wait`, and what `eccfg commit --wait` does after the commit.
 
+mod underway;
+
 use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
 use cluster_api::{
     ClientError, FailureCause, NodeHealth, RevisionSpec, Rollout, RolloutNode, RolloutStage, RolloutState,
+    SubclusterRollout,
 };
 use cluster_daemon::client::Incoming;
 use tokio::time::Instant;
 
+use self::underway::Underway;
 use super::served_addresses::ServedAddresses;
 use crate::client::ConfigClient;
 use crate::connect::Access;
@@ -26,8 +30,9 @@ pub const DEFAULT_TIMEOUT: &str = "2m";
 /// rings that have begun, and says what is still to come, unless you ask for all rings.
 ///
 /// With REV, only the services count that this revision changes. Without it, a node counts only if none of its services
-/// has failed. A revision that the cluster or a user has reverted is never healthy. Neither is one that has failed in
-/// its rings, and that a waiting commit has corrected.
+/// has failed, and no commit may be reverted or replaced that was still on its way when the command began. A revision
+/// that the cluster or a user has reverted is never healthy. Neither is one that has failed on a node, and that a later
+/// commit has corrected before it ran there.
 ///
 /// Exits with 0 if all are healthy; with 1 if a node has failed, is silent or did not finish in time, and names
 /// it with the reason.
@@ -39,7 +44,7 @@ pub struct Args {
     /// A revision number or commit id [default: the newest]
     #[arg(value_name = "REV")]
     revision: Option<String>,
-    /// Wait until the last ring has the revision, also through holds
+    /// Wait until the revision's rollout has ended, also through holds
     #[arg(long)]
     all_rings: bool,
     /// The repository [default: the one at the working copy's root]
@@ -72,14 +77,39 @@ impl Until {
     }
 
     fn is_reached(self, rollout: &Rollout) -> bool {
-        rollout.state == RolloutState::Done && !(self.all_rings && has_rings_to_come(rollout))
+        let goes_on = rollout.subclusters.iter().any(|stage| is_unfinished(rollout, stage) && !has_halted(stage));
+        rollout.state == RolloutState::Done && !(self.all_rings && goes_on)
     }
+}
+
+/// Whether a revision has not passed its rollout in a subcluster. Until then, another commit of the rollout can take its
+/// services back.
+fn is_unfinished(rollout: &Rollout, stage: &SubclusterRollout) -> bool {
+    match stage.state {
+        RolloutStage::Done => false,
+        // The rollout cannot end before the revision's own confirmation, and that follows the wait.
+        RolloutStage::Running | RolloutStage::Paused => !is_in_last_ring(stage) || rollout.confirm_within.is_none(),
+        RolloutStage::Waiting | RolloutStage::Stopped | RolloutStage::Reverted => true,
+    }
+}
+
+/// Whether it is no use to wait, because the revision is reverted or a revert is in conflict.
+fn has_halted(stage: &SubclusterRollout) -> bool {
+    match stage.state {
+        RolloutStage::Stopped | RolloutStage::Reverted => true,
+        RolloutStage::Waiting => stage.blocked,
+        RolloutStage::Running | RolloutStage::Paused | RolloutStage::Done => false,
+    }
+}
+
+fn is_in_last_ring(stage: &SubclusterRollout) -> bool {
+    stage.rings.iter().all(|ring| ring.reached)
 }
 
 /// Whether further nodes are going to get the revision, unless an operator or a failure prevents it.
 pub(super) fn has_rings_to_come(rollout: &Rollout) -> bool {
     rollout.subclusters.iter().any(|stage| match stage.state {
-        RolloutStage::Running | RolloutStage::Paused => stage.rings.iter().any(|ring| !ring.reached),
+        RolloutStage::Running | RolloutStage::Paused => !is_in_last_ring(stage),
         RolloutStage::Waiting => !stage.blocked,
         RolloutStage::Done | RolloutStage::Stopped | RolloutStage::Reverted => false,
     })
@@ -91,9 +121,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let repo = cx.repo_or_outer(args.repo.as_deref(), wc.as_ref());
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     let until = Until { judges_whole_nodes: revision.is_none(), ..Until::new(args.all_rings, args.timeout) };
-    let revision = match revision {
-        Some(revision) => revision,
-        None => RevisionSpec::Number(client.head(&repo).await?.revision),
+    let (revision, underway) = match revision {
+        Some(revision) => (revision, Underway::default()),
+        None => {
+            let newest = client.head(&repo).await?.revision;
+            (RevisionSpec::Number(newest), Underway::before(&client, &repo, newest).await?)
+        }
     };
     // An account may wait for a revision that it cannot read.
     let changes = client.commit(&repo, &revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
@@ -113,6 +146,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if cx.ui.json() {
         cx.ui.json_document(&rollout)?;
     }
+    underway.require_kept(&client, &repo).await?;
     let rollouts = [rollout];
     served.verify(&rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await?;
     conclude(&rollouts, args.all_rings, cx)?;
@@ -239,16 +273,36 @@ pub(super) fn conclude_for(
         }
     }
     let Some((first, node)) = first else {
-        let Some(Rollout { repo, revision, .. }) =
-            rollouts.iter().find(|rollout| all_rings && has_rings_to_come(rollout))
-        else {
-            return Ok(());
-        };
-        let error = CommandError::failed(format!("revision {revision} of {repo} has not reached all rings in time"));
-        return Err(error.or_hint("`eccfg rollout` shows how far it is"));
+        return if all_rings { rollouts.iter().try_for_each(require_ended) } else { Ok(()) };
     };
     let hint = hint(origin, rollouts, first, node);
     Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
+}
+
+/// Fails for a revision whose rollout has not ended, and says what that waits for.
+fn require_ended(rollout: &Rollout) -> Result<(), CommandError> {
+    let Some(stage) = rollout.subclusters.iter().find(|stage| is_unfinished(rollout, stage)) else { return Ok(()) };
+    let Rollout { repo, revision, .. } = rollout;
+    let at = if stage.subcluster == *repo { String::new() } else { format!(" in {}", stage.subcluster) };
+    let why = obstacle(stage).map(|why| format!(": {why}")).unwrap_or_default();
+    let message = format!("the rollout of revision {revision} of {repo}{at} is {}{why}", stage.state);
+    Err(CommandError::failed(message).or_hint(&format!("`eccfg rollout {revision} --repo {repo}` shows how far it is")))
+}
+
+/// Says what keeps a rollout from its end, beside its nodes.
+fn obstacle(stage: &SubclusterRollout) -> Option<String> {
+    if stage.state != RolloutStage::Running {
+        return stage.reason.clone();
+    }
+    let mut awaited = Vec::new();
+    if let Some(left) = stage.hold_left.filter(|left| !left.get().is_zero()) {
+        awaited.push(format!("the end of a hold in {left}"));
+    }
+    // A confirmation holds no earlier ring back.
+    if is_in_last_ring(stage) {
+        awaited.extend(stage.unconfirmed.iter().map(|revision| format!("the confirmation of r{revision}")));
+    }
+    (!awaited.is_empty()).then(|| format!("it waits for {}", awaited.join(" and ")))
 }
 
 /// Says what to do about `first`, the first node that is not healthy.

@@ -1,0 +1,82 @@
+//! The earlier commits that are still on their way when `eccfg wait` begins without a revision.
+//!
+//! Its user waits for all that is committed. The newest revision can become healthy although the cluster has reverted an
+//! earlier one meanwhile.
+
+use std::collections::BTreeSet;
+
+use cluster_api::{RolloutStage, RolloutSummary};
+
+use crate::client::ConfigClient;
+use crate::error::CommandError;
+use crate::fleet::one_line;
+
+#[derive(Debug, Default)]
+pub(super) struct Underway {
+    revisions: BTreeSet<u64>,
+}
+
+impl Underway {
+    /// Finds them among the revisions before `newest`.
+    pub(super) async fn before(client: &ConfigClient, repo: &str, newest: u64) -> Result<Self, CommandError> {
+        let mut revisions = BTreeSet::new();
+        let mut upto = newest.saturating_sub(1);
+        while upto > 0 {
+            let page = match client.rollouts(repo, 0, upto).await {
+                // Servers of former releases lack the list, or refuse it to an account with limits.
+                Err(error) if error.unsupported().is_some() || error.status() == Some(403) => break,
+                answer => answer?,
+            };
+            revisions.extend(page.iter().filter(|summary| is_underway(summary)).map(|summary| summary.revision));
+            // Rollouts end in the order of their revisions.
+            if page.iter().any(is_done) {
+                break;
+            }
+            upto = before_page(&page);
+        }
+        Ok(Self { revisions })
+    }
+
+    /// Fails if the nodes do not get one of them any more, and names each.
+    pub(super) async fn require_kept(&self, client: &ConfigClient, repo: &str) -> Result<(), CommandError> {
+        let Some(&oldest) = self.revisions.first() else { return Ok(()) };
+        let mut upto = self.revisions.last().copied().unwrap_or(oldest);
+        let mut lines = Vec::new();
+        while upto >= oldest {
+            let page = client.rollouts(repo, oldest - 1, upto).await?;
+            lines.extend(page.iter().filter(|summary| self.revisions.contains(&summary.revision)).filter_map(loss));
+            upto = before_page(&page);
+        }
+        if lines.is_empty() {
+            return Ok(());
+        }
+        lines.reverse();
+        Err(CommandError::Unhealthy {
+            message: format!("the nodes do not get all commits of {repo} that were on their way"),
+            nodes: lines,
+            hint: format!("`eccfg rollout REV --repo {repo}` shows more; commit a change again if you need it"),
+        })
+    }
+}
+
+/// Returns the revision before those of a page, which has the newest first.
+fn before_page(page: &[RolloutSummary]) -> u64 {
+    page.last().map_or(0, |oldest| oldest.revision.saturating_sub(1))
+}
+
+fn is_done(summary: &RolloutSummary) -> bool {
+    summary.subclusters.iter().all(|stage| stage.state == RolloutStage::Done)
+}
+
+fn is_underway(summary: &RolloutSummary) -> bool {
+    loss(summary).is_none() && (summary.unconfirmed || !is_done(summary))
+}
+
+/// Says why the nodes do not get a revision. `None` if they do.
+fn loss(summary: &RolloutSummary) -> Option<String> {
+    let mut stages = summary.subclusters.iter();
+    let stage = stages.find(|stage| matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted))?;
+    let state = if stage.corrected_by.is_some() { "replaced".to_owned() } else { stage.state.to_string() };
+    let why = stage.reason.as_deref().map(|why| format!(": {}", one_line(why))).unwrap_or_default();
+    Some(format!("r{} is {state}{why}", summary.revision))
+}
