@@ -2,6 +2,8 @@
 
 mod underway;
 
+use std::collections::BTreeMap;
+
 use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
 use cluster_api::{
@@ -269,7 +271,7 @@ pub(super) fn conclude_for(
             messages
                 .push(format!("revision {revision} of {repo} is not healthy on {} of {count} node{plural}", bad.len()));
             first = first.or(bad.first().copied());
-            nodes.extend(bad.iter().map(|(name, node)| format!("{name}  {}", progress(node))));
+            nodes.extend(grouped_lines(&bad));
         }
     }
     let Some((first, node)) = first else {
@@ -277,6 +279,17 @@ pub(super) fn conclude_for(
     };
     let hint = hint(origin, rollouts, first, node);
     Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
+}
+
+/// Returns a line for each state and reason, with all nodes that have it.
+fn grouped_lines(nodes: &[(&String, &RolloutNode)]) -> Vec<String> {
+    let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (name, node) in nodes {
+        groups.entry(progress(node)).or_default().push(name.as_str());
+    }
+    let mut lines: Vec<String> = groups.iter().map(|(text, names)| format!("{}  {text}", names.join(", "))).collect();
+    lines.sort();
+    lines
 }
 
 /// Fails for a revision whose rollout has not ended, and says what that waits for.
@@ -369,5 +382,21 @@ fn note_to_come(rollout: &Rollout, cx: &mut Context<'_>) {
         if !rings.is_empty() {
             cx.ui.note(format!("still to come in {}: {}", stage.subcluster, rings.join(", ")));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn same_failure_is_shown_once() {
+        let failed = |reason: &str| json!({ "state": "failed", "reason": reason });
+        let nodes = json!({ "a": failed("typo"), "b": failed("full disk"), "c": failed("typo") });
+        let nodes: BTreeMap<String, RolloutNode> = serde_json::from_value(nodes).expect("nodes");
+        let nodes: Vec<_> = nodes.iter().collect();
+        assert_eq!(grouped_lines(&nodes), ["a, c  failed: typo", "b  failed: full disk"]);
     }
 }
