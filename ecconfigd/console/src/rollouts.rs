@@ -228,15 +228,7 @@ impl Progress {
     }
 
     fn subcluster(&self, visit: &Visit, subcluster: &SubclusterRollout) -> Markup {
-        const RESUME: (&str, &str) = ("resume", "Resume…");
-        const ABORT: (&str, &str) = ("abort", "Stop and revert…");
-        let steps: &[(&str, &str)] = match subcluster.state {
-            RolloutStage::Waiting if subcluster.blocked => &[RESUME],
-            RolloutStage::Running if !subcluster.at_once => &[("pause", "Pause"), ("promote", "Promote now…"), ABORT],
-            RolloutStage::Paused => &[RESUME, ABORT],
-            RolloutStage::Stopped => &[RESUME],
-            RolloutStage::Waiting | RolloutStage::Running | RolloutStage::Done | RolloutStage::Reverted => &[],
-        };
+        let steps = offered_steps(&self.rollout, subcluster);
         html! {
             p {
                 "Subcluster " b { (subcluster.subcluster) } " " (stage_badge(subcluster))
@@ -293,6 +285,23 @@ impl Progress {
         let may = |(step, _): &&(&str, &str)| self.may_change && (*step != "promote" || self.may_promote);
         let steps: Vec<(&str, &str)> = steps.iter().filter(may).copied().collect();
         html! { @if !steps.is_empty() { (buttons(visit, &self.rollout, &steps)) } }
+    }
+}
+
+/// The steps that apply to a revision in a subcluster, each with the words of its button.
+fn offered_steps(rollout: &Rollout, stage: &SubclusterRollout) -> &'static [(&'static str, &'static str)] {
+    const RESUME: (&str, &str) = ("resume", "Resume…");
+    const ABORT: (&str, &str) = ("abort", "Stop and revert…");
+    let is_paused = rollout.paused.contains(&stage.subcluster);
+    match stage.state {
+        RolloutStage::Waiting if stage.blocked => &[RESUME],
+        // A pause outlasts its rollout. While that rollout runs, it has the button itself.
+        RolloutStage::Waiting if is_paused && stage.behind.is_none() => &[RESUME],
+        RolloutStage::Done | RolloutStage::Reverted if is_paused && stage.subcluster == rollout.repo => &[RESUME],
+        RolloutStage::Running if !stage.at_once => &[("pause", "Pause"), ("promote", "Promote now…"), ABORT],
+        RolloutStage::Paused => &[RESUME, ABORT],
+        RolloutStage::Stopped => &[RESUME],
+        RolloutStage::Waiting | RolloutStage::Running | RolloutStage::Done | RolloutStage::Reverted => &[],
     }
 }
 
@@ -403,6 +412,23 @@ mod tests {
             assert_eq!(newest.failures["n1"], text);
             assert!(newest.state().into_string().contains(word), "{word}");
         }
+    }
+
+    #[test]
+    fn pause_without_a_rollout_can_be_resumed() {
+        for stage in ["waiting", "done"] {
+            let mut rollout = newest(&json!({ "state": "healthy" }), stage).rollout;
+            assert!(offered_steps(&rollout, &rollout.subclusters[0]).is_empty(), "{stage}");
+            rollout.paused.push("default".into());
+            assert_eq!(offered_steps(&rollout, &rollout.subclusters[0]), [("resume", "Resume…")], "{stage}");
+        }
+    }
+
+    #[test]
+    fn failure_of_another_service_blocks_nothing() {
+        let failure = json!({ "cause": "change", "blamed": { "repo": "default", "revision": 2 } });
+        let newest = newest(&json!({ "state": "healthy", "failure": failure }), "done");
+        assert!(newest.state().into_string().contains("done"));
     }
 
     #[test]

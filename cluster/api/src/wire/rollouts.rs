@@ -81,6 +81,9 @@ pub struct Rollout {
     /// True if no node installs what the revision changes, and no service or daemon is known to read it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unused: bool,
+    /// Those of the subclusters in which no further ring begins until an operator resumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused: Vec<String>,
 }
 
 impl Rollout {

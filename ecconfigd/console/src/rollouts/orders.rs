@@ -60,7 +60,8 @@ pub(crate) async fn change(
 
 async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Result<Question, ApiError> {
     let rollout @ Rollout { repo, revision, .. } = &shown.rollout;
-    if rollout.confirm_within.is_none() && open_stages(rollout).next().is_none() {
+    let ends_pause = action == RolloutAction::Resume && !rollout.paused.is_empty();
+    if !ends_pause && rollout.confirm_within.is_none() && open_stages(rollout).next().is_none() {
         return Err(ApiError::new(Code::NotPossible, format!("the rollout of r{revision} of {repo} has ended")));
     }
     let name = match &shown.commit {
@@ -84,7 +85,11 @@ async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Res
 }
 
 fn open_stages(rollout: &Rollout) -> impl Iterator<Item = &SubclusterRollout> {
-    rollout.subclusters.iter().filter(|stage| !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted))
+    rollout.subclusters.iter().filter(|stage| is_open(stage))
+}
+
+fn is_open(stage: &SubclusterRollout) -> bool {
+    !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted)
 }
 
 fn rings_to_come(stage: &SubclusterRollout) -> impl Iterator<Item = &RolloutRing> {
@@ -141,15 +146,21 @@ fn promoting(rollout: &Rollout, name: &str) -> Question {
 fn resuming(rollout: &Rollout, name: &str, all: &[NodeInfo]) -> Question {
     let mut effects = Vec::new();
     let mut nodes = Vec::new();
-    for stage in open_stages(rollout) {
+    for stage in &rollout.subclusters {
         let subcluster = &stage.subcluster;
+        let all_nodes = all.iter().filter(|node| node.subcluster == *subcluster).map(|node| node.name.clone());
         if stage.blocked || stage.state == RolloutStage::Stopped {
             effects.push(format!(
                 "In the subcluster {subcluster}, the cluster gives up its revert. All nodes get the newest revision, \
                  which contains the failed change unless a commit has corrected it."
             ));
-            nodes.extend(all.iter().filter(|node| node.subcluster == *subcluster).map(|node| node.name.clone()));
-        } else {
+            nodes.extend(all_nodes);
+        } else if stage.state != RolloutStage::Paused && rollout.paused.contains(subcluster) {
+            effects.push(format!(
+                "In the subcluster {subcluster}, the pause ends. Commits that wait go through the rings."
+            ));
+            nodes.extend(all_nodes);
+        } else if is_open(stage) {
             effects
                 .push(format!("In the subcluster {subcluster}, the remaining rings get {name}, one after the other."));
             nodes.extend(rings_to_come(stage).flat_map(|ring| ring.nodes.clone()));

@@ -205,6 +205,7 @@ fn differs(known: &Rollout, now: &Rollout) -> bool {
     let same = |(known, now): (&RolloutNode, &RolloutNode)| RolloutNode { heard: now.heard, ..known.clone() } == *now;
     let untimed = |stage: &SubclusterRollout| SubclusterRollout { hold_left: None, ..stage.clone() };
     known.state != now.state
+        || known.paused != now.paused
         || known.confirm_within.is_some() != now.confirm_within.is_some()
         || !known.subclusters.iter().map(untimed).eq(now.subclusters.iter().map(untimed))
         || !known.nodes.keys().eq(now.nodes.keys())
@@ -256,6 +257,8 @@ fn nodes_of(
             stage.state = RolloutStage::Running;
         }
     }
+    let pauses = app.core.rollouts().pauses();
+    let paused = stages.keys().filter(|name| pauses.contains_key(*name)).map(ToString::to_string).collect();
     let subclusters = stages.into_values().collect();
     let confirm_within = app.core.rollouts().confirm_within(repo, revision);
     let unused = !nodes.is_empty() && app.core.effects().is_unused(repo, revision).unwrap_or_default();
@@ -270,6 +273,7 @@ fn nodes_of(
         confirm_again: app.core.rollouts().is_confirmed_so_far(repo, revision),
         may_confirm: false,
         unused,
+        paused,
     };
     if is_hidden {
         hide_texts(&mut rollout);
