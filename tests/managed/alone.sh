@@ -334,9 +334,8 @@ confirm_needs_a_node_that_runs_it() {
   bad=$(revision)
   fails put default/web/more risky --confirm 1h --wait
   risky=$(revision)
-  fails eccfg confirm > said
-  has "no node runs $risky of default yet: on a, " < said
-  has "of web failed with $bad of default" < said
+  fails eccfg confirm | has "no node runs $risky of default yet: on a, "
+  eventually "fails eccfg confirm | has 'of web failed with $bad of default'"
 
   # The failure does not concern the commit of another service.
   put default/mail/conf two --confirm 1h --wait

@@ -44,8 +44,17 @@ fn is_behind_failure(verdict: &RolloutNode, agent: &Agent, changed: &BTreeSet<St
     if verdict.state == NodeHealth::Failed {
         return verdict.failure.is_some();
     }
-    // The node has yet to try the commit, or is silent.
-    agent.held().is_some_and(|held| changed.iter().any(|service| held.contains_key(service)))
+    // The node is silent, or has not finished with the commit.
+    changed.iter().any(|service| is_left_behind(agent, service))
+}
+
+/// Whether a service runs older revisions than the rest of its node. Unlike the failure that has caused that, it also shows
+/// in the reports of a running update.
+fn is_left_behind(agent: &Agent, service: &str) -> bool {
+    let own = agent.runs_of(service);
+    // No service has an empty name, so these are the revisions of all that are not held.
+    let rest = agent.runs_of("");
+    rest.iter().any(|(repo, head)| own.get(repo).is_none_or(|own| own.revision < head.revision))
 }
 
 /// Quotes no output of the node, because the client may not have the right to read that.
