@@ -145,13 +145,14 @@ impl Agent {
 
     /// The revisions that the files of one service came from. Empty if that is not known.
     pub fn runs_of(&self, service: &str) -> &BTreeMap<String, Head> {
-        if let Some(runs) = self.evidence.staying.get(service) {
-            return runs;
-        }
-        match &self.evidence.partial {
-            Some(partial) => partial.held.get(service).map_or(&partial.revisions, |held| &held.runs),
-            None => self.runs(),
-        }
+        let held = self.evidence.partial.as_ref().and_then(|partial| partial.held.get(service));
+        let own = self.evidence.staying.get(service).or(held.map(|held| &held.runs));
+        own.unwrap_or(self.runs_of_others())
+    }
+
+    /// The revisions of the services that have not failed, do not wait, and do not stay.
+    pub(crate) fn runs_of_others(&self) -> &BTreeMap<String, Head> {
+        self.evidence.partial.as_ref().map_or(self.runs(), |partial| &partial.revisions)
     }
 
     /// The services that have failed or wait, if the node has failed and all others have the revisions that it has tried.

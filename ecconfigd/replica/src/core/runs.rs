@@ -10,9 +10,6 @@ use crate::applied::{AGENT, Agent, Contacts};
 use crate::entry::{NodeName, RepoName};
 use crate::error::Result;
 
-/// Stands for the services that a report does not name. No service has a space in its name.
-const ANY_OTHER: &str = "any other";
-
 impl Core {
     /// Returns what the nodes of a repository run, by node. Leaves out the nodes that run only the newest revisions, and
     /// those whose agents have not reported.
@@ -43,7 +40,7 @@ impl Core {
 pub(super) fn runs_of_services(node: &NodeName, report: &Report) -> Partial {
     // Whether the agent is heard makes no difference to what its node runs.
     let agent = Agent::new(node, std::slice::from_ref(report), &Contacts::default(), OffsetDateTime::UNIX_EPOCH);
-    let mut runs = Partial { revisions: agent.runs_of(ANY_OTHER).clone(), held: BTreeMap::new() };
+    let mut runs = Partial { revisions: agent.runs_of_others().clone(), held: BTreeMap::new() };
     for name in report.partial.iter().flat_map(|partial| partial.held.keys()) {
         let held = agent.held().and_then(|held| held.get(name).cloned());
         let service = HeldService { runs: agent.runs_of(name).clone(), ..held.unwrap_or_default() };

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cluster_api::Revert;
-use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan, WORKING_COPY};
+use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan};
 use cluster_api::version::Feature;
-use cluster_plan::{Change, DaemonDiff, ServiceDiff};
+use cluster_plan::Change;
 use repos::Oid;
 
 use super::history::{is_by_cluster, reverted_by};
@@ -50,7 +50,12 @@ pub(crate) fn is_partial(state: &State, view: &View, subcluster: &RepoName, head
 
 /// Returns the services whose plans differ on a node between two targets.
 pub(crate) fn changed_services(view: &View, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
-    Ok(compare(view, &node.subcluster, &[node], from, to)?.remove(0).services)
+    let paths = trees::changed_paths(view, from, to)?;
+    let before = trees::files(view, &node.subcluster, from)?;
+    let after = trees::files(view, &node.subcluster, to)?;
+    // Without a `cluster.toml` that can be read, the node has no plan.
+    let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(BTreeSet::new()) };
+    change.services_on(&view.spec(node)).map_err(Error::internal)
 }
 
 /// The same for several nodes. A reader of the working copy changes with it, so the working copy is named too.
@@ -61,55 +66,15 @@ pub(super) fn changed_with_working_copy(
     from: &Heads,
     to: &Heads,
 ) -> Result<BTreeMap<NodeName, BTreeSet<String>>> {
-    let mut by_node = BTreeMap::new();
-    for (node, mut changed) in nodes.iter().zip(compare(view, subcluster, nodes, from, to)?) {
-        changed.services.extend(changed.has_reader.then(|| WORKING_COPY.to_owned()));
-        by_node.insert(node.name.clone(), changed.services);
-    }
-    Ok(by_node)
-}
-
-/// What differs on one node.
-#[derive(Clone, Default)]
-struct Changed {
-    services: BTreeSet<String>,
-    /// One of them reads the working copy.
-    has_reader: bool,
-}
-
-/// Returns a result for each of the nodes.
-fn compare(
-    view: &View,
-    subcluster: &RepoName,
-    nodes: &[&NodeRecord],
-    from: &Heads,
-    to: &Heads,
-) -> Result<Vec<Changed>> {
     let paths = trees::changed_paths(view, from, to)?;
     let before = trees::files(view, subcluster, from)?;
     let after = trees::files(view, subcluster, to)?;
-    let mut common = Changed::default();
-    if paths.iter().any(|path| is_list_of_cidr(path)) {
-        common.services.insert(WORKING_COPY.to_owned());
+    let mut by_node = BTreeMap::new();
+    let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(by_node) };
+    for node in nodes {
+        by_node.insert(node.name.clone(), change.services_and_tree_on(&view.spec(node)).map_err(Error::internal)?);
     }
-    let mut all = vec![common; nodes.len()];
-    // Without a `cluster.toml` that can be read, no node has a plan.
-    let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(all) };
-    for (node, changed) in nodes.iter().zip(&mut all) {
-        let diff = change.diff_or_whole(&view.spec(node)).map_err(Error::internal)?;
-        for service in diff.services().into_iter().filter(ServiceDiff::differs) {
-            changed.services.insert(service.service().name().to_owned());
-            changed.has_reader |= !service.service().declared.paths.is_empty();
-        }
-        if diff.has_other_settings() || diff.daemons().iter().any(DaemonDiff::differs) {
-            changed.services.insert(WORKING_COPY.to_owned());
-        }
-    }
-    Ok(all)
-}
-
-fn is_list_of_cidr(path: &str) -> bool {
-    path.split_once('/').is_some_and(|(_, name)| name.starts_with("cidr/"))
+    Ok(by_node)
 }
 
 /// Lists the commits after `from` up to `to`, oldest first. `compare` returns the services that differ between two

@@ -52,8 +52,7 @@ fn is_behind_failure(verdict: &RolloutNode, agent: &Agent, changed: &BTreeSet<St
 /// in the reports of a running update.
 fn is_left_behind(agent: &Agent, service: &str) -> bool {
     let own = agent.runs_of(service);
-    // No service has an empty name, so these are the revisions of all that are not held.
-    let rest = agent.runs_of("");
+    let rest = agent.runs_of_others();
     rest.iter().any(|(repo, head)| own.get(repo).is_none_or(|own| own.revision < head.revision))
 }
 
