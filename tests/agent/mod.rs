@@ -133,7 +133,7 @@ fn services_run_in_order_until_one_fails() {
     assert_eq!(node.take_steps(), [format!("b check r{checked} third"), format!("a check r{checked} bad-check")]);
     assert_eq!((node.content("b"), node.content("a")), ("first".into(), "second".into()));
 
-    // After a failed reload the old tree is restored, and all services reload it, with its revisions.
+    // After a failed reload the old tree is restored. The services that had their turn reload it, with its revisions.
     let reloaded = node.commit(&[("b", "fourth"), ("a", "bad-reload"), ("c", "fourth")]);
     let report = node.wait_for(reloaded, ReportState::Failed);
     assert!(report.detail.contains("reload of a failed"), "{report:#?}");
@@ -144,7 +144,6 @@ fn services_run_in_order_until_one_fails() {
     expected.push(format!("a reload r{reloaded} bad-reload"));
     expected.extend(activation(&["b"], revision, "first"));
     expected.extend(activation(&["a"], revision, "second"));
-    expected.extend(activation(&["c"], revision, "first"));
     assert_eq!(node.take_steps(), expected);
     assert_eq!((node.content("b"), node.content("a")), ("first".into(), "second".into()));
 

@@ -90,9 +90,13 @@ packages_bring_only_what_boots() {
   undo
   state shop | has '<active enabled>'
 
-  # No revert downgrades.
+  # An upgrade restarts once, and no revert downgrades.
+  mkdir -p /etc/systemd/system/shop.service.d
+  printf '[Service]\nExecStartPre=sh -c "echo start >> /root/starts"\n' > /etc/systemd/system/shop.service.d/count.conf
+  systemctl daemon-reload
   shop 2 "replaces = ['clock']\non_removal = 'retire'"
   commit
+  test "$(cat /root/starts)" = start
   undo
   dpkg-query --show shop | has 2
   has_finding package-differs

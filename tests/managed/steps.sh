@@ -59,7 +59,7 @@ service_that_needs_the_undone_files_goes_back_too() {
   eccfg wait "$(revision)"
   cat a/{app,mail,web}/conf | xargs | has 'one two one'
   eccfg node list | has 'web waits for app'
-  fails grep web=two a/steps
+  fails grep web= a/steps
 }
 
 hung_check_delays_no_later_commit() {
@@ -148,6 +148,13 @@ directory_of_the_machine_gets_its_mode_back() {
   has 'the revision before is back' < verdict
   fails grep 'is back, and' verdict
   stat -c %a a/html | has 755
+
+  # A declaration that is repeated later has the mode of that time before it.
+  put default/services.toml "$table" --wait
+  put default/services.toml "$(logging extra)\ndirectories = [{ path = '$D/a/html' }]" --wait
+  put default/services.toml "$table" --wait
+  revert "$(revision)"
+  stat -c %a a/html | has 700
 
   # The service may have put private data there.
   put default/services.toml "$table" --wait

@@ -240,7 +240,10 @@ impl Agent {
         let refusal =
             Refusal { state, ..Failure { message, steps: run.reports.clone(), stated: failure.stated }.into() };
         if has_failed_to_load {
-            self.memory.failed_plans.remember(&refusal, &self.attempt.tried, &run.transition.from);
+            // An earlier attempt may have made the update.
+            let mut changed = run.from.services().to_vec();
+            changed.retain(|service| run.transition.services.contains(&service.name));
+            self.memory.failed_plans.remember(&refusal, &changed, &run.transition.from);
         }
         refusal
     }

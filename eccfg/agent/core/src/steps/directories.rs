@@ -34,6 +34,10 @@ fn note_former(service: &str, directory: Directory) -> Step {
     let service = service.to_owned();
     step.found(move |cx, former: Option<Permissions>| {
         let taken = &mut cx.ledger.footprint.directories;
+        // Only a revert returns to an earlier declaration. Any other commit makes a new one.
+        if !cx.run.transition.reverted.services.contains_key(&service) {
+            taken.retain(|known| !known.is_settled || !is_of(known, &directory));
+        }
         // An interrupted try has changed the directory already.
         if let Some(former) = former.filter(|_| !taken.iter().any(|known| is_of(known, &directory))) {
             let mode = directory.mode.map(|mode| mode.0);
@@ -62,7 +66,8 @@ fn reset_undone(cx: &mut Context<'_>) -> Vec<Step> {
         // A later commit may have removed the service, which keeps its directories.
         let revert = transition.reverted.services.get(&taken.service);
         let is_reverted = revert.is_some_and(|revert| revert.withdraws || to.get(&taken.service).is_some());
-        if is_in(taken, from) && (is_reverted || transition.course == Course::Return) {
+        let has_returned = transition.course == Course::Return && transition.services.contains(&taken.service);
+        if is_in(taken, from) && (is_reverted || has_returned) {
             taken.is_settled = false;
         }
         if !taken.is_settled {

@@ -141,6 +141,11 @@ fn note_abandoned(service: Arc<Service>) -> Step {
 
 fn record_beginning(cx: &mut Context<'_>) {
     cx.announce(ReportState::Checked, String::new());
+    // Other services may be set up or stopped before their turn.
+    let gets_only_files = |service: &&Arc<Service>| {
+        service.prerequisites.setup.is_empty() && !cx.run.difference.redeclared.contains(&service.name)
+    };
+    cx.memory.unloaded = cx.run.affected.iter().filter(gets_only_files).map(|service| service.name.clone()).collect();
     if let Some(entry) = cx.run.entry.take() {
         let entry = completed(entry, cx);
         cx.ledger.way_back.add(entry);

@@ -45,6 +45,9 @@ pub(super) fn load(cx: &mut Context<'_>) -> Vec<Step> {
         services = progress.ties().in_groups(services);
     }
     services.retain(|service| !is_renamed(cx, service));
+    if cx.run.course() == Course::Rollback {
+        services.retain(|service| !cx.memory.unloaded.contains(&service.name));
+    }
     let mut steps = Vec::new();
     if cx.memory.settings.reloads {
         steps.extend(note_reach(cx, &services));
@@ -62,6 +65,7 @@ fn is_renamed(cx: &Context<'_>, old: &Service) -> bool {
 }
 
 fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
+    cx.memory.unloaded.remove(&service.name);
     cx.run.loading = Loading { first_report: cx.run.reports.len(), ..Loading::default() };
     let name = &service.name;
     let later = |list: fn(&mut Context<'_>, &Arc<Service>) -> Vec<Step>| {
@@ -130,7 +134,9 @@ fn start_and_reload(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     }
     let name = service.name.clone();
     steps.push(Step::recording(&service.name, move |footprint| footprint.upgraded.retain(|other| *other != name)));
-    if !service.reload.is_empty() {
+    if is_reloaded_by_restart(service, &cx.run.loading.upgraded) {
+        cx.run.loading.reloaded = named.to_vec();
+    } else if !service.reload.is_empty() {
         let was_reloaded = !by_reload.is_empty() || has_reloaded(&cx.run.reports, &service.name);
         let is_new = !cx.ledger.activated.contains(&service.name);
         let past = Past { is_new, was_reloaded, may_be_reloading: cx.run.course() == Course::Resume };
@@ -140,6 +146,12 @@ fn start_and_reload(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
         steps.push(loading(cx, service, CommandKind::Start(late)));
     }
     steps
+}
+
+/// Whether `reload` is a plain `systemctl VERB UNIT…` of units that restart anyway. Any other command may do more.
+fn is_reloaded_by_restart(service: &Service, restarted: &[String]) -> bool {
+    let [_, _, units @ ..] = service.reload.as_slice() else { return false };
+    !units.is_empty() && units == service.reloaded_units && units.iter().all(|unit| restarted.contains(unit))
 }
 
 /// Whether the present update has run the `reload` of a service, and has left none of its units alone.

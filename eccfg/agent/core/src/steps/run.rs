@@ -47,10 +47,13 @@ pub(crate) struct Memory {
     /// The accepted plan.
     pub(crate) plan: Arc<Plan>,
     pub(crate) failed_plans: FailedPlans,
-    /// When each service last got new files, or was started with them. The first change of a burst is applied at once, and the others together.
+    /// When each service last got new files, or was started with them. The first change of a burst is applied at once, and
+    /// the others together.
     pub(crate) switched: BTreeMap<String, Instant>,
     /// The services for which packages were installed, and that have not loaded since.
     pub(crate) got_packages: BTreeSet<String>,
+    /// The services for which the last update has only installed files. Its rollback need not load them.
+    pub(crate) unloaded: BTreeSet<String>,
     /// What an operator should know about the prerequisites, until a report has it.
     pub(crate) remarks: Vec<String>,
     /// How soon prerequisites are tried again, after an obstacle that is no fault of a commit.
