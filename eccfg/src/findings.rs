@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use cluster_api::Level;
 use cluster_api::diagnosis::ClusterFinding;
-use cluster_api::text::{many_names, printable};
+use cluster_api::name_lists::many_names;
+use cluster_api::text::printable;
 
 use crate::output::{Style, Ui};
 

@@ -189,7 +189,7 @@ waiting_correction_gets_its_own_try() {
   put default/web/conf BAD
   put default/web/conf mended
   agent a
-  eccfg wait "$(revision)" --all-rings
+  eccfg wait --all-rings
   has mended < b/web/conf
   eccfg log --repo default --limit 1 | has 'Change default/web/conf'
 }

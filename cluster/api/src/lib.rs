@@ -12,6 +12,7 @@ pub mod clock;
 pub mod columns;
 pub mod error;
 pub mod maintenance;
+pub mod name_lists;
 pub mod names;
 pub mod node_specs;
 pub mod panics;

@@ -2,8 +2,6 @@
 
 mod underway;
 
-use std::collections::BTreeMap;
-
 use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
 use cluster_api::{
@@ -32,7 +30,7 @@ pub const DEFAULT_TIMEOUT: &str = "2m";
 /// rings that have begun, and says what is still to come, unless you ask for all rings.
 ///
 /// With REV, only the services count that this revision changes. Without it, a node counts only if none of its services
-/// has failed, and no commit may be reverted or replaced that was still on its way when the command began. A revision
+/// has failed, and no commit may be reverted that was still on its way when the command began. A revision
 /// that the cluster or a user has reverted is never healthy. Neither is one that has failed on a node, and that a later
 /// commit has corrected before it ran there.
 ///
@@ -281,15 +279,22 @@ pub(super) fn conclude_for(
     Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
 }
 
-/// Returns a line for each state and reason, with all nodes that have it.
+/// Returns a line for each failure, with all nodes that have it.
 fn grouped_lines(nodes: &[(&String, &RolloutNode)]) -> Vec<String> {
-    let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut groups: Vec<(&RolloutNode, Vec<&str>)> = Vec::new();
     for (name, node) in nodes {
-        groups.entry(progress(node)).or_default().push(name.as_str());
+        match groups.iter_mut().find(|(first, _)| is_same_failure(first, node)) {
+            Some((_, names)) => names.push(name),
+            None => groups.push((node, vec![name])),
+        }
     }
-    let mut lines: Vec<String> = groups.iter().map(|(text, names)| format!("{}  {text}", names.join(", "))).collect();
-    lines.sort();
-    lines
+    groups.iter().map(|(first, names)| format!("{}  {}", names.join(", "), progress(first))).collect()
+}
+
+/// The output of a command may have times and process ids, so it is not compared if a revision is to blame.
+fn is_same_failure(one: &RolloutNode, other: &RolloutNode) -> bool {
+    let is_blamed = one.failure.as_ref().is_some_and(|failure| failure.blamed.is_some());
+    (is_blamed && one.state == other.state && one.failure == other.failure) || progress(one) == progress(other)
 }
 
 /// Fails for a revision whose rollout has not ended, and says what that waits for.
@@ -387,6 +392,8 @@ fn note_to_come(rollout: &Rollout, cx: &mut Context<'_>) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use serde_json::json;
 
     use super::*;
@@ -398,5 +405,11 @@ mod tests {
         let nodes: BTreeMap<String, RolloutNode> = serde_json::from_value(nodes).expect("nodes");
         let nodes: Vec<_> = nodes.iter().collect();
         assert_eq!(grouped_lines(&nodes), ["a, c  failed: typo", "b  failed: full disk"]);
+
+        let failure = json!({ "cause": "change", "service": "web", "blamed": { "repo": "default", "revision": 5 } });
+        let failed = |reason: &str| json!({ "state": "failed", "reason": reason, "failure": failure });
+        let nodes = json!({ "a": failed("pid 7"), "b": failed("pid 8") });
+        let nodes: BTreeMap<String, RolloutNode> = serde_json::from_value(nodes).expect("nodes");
+        assert_eq!(grouped_lines(&nodes.iter().collect::<Vec<_>>()), ["a, b  failed: pid 7"]);
     }
 }

@@ -164,6 +164,11 @@ impl Agent {
         partial.held.contains_key(failed).then_some(&partial.held)
     }
 
+    /// Whether the newest report is a failure, or names services that an earlier failure holds back.
+    pub(crate) fn has_failed_or_holds(&self) -> bool {
+        self.failure().is_some() || self.evidence.partial.is_some()
+    }
+
     /// Whether the failure is that of a service which is held, at this target or at an earlier one.
     pub(crate) fn has_failed_with_held_service(&self) -> bool {
         let failed = self.evidence.failure.as_ref().and_then(|failure| failure.service.as_ref());

@@ -30,21 +30,7 @@ pub fn shell_word(text: &str) -> String {
 
 /// `n1, n2, n3 and 5 more`.
 pub fn names(all: &[&str]) -> String {
-    names_up_to(all, 4)
-}
-
-/// Like [`names`], for a list that has a line of its own.
-pub fn many_names(all: &[&str]) -> String {
-    names_up_to(all, 12)
-}
-
-fn names_up_to(all: &[&str], limit: usize) -> String {
-    match all {
-        [] => String::new(),
-        [only] => (*only).to_owned(),
-        [first @ .., last] if all.len() <= limit => format!("{} and {last}", first.join(", ")),
-        _ => format!("{} and {} more", all[..limit - 1].join(", "), all.len() - (limit - 1)),
-    }
+    crate::name_lists::up_to(all, 4)
 }
 
 #[cfg(test)]

@@ -45,11 +45,12 @@ impl Entries {
         self.differences(after).iter().all(is_kept) && !before.differences(after).is_empty()
     }
 
-    /// Whether a node has enrolled, moved or been removed since this version. `subcluster` is the one in which the node
+    /// Whether a node has enrolled, moved, got another address or been removed since this version. `subcluster` is the one in which the node
     /// is enrolled now.
     pub(super) fn is_outdated(&self, node: &str, subcluster: Option<&str>, present: &Self) -> bool {
         match subcluster {
-            Some(_) => self.subcluster_of(node) != subcluster,
+            Some(_) if self.subcluster_of(node) != subcluster => true,
+            Some(_) => self.is_added_by_server(node) && self.address_of(node) != present.address_of(node),
             // Servers add only enrolled nodes. Any other entry may be that of a planned machine.
             None => present.entry(node).is_none() && self.is_added_by_server(node),
         }
@@ -80,6 +81,10 @@ impl Entries {
 
     fn entry(&self, node: &str) -> Option<&Value> {
         self.nodes.get(node)
+    }
+
+    fn address_of(&self, node: &str) -> Option<&Value> {
+        self.entry(node)?.get("address")
     }
 
     fn subcluster_of(&self, node: &str) -> Option<&str> {

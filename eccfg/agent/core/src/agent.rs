@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::changes::CommitEffect;
+use cluster_api::changes::{CommitEffect, WORKING_COPY};
 use cluster_api::{FailureCause, ReportState, StepReport, Target};
 
 use self::chores::Settled;
@@ -26,7 +26,7 @@ use self::trial::Trial;
 use crate::entry::verified_by;
 use crate::pursuit::{Next, Pursuit};
 use crate::refusal::{blame, failed_step};
-use crate::returns::Return;
+use crate::returns::{self, Return};
 use crate::revisions::target_at;
 use crate::steps::{self, Advance, Context, End, Memory, Run, Step};
 use crate::ties::Split;
@@ -427,12 +427,16 @@ impl Agent {
         self.memory.failed_plans.remember(&refusal, &changed, &self.ledger.accepted());
         // If the rollout goes on without this node, its other services get their changes again.
         self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal, seen));
-        let accepted = self.ledger.accepted();
-        let Some(rest) = entry.without(&failure, &accepted) else {
-            return self.begin_return(entry, failure, Some(target));
-        };
-        tracing::warn!(why = failure.message, "the failed service and its ties go back to an earlier state");
-        self.ledger.way_back.begin_partial_return(Return::of_part(entry, &accepted, &rest, failure, target), &rest);
+        match entry.without(&failure, &self.ledger.accepted()) {
+            Some(rest) => self.begin_partial_return(entry, &rest, failure, target),
+            None => self.begin_return(entry, failure, Some(target)),
+        }
+    }
+
+    fn begin_partial_return(&mut self, entry: Entry, rest: &Split, failure: Failure, rejects: Target) {
+        tracing::warn!(why = failure.message, "some services go back to an earlier state");
+        let returning = Return::of_part(entry, &self.ledger.accepted(), rest, failure, rejects);
+        self.ledger.way_back.begin_partial_return(returning, rest);
     }
 
     fn begin_return(&mut self, entry: Entry, failure: Failure, rejects: Option<Target>) {
@@ -489,7 +493,10 @@ impl Agent {
         let Situation { newest, has_waited, .. } = &self.attempt.situation;
         if let Some(newest) = self.followed() {
             let mut target = newest.target.clone();
-            target.keep_frozen(&seen.tree);
+            // A working copy that stays has commits which were taken back.
+            let accepted = self.ledger.accepted();
+            let is_tree_staying = accepted.staying().any(|name| name == WORKING_COPY);
+            target.keep_frozen(if is_tree_staying { &accepted.revisions } else { &seen.tree });
             return Some(target);
         }
         // Without a server the installed files follow what is here.
@@ -558,7 +565,13 @@ impl Agent {
                 self.settle(Settled::Rejected, seen)
             }
             Next::GoBack(entry, failure) => {
-                self.begin_return(*entry, failure, Some(target));
+                let desired = self.ledger.desired(&target, self.followed());
+                if desired.is_whole() {
+                    self.begin_return(*entry, failure, Some(target));
+                } else {
+                    let rest = returns::sparing(&entry, &self.ledger.accepted(), &desired);
+                    self.begin_partial_return(*entry, &rest, failure, target);
+                }
                 self.pursuit().note_return();
                 self.decide(seen)
             }

@@ -100,6 +100,8 @@ impl Pursuit {
         }
         let split = if can_split { self.split(&running) } else { None };
         let mut overtaken = newest.map(|newest| self.overtaken(ledger, reverted, &newest.timers)).unwrap_or_default();
+        overtaken
+            .retain(|entry| desired.is_whole() || entry.services.iter().any(|name| !desired.held.contains_key(name)));
         let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
         if let Some(Split { mut revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
             revisions.held.extend(desired.held);

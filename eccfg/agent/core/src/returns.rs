@@ -7,6 +7,7 @@
 //! newest or has changed what services or daemons read there. After a failure during a hold, only the failed service and its
 //! ties go back, if the servers have said what those are.
 
+use cluster_api::changes::WORKING_COPY;
 use cluster_api::report::HeldService;
 use cluster_api::{FailureCause, Target};
 use serde::{Deserialize, Serialize};
@@ -98,6 +99,19 @@ impl Return {
     pub(crate) fn is_unrecorded(&self) -> bool {
         self.partial.is_none() && !self.moves_tree
     }
+}
+
+/// Returns what is left of an accepted update if only the services keep it that stay in `desired`.
+pub(crate) fn sparing(entry: &Entry, accepted: &NodeRevisions, desired: &NodeRevisions) -> Split {
+    let mut returning = entry.clone();
+    returning.services.retain(|name| !desired.held.contains_key(name));
+    let mut revisions = without_update(accepted, &returning);
+    if entry.needs_tree && !desired.held.contains_key(WORKING_COPY) {
+        let behind = returning.services.first().cloned();
+        let tree = HeldService { runs: entry.before().tree().clone(), behind, ..HeldService::default() };
+        revisions.held.insert(WORKING_COPY.to_owned(), tree);
+    }
+    Split { revisions, has_gain: false, held_commits: Vec::new() }
 }
 
 /// False for a first installation.

@@ -171,6 +171,16 @@ fn staying_service_goes_back_with_its_own_revert() {
 }
 
 #[test]
+fn refused_rollback_spares_the_staying_service() {
+    assert_eq!(World::refuse_beside_what_stays(), Ok(()));
+}
+
+#[test]
+fn lost_witness_is_replaced_although_its_ring_answers() {
+    assert_eq!(World::lose_the_only_witness(), Ok(()));
+}
+
+#[test]
 fn failure_of_a_staying_service_stops_the_next_rollout() {
     assert_eq!(World::break_what_stays(), Ok(()));
 }

@@ -74,9 +74,9 @@ fn is_underway(summary: &RolloutSummary) -> bool {
 
 /// Says why the nodes do not get a revision. `None` if they do.
 fn loss(summary: &RolloutSummary) -> Option<String> {
-    let mut stages = summary.subclusters.iter();
+    // A correction has what its author wants in place of the revision.
+    let mut stages = summary.subclusters.iter().filter(|stage| stage.corrected_by.is_none());
     let stage = stages.find(|stage| matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted))?;
-    let state = if stage.corrected_by.is_some() { "replaced".to_owned() } else { stage.state.to_string() };
     let why = stage.reason.as_deref().map(|why| format!(": {}", one_line(why))).unwrap_or_default();
-    Some(format!("r{} is {state}{why}", summary.revision))
+    Some(format!("r{} is {}{why}", summary.revision, stage.state))
 }

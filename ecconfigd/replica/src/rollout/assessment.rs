@@ -22,7 +22,7 @@ pub(crate) struct Observation {
     pub(crate) down: Vec<String>,
     /// What has failed, without any output of the node: `check of nginx failed`.
     pub(crate) summary: Option<String>,
-    /// The services that have failed. Empty if the node names none.
+    /// The services that have failed, or that a pending node waits for. Empty if the node names none.
     pub(crate) failed: BTreeSet<String>,
     /// The services that have failed or wait, if all others have the node's target.
     pub(crate) held: Option<BTreeMap<String, HeldService>>,
@@ -57,28 +57,31 @@ impl Observation {
         self.health == NodeHealth::Silent && self.reports_fetch && !self.has_fetched
     }
 
-    /// A healthy node has not finished before the `health` of each changed service has passed.
+    /// A node has not finished before the `health` of each changed service that it has accepted has passed.
     pub(super) fn judge_probations(&mut self, rollout: &Rollout, changed: &BTreeSet<String>) {
-        if self.health != NodeHealth::Healthy {
+        if self.health != NodeHealth::Healthy && !self.is_blocked() {
             return;
         }
         let is_of_rollout = |probation: &Probation| {
             let to = |repo: &str| probation.to.get(repo).map_or(0, |head| head.revision);
             rollout.target.repos.keys().any(|repo| rollout.brings(repo, to(repo.as_str())))
         };
-        for (service, probation) in &self.probations {
-            if !changed.contains(service) || !is_of_rollout(probation) {
-                continue;
-            }
-            if let Some(why) = &probation.failure {
-                self.health = NodeHealth::Failed;
-                self.failed.insert(service.clone());
-                self.summary = Some(format!("health of {service} failed"));
-                self.reason = Some(format!("health of {service} failed: {why}"));
-            } else if self.failed.is_empty() {
-                self.health = NodeHealth::Pending;
-            }
+        let is_accepted = |service: &String| self.held.as_ref().is_none_or(|held| !held.contains_key(service));
+        let mut probations = self.probations.clone();
+        probations
+            .retain(|service, probation| changed.contains(service) && is_accepted(service) && is_of_rollout(probation));
+
+        let broken = probations.iter().find_map(|(service, probation)| Some((service, probation.failure.as_ref()?)));
+        if let Some((service, why)) = broken {
+            self.health = NodeHealth::Failed;
+            self.summary = Some(format!("health of {service} failed"));
+            self.reason = Some(format!("health of {service} failed: {why}"));
+            self.held = None;
+            probations.retain(|_, probation| probation.failure.is_some());
+        } else if !probations.is_empty() {
+            self.health = NodeHealth::Pending;
         }
+        self.failed.extend(probations.into_keys());
     }
 
     /// Leaves out the failures of services that a rollout does not change.
@@ -306,7 +309,8 @@ impl Count {
             NodeHealth::Silent => self.failed.push(FailedNode::without_service(name, format!("{name} is silent"))),
             NodeHealth::Pending | NodeHealth::Unknown if is_late => {
                 let limit = HumanDuration::from_millis(ring.timeout_ms);
-                self.failed.push(FailedNode::without_service(name, format!("{name} has not finished within {limit}")));
+                let late = FailedNode::without_service(name, format!("{name} has not finished within {limit}"));
+                self.failed.push(FailedNode { services: node.failed.clone(), ..late });
             }
             NodeHealth::Pending | NodeHealth::Unknown => self.pending += 1,
         }
@@ -344,7 +348,7 @@ impl Count {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::entry::{JoinedRing, TargetRecord};
+    use crate::entry::{Head, JoinedRing, RepoName, TargetRecord};
 
     fn node(text: &str) -> NodeName {
         text.parse().unwrap()
@@ -505,6 +509,25 @@ mod tests {
         assert_eq!(verdict(healthy(), silent(false)), Verdict::Hold);
         assert_eq!(verdict(silent(false), silent(false)), Verdict::Wait, "also after the timeout");
         assert!(matches!(verdict(healthy(), silent(true)), Verdict::Stop(why) if why.whole.ends_with("b is silent")));
+    }
+
+    #[test]
+    fn ring_waits_for_probes_and_blames_their_service() {
+        let mut running = rollout(ring(&["a"], &[]));
+        running.target.repos.insert(RepoName::global(), Head { revision: 5, commit: repos::Oid::NULL });
+        let to = BTreeMap::from([("global".to_owned(), cluster_api::Head { revision: 5, commit: String::new() })]);
+        let verdict = |failure: Option<&str>, changed: &str, clock_ms| {
+            let probation = Probation { to: to.clone(), failure: failure.map(str::to_owned), ..Probation::default() };
+            let mut seen = Observation::new(NodeHealth::Healthy);
+            seen.probations.insert("mail".into(), probation);
+            seen.judge_probations(&running, &[changed.to_owned()].into());
+            assess(&running, None, &[(node("a"), seen)].into(), clock_ms, false)
+        };
+        assert_eq!(verdict(None, "mail", 5), Verdict::Wait);
+        assert_eq!(verdict(Some("down"), "web", 5), Verdict::Hold);
+        for stop in [verdict(Some("down"), "mail", 5), verdict(None, "mail", 1000)] {
+            assert!(matches!(stop, Verdict::Stop(halt) if halt.failed[0].services.iter().eq(["mail"])));
+        }
     }
 
     #[test]

@@ -33,17 +33,13 @@ pub(super) fn staying<'a>(
     nodes.filter(move |(_, staying)| usual.is_some_and(|usual| is_beyond(&staying.reached, &usual.record.repos)))
 }
 
-/// What stays on a node that has this target.
-pub(super) fn staying_on<'a>(
-    view: &'a View,
-    subcluster: &RepoName,
-    node: &NodeName,
-    target: &Heads,
-) -> Option<&'a StayingRecord> {
+/// What a stopped rollout has left on one node, until all nodes have it.
+pub(super) fn staying_on<'a>(view: &'a View, subcluster: &RepoName, node: &NodeName) -> Option<&'a StayingRecord> {
     let record = view.carried.get(subcluster).filter(|record| record.epoch == view.epoch())?;
-    record.staying.get(node).filter(|staying| is_beyond(&staying.reached, target))
+    let usual = &view.targets.get(subcluster)?.record.repos;
+    record.staying.get(node).filter(|staying| is_beyond(&staying.reached, usual))
 }
 
-fn is_beyond(heads: &Heads, other: &Heads) -> bool {
+pub(super) fn is_beyond(heads: &Heads, other: &Heads) -> bool {
     heads.iter().any(|(repo, head)| other.get(repo).is_none_or(|other| other.revision < head.revision))
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use cluster_api::Revert;
 use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan};
 use cluster_api::version::Feature;
+use cluster_documents::Files;
 use cluster_plan::Change;
 use repos::Oid;
 
@@ -69,8 +70,19 @@ pub(super) fn changed_with_working_copy(
     let paths = trees::changed_paths(view, from, to)?;
     let before = trees::files(view, subcluster, from)?;
     let after = trees::files(view, subcluster, to)?;
+    on_nodes(view, nodes, &before, &after, &paths)
+}
+
+/// The same for two trees that differ at these paths.
+pub(super) fn on_nodes(
+    view: &View,
+    nodes: &[&NodeRecord],
+    before: &dyn Files,
+    after: &dyn Files,
+    paths: &BTreeSet<String>,
+) -> Result<BTreeMap<NodeName, BTreeSet<String>>> {
     let mut by_node = BTreeMap::new();
-    let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(by_node) };
+    let Ok(change) = Change::new(before, after, paths) else { return Ok(by_node) };
     for node in nodes {
         by_node.insert(node.name.clone(), change.services_and_tree_on(&view.spec(node)).map_err(Error::internal)?);
     }

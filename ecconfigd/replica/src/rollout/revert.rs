@@ -6,14 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::RevisionSpec;
+use cluster_documents::MemoryFiles;
 use repos::{Change, Conflict, Content, Draft, Oid, Reader, TreeChange};
 
 use super::history::{Reverted, open_changes};
-use crate::entry::{Author, RepoName, RevertRecord, RevisionRecord};
+use crate::entry::{Author, Head, RepoName, RevertRecord, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::merge::{self, Sides};
 use crate::request::{CommitRequest, RepoChange};
 use crate::state::{State, View};
+use crate::tree_files::in_working_copy;
 
 /// The largest file that a revert restores; what is in a repository has passed the gate's limit.
 const MAX_FILE_BYTES: u64 = 1 << 30;
@@ -78,9 +80,20 @@ pub(super) fn reverted(
     repo: &RepoName,
     revisions: &[RevisionRecord],
 ) -> Result<std::result::Result<RepoChange, Vec<Conflict>>> {
+    let head = view.head(repo).ok_or_else(|| Error::no_repo(repo))?;
+    reverted_on(state, view, repo, revisions, head)
+}
+
+/// The same on any later revision.
+pub(super) fn reverted_on(
+    state: &State,
+    view: &View,
+    repo: &RepoName,
+    revisions: &[RevisionRecord],
+    head: Head,
+) -> Result<std::result::Result<RepoChange, Vec<Conflict>>> {
     let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
     let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
-    let head = known.record.head;
     let newest = draft.tree_of(head.commit).map_err(Error::internal)?;
     let mut tree = newest;
     for record in revisions.iter().rev() {
@@ -140,4 +153,25 @@ pub(crate) fn with_contents(reader: &Reader, changes: &[Change]) -> Result<Vec<T
             Ok(TreeChange::Put { path: path.clone(), mode: Some(mode), content: Content::Bytes(data.into()) })
         });
     deleted.chain(written).collect()
+}
+
+/// Returns the files that these changes write, and all paths that they write or delete, as in a working copy.
+pub(super) fn in_memory<'a>(
+    changes: impl Iterator<Item = (&'a RepoName, &'a RepoChange)>,
+) -> (MemoryFiles, Vec<String>) {
+    let mut written = MemoryFiles::default();
+    let mut changed = Vec::new();
+    for (repo, change) in changes {
+        for change in &change.changes {
+            match change {
+                TreeChange::Put { path, content: Content::Bytes(data), .. } => {
+                    written.0.insert(in_working_copy(repo, path), data.to_vec());
+                    changed.push(in_working_copy(repo, path));
+                }
+                TreeChange::Delete { path } => changed.push(in_working_copy(repo, path)),
+                _ => unreachable!("a revert only writes bytes and deletes"),
+            }
+        }
+    }
+    (written, changed)
 }

@@ -21,15 +21,20 @@ pub(super) fn unheard(nodes: &BTreeMap<NodeName, Observation>) -> BTreeSet<NodeN
     unheard.map(|(name, _)| name.clone()).collect()
 }
 
-/// Returns the paused rollout if several nodes, and more than a tenth, have fallen silent since it began.
+/// Returns the paused rollout if several nodes, and more than a tenth, have fallen silent since it began. Also if its ring
+/// has had only bystanders until its timeout, and so could borrow no node.
 pub(super) fn pause(
     rollout: &Rollout,
     carried: &mut CarriedRecord,
     nodes: &BTreeMap<NodeName, Observation>,
+    clock_ms: u64,
 ) -> Option<Rollout> {
     let silent = nodes.iter().filter(|(_, seen)| seen.health == NodeHealth::Silent).map(|(name, _)| name);
-    let fallen: Vec<NodeName> = silent.filter(|name| !carried.known_silent.contains(*name)).cloned().collect();
-    if rollout.phase != Phase::Running || fallen.len() < 2 || fallen.len() * 10 <= nodes.len() {
+    let mut fallen: Vec<NodeName> = silent.filter(|name| !carried.known_silent.contains(*name)).cloned().collect();
+    if fallen.len() < 2 || fallen.len() * 10 <= nodes.len() {
+        fallen = lost_ring(rollout, nodes, clock_ms);
+    }
+    if rollout.phase != Phase::Running || fallen.is_empty() {
         return None;
     }
     let named: Vec<&str> = fallen.iter().take(NAMED).map(NodeName::as_str).collect();
@@ -38,6 +43,24 @@ pub(super) fn pause(
     carried.known_silent.extend(fallen.iter().cloned());
     carried.fallen_silent = fallen;
     Some(Rollout { phase: Phase::Paused { by }, ..rollout.clone() })
+}
+
+/// Returns the nodes of the first ring, if all of them are bystanders and its time is over.
+fn lost_ring(rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>, clock_ms: u64) -> Vec<NodeName> {
+    let ring = &rollout.rings[0];
+    let is_waiting = rollout.active() == 1 && !rollout.is_in_last_ring() && ring.promoted_by.is_none();
+    let is_late = clock_ms.saturating_sub(rollout.ring_clock_ms) >= ring.timeout_ms;
+    let members = members(rollout, nodes);
+    if !is_waiting || !is_late || !members.iter().all(|(_, seen)| seen.is_bystander()) {
+        return Vec::new();
+    }
+    members.into_iter().map(|(name, _)| name.clone()).collect()
+}
+
+/// The nodes of the newest ring that follow their target.
+fn members<'a>(rollout: &Rollout, nodes: &'a BTreeMap<NodeName, Observation>) -> Vec<(&'a NodeName, &'a Observation)> {
+    let in_ring = nodes.iter().filter(|(name, _)| rollout.ring_of(name) + 1 == rollout.active());
+    in_ring.filter(|(_, seen)| follows(Some(seen.health))).collect()
 }
 
 /// Returns the rollout with other absent nodes in its newest ring, if that changes.
@@ -50,9 +73,7 @@ pub(super) fn note_absent(
     clock_ms: u64,
 ) -> Option<Rollout> {
     let newest = rollout.active() - 1;
-    let is_member =
-        |(name, seen): &(&NodeName, &Observation)| rollout.ring_of(name) == newest && follows(Some(seen.health));
-    let members: Vec<_> = nodes.iter().filter(is_member).collect();
+    let members = members(rollout, nodes);
     let mut absent: BTreeSet<NodeName> = rollout.rings[newest].absent.iter().cloned().collect();
     let was_empty = !rollout.is_in_last_ring() && members.iter().all(|(name, _)| absent.contains(*name));
 

@@ -11,11 +11,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::changes::WORKING_COPY;
+use cluster_api::report::Report;
+use cluster_documents::Overlay;
 
 use super::changes::{self, Commit, is_partial};
 use super::history::{counts_at, open_changes};
 use super::trees::{self, Heads};
-use super::{carried, undoing};
+use super::{carried, revert, undoing};
+use crate::applied::AGENT;
 use crate::entry::{
     CarriedRecord, NodeName, NodeRecord, Op, RepoName, Rollout, RolloutRecord, StayingRecord, TargetRecord,
 };
@@ -42,8 +45,7 @@ impl Staying<'_> {
         {
             return Ok(());
         }
-        let mut nodes: Vec<NodeName> = self.view.nodes.keys().cloned().collect();
-        nodes.retain(|node| rollout.ring_of(node) < rollout.active());
+        let nodes = self.reached_by(rollout)?;
         record.staying.retain(|node, _| !nodes.contains(node));
         self.narrow(record, decided)?;
 
@@ -75,6 +77,24 @@ impl Staying<'_> {
             target: Some(TargetRecord { serial: usual.serial + 1, repos: usual.repos.clone() }),
         };
         Ok(Some([renewal].into_iter().chain(carried::set(self.view, self.subcluster, record)).collect()))
+    }
+
+    /// Returns the nodes that may run the revisions of a rollout.
+    fn reached_by(&self, rollout: &Rollout) -> Result<Vec<NodeName>> {
+        let commits = changes::commits(self.state, self.view, &rollout.from, &rollout.target.repos)?;
+        let has_revert = commits.iter().flatten().any(Commit::is_cancelled);
+        let mut nodes = Vec::new();
+        for node in self.view.nodes.values().filter(|node| node.subcluster == *self.subcluster) {
+            let stored = self.state.report(&node.name, AGENT)?;
+            let report = stored.and_then(|stored| Report::from_stored(&stored.json));
+            let tried = report.and_then(|report| trees::heads_of(node, &report.progress.repos));
+            // A node that was away may still run what that revert undoes. For it, the earlier decision stands.
+            let has_missed_it = has_revert && tried.as_ref() != Some(&rollout.target.repos);
+            if rollout.ring_of(&node.name) < rollout.active() && !has_missed_it {
+                nodes.push(node.name.clone());
+            }
+        }
+        Ok(nodes)
     }
 
     /// Removes the services that have to go back by now.
@@ -113,7 +133,8 @@ impl Staying<'_> {
             for (undone, _) in undoing::undone_later(state, view, repo, range)? {
                 open.remove(&undone);
             }
-            for correction in view.corrections.values().flatten() {
+            let is_own = |node: &NodeName| view.nodes.get(node).is_some_and(|node| node.subcluster == *self.subcluster);
+            for correction in view.corrections.iter().filter(|(node, _)| is_own(node)).flat_map(|(_, all)| all) {
                 if correction.repo == *repo && correction.by > head.revision {
                     open.remove(&correction.revision);
                 }
@@ -143,7 +164,7 @@ impl Staying<'_> {
         }
 
         // What the commits that are taken back have changed, and what ties other services to that.
-        let mut going_back = Services::new();
+        let mut going_back = self.changed_by_revert(&records, reached, taken_back)?;
         let mut ties = Vec::new();
         for commit in &commits {
             let changed =
@@ -170,6 +191,25 @@ impl Staying<'_> {
         }
         staying.retain(|_, services| !services.is_empty());
         Ok(staying)
+    }
+
+    /// Returns the services that the revert changes at `reached`. A later commit may have begun to use what it undoes.
+    fn changed_by_revert(&self, nodes: &[&NodeRecord], reached: &Heads, taken_back: &Revisions) -> Result<Services> {
+        let mut reverts = BTreeMap::new();
+        for (repo, head) in reached {
+            let mut records = Vec::new();
+            for (_, revision) in taken_back.iter().filter(|(other, _)| other == repo) {
+                records.extend(self.state.revision(repo, *revision)?);
+            }
+            if let Ok(change) = revert::reverted_on(self.state, self.view, repo, &records, *head)? {
+                reverts.insert(repo.clone(), change);
+            }
+        }
+        let (written, paths) = revert::in_memory(reverts.iter());
+        let before = trees::files(self.view, self.subcluster, reached)?;
+        let after =
+            Overlay::new(trees::files(self.view, self.subcluster, reached)?, written, paths.iter().map(String::as_str));
+        changes::on_nodes(self.view, nodes, &before, &after, &paths.iter().cloned().collect())
     }
 
     /// The revisions that all nodes have.

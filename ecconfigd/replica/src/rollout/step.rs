@@ -178,19 +178,26 @@ fn proceed(
     let verdict = assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early);
     if view.supports_service_verdicts() && !matches!(verdict, Verdict::Stop(_)) {
         let mut noted = carried::of(view, name);
-        if let Some(paused) = silence::pause(rollout, &mut noted, &nodes) {
-            return Ok(Some(
-                [set(name, record, paused, None)].into_iter().chain(carried::set(view, name, noted)).collect(),
-            ));
+        if let Some(paused) = silence::pause(rollout, &mut noted, &nodes, observed.clock_ms) {
+            let pause = set(name, record, paused, None);
+            return Ok(Some([pause].into_iter().chain(carried::set(view, name, noted)).collect()));
         }
     }
+    // The other nodes of a ring may be healthy because the change does not concern them.
+    let newest = rollout.active() - 1;
+    let has_lost_node = nodes.iter().any(|(node, seen)| seen.is_bystander() && rollout.ring_of(node) == newest);
+    let may_borrow = match verdict {
+        Verdict::Wait => true,
+        Verdict::Hold | Verdict::Pass => has_lost_node && rollout.rings[newest].promoted_by.is_none(),
+        Verdict::Stop(_) => false,
+    };
+    if let Some(witnesses) = witnesses.filter(|_| may_borrow)
+        && let Some(ops) = replace_blocked_witnesses(view, name, record, rollout, witnesses, nodes, observed.clock_ms)?
+    {
+        return Ok(Some(ops));
+    }
     match verdict {
-        Verdict::Wait => match witnesses {
-            Some(witnesses) => {
-                replace_blocked_witnesses(view, name, record, rollout, witnesses, nodes, observed.clock_ms)
-            }
-            None => Ok(None),
-        },
+        Verdict::Wait => Ok(None),
         Verdict::Hold => {
             let held = Rollout { healthy_clock_ms: Some(observed.clock_ms), ..rollout.clone() };
             Ok(Some(vec![set(name, record, held, None)]))

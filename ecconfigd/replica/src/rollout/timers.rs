@@ -14,8 +14,10 @@ use crate::state::View;
 /// The target of a node at a time of the cluster clock. The timers at 0 change only with the records.
 pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, clock_ms: u64) -> Option<Assignment> {
     let target = view.targets_of(subcluster)?.of(node).clone();
-    let staying = carried::staying_on(view, subcluster, node, &target.record.repos);
-    let runs = staying.map_or(&target.record.repos, |staying| &staying.reached);
+    let staying = carried::staying_on(view, subcluster, node);
+    let reached = staying.map(|staying| &staying.reached);
+    let runs =
+        reached.filter(|reached| carried::is_beyond(reached, &target.record.repos)).unwrap_or(&target.record.repos);
     let timers = timers(view, subcluster, node, &target.record.repos, runs, clock_ms);
     let staying = staying.map(|staying| staying.services.clone()).unwrap_or_default();
     Some(Assignment { timed: AgentTarget { target: target.api(), timers }, staying })

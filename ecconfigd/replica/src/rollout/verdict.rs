@@ -10,10 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::changes::CommitEffect;
-use cluster_documents::{MemoryFiles, Overlay};
+use cluster_documents::Overlay;
 use cluster_plan::Planner;
 use cluster_plan::inputs::Inputs;
-use repos::{Content, TreeChange};
 
 use super::assessment::{FailedNode, Halt};
 use super::changes::{changed_services, commit_effects, is_partial};
@@ -207,7 +206,7 @@ impl Case<'_> {
         let reaches_all = changes.contains_key(&RepoName::global());
         for subcluster in self.view.targets.keys().filter(|name| reaches_all || *name == self.subcluster) {
             let own = changes.iter().filter(|(repo, _)| repo.is_global() || *repo == subcluster);
-            let (written, changed) = in_memory(own);
+            let (written, changed) = revert::in_memory(own);
             let newest = trees::files(self.view, subcluster, &self.view.target_heads(subcluster))?;
             let files = Overlay::new(newest, written, changed.iter().map(String::as_str));
             let (Ok(planner), Ok(inputs)) = (Planner::new(&files), Inputs::new(&files, subcluster.as_str())) else {
@@ -223,23 +222,4 @@ impl Case<'_> {
         }
         Ok(false)
     }
-}
-
-/// Returns the files that these changes write, and all paths that they write or delete, as in a working copy.
-fn in_memory<'a>(changes: impl Iterator<Item = (&'a RepoName, &'a RepoChange)>) -> (MemoryFiles, Vec<String>) {
-    let mut written = MemoryFiles::default();
-    let mut changed = Vec::new();
-    for (repo, change) in changes {
-        for change in &change.changes {
-            match change {
-                TreeChange::Put { path, content: Content::Bytes(data), .. } => {
-                    written.0.insert(in_working_copy(repo, path), data.to_vec());
-                    changed.push(in_working_copy(repo, path));
-                }
-                TreeChange::Delete { path } => changed.push(in_working_copy(repo, path)),
-                _ => unreachable!("a revert only writes bytes and deletes"),
-            }
-        }
-    }
-    (written, changed)
 }

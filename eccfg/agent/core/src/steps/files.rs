@@ -163,9 +163,8 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     let Run { affected, difference, compared, .. } = &*cx.run;
     entry.services = affected.iter().map(|service| service.name.clone()).collect();
     entry.stopped = difference.stopping.iter().cloned().collect();
-    entry.worked = entry.services.iter().filter(|name| cx.seen.working.contains(*name)).cloned().collect();
-    let stayed = cx.run.transition.from.staying().filter(|name| !entry.services.contains(name));
-    entry.worked.extend(stayed.filter(|name| cx.seen.working.contains(*name)).cloned());
+    entry.worked = entry.services.iter().chain(entry.inherited()).cloned().collect();
+    entry.worked.retain(|name| cx.seen.working.contains(name));
     entry.ties = cx.run.progress.clone().filter(|_| entry.in_rings).map(Box::new);
     // Each service is listed after those that it names.
     for service in difference.plan.services().iter().filter(|service| !entry.services.contains(&service.name)) {

@@ -155,14 +155,39 @@ impl World {
     pub(in crate::simulation) fn break_what_stays() -> Checked {
         let mut world = World::new(RINGS, 3, None);
         let (_, page) = world.share_the_canary()?;
-        world.pause();
+        // The canary never sees the target of the stop.
         world.undo(USERS[1], page)?;
-        world.deliver(0)?;
-        world.resume();
         world.deliver(0)?;
         world.fail_probes_of("b")?;
         world.deliver(0)?;
         world.expect(0, "b/x", None, Promise::Canary)?;
+        world.finish()
+    }
+
+    /// The service that has to go back fails with its former files, and the node takes it back by itself.
+    pub(in crate::simulation) fn refuse_beside_what_stays() -> Checked {
+        let mut world = World::new(RINGS, 3, None);
+        let (_, page) = world.share_the_canary()?;
+        world.pause();
+        world.undo(USERS[1], page)?;
+        let dead = world.nodes[0].dir.join("dead");
+        std::fs::write(&dead, "").unwrap();
+        world.deliver(0)?;
+        std::fs::remove_file(dead).unwrap();
+        world.expect(0, "a/y", None, Promise::Revert)?;
+        world.expect(0, "b/x", Some("rotated"), Promise::Stay)?;
+        world.finish()
+    }
+
+    /// The canary has its own version of the changed file. The node that it has borrowed loses its power.
+    pub(in crate::simulation) fn lose_the_only_witness() -> Checked {
+        let mut world = World::new(OWN_FILE, 4, None);
+        world.put(USERS[0], "a/x", "new", false);
+        world.deliver(0)?;
+        world.switch(1);
+        world.lead()?;
+        let ring = world.rollout().unwrap().rings.remove(0).nodes;
+        require(ring.len() == 3, Promise::Witness, || format!("the first ring has {ring:?}"))?;
         world.finish()
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use cluster_api::name_lists::many_names;
 use cluster_api::source::SourceStatus;
-use cluster_api::text::many_names;
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::applied::coarse;
 use ecconfigd_replica::entry::{ConfirmationRecord, RepoName, RevertRecord, Rollout};

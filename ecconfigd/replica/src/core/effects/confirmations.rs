@@ -18,8 +18,12 @@ impl Effects<'_> {
     pub(crate) fn check_confirmable(self, revisions: &BTreeMap<RepoName, u64>, contacts: &Contacts) -> Result<()> {
         let mut refusal = None;
         for (repo, &revision) in revisions {
+            let followers = self.followers(repo, contacts)?;
+            if !followers.iter().any(|(_, agent)| agent.has_failed_or_holds()) {
+                continue;
+            }
             let stages = self.core.rollouts().stages(repo, revision)?;
-            for (node, agent) in self.followers(repo, contacts)? {
+            for (node, agent) in followers {
                 // A report may name revisions that a restore has lost. Such a node is no evidence.
                 let changed = self.changed_by(&node, &agent, repo, revision).ok().flatten().unwrap_or_default();
                 if changed.is_empty() {
@@ -45,7 +49,8 @@ fn is_behind_failure(verdict: &RolloutNode, agent: &Agent, changed: &BTreeSet<St
         return verdict.failure.is_some();
     }
     // The node is silent, or has not finished with the commit.
-    changed.iter().any(|service| is_left_behind(agent, service))
+    let has_failed_as_a_whole = agent.failure().is_some() && agent.held().is_none();
+    has_failed_as_a_whole || changed.iter().any(|service| is_left_behind(agent, service))
 }
 
 /// Whether a service runs older revisions than the rest of its node. Unlike the failure that has caused that, it also shows

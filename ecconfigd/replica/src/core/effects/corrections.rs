@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 
 use cluster_api::error::Chain;
-use cluster_api::report::Report;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use time::OffsetDateTime;
 
 use super::Effects;
-use crate::applied::{AGENT, Agent, Contacts};
+use crate::applied::{Agent, Contacts};
 use crate::entry::{NodeName, ReportRecord};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
@@ -62,8 +61,7 @@ impl Effects<'_> {
 
     /// Returns what the stored report of an agent says. Whether the agent is heard does not matter here.
     fn last_reported(self, node: &NodeName) -> Result<Agent> {
-        let stored = self.core.replicated().state().report(node, AGENT)?;
-        let report = stored.and_then(|stored| Report::from_stored(&stored.json));
+        let report = self.core.report_of_agent(node)?;
         Ok(Agent::new(node, report.as_slice(), &Contacts::default(), OffsetDateTime::UNIX_EPOCH))
     }
 }

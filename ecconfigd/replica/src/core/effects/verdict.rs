@@ -56,6 +56,7 @@ impl Effects<'_> {
         let reported = agent.rollout(repo.as_str(), revision, target.as_ref());
         if let Some(stage) = stage
             && matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted)
+            && !self.is_corrected_elsewhere(node, stage, repo, revision)
         {
             let why = stage.reason.as_deref().unwrap_or("it was reverted");
             let reason = Some(format!("the rollout has stopped: {why}"));
@@ -63,6 +64,21 @@ impl Effects<'_> {
         }
         let judged = self.judge_failure(node, agent, repo, revision, reported);
         Some(self.judge_probations(node, agent, repo, revision, judged))
+    }
+
+    /// Without rings, a revision that was corrected after a failure may have run on other nodes.
+    fn is_corrected_elsewhere(
+        self,
+        node: &NodeRecord,
+        stage: &SubclusterRollout,
+        repo: &RepoName,
+        revision: u64,
+    ) -> bool {
+        let view = self.core.view();
+        let mut own = view.corrections.get(&node.name).into_iter().flatten();
+        stage.at_once
+            && stage.corrected_by.is_some()
+            && !own.any(|record| record.repo == *repo && record.revision == revision)
     }
 
     /// Judges a revision on a failed node by the services that it changes. The failure of another service is a warning.

@@ -1,0 +1,15 @@
+//! Lists of names in messages.
+
+/// Like [`names`](crate::text::names), for a list that has a line of its own.
+pub fn many_names(all: &[&str]) -> String {
+    up_to(all, 12)
+}
+
+pub(crate) fn up_to(all: &[&str], limit: usize) -> String {
+    match all {
+        [] => String::new(),
+        [only] => (*only).to_owned(),
+        [first @ .., last] if all.len() <= limit => format!("{} and {last}", first.join(", ")),
+        _ => format!("{} and {} more", all[..limit - 1].join(", "), all.len() - (limit - 1)),
+    }
+}
