@@ -45,6 +45,8 @@ moved_node_keeps_its_secret_in_use() {
   web_and_mail
   east
   echo BAD > me/default/web/conf
+  # A copied declaration would wait for its acceptance.
+  echo '# In east' >> me/a/services.toml
   eccfg commit --wc me -m Bad
   echo old > value
   eccfg secret set pw=value --service web --group all

@@ -38,7 +38,7 @@ pause_outlasts_its_rollout() {
   eventually "eccfg rollout $mail | has 'is waiting: admin has paused'"
   eventually 'has one < a/web/conf'
   is a healthy
-  eccfg service list --node a | grep ^mail | has "r$web"
+  eccfg service list --node a | grep ^mail | has "default ${web#r},"
   reloaded a web
   test ! -e a/mail/later
 
@@ -48,6 +48,21 @@ pause_outlasts_its_rollout() {
   reloaded b
   eccfg rollout resume
   eventually 'has waits < a/mail/later'
+}
+
+pause_goes_on_watching_and_is_shown() {
+  web_and_mail "$(service app a)\nafter = ['web']\nhealth = ['test', '!', '-e', '$D/dead']\nhealth_interval = '1h'"
+  canary 0s
+  eventually "eccfg service list --node a | grep ^app | has healthy"
+  stop a
+  put default/web/conf two
+  eccfg rollout pause
+  agent a
+  eventually "eccfg rollout | has '1 of 1 healthy'"
+  touch dead
+  eventually "eccfg rollout | has 'health of web failed: app, which comes after it'"
+  eventually "eccfg rollout | has 'Rollouts are paused'"
+  cat {a,b}/web/conf | xargs | has 'one one'
 }
 
 ring_without_a_hold_awaits_health() {

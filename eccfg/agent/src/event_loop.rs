@@ -176,6 +176,10 @@ impl EventLoop {
             match event {
                 Wake::Target | Wake::CutOff | Wake::Health => {}
                 Wake::Verify => {
+                    // A hold may be shorter than a service's `health_interval`.
+                    if let Some(machine) = &driver.effects.machine {
+                        driver.ledger().way_back.watched().for_each(|name| machine.watcher.probe_now(name));
+                    }
                     driver.tell(Agent::expect_verification);
                     is_verifying = true;
                 }

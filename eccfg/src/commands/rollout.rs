@@ -52,7 +52,7 @@ struct Target {
 enum Change {
     /// Pause the rollout before its next ring
     ///
-    /// A ring that fails still stops the rollout.
+    /// A ring that fails still stops the rollout. The pause lasts until you resume, also after a stop.
     Pause(Target),
     /// Continue the rollout after a pause or a conflict
     ///
@@ -61,7 +61,7 @@ enum Change {
     Resume(Target),
     /// Stop, and revert the change
     ///
-    /// The nodes get their former configuration at once. REV may also wait for `eccfg confirm`, or behind another
+    /// The services that it has changed roll back at once. REV may also wait for `eccfg confirm`, or behind another
     /// rollout. Other revisions of its rollout begin again in the first ring.
     Abort {
         /// The revision [default: all that the running rollout brings, or else your own commit that waits]
@@ -243,6 +243,11 @@ fn show(
     let title = format!("Revision {} of {}{at} is {state}", rollout.revision, rollout.repo);
     let title = cx.ui.styled(Style::Bold, &title);
     cx.ui.line(format!("{title}{why}"))?;
+    let names_pause = matches!(stage.state, RolloutStage::Paused | RolloutStage::Waiting);
+    if rollout.paused.contains(&stage.subcluster) && !names_pause {
+        let subcluster = &stage.subcluster;
+        cx.ui.line(format!("  Rollouts are paused until `eccfg rollout resume --repo {subcluster}`"))?;
+    }
     if stage.state == RolloutStage::Reverted {
         // Its nodes have other revisions now.
         return Ok(());

@@ -27,6 +27,8 @@ pub use cluster_api::text::printable;
 /// A node whose agent was not heard for so long is silent. Agents keep a connection open, and find another
 /// server within seconds.
 pub const SILENT_AFTER: Duration = Duration::from_secs(30);
+/// An agent with a connection counts as heard at the moment at which the servers are asked. That takes less than this.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
 /// The program whose reports and connections count.
 pub const AGENT: &str = "agent";
 /// Why a node is not at its target that has `autoupdate = false`.
@@ -120,6 +122,11 @@ impl Agent {
     /// True if there is an agent that should be heard, and is not.
     pub fn is_silent(&self) -> bool {
         self.report.is_some() && self.presence == Presence::Silent
+    }
+
+    /// Whether the agent has a connection to a server, or had one a moment ago.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.heard.is_some_and(|heard| heard <= CONNECTED_WITHIN)
     }
 
     /// When the agent was last heard, in a coarse unit.

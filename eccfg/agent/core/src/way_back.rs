@@ -51,6 +51,12 @@ impl WayBack {
         self.entries.iter().map(|entry| entry.number).collect()
     }
 
+    /// The services whose probes count during a hold.
+    pub fn watched(&self) -> impl Iterator<Item = &String> {
+        let in_rings = self.entries.iter().filter(|entry| entry.in_rings);
+        in_rings.flat_map(|entry| entry.worked.iter().chain(entry.dependants.keys()))
+    }
+
     /// The earliest time at which the cluster reverts something.
     pub fn deadline(&self) -> Option<Instant> {
         self.entries.iter().filter_map(Entry::deadline).min()

@@ -137,9 +137,12 @@ impl Watcher {
                 started.push(name.clone());
             }
         });
-        for name in started {
-            self.environment.turns.of(&name).reloaded.notify_one();
-        }
+        started.iter().for_each(|name| self.probe_now(name));
+    }
+
+    /// Ends the pause before a service's next probe.
+    pub(crate) fn probe_now(&self, service: &str) {
+        self.environment.turns.of(service).reloaded.notify_one();
     }
 }
 

@@ -32,6 +32,8 @@ pub(crate) struct Observation {
     pub(crate) reports_fetch: bool,
     /// That report is stored.
     pub(crate) has_fetched: bool,
+    /// Its agent has no connection, although it may not count as silent yet.
+    pub(crate) is_disconnected: bool,
     /// The services that have not passed `health` since an update changed them.
     pub(crate) probations: BTreeMap<String, Probation>,
 }
@@ -48,6 +50,7 @@ impl Observation {
             repeats_failure: false,
             reports_fetch: false,
             has_fetched: false,
+            is_disconnected: false,
             probations: BTreeMap::new(),
         }
     }
@@ -89,8 +92,15 @@ impl Observation {
         self.repeats_failure &= changed.is_some_and(|changed| changed.is_disjoint(&self.failed));
         let (NodeHealth::Failed, Some(held), Some(changed)) = (self.health, &self.held, changed) else { return self };
         if !held.keys().any(|service| changed.contains(service)) {
-            let Self { down, reports_fetch, has_fetched, probations, .. } = self;
-            return Self { down, reports_fetch, has_fetched, probations, ..Self::new(NodeHealth::Healthy) };
+            let Self { down, reports_fetch, has_fetched, is_disconnected, probations, .. } = self;
+            return Self {
+                down,
+                reports_fetch,
+                has_fetched,
+                is_disconnected,
+                probations,
+                ..Self::new(NodeHealth::Healthy)
+            };
         }
         self.failed.retain(|service| changed.contains(service));
         if let Some(first) = self.failed.first().and_then(|service| held.get(service)) {
@@ -241,10 +251,15 @@ pub(super) fn assess(
         Some(_) => return Verdict::Wait,
         None => {}
     }
+    // The last report of a node that has gone says nothing about the hold. Soon it returns, or is silent.
+    let has_gone = |(name, node): (&NodeName, &Observation)| {
+        node.health == NodeHealth::Healthy && node.is_disconnected && rollout.ring_of(name) == newest
+    };
     match rollout.healthy_clock_ms {
         _ if ring.hold_ms == 0 => Verdict::Pass,
         None => Verdict::Hold,
         Some(since) if clock_ms.saturating_sub(since) < ring.hold_ms => Verdict::Wait,
+        Some(_) if nodes.iter().any(has_gone) => Verdict::Wait,
         Some(_) => Verdict::Pass,
     }
 }
@@ -509,6 +524,15 @@ mod tests {
         assert_eq!(verdict(healthy(), silent(false)), Verdict::Hold);
         assert_eq!(verdict(silent(false), silent(false)), Verdict::Wait, "also after the timeout");
         assert!(matches!(verdict(healthy(), silent(true)), Verdict::Stop(why) if why.whole.ends_with("b is silent")));
+    }
+
+    #[test]
+    fn hold_ends_only_with_connected_nodes() {
+        let running = Rollout { healthy_clock_ms: Some(0), ..rollout(ring(&["a"], &[])) };
+        for (is_disconnected, expected) in [(true, Verdict::Wait), (false, Verdict::Pass)] {
+            let seen = Observation { is_disconnected, ..Observation::new(NodeHealth::Healthy) };
+            assert_eq!(assess(&running, None, &[(node("a"), seen)].into(), 100, false), expected);
+        }
     }
 
     #[test]

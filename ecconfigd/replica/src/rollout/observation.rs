@@ -62,6 +62,7 @@ pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result
         if view.supports_service_verdicts() && agent.known_version() >= Feature::ServiceVerdicts.version() {
             seen.reports_fetch = true;
             seen.has_fetched = agent.tried() == target.as_ref().map(|target| &target.repos);
+            seen.is_disconnected = !agent.is_connected();
             seen.probations = agent.probations().clone();
         }
         observed.nodes.insert(node.name.clone(), seen);

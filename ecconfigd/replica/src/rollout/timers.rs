@@ -8,8 +8,11 @@ use super::carried;
 use super::confirm::has_begun;
 use super::step::running;
 use super::trees::Heads;
-use crate::entry::{NodeName, RepoName, Rollout};
+use crate::entry::{NodeName, Phase, RepoName, Rollout};
 use crate::state::View;
+
+/// The hold that nodes get during a pause: a year.
+const PAUSED_HOLD_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
 /// The target of a node at a time of the cluster clock. The timers at 0 change only with the records.
 pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, clock_ms: u64) -> Option<Assignment> {
@@ -53,6 +56,9 @@ fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Heads, r
 /// Before the hold begins, all of it is left. A service that fails at once keeps it from ever beginning, and its node
 /// has to know that this counts.
 fn hold_left_ms(view: &View, rollout: &Rollout, clock_ms: u64) -> Option<u64> {
+    if matches!(rollout.phase, Phase::Paused { .. }) && view.supports_service_verdicts() {
+        return Some(PAUSED_HOLD_MS);
+    }
     if let Some(end_ms) = hold_end_ms(rollout) {
         return Some(end_ms.saturating_sub(clock_ms));
     }

@@ -61,7 +61,10 @@ impl World {
             }
             Promise::Stay => {
                 let (_, page) = self.share_the_canary()?;
+                self.pass(70_000);
+                self.deliver(1)?;
                 self.undo(bob, page)?;
+                self.deliver(1)?;
             }
             Promise::Pause => {
                 let (_, page) = self.share_the_canary()?;
