@@ -197,6 +197,12 @@ fn moved_released_agent_gets_a_harmless_remedy() {
     play_from_release(released::THIRD, "moved_released_agent_gets_a_harmless_remedy");
 }
 
+#[test]
+#[ignore = "release tier"]
+fn released_agents_take_a_stopped_rollout_back_whole() {
+    play_from_release(released::FOURTH, "released_agents_take_a_stopped_rollout_back_whole");
+}
+
 /// Earlier releases have no managed nodes.
 fn play_from_each_release(story: &str) {
     for release in [released::THIRD, released::FOURTH] {

@@ -160,7 +160,7 @@ impl EventLoop {
                     }
                     let target = self.target().filter(|_| !error.is_outage());
                     if let Some(target) = target.filter(|_| backoff.failures() > 1)
-                        && persistent_error.has_to_report(&why)
+                        && persistent_error.has_to_report(target.serial, &why)
                     {
                         driver.tell(|agent| agent.ledger.report_stuck(&target, &why, error.failure()));
                     }

@@ -39,9 +39,9 @@ pub struct Unverified {
 pub(crate) struct Reporting {
     pub(crate) is_manual: bool,
     config_error: Option<String>,
-    /// True while the newest report says what keeps the node from its target. The progress of further attempts would
-    /// hide that.
-    is_stuck: bool,
+    /// The serial of a target, while the newest report says what keeps the node from it. The progress of further attempts
+    /// at that target would hide that.
+    stuck_at: Option<u64>,
     /// The report that the driver has yet to send.
     outgoing: Option<AgentReport>,
 }
@@ -73,12 +73,12 @@ impl Ledger {
     pub fn report_stuck(&mut self, target: &Target, why: &str, failure: NodeFailure) {
         let report = self.report(target, ReportState::Refused, format!("{why}; the update is tried again"));
         self.reporting.outgoing = Some(AgentReport { failure: Some(failure), ..report });
-        self.reporting.is_stuck = true;
+        self.reporting.stuck_at = Some(target.serial);
     }
 
     /// Reports the last result again, after [`report_stuck`](Self::report_stuck).
     pub fn report_unstuck(&mut self) {
-        self.reporting.is_stuck = false;
+        self.reporting.stuck_at = None;
         self.publish();
     }
 
@@ -141,14 +141,9 @@ impl Ledger {
 
     /// Reports on an update that has not ended, unless that would hide an error. It is not recorded.
     pub(crate) fn announce(&mut self, target: &Target, state: ReportState, detail: String, steps: Vec<StepReport>) {
-        if !self.reporting.is_stuck {
+        if self.reporting.stuck_at != Some(target.serial) {
             self.reporting.outgoing = Some(AgentReport { steps, ..self.report(target, state, detail) });
         }
-    }
-
-    /// Whether the progress of an update would hide an error, and is not reported.
-    pub(crate) fn is_stuck(&self) -> bool {
-        self.reporting.is_stuck
     }
 
     /// Ends the pending update.
@@ -181,9 +176,27 @@ impl Ledger {
         let before = report.clone();
         change(report);
         let has_changed = *report != before;
-        if has_changed && !self.reporting.is_stuck {
+        if has_changed && self.reporting.stuck_at.is_none() {
             self.publish();
         }
         has_changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_api::FailureCause;
+
+    use super::*;
+    use crate::revisions::heads;
+
+    #[test]
+    fn stuck_node_reports_the_fetch_of_a_new_target() {
+        let mut ledger = Ledger::default();
+        ledger.report_stuck(&target_at(7, &heads(3)), "the disk is full", FailureCause::DiskFull.into());
+        for (serial, expected) in [(7, ReportState::Refused), (8, ReportState::Fetched)] {
+            ledger.announce(&target_at(serial, &heads(3)), ReportState::Fetched, String::new(), Vec::new());
+            assert_eq!(ledger.take_report().map(|report| report.state), Some(expected));
+        }
     }
 }

@@ -5,7 +5,7 @@
 pub(crate) struct PersistentError {
     /// The last reason in the log.
     logged: Option<String>,
-    /// The last reason that was reported to the servers.
+    /// The last reason that was reported to the servers, after the serial of its target.
     reported: Option<String>,
 }
 
@@ -15,8 +15,9 @@ impl PersistentError {
         is_other(&mut self.logged, why)
     }
 
-    pub(crate) fn has_to_report(&mut self, why: &str) -> bool {
-        is_other(&mut self.reported, why)
+    /// True if the servers have not heard this about the target with this serial.
+    pub(crate) fn has_to_report(&mut self, serial: u64, why: &str) -> bool {
+        is_other(&mut self.reported, &format!("{serial} {why}"))
     }
 
     /// An attempt has succeeded. Returns true if the servers have to learn it.

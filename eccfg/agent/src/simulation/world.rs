@@ -20,7 +20,9 @@ use repos::{Content, RepoPath, TreeChange};
 use tokio::runtime::Runtime;
 
 use self::server_faults::Backup;
-use super::model::{Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, remembers_lost, require, tree};
+use super::model::{
+    Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, remembers_lost, require, revisions, tree,
+};
 use super::node::{BAD, Connection, Node, SERVICES, client, services_toml};
 use super::restores::{Answers, Vault, check_restored};
 use super::rings::{Paused, check_evidence, check_stay, running};
@@ -713,7 +715,9 @@ impl World {
             });
             let is_changed = |rollout: Rollout| {
                 let from = REPOS.map(|name| rollout.from[&name.parse().unwrap()].revision);
-                plan(&self.leader, &node.name, from) != plan(&self.leader, &node.name, at(&record.applied))
+                // A node that has joined the last ring meanwhile is no witness.
+                rollout.ring_of(&node.name.parse().unwrap()) == 0
+                    && plan(&self.leader, &node.name, from) != plan(&self.leader, &node.name, at(&record.applied))
             };
             // A rollout that a restore repeats may have ended on this node already.
             let target = at(&timed.target.repos);
@@ -744,10 +748,15 @@ impl World {
         let node = &self.nodes[index];
         let _ = std::fs::remove_file(node.dir.join("dead"));
         node.set_health(ServiceHealth::Healthy);
+        // The node's last update may have brought a revert. The rollout does not change the service of that.
+        let [from, to] = revisions(&rollout);
+        let is_unchanged =
+            |name: String| inputs(&self.leader, &node.name, &name, from) == inputs(&self.leader, &node.name, &name, to);
+        let blames_another = node.report().and_then(|report| report.failure?.service).is_some_and(is_unchanged);
         self.tell(format!("the services of w{index} die; their probes notice it: {by_probes}"));
         self.report(index)?;
         self.lead()?;
-        let goes_on = !was_away && self.rollout().is_some_and(|now| now.target == rollout.target);
+        let goes_on = !was_away && !blames_another && self.rollout().is_some_and(|now| now.target == rollout.target);
         let promise = if by_probes { Promise::Canary } else { Promise::Hold };
         require(!goes_on, promise, || format!("the rollout goes on although w{index} has failed"))
     }

@@ -21,7 +21,7 @@ const NAMED: usize = 5;
 pub(super) fn report_fetch(cx: &mut Context<'_>) -> Vec<Step> {
     let serial = cx.run.transition.serial;
     let has_result = cx.ledger.record.report.as_ref().is_some_and(|report| report.serial == serial);
-    if !cx.run.transition.in_rings || has_result || cx.memory.acknowledged == Some(serial) || cx.ledger.is_stuck() {
+    if !cx.run.transition.in_rings || has_result || cx.memory.acknowledged == Some(serial) {
         return Vec::new();
     }
     cx.announce(ReportState::Fetched, String::new());
