@@ -98,6 +98,8 @@ stories! {
     #[ignore = "system tier"]
     pause_outlasts_its_rollout,
     #[ignore = "system tier"]
+    commands_name_a_reverted_commit_to_global,
+    #[ignore = "system tier"]
     pause_goes_on_watching_and_is_shown,
     #[ignore = "system tier"]
     ring_without_a_hold_awaits_health,

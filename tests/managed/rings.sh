@@ -65,6 +65,22 @@ pause_goes_on_watching_and_is_shown() {
   cat {a,b}/web/conf | xargs | has 'one one'
 }
 
+commands_name_a_reverted_commit_to_global() {
+  web_and_mail
+  canary 1h
+  put default/web/conf two --wait
+  put global/motd waits
+  number=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
+  eccfg wait --all-rings > said 2>&1 &
+  job=$!
+  eventually "has 'a  healthy' < said"
+  eccfg rollout abort "$number" --repo global
+  eventually "eccfg rollout | has 'of global was stopped and reverted'"
+  eccfg rollout promote
+  fails wait $job
+  has 'all commits of global' < said
+}
+
 ring_without_a_hold_awaits_health() {
   web_and_mail "health = ['sh', '-c', '! grep -q deadly $D/a/mail/conf']\nhealth_interval = '50ms'"
   canary 0s

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
 use cluster_api::{
-    NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState, Stop,
-    SubclusterRollout,
+    GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState,
+    Stop, SubclusterRollout,
 };
 use serde::Serialize;
 
@@ -131,14 +131,23 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
     }
     if !cx.ui.json() {
-        for Stop { revision, reason, author } in &stops {
-            cx.ui.line(format!("Revision {revision} of {repo} was stopped and reverted: {}", one_line(reason)))?;
-            if !author.is_empty() {
-                cx.ui.line(format!("  It is a commit of {}", one_line(author)))?;
-            }
+        show_stops(&repo, &stops, cx)?;
+        // The same rollouts bring the commits to `global`. An account may lack the right to read it.
+        if wants_stops && repo != GLOBAL {
+            show_stops(GLOBAL, &client.stops(GLOBAL).await.unwrap_or_default(), cx)?;
         }
     }
     Ok(0)
+}
+
+fn show_stops(repo: &str, stops: &[Stop], cx: &mut Context<'_>) -> Result<(), CommandError> {
+    for Stop { revision, reason, author } in stops {
+        cx.ui.line(format!("Revision {revision} of {repo} was stopped and reverted: {}", one_line(reason)))?;
+        if !author.is_empty() {
+            cx.ui.line(format!("  It is a commit of {}", one_line(author)))?;
+        }
+    }
+    Ok(())
 }
 
 async fn abort(

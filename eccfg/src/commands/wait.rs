@@ -5,7 +5,7 @@ mod underway;
 use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
 use cluster_api::{
-    ClientError, FailureCause, NodeHealth, RevisionSpec, Rollout, RolloutNode, RolloutStage, RolloutState,
+    ClientError, FailureCause, GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutNode, RolloutStage, RolloutState,
     SubclusterRollout,
 };
 use cluster_daemon::client::Incoming;
@@ -122,10 +122,17 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     let until = Until { judges_whole_nodes: revision.is_none(), ..Until::new(args.all_rings, args.timeout) };
     let (revision, underway) = match revision {
-        Some(revision) => (revision, Underway::default()),
+        Some(revision) => (revision, Vec::new()),
         None => {
             let newest = client.head(&repo).await?.revision;
-            (RevisionSpec::Number(newest), Underway::before(&client, &repo, newest).await?)
+            let mut underway = vec![Underway::before(&client, &repo, newest).await?];
+            // The same rollouts bring the commits to `global`. An account may lack the right to read it.
+            if repo != GLOBAL
+                && let Ok(head) = client.head(GLOBAL).await
+            {
+                underway.push(Underway::before(&client, GLOBAL, head.revision + 1).await?);
+            }
+            (RevisionSpec::Number(newest), underway)
         }
     };
     // An account may wait for a revision that it cannot read.
@@ -146,7 +153,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if cx.ui.json() {
         cx.ui.json_document(&rollout)?;
     }
-    underway.require_kept(&client, &repo).await?;
+    for commits in &underway {
+        commits.require_kept(&client).await?;
+    }
     let rollouts = [rollout];
     served.verify(&rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await?;
     conclude(&rollouts, args.all_rings, cx)?;
@@ -320,7 +329,7 @@ fn obstacle(stage: &SubclusterRollout) -> Option<String> {
     if is_in_last_ring(stage) {
         awaited.extend(stage.unconfirmed.iter().map(|revision| format!("the confirmation of r{revision}")));
     }
-    (!awaited.is_empty()).then(|| format!("it waits for {}", awaited.join(" and ")))
+    (!awaited.is_empty()).then(|| format!("it waits for {}", awaited.join(" and "))).or_else(|| stage.reason.clone())
 }
 
 /// Says what to do about `first`, the first node that is not healthy.

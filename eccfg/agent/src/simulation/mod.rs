@@ -119,6 +119,11 @@ fn return_past_later_updates_installs_the_recorded_revisions() {
 }
 
 #[test]
+fn lost_ring_borrows_no_node_that_cannot_testify() {
+    keep_promises(87..88);
+}
+
+#[test]
 #[ignore = "release tier"]
 fn promises_hold_for_many_seeds_0() {
     keep_promises(8..56);

@@ -11,8 +11,9 @@ use crate::client::ConfigClient;
 use crate::error::CommandError;
 use crate::fleet::one_line;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Underway {
+    repo: String,
     revisions: BTreeSet<u64>,
 }
 
@@ -34,11 +35,12 @@ impl Underway {
             }
             upto = before_page(&page);
         }
-        Ok(Self { revisions })
+        Ok(Self { repo: repo.to_owned(), revisions })
     }
 
     /// Fails if the nodes do not get one of them any more, and names each.
-    pub(super) async fn require_kept(&self, client: &ConfigClient, repo: &str) -> Result<(), CommandError> {
+    pub(super) async fn require_kept(&self, client: &ConfigClient) -> Result<(), CommandError> {
+        let repo = &self.repo;
         let Some(&oldest) = self.revisions.first() else { return Ok(()) };
         let mut upto = self.revisions.last().copied().unwrap_or(oldest);
         let mut lines = Vec::new();

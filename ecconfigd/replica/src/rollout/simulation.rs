@@ -723,6 +723,23 @@ fn confirmed_rollout_does_not_wait_for_frozen_subclusters() {
 }
 
 #[test]
+fn rollout_names_an_awaited_confirmation_of_global() {
+    let mut world = World::new();
+    world.commit(&["default"], vec![put("first", "good\n")]).unwrap();
+    // These two wait, and form the next rollout.
+    world.commit(&["default"], vec![put("second", "good\n")]).unwrap();
+    world.apply(vec![Op::Freeze { repo: name("east"), frozen: true }], Vec::new());
+    world.commit_until_confirmed("global", "one");
+    for _ in 0..5 {
+        let ops = promote(&world.state.view(), &name("default"), "joe").unwrap();
+        world.apply(ops, Vec::new());
+        world.lead();
+    }
+    let reason = world.stage("default", 3).reason.unwrap();
+    assert!(reason.starts_with("its end waits for the confirmation of r2 of global by "), "{reason}");
+}
+
+#[test]
 fn policy_counts_from_the_next_commit_on() {
     let mut world = World::new();
     let delivered = |world: &World| {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster_api::units::HumanDuration;
 use cluster_api::{RolloutRing, RolloutStage, SubclusterRollout};
 
-use super::confirm::confirm_within;
+use super::confirm::{self, confirm_within};
 use super::history::{counts_at, open_changes, why_reverted};
 use super::pauses::carried_pause;
 use super::step::is_blocked;
@@ -123,7 +123,9 @@ fn status(
     let is_everywhere = everywhere.is_some_and(|head: &Head| head.revision >= revision);
     let joined = its.and_then(|rollout| witnesses::describe(witnesses::of(view, subcluster, rollout)?));
     let (stage, reason) = match (its.map(|rollout| &rollout.phase), reverted) {
-        (Some(Phase::Running), _) => (RolloutStage::Running, joined),
+        (Some(Phase::Running), _) => {
+            (RolloutStage::Running, its.and_then(|rollout| awaited_elsewhere(view, rollout, repo)).or(joined))
+        }
         (Some(Phase::Paused { by }), _) => (RolloutStage::Paused, Some(format!("{by} has paused it"))),
         (Some(Phase::Stopped { why }), _) if is_blocked(view, subcluster) => {
             (RolloutStage::Stopped, Some(obstacle(view, subcluster).unwrap_or_else(|| why.clone())))
@@ -153,6 +155,12 @@ fn status(
         from: None,
         corrected_by: None,
     }
+}
+
+/// Names the commit to the other repository for whose confirmation a rollout waits.
+fn awaited_elsewhere(view: &View, rollout: &Rollout, repo: &RepoName) -> Option<String> {
+    let awaited = confirm::owed_by_last_ring(view, rollout).filter(|awaited| !awaited.revisions.contains_key(repo))?;
+    Some(format!("its end waits for the confirmation of {}", confirm::describe(awaited)))
 }
 
 fn hold_left(view: &View, rollout: &Rollout) -> Option<HumanDuration> {
@@ -188,7 +196,10 @@ fn waits_for(view: &View, subcluster: &RepoName, newest: Option<&Rollout>) -> Op
         return Some(format!("{repo} is in CONFLICT until `eccfg subcluster resolve {repo}`"));
     }
     if let Some(by) = carried_pause(view, subcluster) {
-        return Some(format!("{by} has paused the rollouts until `eccfg rollout resume --repo {subcluster}`"));
+        return Some(format!(
+            "{by} has paused the rollouts until `eccfg rollout resume --repo {subcluster}`; \
+             the revert of a paused commit takes effect without that"
+        ));
     }
     let running = newest.filter(|rollout| rollout.is_running())?;
     let bringing = running.target.repos.iter().filter(|(repo, head)| running.brings(repo, head.revision));

@@ -184,7 +184,10 @@ pub(super) fn complete(
 
     let members: Vec<&NodeName> =
         nodes.keys().filter(|node| rollout.ring_of(node) == at && follows(health(node))).collect();
-    if !members.is_empty() && members.into_iter().all(is_lost) {
+    // A node that is no witness must not let a change pass that later nodes are going to load.
+    let is_at_stake =
+        record.services.values().flatten().any(|node| rollout.ring_of(node) > at && follows(health(node)));
+    if !is_at_stake && !members.is_empty() && members.into_iter().all(is_lost) {
         let later = nodes.keys().filter(|node| rollout.ring_of(node) > at && !record.fixed.contains(*node));
         if let Some(node) = later.filter(|node| works(node)).min_by_key(|node| rank(rollout, node)) {
             record.joined.push(borrow(rollout, at, node, ""));
