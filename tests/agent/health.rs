@@ -190,8 +190,10 @@ fn missing_program_of_a_check_is_named() {
     service.node.reload_config();
     service.commit(&[("default/app/a.conf", "one\n")]);
     wait_for_cause(&service.node, FailureCause::MissingProgram);
-    let shown = said(service.eccfg().args(["status", "--node", "n1"]));
-    assert!(shown.contains("is not installed") && !shown.contains("namespace"), "{shown}");
+    // The agent also notices the new `agent.toml` by itself, and then tries again.
+    let status = || said(service.eccfg().args(["status", "--node", "n1"]));
+    let shown = eventually("the cause", || Some(status()).filter(|shown| shown.contains("is not installed")));
+    assert!(!shown.contains("namespace"), "{shown}");
 }
 
 #[test]

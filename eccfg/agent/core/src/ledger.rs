@@ -78,7 +78,6 @@ impl Ledger {
 
     /// Reports the last result again, after [`report_stuck`](Self::report_stuck).
     pub fn report_unstuck(&mut self) {
-        self.reporting.stuck_at = None;
         self.publish();
     }
 
@@ -136,12 +135,13 @@ impl Ledger {
 
     /// Has the recorded report sent.
     pub(crate) fn publish(&mut self) {
+        self.reporting.stuck_at = None;
         self.reporting.outgoing.clone_from(&self.record.report);
     }
 
     /// Reports on an update that has not ended, unless that would hide an error. It is not recorded.
     pub(crate) fn announce(&mut self, target: &Target, state: ReportState, detail: String, steps: Vec<StepReport>) {
-        if self.reporting.stuck_at != Some(target.serial) {
+        if self.reporting.stuck_at.is_none_or(|stuck_at| stuck_at < target.serial) {
             self.reporting.outgoing = Some(AgentReport { steps, ..self.report(target, state, detail) });
         }
     }
@@ -198,5 +198,10 @@ mod tests {
             ledger.announce(&target_at(serial, &heads(3)), ReportState::Fetched, String::new(), Vec::new());
             assert_eq!(ledger.take_report().map(|report| report.state), Some(expected));
         }
+
+        // The result of an earlier update replaces the report about the error.
+        ledger.publish();
+        ledger.announce(&target_at(7, &heads(3)), ReportState::Fetched, String::new(), Vec::new());
+        assert_eq!(ledger.take_report().map(|report| report.state), Some(ReportState::Fetched));
     }
 }

@@ -137,12 +137,14 @@ impl Watcher {
                 started.push(name.clone());
             }
         });
-        started.iter().for_each(|name| self.probe_now(name));
+        for name in started {
+            self.environment.turns.of(&name).reloaded.notify_one();
+        }
     }
 
-    /// Ends the pause before a service's next probe.
+    /// Ends the pause before a service's next probe, unless its last one has contradicted its state.
     pub(crate) fn probe_now(&self, service: &str) {
-        self.environment.turns.of(service).reloaded.notify_one();
+        self.environment.turns.of(service).watched.notify_one();
     }
 }
 
@@ -204,7 +206,14 @@ impl Probe {
             let is_on_probation = reporter.states().probations.get(&service).is_some_and(Probation::is_undecided);
             let interval = self.watch.interval.get();
             let pause = if streak.count > 0 || is_on_probation { interval.min(RECHECK) } else { interval };
-            drop(tokio::time::timeout(with_jitter(pause), turn.reloaded.notified()).await);
+            // A service that has begun to fail may be warming up, so a hold does not hasten its next probe.
+            let is_due = async {
+                tokio::select! {
+                    () = turn.reloaded.notified() => {}
+                    () = turn.watched.notified(), if streak.count == 0 => {}
+                }
+            };
+            drop(tokio::time::timeout(with_jitter(pause), is_due).await);
         }
     }
 

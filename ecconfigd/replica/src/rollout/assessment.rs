@@ -11,6 +11,8 @@ use crate::entry::{NodeName, Phase, RingRecord, Rollout, WitnessRecord};
 
 /// Failed nodes that a reason names.
 const NAMED: usize = 5;
+/// How long the end of a hold waits for a node without a connection. By then it is silent, unless its agent polls.
+const AWAITED_MS: u64 = 35_000;
 
 /// How a node with an agent is doing with its target.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,7 +119,8 @@ impl Observation {
 
     /// Whether the node has failed for what a rollout brings. `was_failing`: it had failed when its ring began.
     fn has_failed_by(&self, rollout: &Rollout, was_failing: bool) -> bool {
-        let Some(held) = &self.held else { return !was_failing };
+        let is_broken = |name: &String| self.probations.get(name).is_some_and(|probation| probation.failure.is_some());
+        let Some(held) = &self.held else { return !was_failing || self.failed.iter().any(is_broken) };
         let ran_all_before = |service: &HeldService| {
             let runs = |repo: &str| service.runs.get(repo).map_or(0, |head| head.revision);
             rollout.from.iter().all(|(repo, head)| runs(repo.as_str()) >= head.revision)
@@ -259,7 +262,9 @@ pub(super) fn assess(
         _ if ring.hold_ms == 0 => Verdict::Pass,
         None => Verdict::Hold,
         Some(since) if clock_ms.saturating_sub(since) < ring.hold_ms => Verdict::Wait,
-        Some(_) if nodes.iter().any(has_gone) => Verdict::Wait,
+        Some(since) if clock_ms.saturating_sub(since) < ring.hold_ms + AWAITED_MS && nodes.iter().any(has_gone) => {
+            Verdict::Wait
+        }
         Some(_) => Verdict::Pass,
     }
 }
@@ -529,15 +534,17 @@ mod tests {
     #[test]
     fn hold_ends_only_with_connected_nodes() {
         let running = Rollout { healthy_clock_ms: Some(0), ..rollout(ring(&["a"], &[])) };
-        for (is_disconnected, expected) in [(true, Verdict::Wait), (false, Verdict::Pass)] {
+        let cases = [(true, 100, Verdict::Wait), (false, 100, Verdict::Pass), (true, 100 + AWAITED_MS, Verdict::Pass)];
+        for (is_disconnected, clock_ms, expected) in cases {
             let seen = Observation { is_disconnected, ..Observation::new(NodeHealth::Healthy) };
-            assert_eq!(assess(&running, None, &[(node("a"), seen)].into(), 100, false), expected);
+            assert_eq!(assess(&running, None, &[(node("a"), seen)].into(), clock_ms, false), expected);
         }
     }
 
     #[test]
     fn ring_waits_for_probes_and_blames_their_service() {
-        let mut running = rollout(ring(&["a"], &[]));
+        // The failure of another service does not excuse this one.
+        let mut running = rollout(RingRecord { failing: vec![node("a")], ..ring(&["a"], &[]) });
         running.target.repos.insert(RepoName::global(), Head { revision: 5, commit: repos::Oid::NULL });
         let to = BTreeMap::from([("global".to_owned(), cluster_api::Head { revision: 5, commit: String::new() })]);
         let verdict = |failure: Option<&str>, changed: &str, clock_ms| {

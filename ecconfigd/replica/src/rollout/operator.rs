@@ -70,7 +70,15 @@ pub(crate) fn kept_by_resume(state: &State, view: &View, repo: &RepoName) -> Res
 /// Goes on after a pause, or without a revert that conflicts.
 pub(crate) fn resume(view: &View, repo: &RepoName) -> Vec<Op> {
     let is_stuck = |revert: &RevertRecord| is_stuck(view, revert, repo);
-    let mut ops = change_phase(view, repo, |rollout| rollout.phase = Phase::Running);
+    let mut ops = Vec::new();
+    for (name, record, rollout) in running_of(view, repo) {
+        let mut resumed = Rollout { phase: Phase::Running, ..rollout.clone() };
+        // The ring's time has run out while its nodes were silent.
+        if !carried::of(view, name).fallen_silent.is_empty() {
+            resumed.ring_clock_ms = view.clock_now_ms();
+        }
+        ops.push(set(name, record, resumed, None));
+    }
     for (name, record) in view.rollouts.iter() {
         if record.newest.as_ref().is_some_and(|rollout| concerns(repo, name, rollout)) {
             let mut resumed = carried::of(view, name);
