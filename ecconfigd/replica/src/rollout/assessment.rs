@@ -301,7 +301,8 @@ impl Count {
     fn add(&mut self, name: &NodeName, node: &Observation, rollout: &Rollout, is_late: bool) {
         let ring = &rollout.rings[rollout.ring_of(name)];
         let was_failing = ring.failing.binary_search(name).is_ok();
-        let was_absent = was_failing || ring.absent.binary_search(name).is_ok();
+        // A node with a service on probation has the change, whatever it was before.
+        let was_absent = (was_failing || ring.absent.binary_search(name).is_ok()) && node.failed.is_empty();
         let reason = node.reason.as_deref().unwrap_or("it gave no reason");
         match node.health {
             NodeHealth::Manual => {}
