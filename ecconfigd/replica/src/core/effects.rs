@@ -101,10 +101,20 @@ impl Effects<'_> {
         let runs = failure.service.as_ref().map_or(agent.runs(), |service| agent.runs_of(service));
         let tried = agent.tried().and_then(|tried| rollout::heads_of(node, tried));
         let Some((from, to)) = rollout::heads_of(node, runs).zip(tried) else { return Ok(None) };
+        self.blame_between(node, failure.service.as_deref(), &from, &to)
+    }
+
+    fn blame_between(
+        self,
+        node: &NodeRecord,
+        service: Option<&str>,
+        from: &Heads,
+        to: &Heads,
+    ) -> Result<Option<BlamedRevision>> {
         let view = self.core.view();
         let newest = view.target_heads(&node.subcluster);
-        let key = (node.name.clone(), failure.service.clone(), [compact(&from), compact(&to), compact(&newest)]);
-        let find = || self.first_revertible(node, failure.service.as_deref(), &from, &to);
+        let key = (node.name.clone(), service.map(str::to_owned), [compact(from), compact(to), compact(&newest)]);
+        let find = || self.first_revertible(node, service, from, to);
         self.core.inner.effects.blamed.get(&view, key, find)
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster_api::BlamedRevision;
 use cluster_api::report::Probation;
 
-use super::{Effects, compact};
+use super::Effects;
 use crate::applied::Agent;
 use crate::entry::NodeRecord;
 use crate::rollout;
@@ -29,11 +29,7 @@ impl Effects<'_> {
     fn blamed_for_probation(self, node: &NodeRecord, service: &str, probation: &Probation) -> Option<BlamedRevision> {
         let from = rollout::heads_of(node, &probation.from)?;
         let to = rollout::heads_of(node, &probation.to)?;
-        let view = self.core.view();
-        let newest = view.target_heads(&node.subcluster);
-        let key = (node.name.clone(), Some(service.to_owned()), [compact(&from), compact(&to), compact(&newest)]);
-        let find = || self.first_revertible(node, Some(service), &from, &to);
         // A report may name revisions that a restore has lost. The failure is true all the same.
-        self.core.inner.effects.blamed.get(&view, key, find).unwrap_or_default()
+        self.blame_between(node, Some(service), &from, &to).unwrap_or_default()
     }
 }
