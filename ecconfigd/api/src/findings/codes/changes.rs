@@ -34,7 +34,7 @@ kinds! {
         "If the change has cut them off, run `eccfg rollout abort --repo {REPO}`. If they are silent for another \
          reason, run `eccfg rollout resume --repo {REPO}`.");
     CHANGE_TAKEN_ALONG = warn("change-taken-along", topic::ROLLOUT,
-        "The cluster had to revert a commit together with a failed one",
+        "A commit is reverted only because a failed one cannot be reverted without it",
         "`eccfg show {REV} --repo {REPO}` prints its changes. Make them again in a working copy, and run `eccfg \
          commit`. If you no longer need them, run `eccfg silence change-taken-along --subject {SUBJECT} --for 366d \
          --reason obsolete`.");
