@@ -2,6 +2,16 @@
 
 as() { ssh -i ~/key -o BatchMode=yes -o StrictHostKeyChecking=no "$1@127.0.0.1" "${@:2}"; }
 person() { printf '[%s]\nkeys = ["%s"]\nsudo = %s\n' "$1" "$(cat ~/key.pub)" "$2"; }
+# warns TEXT…: the node accepts the edits, with these warnings.
+warns() { accept; for text; do grep -q -- "warning: .*$text" ~/printed; done; }
+finds() { eccfg recipe-step logins prove > ~/printed; grep -q -- "$1" ~/printed; }
+finds_nothing() { finds '^\[\]$'; }
+sshd_has() {
+  printf '%s\n' "$@" > /etc/ssh/sshd_config.d/machine.conf
+  systemctl reset-failed ssh; systemctl restart ssh
+}
+# Newer releases block an address after a few failed logins.
+if prints persourcepenalties sshd -T; then echo 'PerSourcePenalties no' > /etc/ssh/sshd_config.d/penalties.conf; fi
 
 person bob false > logins/more.toml; accept
 as alice sudo --non-interactive true
@@ -32,3 +42,64 @@ health
 person daemon true > logins/more.toml; refuse 'account of the system'
 person alice false > logins/people.toml; refuse 'no person with a key and sudo'
 as alice sudo --non-interactive true
+finds_nothing
+
+# An account without a password does not age. One with a password does.
+sed -i 's/^PASS_MAX_DAYS.*/PASS_MAX_DAYS 90/' /etc/login.defs
+person carol false > logins/more.toml; accept
+chage --lastday 100 carol; as carol true
+chage --maxdays 90 carol; not as carol true; finds 'chage --maxdays -1 carol'
+echo alice:secret | chpasswd; chage --lastday 100 --maxdays 90 alice
+echo '# again' >> logins/more.toml; warns 'password of alice has expired'
+as carol true; not as alice true
+chage --maxdays -1 alice
+
+# The recipe judges the options of a key as sshd does.
+sshd_has; echo 'ssh 22/tcp' >> /etc/services
+cp /etc/logins/more.toml ~/more.toml
+for options in No-Pty,,restrict, no-restrict 'form="127.0.0.1"' from=127.0.0.1 'from="*",from="*"' 'principals="a"' \
+  'from="127.0.0.'{0/8,1/8,1/33,1\,}'"' 'environment="A'{-,_}'B=c d"' 'permitopen="'{h,h:0,h:ssh,h:shh,::1:80,'[::1]:*'}'"' \
+  'permitlisten="80"' 'tunnel="'{any,x}'"' 'expiry-time="'{2099-01-01,20991301,20200101,209901011200Z}'"' \
+  'command="echo \"a, b\""' pty; do
+  echo "$options $(cat ~/key.pub)" > /home/carol/.ssh/authorized_keys
+  echo "carol.keys = ['$options $(cat ~/key.pub)']" > /etc/logins/more.toml
+  if as carol true; then finds_nothing; else finds 'keys of carol'; fi
+done
+cp ~/more.toml /etc/logins/more.toml
+echo "carol.keys = ['form=\"*\" $(cat ~/key.pub)']" > logins/more.toml; refuse 'refuses the option .form. in a key of carol'
+
+# Settings that shut a person out, and similar ones that do not.
+for line in 'AllowUsers alice' 'AllowGroups alice' 'DenyUsers c*' 'DenyGroups carol' 'PubkeyAuthentication no' \
+  'AuthenticationMethods password' 'RevokedKeys /missing' 'AuthorizedKeysFile /etc/ssh/%u' \
+  'PubkeyAcceptedAlgorithms rsa-sha2-512' $'Match Group carol\nPubkeyAuthentication no'; do
+  sshd_has "$line"; not as carol true; finds 'machine.conf:[12] .* carol'
+done
+cp ~/key.pub /etc/ssh/all_keys
+for line in 'AllowUsers alice car?l@127.0.0.0/8' 'DenyUsers carol@192.0.2.1' 'AllowGroups alice carol' \
+  'AuthorizedKeysFile '{/etc/ssh/all_keys,/home/%u/.ssh/authorized_keys} \
+  $'AllowUsers alice\nMatch Address 127.0.0.1\nAllowUsers carol'; do
+  sshd_has "$line"; as carol true; finds_nothing
+done
+sshd_has 'UsePAM no'; usermod --lock carol; not as carol true; finds 'carol is locked'; usermod --password '*' carol
+sshd_has 'RequiredRSASize 2048'; ssh-keygen -q -t rsa -b 1024 -N '' -f ~/short
+echo "carol.keys = ['$(cat ~/short.pub)']" > logins/more.toml; refuse 'RequiredRSASize in .* key of carol'
+
+# Only a person whom the update adds is refused, and not at the cost of a departure.
+sshd_has 'AllowGroups alice'
+person dave false >> logins/more.toml; refuse 'AllowGroups in .*machine.conf:1 shuts dave out'
+echo '# again' >> logins/more.toml; warns 'shuts carol out'
+person dave false > logins/more.toml; warns 'shuts dave out'
+sshd_has; not as carol true; finds_nothing
+
+# The machine's rules for sudo.
+echo 'alice ALL=(ALL) ALL' > /etc/sudoers.d/early; echo 'ALL ALL=/bin/ls' > /etc/sudoers.d/late
+as alice sudo --non-interactive true; finds_nothing
+mv /etc/sudoers.d/{early,late}
+not as alice sudo --non-interactive true; finds 'asks alice for a password: /etc/sudoers.d/late has'
+groupadd --users dave ops
+printf '%s ALL=(ALL) NOPASSWD:ALL\n' %ops FORMER > /etc/sudoers.d/late; echo 'User_Alias FORMER = carol' >> /etc/sudoers
+echo '# again' >> logins/more.toml; warns 'dave keeps sudo.*sudoers.d/late has .%ops' 'carol keeps sudo.*sudoers.d/late'
+as dave sudo --non-interactive true
+eventually prints 'dave keeps sudo' eccfg doctor
+sed -i /^@includedir/d /etc/sudoers
+not as alice sudo --non-interactive true; finds '/etc/sudoers does not include'

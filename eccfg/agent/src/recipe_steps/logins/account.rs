@@ -1,13 +1,16 @@
 //! What lets one person in: the keys in the home, the expiry of the account, and the groups that give sudo.
 
+use std::ffi::CString;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
-use nix::unistd::{Group, User};
+use nix::unistd::{Group, User, getgrouplist};
 use serde::{Deserialize, Serialize};
 
 use crate::recipe_steps::error::{Result, fail};
+use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::program::{attempt, run, run_with_input};
 
 /// The ids that Debian and Fedora give to people.
@@ -15,6 +18,8 @@ const PERSONAL_IDS: RangeInclusive<u32> = 1000..=60_000;
 const ADMIN_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
 /// The day of an expiry that has passed. It refuses every kind of login, which a locked password does not.
 const EXPIRED: &str = "1";
+/// `chage` shows a maximum age from this on as "never".
+const ENDLESS_DAYS: u64 = 10_000;
 /// sshd reads both files. Their owner can make them endless.
 const READ_KEYS: &str = r#"cat "$0/.ssh/authorized_keys" "$0/.ssh/authorized_keys2" | head -c 16M"#;
 const WRITE_KEYS: &str = r#"umask 077; mkdir -p "$0/.ssh"; cd "$0/.ssh"; cat >.new; sync .new; mv .new authorized_keys
@@ -38,7 +43,37 @@ impl Access {
 pub(super) struct Shadow {
     /// As in [`Access`].
     expiry: String,
-    must_change_password: bool,
+    /// A locked one counts.
+    has_password: bool,
+    pub(super) is_locked: bool,
+    /// When the password was changed, in days since 1970. Zero demands a change.
+    changed_day: Option<u64>,
+    max_age_days: Option<u64>,
+}
+
+impl Shadow {
+    fn parse(entry: &str) -> Self {
+        let mut fields: Vec<&str> = entry.split(':').collect();
+        fields.resize(9, "");
+        Self {
+            expiry: fields[7].to_owned(),
+            has_password: !fields[1].trim_matches(['!', '*']).is_empty(),
+            is_locked: fields[1].starts_with('!'),
+            changed_day: fields[2].parse().ok(),
+            max_age_days: fields[4].parse().ok().filter(|days| *days < ENDLESS_DAYS),
+        }
+    }
+
+    pub(super) fn ages_without_password(&self) -> bool {
+        !self.has_password && self.max_age_days.is_some()
+    }
+
+    pub(super) fn is_password_expired(&self) -> bool {
+        let today = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / (24 * 3600);
+        self.changed_day
+            .zip(self.max_age_days)
+            .is_some_and(|(changed, max_age)| today.saturating_sub(changed) > max_age)
+    }
 }
 
 pub(super) struct Account(User);
@@ -56,19 +91,49 @@ impl Account {
     }
 
     pub(super) fn create(name: &str) -> Result<Self> {
-        // An existing group of this name has rights that are not this person's.
-        let group = if matches!(Group::from_name(name), Ok(None)) { "--user-group" } else { "--no-user-group" };
+        let group = if gets_own_group(name) { "--user-group" } else { "--no-user-group" };
         // No password matches `*`. With the default `!`, an sshd without PAM refuses keys too.
         run(&["useradd", "--create-home", "--shell", "/bin/bash", "--password", "*", group, "--", name])?;
         Self::find(name)?.map_or_else(|| fail(format!("useradd has not created {name}")), Ok)
     }
 
     pub(super) fn shadow(&self) -> Result<Shadow> {
-        let entry = run(&["getent", "shadow", &self.0.name])?.stdout;
-        Ok(Shadow {
-            expiry: entry.split(':').nth(7).unwrap_or_default().to_owned(),
-            must_change_password: entry.split(':').nth(2) == Some("0"),
-        })
+        Ok(Shadow::parse(&run(&["getent", "shadow", &self.0.name])?.stdout))
+    }
+
+    /// A password that the person has set goes on ageing.
+    pub(super) fn stop_ageing(&self) -> Result {
+        if self.shadow()?.ages_without_password() {
+            run(&["chage", "--maxdays", "-1", "--", &self.0.name])?;
+        }
+        Ok(())
+    }
+
+    /// Empty if they are unknown.
+    pub(super) fn groups(&self) -> Vec<String> {
+        let name = CString::new(self.0.name.as_str()).unwrap_or_default();
+        let ids = getgrouplist(&name, self.0.gid).unwrap_or_default();
+        ids.into_iter().filter_map(|id| Group::from_gid(id).ok().flatten()).map(|group| group.name).collect()
+    }
+
+    /// The groups that [`Self::create`] would give. Empty if the defaults of `useradd` decide.
+    pub(super) fn first_groups(name: &str) -> Vec<String> {
+        let has_defaults = files::text("/etc/default/useradd").lines().any(|line| line.starts_with("GROUPS="));
+        if gets_own_group(name) && !has_defaults { vec![name.to_owned()] } else { Vec::new() }
+    }
+
+    /// Returns the path that a pattern of sshd's `AuthorizedKeysFile` stands for.
+    pub(super) fn expand(&self, pattern: &str) -> PathBuf {
+        let path = pattern.replace("%u", &self.0.name).replace("%U", &self.0.uid.to_string());
+        self.0.dir.join(path.replace("%h", &self.0.dir.to_string_lossy()))
+    }
+
+    /// Reads the files that match a pattern, with the person's rights. Empty if that fails.
+    pub(super) fn read(&self, pattern: &Path) -> String {
+        let mut argv = self.as_owner("cat $1 | head -c 16M").to_vec();
+        argv.push(pattern.display().to_string());
+        let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
+        attempt(&argv).map(|output| output.stdout).unwrap_or_default()
     }
 
     pub(super) fn access(&self, shadow: &Shadow) -> Result<Access> {
@@ -87,7 +152,7 @@ impl Account {
         let is_open = |path: &Path| path.metadata().is_ok_and(|found| found.mode() & 0o002 != 0);
         if self.0.shell.ends_with("nologin") || self.0.shell.ends_with("false") {
             Some("has no shell")
-        } else if shadow.must_change_password {
+        } else if shadow.changed_day == Some(0) {
             Some("has to change the password first")
         } else if is_open(&self.0.dir) || is_open(&self.0.dir.join(".ssh")) {
             Some("has a home that everybody may write")
@@ -123,4 +188,9 @@ impl Account {
         let home = self.0.dir.to_string_lossy();
         ["timeout", "5", "setpriv", &uid, &gid, "--clear-groups", "sh", "-ec", script, &home].map(str::to_owned)
     }
+}
+
+/// An existing group of this name has rights that are not this person's.
+fn gets_own_group(name: &str) -> bool {
+    matches!(Group::from_name(name), Ok(None))
 }

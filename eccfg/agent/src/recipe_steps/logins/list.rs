@@ -23,6 +23,10 @@ pub(super) struct Person {
 }
 
 impl Person {
+    pub(super) fn is_admin(&self) -> bool {
+        self.sudo && !self.keys.is_empty()
+    }
+
     pub(super) fn authorized_keys(&self) -> String {
         self.keys.iter().map(|key| format!("{}\n", key.trim())).collect()
     }

@@ -4,7 +4,11 @@
 //! One that leaves the list is locked, unless that undoes the commit which has listed it: then it is as it was before.
 
 mod account;
+mod admission;
+mod key;
 mod list;
+mod proof;
+mod sudo;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use self::account::{Access, Account};
 use self::list::{People, Person};
+pub(super) use self::proof::{prove, shut_out_by};
 use super::error::{Error, Result, fail, fail_on};
 use super::machine::program::run_with_input;
 use super::step::{Kind, Step};
@@ -45,10 +50,10 @@ pub(super) fn check() -> Result {
             }
         }
     }
-    if !people.values().any(|person| person.sudo && !person.keys.is_empty()) {
+    if !people.values().any(Person::is_admin) {
         return fail("the lists leave no person with a key and sudo");
     }
-    Ok(())
+    fail_on(proof::new_refusals(&people))
 }
 
 pub(super) fn reload(step: &Step) -> Result {
@@ -111,7 +116,10 @@ fn admit(name: &str, person: &Person, record: &mut Record, step: &Step) -> Resul
     }
     record.entry(name.to_owned()).and_modify(|given| given.has_left = false);
     store(record)?;
-    account.map_or_else(|| Account::create(name), Ok)?.set_access(&access_of(person, &record[name]))
+    let account = account.map_or_else(|| Account::create(name), Ok)?;
+    // A failure must not roll a departure back. The proof names the account.
+    let _ = account.stop_ageing();
+    account.set_access(&access_of(person, &record[name]))
 }
 
 fn dismiss(name: &str, record: &mut Record, step: &Step) -> Result {
@@ -136,9 +144,13 @@ fn access_of(person: &Person, given: &Given) -> Access {
 }
 
 /// The accounts have no passwords, so sudo asks for none.
+fn sudo_rule(name: &str) -> String {
+    format!("{name} ALL=(ALL:ALL) NOPASSWD: ALL")
+}
+
 fn write_sudoers(people: &People) -> Result {
     let admins = people.iter().filter(|(_, person)| person.sudo);
-    let text: String = admins.map(|(name, _)| format!("{name} ALL=(ALL:ALL) NOPASSWD: ALL\n")).collect();
+    let text: String = admins.map(|(name, _)| sudo_rule(name) + "\n").collect();
     if text.is_empty() {
         // A machine without sudo lacks the directory.
         return if Path::new(SUDOERS).exists() { Ok(files::remove(Path::new(SUDOERS))?) } else { Ok(()) };

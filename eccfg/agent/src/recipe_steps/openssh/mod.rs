@@ -1,9 +1,16 @@
 //! OpenSSH's server. Sessions outlive both a reload and a restart.
 
-use std::net::SocketAddr;
+mod config;
+mod overrides;
+mod proof;
+mod sshd;
 
+use std::net::SocketAddr;
+use std::path::Path;
+
+pub(super) use self::proof::prove;
+pub(super) use self::sshd::{Settings, Sshd};
 use super::error::{Result, fail};
-use super::machine::processes;
 use super::machine::program::{run, systemctl};
 use super::probe::{Daemon, exchange};
 use super::step::{Kind, Step};
@@ -28,13 +35,7 @@ pub(super) fn reload(step: &Step) -> Result {
 }
 
 pub(super) fn probe(step: &Step) -> Result {
-    // The processes of sessions listen too, on the ports that their users forward.
-    let mut listeners = processes::named(&["sshd"]);
-    listeners.retain(|process| {
-        let title = process.arguments().join(" ");
-        title.contains("[listener]") || title.starts_with("/usr/sbin/sshd")
-    });
-    let daemon = Daemon::of("sshd", listeners)?;
+    let daemon = Daemon::of("sshd", sshd::listeners())?;
     daemon.must_listen()?;
     daemon.when_due(step, || {
         let configured = configured_addresses();
@@ -48,10 +49,17 @@ pub(super) fn probe(step: &Step) -> Result {
     })
 }
 
+/// For remedies. A reload would end a listener that has its socket from systemd.
+pub(super) fn restart_command() -> &'static str {
+    if Path::new("/etc/debian_version").exists() { "`systemctl restart ssh`" } else { "`systemctl restart sshd`" }
+}
+
 /// sshd ignores `Port` and `ListenAddress` if it gets a socket from systemd.
 fn must_listen_only_on(daemon: &Daemon, configured: &[SocketAddr]) -> Result {
     let listeners: Vec<SocketAddr> = daemon.listeners.iter().map(|listener| listener.address).collect();
-    let Some(stray) = stray_listener(&listeners, configured) else { return Ok(()) };
+    let Some(stray) = stray_listener(&listeners, configured) else {
+        return Ok(());
+    };
     match ["ssh.socket", "sshd.socket"].into_iter().find(|socket| run(&["systemctl", "is-active", socket]).is_ok()) {
         Some(socket) => fail(format!(
             "sshd listens on {stray} against its files, because {socket} decides that; change ListenStream there first"

@@ -1,0 +1,211 @@
+//! Whether sshd lets a listed person in, by its effective configuration for that account.
+//!
+//! A setting that depends on the client's address counts as admitting the person.
+
+use std::path::Path;
+
+use super::account::Account;
+use super::key::Key;
+use super::list::Person;
+use crate::recipe_steps::error::Result;
+use crate::recipe_steps::machine::program::{run, run_with_input};
+use crate::recipe_steps::openssh::{Settings, Sshd, restart_command};
+
+/// No program of OpenSSH reads a shorter key.
+const MIN_RSA_BITS: u32 = 1024;
+
+/// A setting that keeps a person or a key out.
+pub(super) struct Barrier {
+    pub(super) keyword: &'static str,
+    pub(super) message: String,
+    pub(super) remedy: String,
+}
+
+pub(super) struct Admission<'a> {
+    sshd: &'a Sshd,
+    name: &'a str,
+    settings: Settings,
+    /// `None` until the reload has created it.
+    account: Option<Account>,
+}
+
+impl<'a> Admission<'a> {
+    pub(super) fn of(sshd: &'a Sshd, name: &'a str) -> Result<Self> {
+        Ok(Self { sshd, name, settings: sshd.settings_for(name)?, account: Account::find(name)? })
+    }
+
+    /// Returns what refuses the account, or all of its keys. The person has no influence on that.
+    pub(super) fn refusal(&self, person: &Person) -> Option<Barrier> {
+        if person.keys.is_empty() {
+            return None;
+        }
+        if let Some(barrier) = self.refused_account() {
+            return Some(barrier);
+        }
+        let all: Option<Vec<Barrier>> = person.keys.iter().map(|key| self.refused_key(key)).collect();
+        all?.pop()
+    }
+
+    pub(super) fn refused_key(&self, line: &str) -> Option<Barrier> {
+        let key = Key::parse(line);
+        if key.is_authority() {
+            return None;
+        }
+        let rules =
+            [("PubkeyAcceptedAlgorithms", !self.accepts_kind(key.kind)), ("RequiredRSASize", self.is_short(line))];
+        let effect = format!("refuses the {} key of {}", key.kind, self.name);
+        Some(self.barrier(self.first_broken(&rules)?, &effect, "list another key"))
+    }
+
+    /// Returns a barrier if sshd reads keys from other files, and those lack a listed key.
+    pub(super) fn unread_keys(&self, person: &Person) -> Option<Barrier> {
+        let account = self.account.as_ref()?;
+        let patterns = self.settings.value("AuthorizedKeysFile");
+        let paths: Vec<_> = patterns.split(' ').map(|pattern| account.expand(pattern)).collect();
+        if paths.contains(&account.expand(".ssh/authorized_keys")) || self.is_set("AuthorizedKeysCommand") {
+            return None;
+        }
+        let present: String = paths.iter().map(|path| account.read(path)).collect();
+        let lacks_key = person.keys.iter().any(|key| !present.contains(Key::parse(key).base64));
+        let keyword = self.first_broken(&[("AuthorizedKeysFile", lacks_key)])?;
+        let effect = format!("keeps sshd from reading the listed keys of {}", self.name);
+        let remedy = format!("add .ssh/authorized_keys to {keyword}, and run {}", restart_command());
+        Some(Barrier { remedy, ..self.barrier(keyword, &effect, "") })
+    }
+
+    fn refused_account(&self) -> Option<Barrier> {
+        let name = self.name;
+        let groups = match &self.account {
+            Some(account) => account.groups(),
+            None => Account::first_groups(name),
+        };
+        let has_group = |pattern: &str| groups.iter().any(|group| is_match(pattern, group));
+        let methods = self.settings.value("AuthenticationMethods");
+        let keyword = self.first_broken(&[
+            ("DenyUsers", self.lists("DenyUsers", |pattern| matches_from_everywhere(pattern, name))),
+            ("AllowUsers", self.omits("AllowUsers", |pattern| matches_from_somewhere(pattern, name))),
+            ("DenyGroups", self.lists("DenyGroups", has_group)),
+            ("AllowGroups", !groups.is_empty() && self.omits("AllowGroups", has_group)),
+            ("RefuseConnection", self.settings.value("RefuseConnection") == "yes"),
+            ("PubkeyAuthentication", self.settings.value("PubkeyAuthentication") == "no"),
+            ("AuthenticationMethods", methods != "any" && !methods.contains("publickey")),
+            // Without that file, sshd takes every key for revoked.
+            ("RevokedKeys", self.is_set("RevokedKeys") && !Path::new(&self.settings.value("RevokedKeys")).exists()),
+        ])?;
+        let alternative = match (keyword, &self.account) {
+            ("AllowGroups", Some(_)) => {
+                format!("run `usermod -a -G GROUP {name}` with an allowed group")
+            }
+            ("AllowGroups", None) => {
+                format!("run `useradd -m -s /bin/bash -G GROUP {name}` with an allowed group")
+            }
+            ("RevokedKeys", _) => "create the file that it names".to_owned(),
+            _ => format!("remove {name} from the list"),
+        };
+        Some(self.barrier(keyword, &format!("shuts {name} out"), &alternative))
+    }
+
+    /// Each rule is a keyword, and whether it refuses. Skips those that another connection might pass.
+    fn first_broken(&self, rules: &[(&'static str, bool)]) -> Option<&'static str> {
+        let mut broken = rules.iter().filter(|(_, refuses)| *refuses).map(|(keyword, _)| *keyword);
+        broken.find(|keyword| !self.may_vary(keyword))
+    }
+
+    /// sshd matches no `Match Group` for an account that does not exist yet.
+    fn may_vary(&self, keyword: &str) -> bool {
+        let known: &[&str] = if self.account.is_some() { &["user", "group"] } else { &["user"] };
+        self.sshd.config.lines_of(keyword).any(|line| !line.depends_only_on(known))
+    }
+
+    fn barrier(&self, keyword: &'static str, effect: &str, alternative: &str) -> Barrier {
+        let origins: Vec<String> = self.sshd.config.lines_of(keyword).map(|line| line.origin()).collect();
+        let origin = if origins.is_empty() { "the defaults of sshd".to_owned() } else { origins.join(" and ") };
+        Barrier {
+            keyword,
+            message: format!("{keyword} in {origin} {effect}"),
+            remedy: format!("change {keyword} and run {}, or {alternative}", restart_command()),
+        }
+    }
+
+    fn is_set(&self, keyword: &str) -> bool {
+        self.lists(keyword, |value| value != "none")
+    }
+
+    fn lists(&self, keyword: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
+        self.settings.values(keyword).any(is_wanted)
+    }
+
+    /// False if there is no such list.
+    fn omits(&self, keyword: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
+        self.lists(keyword, |_| true) && !self.lists(keyword, is_wanted)
+    }
+
+    fn accepts_kind(&self, kind: &str) -> bool {
+        let accepted = self.settings.value("PubkeyAcceptedAlgorithms");
+        accepted.is_empty() || accepted.split(',').any(|algorithm| kind_of(algorithm) == kind_of(kind))
+    }
+
+    fn is_short(&self, line: &str) -> bool {
+        let required = self.settings.value("RequiredRSASize").parse().unwrap_or(MIN_RSA_BITS);
+        Key::parse(line).kind == "ssh-rsa"
+            && required > MIN_RSA_BITS
+            && bits_of(line).is_some_and(|bits| bits < required)
+    }
+}
+
+/// True if the key's `expiry-time` has passed.
+pub(super) fn has_expired(line: &str) -> bool {
+    let key = Key::parse(line);
+    let Some(expiry) = key.expiry() else {
+        return false;
+    };
+    let digits = expiry.trim_end_matches(char::is_alphabetic);
+    let mut date = vec!["date", "+%Y%m%d%H%M%S"];
+    if digits != expiry {
+        date.push("--utc");
+    }
+    run(&date).is_ok_and(|now| digits < now.stdout.trim())
+}
+
+/// Returns the type of the keys that sign with an algorithm.
+fn kind_of(algorithm: &str) -> &str {
+    match algorithm {
+        "rsa-sha2-256" | "rsa-sha2-512" => "ssh-rsa",
+        other => other.trim_start_matches("webauthn-"),
+    }
+}
+
+fn bits_of(key: &str) -> Option<u32> {
+    let shown = run_with_input(&["ssh-keygen", "-l", "-f", "-"], key.trim()).ok()?;
+    shown.stdout.split(' ').next()?.parse().ok()
+}
+
+/// The pattern is `USER` or `USER@HOSTS`.
+fn matches_from_somewhere(pattern: &str, name: &str) -> bool {
+    is_match(pattern.rsplit_once('@').map_or(pattern, |(user, _)| user), name)
+}
+
+fn matches_from_everywhere(pattern: &str, name: &str) -> bool {
+    is_match(pattern.strip_suffix("@*").unwrap_or(pattern), name)
+}
+
+/// In sshd's patterns, only `*` and `?` are special.
+fn is_match(pattern: &str, name: &str) -> bool {
+    let glob = globset::escape(pattern).replace("[*]", "*").replace("[?]", "?");
+    let glob = globset::GlobBuilder::new(&glob).backslash_escape(false).build();
+    glob.is_ok_and(|glob| glob.compile_matcher().is_match(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pattern_with_hosts_matches_only_from_somewhere() {
+        assert!(matches_from_somewhere("a?i*@10.0.0.0/8", "alice"));
+        assert!(!matches_from_everywhere("alice@10.0.0.0/8", "alice"));
+        assert!(matches_from_everywhere("*@*", "alice"));
+        assert!(!matches_from_somewhere("alice,bob", "alice"));
+        assert!(!matches_from_somewhere("[a]lice", "alice"));
+    }
+}
