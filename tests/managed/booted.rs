@@ -120,6 +120,30 @@ fn broken_package_is_named_and_blames_no_other() {
 
 #[test]
 #[ignore = "release tier"]
+fn metapackage_stands_for_its_daemons() {
+    play("metapackage_stands_for_its_daemons", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn init_scripts_count_as_units() {
+    play("init_scripts_count_as_units", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn provider_is_not_the_real_package() {
+    play("provider_is_not_the_real_package", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn dnf_names_wrong_keys_and_failed_scripts() {
+    play("dnf_names_wrong_keys_and_failed_scripts", &["createrepo-c", "dnf", "rpm"]);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn dnf_works_like_apt() {
     play("dnf_works_like_apt", &["createrepo-c", "dnf", "rpm"]);
 }

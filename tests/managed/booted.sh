@@ -28,13 +28,20 @@ unit() {
   esac > "$1/$2"
 }
 
-# deb NAME VERSION FIELDS [UNIT…]: a package in /srv/own, which enables and starts its units as Debian's do.
+# deb NAME VERSION FIELDS [UNIT…]: a package in /srv/own, which enables and starts its units as Debian's do. A unit
+# without a suffix is an init script, which requires $REQUIRED.
 deb() {
   local tree=/root/debs/$1$2 file=/srv/own/$1$2.deb
   mkdir -p "$tree/DEBIAN" /srv/own
   printf "Package: $1\nVersion: $2\nArchitecture: all\nMaintainer: none\nDescription: a test\n$3" > "$tree/DEBIAN/control"
   printf '#!/bin/sh\n! test -e /root/hang || { touch /root/hangs; sleep infinity; }\n' > "$tree/DEBIAN/postinst"
   for name in "${@:4}"; do
+    if [[ $name != *.* ]]; then
+      printf '%b\n' "#!/bin/sh\n### BEGIN INIT INFO\n# Provides: $name\n# Required-Start: ${REQUIRED:-}" \
+        '# Default-Start: 2 3 4 5\n# Default-Stop: 0 1 6\n### END INIT INFO' | install -D /dev/stdin "$tree/etc/init.d/$name"
+      echo "update-rc.d $name defaults" >> "$tree/DEBIAN/postinst"
+      continue
+    fi
     unit "$tree/lib/systemd/system" "$name"
     [[ $name != *.timer ]] || unit "$tree/lib/systemd/system" "${name%.*}.service"
     echo "test -n \"\$2\" || systemctl enable $name; systemctl start $name" >> "$tree/DEBIAN/postinst"
@@ -71,8 +78,8 @@ packages_bring_only_what_boots() {
   file shop/conf one
   file shop-sources/shop.pref 'Package: shop\nPin: version *\nPin-Priority: 600'
   shop 1 "replaces = ['clock']\non_removal = 'retire'"
-  commit
-  eccfg status --node n1 | has 'because no service needs them: rival.service'
+  commit | has 'warning: n1: shop: new units are disabled, because no service needs them: rival.service of rival'
+  eccfg status --node n1 | has rival.service
   test -s /etc/apt/preferences.d/shop.pref
   dpkg-query --show shop | has 1
   state shop | has '<active enabled>'
@@ -97,7 +104,7 @@ packages_bring_only_what_boots() {
   shop 2 "replaces = ['clock']\non_removal = 'retire'"
   commit
   test "$(cat /root/starts)" = start
-  undo
+  undo 2>&1 | has 'the newer version 2 of shop stays'
   dpkg-query --show shop | has 2
   has_finding package-differs
 
@@ -507,20 +514,143 @@ firewall_spares_the_tables_of_others() {
   fails grep warning said
 }
 
-# package_for_dnf NAME VERSION [TAGS]: a package in /srv/own, with a unit.
+# app PACKAGES [MORE KEYS]: a service that names no unit.
+app() {
+  file app/conf one
+  file services.toml "[service.app]\npackages = [$1]\nsettle = '0s'\ninstall = [{ from = 'app', to = '/etc/app' }]\n${2:-}"
+}
+use_own_packages() { echo 'deb [trusted=yes] file:/srv/own ./' > /etc/apt/sources.list; }
+
+metapackage_stands_for_its_daemons() {
+  use_own_packages
+  deb cached 1 '' cached.service
+  deb cache 1 'Depends: cached\n'
+  deb fpm8 1 'Depends: cache\n' fpm8.service
+  deb fpm 1 'Depends: absent | fpm8 (>= 1)\n'
+  start
+  app "'fpm'"
+  commit | has 'no service needs them: cached.service of cached'
+  eventually "state fpm8 | has '<active enabled>'"
+  state cached | has '<inactive disabled>'
+
+  # This one is installed already.
+  app "'fpm', 'cache'"
+  commit > said
+  fails grep warning said
+  eventually "state cached | has '<active enabled>'"
+
+  deb fpm8 2 '' fpm8.service
+  deb plugin 1 'Depends: fpm8 (>= 2)\n'
+  deb fpm 2 'Depends: fpm8 (>= 2)\n'
+  deb fpm 3 'Depends: fpm8\n'
+  app "'fpm', 'cache', 'plugin'"
+  fails commit | has 'would upgrade fpm8'
+  local before=$(systemctl show --property InvocationID fpm8)
+  app "'fpm=2', 'cache'"
+  commit
+  test "$(systemctl show --property InvocationID fpm8)" != "$before"
+
+  # The node has never accepted what this revert takes back.
+  app "'fpm=3', 'cache'" "check = ['false']"
+  fails commit
+  undo 2>&1 | has 'the newer version 3 of fpm stays'
+}
+
+init_scripts_count_as_units() {
+  use_own_packages
+  for name in former helper stray; do deb $name 1 '' $name; done
+  REQUIRED=helper deb oldd 1 'Depends: helper, stray\n' oldd
+  deb old 1 'Depends: oldd\n'
+  dpkg --install /srv/own/former1.deb
+  systemctl daemon-reload
+  systemctl start former
+  start
+  app "'old'" "replaces = ['former.service']"
+  commit > said
+  has 'no service needs them: stray.service of stray' < said
+  has 'former.service is disabled' < said
+  for name in oldd helper; do eventually "state $name | has '<active enabled>'"; done
+  for name in former stray; do state $name | has '<inactive disabled>'; done
+  undo
+  eventually "state former | has '<active enabled>'"
+  state oldd | has '<inactive disabled>'
+}
+
+provider_is_not_the_real_package() {
+  use_own_packages
+  deb clock 1 '' clock.service
+  deb fork 1 'Provides: real, mta\n'
+  deb other 1 'Provides: mta\n'
+  deb real 1 'Provides: clock\nConflicts: clock\n' real.service
+  dpkg --install /srv/own/{clock,fork}1.deb
+  start
+  app "'real', 'mta'" "replaces = ['clock']"
+  commit
+  eventually "state real | has '<active enabled>'"
+  undo
+  eventually "state clock | has '<active enabled>'"
+
+  # A service that runs with a provider keeps it.
+  app "'mta'"
+  commit
+  deb mta 1 ''
+  apt-get update
+  app "'mta', 'other'"
+  commit
+  fails dpkg --status mta
+}
+
+# package_for_dnf NAME VERSION [TAGS [SECTIONS]]: a package in /srv/own, with a unit.
 package_for_dnf() {
   unit /root/units "$1.service"
   printf '%b\n' "Name: $1\nVersion: $2\nRelease: 1\nSummary: a test\nLicense: MIT\nBuildArch: noarch\n${3:-}" \
     "%description\n%install\ninstall -D -m 644 -t %{buildroot}/usr/lib/systemd/system /root/units/$1.service" \
-    "%files\n/usr/lib/systemd/system/$1.service" > spec
+    "%files\n/usr/lib/systemd/system/$1.service\n${4:-}" > spec
   rpmbuild --quiet -bb --define '_rpmdir /srv/own' spec
 }
 
-dnf_works_like_apt() {
+pose_as_fedora() {
   printf 'ID=fedora\nVERSION_ID=40\n' > /usr/lib/os-release
   mkdir -p /etc/dnf/vars; echo 40 > /etc/dnf/vars/releasever
   # Debian's rpm keeps its database in the home.
   mkdir -p /etc/rpm; echo '%_dbpath /var/lib/rpm' > /etc/rpm/macros
+}
+
+dnf_names_wrong_keys_and_failed_scripts() {
+  pose_as_fedora
+  local enable='posix.symlink("/usr/lib/systemd/system/shopd.service", "/etc/systemd/system/multi-user.target.wants/shopd.service")'
+  package_for_dnf shopd 1 '' "%post -p <lua>\n$enable; error('no')"
+  package_for_dnf shop 1 'Requires: shopd' '%exclude /usr/lib/systemd/system/shop.service'
+  package_for_dnf fork 1 'Provides: shop'
+  rpm --install /srv/own/noarch/fork-1-1.noarch.rpm
+  for name in right wrong; do
+    gpg --batch --passphrase '' --quick-generate-key $name rsa2048
+    gpg --armor --export $name > /srv/$name.asc
+  done
+  rpmsign --define '_gpg_name right' --define '__gpg /usr/bin/gpg' --addsign /srv/own/noarch/shop*
+  createrepo_c /srv/own
+  gpg --local-user right --armor --detach-sign /srv/own/repodata/repomd.xml
+  start
+  # repository CHECK KEY
+  repository() { file app-sources/app.repo "[$1-$2]\nname=own\nbaseurl=file:///srv/own\n$1=1\ngpgkey=file:///srv/$2.asc"; }
+  is_refused() { fails commit > said; has "$1" < said; fails grep 'tries again' said; }
+  app "'shopd'" "sources = 'app-sources'"
+  repository repo_gpgcheck wrong; is_refused 'Bad GPG signature'
+  repository repo_gpgcheck missing; is_refused missing.asc
+  repository gpgcheck wrong; is_refused 'GPG check FAILED'
+  repository gpgcheck missing; is_refused missing.asc
+
+  app "'shop'" "sources = 'app-sources'"
+  repository gpgcheck right
+  commit | has 'the POSTIN script of the package shopd has failed'
+  dnf history info shopd | has 'lua script failed'
+  eventually "state shopd | has '<active enabled>'"
+  # No package is missing now.
+  repository repo_gpgcheck wrong; is_refused 'Bad GPG signature'
+}
+
+dnf_works_like_apt() {
+  pose_as_fedora
   package_for_dnf clock 1
   for version in 1 2; do package_for_dnf shop $version 'Conflicts: clock'; done
   createrepo_c /srv/own

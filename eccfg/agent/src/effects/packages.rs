@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_documents::schema::prerequisites::Package;
 use eccfg_agent_core::work::prerequisites::{
-    Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals,
+    Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,
 };
 use eccfg_agent_core::{Event, Installation};
 
@@ -18,6 +18,7 @@ pub(super) async fn perform(work: PackageWork, timeout: Duration) -> Result<Even
     match work {
         PackageWork::Lacking(entries) if entries.is_empty() => return Ok(Event::Lacking(Vec::new())),
         PackageWork::Lacking(entries) => return os::perform(move || Ok(lacking(entries).into())).await,
+        PackageWork::Resolve(names) => return os::perform(move || Ok(resolve(names).into())).await,
         PackageWork::Snapshot(service) => {
             let versions = || packages::manager().database().versions;
             return os::perform(move || {
@@ -30,9 +31,13 @@ pub(super) async fn perform(work: PackageWork, timeout: Duration) -> Result<Even
         PackageWork::Compare { before, units } => return Ok(compare(&before, units).await?.into()),
         PackageWork::Install { order, replaces } => {
             tracing::info!(packages = order.packages.join(" "), "installing packages");
-            os::perform(move || Transaction { order, timeout }.install(replaces)).await?;
+            return os::perform(move || Transaction { order, timeout }.install(replaces)).await.map(Event::Remarks);
         }
-        PackageWork::Reinstall(order) => os::perform(move || reinstall(order, timeout)).await?,
+        PackageWork::Reinstall(order) => {
+            for warning in os::perform(move || reinstall(order, timeout)).await? {
+                tracing::warn!("{warning}");
+            }
+        }
         PackageWork::Complete => {
             os::perform(move || packages::must_be_idle(timeout).and_then(|()| packages::repair(timeout))).await?;
         }
@@ -48,13 +53,27 @@ fn lacking(entries: Vec<String>) -> Vec<LackingPackage> {
     for entry in entries.into_iter().filter(|entry| !database.has(entry, manager)) {
         let Package { name, version, .. } = Package::of(&entry);
         let installed = match database.versions.get(name).zip(version) {
+            None if database.provides(&entry) => InstalledVersion::Provider,
             None => InstalledVersion::None,
-            Some((installed, named)) if manager.is_lower(named, installed) => InstalledVersion::Higher,
+            Some((installed, named)) if manager.is_lower(named, installed) => {
+                InstalledVersion::Higher(installed.clone())
+            }
             Some(_) => InstalledVersion::Lower,
         };
         lacking.push(LackingPackage { entry, installed });
     }
     lacking
+}
+
+/// Blocks.
+fn resolve(names: BTreeSet<String>) -> Represented {
+    let database = packages::manager().database();
+    let mut by_name = BTreeMap::new();
+    for name in names {
+        let packages = packages::represented_by(&name, &database);
+        by_name.insert(name, packages);
+    }
+    Represented(by_name)
 }
 
 async fn simulate(transaction: Transaction) -> Result<Removals, Obstacle> {
@@ -65,12 +84,12 @@ async fn simulate(transaction: Transaction) -> Result<Removals, Obstacle> {
     Ok(Removals { packages, units: states(&names).await })
 }
 
-/// Blocks.
-fn reinstall(order: Order, timeout: Duration) -> Result<(), Obstacle> {
+/// Blocks. Returns warnings.
+fn reinstall(order: Order, timeout: Duration) -> Result<Vec<String>, Obstacle> {
     packages::repair(timeout)?;
     let packages: Vec<String> = lacking(order.packages.clone()).into_iter().map(|package| package.entry).collect();
     if packages.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let transaction = Transaction { order: Order { packages, ..order }, timeout };
     transaction.install(!transaction.simulate()?.removed.is_empty())
@@ -100,22 +119,21 @@ async fn compare(before: &Installation, mut units: Vec<String>) -> Result<Brough
     for (name, unit) in show(&units).await {
         let properties = ["Wants", "Requires", "BindsTo", "TriggeredBy"].into_iter();
         let others = properties.flat_map(|property| unit.get(property).split_whitespace());
-        brought.needs.insert(name, others.map(str::to_owned).collect());
+        let mut needs = enabled::required_by_script(unit.get("Id"));
+        needs.extend(others.map(str::to_owned));
+        brought.needs.insert(name, needs);
     }
     Ok(brought)
 }
 
-/// Returns the unit files of installed packages, each with its package.
+/// Returns the units of installed packages, each with its package.
 async fn owners_of_units(names: BTreeSet<String>) -> Result<BTreeMap<String, String>, Obstacle> {
     os::perform(move || {
         let manager = packages::manager();
         let mut owners = BTreeMap::new();
         for package in names {
-            for path in manager.files_of(&package).into_iter().filter(|path| enabled::is_unit_file(path)) {
-                let name = path.rsplit_once("/systemd/system/").map_or("", |(_, name)| name);
-                if !name.contains('/') && !name.ends_with(".d") && !name.ends_with(".wants") {
-                    owners.insert(name.to_owned(), package.clone());
-                }
+            for unit in manager.files_of(&package).iter().filter_map(|path| enabled::unit_of(path)) {
+                owners.insert(unit, package.clone());
             }
         }
         Ok(owners)

@@ -11,7 +11,9 @@ use cluster_api::ReportState;
 use super::{Context, Step, prerequisites, replaced};
 use crate::plan::is_same_unit;
 use crate::transition::Course;
-use crate::work::prerequisites::{Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals};
+use crate::work::prerequisites::{
+    Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,
+};
 use crate::work::units::{UnitWork, Verb};
 use crate::{Event, Footprint, Installation, Service};
 
@@ -47,17 +49,39 @@ pub(super) fn install(cx: &mut Context<'_>) -> Vec<Step> {
             steps.push(step.then(|cx, lacking| order(cx, service, lacking)));
         }
     }
+    steps.push(Step::listing("", resolve_new_names));
     steps
 }
 
+/// A metapackage gets the units that earlier installations have brought. The start of an agent alone gives it none.
+fn resolve_new_names(cx: &mut Context<'_>) -> Vec<Step> {
+    let names = &cx.run.to.packages() - &cx.run.from.packages();
+    if names.is_empty() || cx.ledger.footprint.brought.is_empty() {
+        return Vec::new();
+    }
+    vec![Step::of_node(PackageWork::Resolve(names)).found(|cx, Represented(by_name)| {
+        let brought = &mut cx.ledger.footprint.brought;
+        for (name, packages) in by_name {
+            let units: Vec<String> =
+                packages.iter().filter_map(|package| brought.get(package)).flatten().cloned().collect();
+            if !units.is_empty() {
+                brought.entry(name).or_default().extend(units);
+            }
+        }
+    })]
+}
+
 /// An installed package gets another version only from a commit that names it anew, and no lower one from a revert.
+/// A service that runs with a provider of the name keeps that provider.
 fn is_due(cx: &Context<'_>, service: &str, lacking: &LackingPackage) -> bool {
     let is_named_anew = cx.run.from.get(service).is_none_or(|former| !former.packages.contains(&lacking.entry));
     let is_revert = cx.run.course() == Course::Return || cx.run.transition.reverted.services.contains_key(service);
+    let is_first_start = !cx.run.from.runs(service) && cx.run.to.runs(service);
     match lacking.installed {
         InstalledVersion::None => true,
         InstalledVersion::Lower => is_named_anew,
-        InstalledVersion::Higher => is_named_anew && !is_revert,
+        InstalledVersion::Provider => (is_named_anew || is_first_start) && !is_revert,
+        InstalledVersion::Higher(_) => is_named_anew && !is_revert,
     }
 }
 
@@ -90,7 +114,10 @@ fn after_simulation(cx: &mut Context<'_>, service: &Service, order: Order, remov
         replaced::note_packages(&mut cx.ledger.footprint, &service.name, removals);
     }
     let name = service.name.clone();
-    vec![within_installation(&service.name, PackageWork::Install { order, replaces }, |cx, _| {
+    vec![within_installation(&service.name, PackageWork::Install { order, replaces }, |cx, event| {
+        if let Event::Remarks(warnings) = event {
+            cx.memory.unreported.entry(name.clone()).or_default().warnings.extend(warnings);
+        }
         cx.memory.got_packages.insert(name);
         Vec::new()
     })]
@@ -136,9 +163,12 @@ fn end_installation(cx: &mut Context<'_>) -> Vec<Step> {
     let service = before.service.clone();
     let units = cx.run.to.get(&service).map(|service| service.units.clone()).unwrap_or_default();
     vec![Step::of(&service, PackageWork::Compare { before: before.clone(), units }).then(|cx, brought: Brought| {
-        let mut steps = sort_units(cx, &before.service, &brought);
-        steps.push(Step::deciding(&before.service.clone(), move |cx| record_end(cx, &before, brought)));
-        steps
+        let resolve = Step::of(&before.service, PackageWork::Resolve(cx.run.to.packages()));
+        vec![resolve.then(|cx, represented: Represented| {
+            let mut steps = sort_units(cx, &before.service, &brought, &represented);
+            steps.push(Step::deciding(&before.service.clone(), move |cx| record_end(cx, &before, brought)));
+            steps
+        })]
     })]
 }
 
@@ -157,12 +187,13 @@ fn record_end(cx: &mut Context<'_>, before: &Installation, brought: Brought) {
 }
 
 /// Decides about the units that an installation has enabled.
-fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought) -> Vec<Step> {
+fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought, represented: &Represented) -> Vec<Step> {
     let plan = Arc::clone(&cx.run.to);
     let footprint = &mut cx.ledger.footprint;
     let new = new_units(footprint, brought);
 
-    let named = plan.packages();
+    let mut named = plan.packages();
+    named.extend(represented.0.values().flatten().cloned());
     let is_declared = |unit: &str| plan.managed().flat_map(|one| &one.units).any(|name| is_same_unit(name, unit));
     let (wanted, others): (BTreeSet<&String>, BTreeSet<&String>) =
         new.keys().partition(|unit| is_declared(unit) || named.contains(&new[*unit]));
@@ -172,30 +203,38 @@ fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought) -> Vec<Ste
 
     let mut steps = Vec::new();
     let mut started = Vec::new();
-    let mut disabled = Vec::new();
     for (unit, package) in &new {
         // The timer of a dependency, such as logrotate's, belongs to the machine.
         let is_machines = unit.ends_with(".timer") && !wanted.contains(unit);
-        if !is_machines {
-            // What the service's units need starts with them.
-            let own_package = own.and_then(|own| own.package_names().next()).filter(|_| needed.contains(unit));
-            footprint.brought.entry(own_package.unwrap_or(package).to_owned()).or_default().insert(unit.clone());
-        }
-        // A reboot must not start a unit before the files of its service are accepted.
-        let verb = if is_machines { Verb::Start } else { Verb::Disable };
-        steps.push(Step::of(service, UnitWork::Change(verb, unit.clone())));
-        if !is_machines && !wanted.contains(unit) && !needed.contains(unit) {
-            disabled.push(unit.as_str());
-        } else if !is_declared(unit) {
+        if !is_declared(unit) && (is_machines || wanted.contains(unit) || needed.contains(unit)) {
             started.push(unit.as_str());
         }
-    }
-    for (units, fate) in [(started, "also started"), (disabled, "disabled, because no service needs them")] {
-        if !units.is_empty() {
-            cx.memory.remarks.push(format!("units from the packages of {service}, {fate}: {}", units.join(", ")));
+        if is_machines {
+            steps.push(Step::of(service, UnitWork::Change(Verb::Start, unit.clone())));
+            continue;
         }
+
+        // What the service's units need starts with them.
+        let own_package = own.and_then(|own| own.package_names().next()).filter(|_| needed.contains(unit));
+        let metapackages = represented.0.iter().filter(|(_, packages)| packages.contains(package));
+        for name in metapackages.map(|(name, _)| name.as_str()).chain([own_package.unwrap_or(package)]) {
+            footprint.brought.entry(name.to_owned()).or_default().insert(unit.clone());
+        }
+        // A reboot must not start a unit before the files of its service are accepted.
+        steps.push(disable(service.to_owned(), unit.clone(), package.clone()));
+    }
+    if !started.is_empty() {
+        cx.memory.remarks.push(format!("units from the packages of {service}, also started: {}", started.join(", ")));
     }
     steps
+}
+
+fn disable(service: String, unit: String, package: String) -> Step {
+    Step::of(&service, UnitWork::Change(Verb::Disable, unit.clone())).found(|cx, is_done: bool| {
+        if is_done {
+            cx.memory.unreported.entry(service).or_default().disabled.insert((unit, package));
+        }
+    })
 }
 
 /// Returns the units that an installation has enabled and that the machine did not have, each with its package.

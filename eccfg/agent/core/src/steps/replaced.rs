@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Context, Step, loading, packages};
+use super::{Context, Step, loading, package_warnings, packages};
 use crate::footprint::Displaced;
 use crate::plan::is_same_unit;
 use crate::work::prerequisites::{Order, PackageWork, Removals};
@@ -77,7 +77,14 @@ fn stop(service: &str, unit: UnitState) -> Vec<Step> {
         ));
     }
     if unit.is_enabled {
-        steps.push(Step::of(service, UnitWork::Change(Verb::Disable, unit.name.clone())));
+        let name = service.to_owned();
+        let warning = format!("{} is disabled, because this service replaces it", unit.name);
+        let disable = Step::of(service, UnitWork::Change(Verb::Disable, unit.name.clone()));
+        steps.push(disable.found(move |cx, is_done: bool| {
+            if is_done {
+                package_warnings::warn(cx, &name, &warning);
+            }
+        }));
     }
     steps.push(Step::recording(service, |footprint| {
         footprint.displaced.entry(unit.name).and_modify(|displaced| displaced.is_stopped = true);

@@ -21,7 +21,7 @@ use self::commands::{Command, Ran};
 use self::files::{Compared, FileWork};
 use self::node::NodeWork;
 use self::prerequisites::{
-    AccountWork, Brought, LackingPackage, Obstacle, PackageWork, Removals, SourceFile, SourceWork,
+    AccountWork, Brought, LackingPackage, Obstacle, PackageWork, Removals, Represented, SourceFile, SourceWork,
 };
 use self::queries::{Query, Removal};
 use self::units::{UnitState, UnitWork};
@@ -79,6 +79,7 @@ kinds! {
         Compared(Compared),
         Sources(Vec<SourceFile>),
         Lacking(Vec<LackingPackage>),
+        Represented(Represented),
         Snapshot(Installation),
         Removals(Removals),
         Brought(Brought),

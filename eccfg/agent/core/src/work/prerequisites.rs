@@ -56,13 +56,15 @@ pub struct SourceFile {
 
 #[derive(Debug)]
 pub enum PackageWork {
-    /// Answer: those of these entries of `packages` that are not met.
+    /// Answer: those of these entries of `packages` whose own packages are not installed as named.
     Lacking(Vec<String>),
+    /// Answer: what is [`Represented`] by these names.
+    Resolve(BTreeSet<String>),
     /// Answer: the [`Installation`] before anything is installed for this service.
     Snapshot(String),
     /// Answer: the [`Removals`] that the order would cause. It is an obstacle if the order would do other harm.
     Simulate(Order),
-    /// Installs, and starts nothing. `replaces` says whether the simulation has shown removals.
+    /// Installs, and starts nothing. `replaces` says whether the simulation has shown removals. Answer: warnings.
     Install { order: Order, replaces: bool },
     /// Installs those of the order's packages of which no version is installed.
     Reinstall(Order),
@@ -79,12 +81,18 @@ pub struct LackingPackage {
 }
 
 /// How the installed version of a package compares with the one that an entry names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InstalledVersion {
     None,
+    /// None, but another package provides the name. An order accepts that package unless the sources have the real one.
+    Provider,
     Lower,
-    Higher,
+    Higher(String),
 }
+
+/// By the name of a metapackage or a virtual package: the installed packages with daemons that it stands for.
+#[derive(Clone, Debug, Default)]
+pub struct Represented(pub BTreeMap<String, BTreeSet<String>>);
 
 /// One installation of packages.
 #[derive(Clone, Debug, Default)]
@@ -92,7 +100,7 @@ pub struct Order {
     /// `NAME` or `NAME=VERSION`.
     pub packages: Vec<String>,
     pub removable: BTreeSet<String>,
-    /// The packages that must keep their versions, unless they are among `packages`.
+    /// The packages that must keep their versions, unless they are among `packages`. So must those that they stand for.
     pub fixed: BTreeSet<String>,
     /// The lists may lack a source.
     pub refreshes: bool,

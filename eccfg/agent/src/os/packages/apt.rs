@@ -34,6 +34,16 @@ impl Manager for Apt {
         query(&["dpkg-query", "--listfiles", "--", package]).lines().map(str::to_owned).collect()
     }
 
+    fn requirements_of(&self, package: &str) -> Vec<Vec<String>> {
+        let listed = query(&["dpkg-query", "--show", "--showformat=${Pre-Depends},${Depends},", "--", package]);
+        listed.split(',').map(alternatives_in).collect()
+    }
+
+    fn is_listed(&self, name: &str) -> bool {
+        let policy = query(&["apt-cache", "-oAPT::Cmd::Pattern-Only=true", "policy", "--", name]);
+        policy.contains("Candidate: ") && !policy.contains("Candidate: (none)")
+    }
+
     fn held(&self) -> BTreeSet<String> {
         query(&["apt-mark", "showhold"]).lines().map(str::to_owned).collect()
     }
@@ -106,6 +116,11 @@ impl Manager for Apt {
     }
 }
 
+/// Returns the names in a requirement such as `a:any (>= 1) | b`.
+fn alternatives_in(requirement: &str) -> Vec<String> {
+    requirement.split('|').filter_map(|one| one.trim().split([' ', ':']).next()).map(str::to_owned).collect()
+}
+
 fn read_database(text: &str) -> Database {
     let mut database = Database::default();
     for line in text.lines() {
@@ -114,9 +129,8 @@ fn read_database(text: &str) -> Database {
             database.torn.insert(name.to_owned());
             database.unfinished.insert(name.to_owned());
         } else if status == "installed" || status.starts_with("triggers") {
-            database.versions.insert(name.to_owned(), version.to_owned());
             let provided = provides.split(',').filter_map(|entry| entry.split_whitespace().next());
-            database.provided.extend(provided.map(str::to_owned));
+            database.add(name, version, provided);
         } else if matches!(status, "unpacked" | "half-configured") {
             database.unfinished.insert(name.to_owned());
         }
@@ -134,7 +148,8 @@ mod tests {
             "installed ok a 1:2-1 mta, www (= 2)\nhalf-installed reinstreq b  \nunpacked ok c 1 \nconfig-files ok d 1 ";
         let database = read_database(text);
         let has = ["a", "a=1:2-1", "a=2-1", "www", "www=2", "b", "c", "d"].map(|entry| database.has(entry, &Apt));
-        assert_eq!(has, [true, true, false, true, false, false, false, false]);
+        assert_eq!(has, [true, true, false, false, false, false, false, false]);
+        assert!(database.provides("www") && !database.provides("www=2"));
         assert_eq!(Vec::from_iter(database.unfinished), ["b", "c"]);
         assert_eq!(Vec::from_iter(database.torn), ["b"]);
     }

@@ -8,6 +8,8 @@ use super::run::{Ran, query};
 use super::{Database, Manager, Mode, Simulation};
 
 const DNF: &str = "dnf --setopt=exit_on_lock=True --setopt=clean_requirements_on_remove=False";
+/// What dnf prints for a `file://` address that it cannot read.
+const MISSING_FILE: &str = "Curl error (37)";
 
 pub(super) struct Dnf;
 
@@ -16,9 +18,10 @@ impl Manager for Dnf {
         let format = "--queryformat=%{NAME} %{EVR}[ %{PROVIDENAME}]\n";
         let mut database = Database::default();
         for line in query(&["rpm", "--query", "--all", format]).lines() {
-            let mut words = line.split(' ').map(str::to_owned);
-            database.versions.extend(words.next().zip(words.next()));
-            database.provided.extend(words);
+            let mut words = line.split(' ');
+            if let Some((name, version)) = words.next().zip(words.next()) {
+                database.add(name, version, words);
+            }
         }
         database
     }
@@ -39,6 +42,16 @@ impl Manager for Dnf {
 
     fn files_of(&self, package: &str) -> Vec<String> {
         query(&["rpm", "--query", "--list", "--", package]).lines().map(str::to_owned).collect()
+    }
+
+    fn requirements_of(&self, package: &str) -> Vec<Vec<String>> {
+        let listed = query(&["rpm", "--query", "--queryformat=[%{REQUIRENAME}\n]", "--", package]);
+        listed.lines().map(alternatives_in).collect()
+    }
+
+    fn is_listed(&self, name: &str) -> bool {
+        let listed = query(&["dnf", "--quiet", "--cacheonly", "repoquery", "--queryformat=%{name}\n", name]);
+        listed.lines().any(|line| line == name)
     }
 
     fn held(&self) -> BTreeSet<String> {
@@ -107,11 +120,37 @@ impl Manager for Dnf {
     }
 
     fn is_unreachable(&self, line: &str) -> bool {
-        ["Failed to download", "Error downloading packages", "Curl error"].iter().any(|mark| line.contains(mark))
+        let marks = ["Failed to download", "Error downloading packages", "Curl error"];
+        marks.iter().any(|mark| line.contains(mark)) && !self.is_wrong_key(line)
+    }
+
+    /// dnf reports both as failed downloads, and by default goes on without the source.
+    fn is_wrong_key(&self, line: &str) -> bool {
+        let is_of_mirror = ["repodata/", ".rpm", "mirrorlist", "metalink"].iter().any(|part| line.contains(part));
+        line.contains("signature verification error") || (line.contains(MISSING_FILE) && !is_of_mirror)
+    }
+
+    fn failed_scripts(&self, output: &str) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for line in output.lines().filter_map(|line| line.strip_prefix("Error in ")) {
+            let Some((script, package)) = line.split_once(" scriptlet in rpm package ") else { continue };
+            warnings.push(format!(
+                "the {script} script of the package {package} has failed, so the package may not be set up; \
+                 `dnf history info {package}` has its output"
+            ));
+        }
+        warnings
     }
 
     fn reason<'o>(&self, output: &'o str) -> Option<&'o str> {
         let problem = output.lines().find(|line| line.trim_start().starts_with("Problem"));
-        problem.or_else(|| output.lines().find_map(|line| line.strip_prefix("Error: ")))
+        let cause = problem.or_else(|| output.lines().rfind(|line| self.is_wrong_key(line)));
+        cause.or_else(|| output.lines().find_map(|line| line.strip_prefix("Error: ")))
     }
+}
+
+/// Returns the names in a requirement such as `a` or `(a >= 1 or b)`.
+fn alternatives_in(requirement: &str) -> Vec<String> {
+    let bare = requirement.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(requirement);
+    bare.split(" or ").filter_map(|one| one.split(' ').next()).map(str::to_owned).collect()
 }

@@ -4,6 +4,7 @@
 
 mod apt;
 mod dnf;
+mod metapackages;
 mod run;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use cluster_documents::recipes::system;
 use cluster_documents::schema::prerequisites::Package;
 use eccfg_agent_core::work::prerequisites::Order;
 
+pub(crate) use self::metapackages::represented_by;
 use self::run::Ran;
 use super::{Obstacle, has_program};
 
@@ -27,6 +29,10 @@ pub(crate) trait Manager: Sync {
     fn is_version(&self, installed: &str, named: &str) -> bool;
     fn is_lower(&self, version: &str, than: &str) -> bool;
     fn files_of(&self, package: &str) -> Vec<String>;
+    /// What an installed package requires directly. Each requirement is a list of alternatives.
+    fn requirements_of(&self, package: &str) -> Vec<Vec<String>>;
+    /// Whether the lists have a package of exactly this name. It asks no source.
+    fn is_listed(&self, name: &str) -> bool;
     /// The packages that an upgrade leaves alone.
     fn held(&self) -> BTreeSet<String>;
     /// The command that holds or releases the packages which are appended to it.
@@ -42,6 +48,14 @@ pub(crate) trait Manager: Sync {
     fn is_busy(&self, line: &str) -> bool;
     /// Whether a line of output says that a source cannot be reached.
     fn is_unreachable(&self, line: &str) -> bool;
+    /// Whether a line of output says that a source's key is wrong or missing, although the command may have succeeded.
+    fn is_wrong_key(&self, _line: &str) -> bool {
+        false
+    }
+    /// Returns a warning for each script that has failed without a trace in the database.
+    fn failed_scripts(&self, _output: &str) -> Vec<String> {
+        Vec::new()
+    }
     /// The line of output that says why a command has failed.
     fn reason<'o>(&self, output: &'o str) -> Option<&'o str>;
 }
@@ -58,8 +72,8 @@ pub(crate) enum Mode {
 pub(crate) struct Database {
     /// The installed packages.
     pub(crate) versions: BTreeMap<String, String>,
-    /// The other names that they answer to.
-    provided: BTreeSet<String>,
+    /// The other names that they provide, each with its packages.
+    providers: BTreeMap<String, BTreeSet<String>>,
     /// Those whose installation has begun and not ended.
     pub(crate) unfinished: BTreeSet<String>,
     /// Those of them that have to be unpacked again.
@@ -93,13 +107,30 @@ pub(crate) fn manager() -> &'static dyn Manager {
 }
 
 impl Database {
-    /// Whether an entry of `packages` is met.
+    /// Whether the very package of an entry of `packages` is installed.
     pub(crate) fn has(&self, entry: &str, manager: &dyn Manager) -> bool {
         let Package { name, version, .. } = Package::of(entry);
         match (self.versions.get(name), version) {
             (Some(installed), Some(named)) => manager.is_version(installed, named),
             (None, Some(_)) => false,
-            (installed, None) => installed.is_some() || self.provided.contains(name),
+            (installed, None) => installed.is_some(),
+        }
+    }
+
+    /// Whether an installed package provides the name of an entry without a version.
+    pub(crate) fn provides(&self, entry: &str) -> bool {
+        self.providers.contains_key(entry)
+    }
+
+    /// Whether an entry is a name that an installed package provides, and that no package has as its own.
+    fn is_virtual(&self, entry: &str, manager: &dyn Manager) -> bool {
+        self.provides(entry) && !self.versions.contains_key(entry) && !manager.is_listed(entry)
+    }
+
+    fn add<'n>(&mut self, name: &str, version: &str, provided: impl Iterator<Item = &'n str>) {
+        self.versions.insert(name.to_owned(), version.to_owned());
+        for other in provided {
+            self.providers.entry(other.to_owned()).or_default().insert(name.to_owned());
         }
     }
 }
@@ -128,11 +159,16 @@ impl Transaction {
     /// Returns what the installation would do, unless it must not happen.
     pub(crate) fn simulate(&self) -> Result<Simulation, Obstacle> {
         let manager = manager();
-        let line = manager.installing(&self.order.packages, Mode::Simulate);
-        let mut refreshed = self.order.refreshes.then(|| self.run(&manager.refreshing())).transpose()?;
-        if self.order.packages.is_empty() {
+        let database = manager.database();
+        // Only fresh lists show that no package has a name.
+        let refreshes =
+            self.order.refreshes || self.order.packages.iter().any(|entry| database.is_virtual(entry, manager));
+        let mut refreshed = refreshes.then(|| self.run(&manager.refreshing())).transpose()?;
+        let unmet = self.unmet(&database);
+        if unmet.is_empty() {
             return self.judge_sources(refreshed).map(|()| Simulation::default());
         }
+        let line = manager.installing(&unmet, Mode::Simulate);
         let mut ran = self.run(&line)?;
         // A new machine has no lists.
         if manager.read_simulation(&ran).is_none() && refreshed.is_none() {
@@ -140,17 +176,21 @@ impl Transaction {
             ran = self.run(&line)?;
         }
         match manager.read_simulation(&ran) {
-            Some(simulation) => self.refuse_harm(&simulation).map(|()| simulation),
+            Some(simulation) => self.refuse_harm(&simulation, &database).map(|()| simulation),
             None => Err(self.explain(&ran, refreshed.as_ref(), &manager.database().unfinished)),
         }
     }
 
-    /// `replaces`: the simulation has shown removals.
-    pub(crate) fn install(&self, replaces: bool) -> Result<(), Obstacle> {
+    /// `replaces`: the simulation has shown removals. Returns warnings.
+    pub(crate) fn install(&self, replaces: bool) -> Result<Vec<String>, Obstacle> {
         let manager = manager();
-        let broken_before = manager.database().unfinished;
+        let before = manager.database();
+        let unmet = self.unmet(&before);
+        if unmet.is_empty() {
+            return Ok(Vec::new());
+        }
         let mode = if replaces { Mode::Replace } else { Mode::Install };
-        let line = manager.installing(&self.order.packages, mode);
+        let line = manager.installing(&unmet, mode);
         let mut ran = self.run(&line)?;
         // Old lists name files that have left the mirror.
         if !ran.is_success() && unreachable(manager, &ran).is_some() {
@@ -158,10 +198,10 @@ impl Transaction {
             ran = self.run(&line)?;
         }
         let after = manager.database();
-        if self.order.packages.iter().all(|entry| after.has(entry, manager)) {
-            return Ok(());
+        if self.unmet(&after).is_empty() {
+            return Ok(manager.failed_scripts(&ran.output));
         }
-        let is_own = |name: &&String| !broken_before.contains(*name) || self.names().contains(name.as_str());
+        let is_own = |name: &&String| !before.unfinished.contains(*name) || self.names().contains(name.as_str());
         let own: Vec<&str> = after.unfinished.iter().filter(is_own).map(String::as_str).collect();
         if own.is_empty() || ran.has_timed_out() {
             return Err(self.explain(&ran, None, &after.unfinished));
@@ -175,27 +215,46 @@ impl Transaction {
         Err(Obstacle::Refused { why, output: ran.tail() })
     }
 
-    /// A source that cannot be reached harms nothing while no package is needed. One that cannot be read does.
-    fn judge_sources(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
-        let is_at_fault =
-            |ran: &Ran| !ran.is_success() && !ran.has_timed_out() && unreachable(manager(), ran).is_none();
-        match refreshed.filter(is_at_fault) {
-            Some(ran) => Err(Obstacle::Refused { why: self.reason(&ran), output: ran.tail() }),
-            None => Ok(()),
-        }
+    /// Returns the entries of the order that have to be installed.
+    fn unmet(&self, database: &Database) -> Vec<String> {
+        let mut entries = self.order.packages.clone();
+        entries.retain(|entry| !database.has(entry, manager()) && !database.is_virtual(entry, manager()));
+        entries
     }
 
-    fn refuse_harm(&self, simulation: &Simulation) -> Result<(), Obstacle> {
+    /// A source that cannot be reached harms nothing while no package is needed. One that cannot be read does.
+    fn judge_sources(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
+        // A service without sources has not caused a failure.
+        let Some(ran) = refreshed.filter(|_| self.order.refreshes) else { return Ok(()) };
+        if let Some(line) = ran.output.lines().rfind(|line| manager().is_wrong_key(line)) {
+            return Err(Obstacle::Refused { why: run::masked(line), output: ran.tail() });
+        }
+        if ran.is_success() || ran.has_timed_out() || unreachable(manager(), &ran).is_some() {
+            return Ok(());
+        }
+        Err(Obstacle::Refused { why: self.reason(&ran), output: ran.tail() })
+    }
+
+    fn refuse_harm(&self, simulation: &Simulation, database: &Database) -> Result<(), Obstacle> {
         let mut harms: Vec<String> =
             simulation.removed.difference(&self.order.removable).map(|name| format!("remove {name}")).collect();
         let hint = if harms.is_empty() { "" } else { "; `replaces` can allow a removal" };
-        let upgraded =
-            simulation.changed.intersection(&self.order.fixed).filter(|name| !self.names().contains(name.as_str()));
-        harms.extend(upgraded.map(|name| format!("upgrade {name}")));
+        harms.extend(simulation.changed.intersection(&self.guarded(database)).map(|name| format!("upgrade {name}")));
         if harms.is_empty() {
             return Ok(());
         }
         Err(Obstacle::refused(format!("installing {} would {}{hint}", self.order.packages.join(" "), harms.join(", "))))
+    }
+
+    /// Returns the packages that must keep their versions.
+    fn guarded(&self, database: &Database) -> BTreeSet<String> {
+        let ordered = self.names();
+        let mut guarded = self.order.fixed.clone();
+        for name in self.order.fixed.iter().filter(|name| !ordered.contains(name.as_str())) {
+            guarded.extend(represented_by(name, database));
+        }
+        guarded.retain(|name| !ordered.contains(name.as_str()));
+        guarded
     }
 
     /// Decides whose fault a failure is. `broken` are the packages that were unfinished before.
