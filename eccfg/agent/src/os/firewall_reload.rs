@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
 use super::firewall::{FormerRules, OWN_PREFIX, read_record, write_record};
-use crate::recipe_steps::{Rules, run_program, run_with_input};
+use crate::recipe_steps::{AddedRules, Rules, run_program, run_with_input};
 
 /// In the data directory: [`FirewallReload::declared`].
 const RECORD: &str = "firewall-tables.json";
@@ -40,10 +40,11 @@ pub(crate) struct FirewallReload {
 pub(crate) fn note_former_rules(data: &Path) -> Result<(), Obstacle> {
     let mut declared = read(data);
     let rules = Rules::installed();
-    for object in rules.tables.into_iter().chain(rules.chains.into_keys()) {
-        declared.entry(object).or_insert(Origin::Found);
+    for object in rules.tables.iter().chain(rules.chains.keys()) {
+        declared.entry(object.clone()).or_insert(Origin::Found);
     }
-    store(data, &declared)
+    store(data, &declared)?;
+    Ok(AddedRules::note_former(&rules)?)
 }
 
 impl FirewallReload {
@@ -87,6 +88,7 @@ impl FirewallReload {
         delete(&due, &after)?;
         self.declared.retain(|object, _| self.rules.has(object));
         store(&self.data, &self.declared)?;
+        AddedRules::note_reload(&self.rules)?;
         Ok(warnings)
     }
 
