@@ -92,9 +92,12 @@ retired_service_loses_its_files_and_returns() {
   eccfg bootstrap --clustername default --wc me
   service web a > me/a/services.toml
   (cd me; eccfg diff --rendered 2>&1) > preview
-  has 'retires app, which is stopped and disabled. What stays: the directory' < preview
+  has 'retires app, which loses its files and may keep running, because it has no `units`. What stays: the directory' < preview
   has 'forgets mail, which keeps running' < preview
-  eccfg commit --wc me -m 'End two services' --wait
+  eccfg commit --wc me -m 'End two services' --wait 2>&1 | has 'app: it is retired and may still run'
+  eventually "{ eccfg doctor || :; } | has retirement-unconfirmed"
+  eccfg node retry a
+  eventually "! { eccfg doctor || :; } | has retirement-unconfirmed"
   has former < a/app/conf
   has key < a/app-data/key
   has one < a/mail/conf

@@ -33,6 +33,7 @@ mod plan;
 mod planner;
 pub mod preview;
 pub mod reading;
+pub mod reload;
 pub mod rollback;
 mod scope;
 pub mod secrets;

@@ -33,7 +33,7 @@ pub(super) async fn report(
     node: String,
     data: PathBuf,
     wc: PathBuf,
-    drifts: Arc<Mutex<Vec<Symptom>>>,
+    observed_elsewhere: [Arc<Mutex<Vec<Symptom>>>; 2],
 ) {
     let path = format!("/api/v1/nodes/{}/condition", escape(&node));
     let instance = random_key();
@@ -47,7 +47,7 @@ pub(super) async fn report(
     loop {
         let lost = lost.clone();
         let mut symptoms = blocking(move || lost.symptoms()).await.unwrap_or_default();
-        symptoms.extend(locked(&drifts).clone());
+        symptoms.extend(observed_elsewhere.iter().flat_map(|found| locked(found).clone()));
         symptoms.extend(wrong_clock.clone());
         symptoms.extend(address.symptom().await);
         let observed = probe.observe(&PROGRAMS, symptoms).await;

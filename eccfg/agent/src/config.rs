@@ -8,7 +8,7 @@ use cluster_api::spec::{Declarations, NodeSpec};
 use cluster_documents::recipes::system;
 use cluster_documents::schema::agent::{self, Agent};
 use cluster_documents::schema::boot::Boot;
-use cluster_documents::{Document, Files, KeyPath, LocalError, load_local};
+use cluster_documents::{Document, Files, KeyPath, LocalError, Value, load_local};
 use cluster_plan::{Planner, templates};
 use eccfg_agent_core::{OwnKeys, Service};
 use repos::worktree::Ownership;
@@ -66,7 +66,9 @@ impl Config {
             let has = |key| written.as_ref().is_some_and(|written| written.root.get(&entry.key(key)).is_some());
             OwnKeys { mode: has("mode"), owner: has("owner") }
         };
-        let service = |(at, document)| Arc::new(local_service(document, |entry| own(at, entry)));
+        let service = |(at, document)| {
+            Arc::new(local_service(document, used_recipe(written.as_ref(), at), |entry| own(at, entry)))
+        };
         let services = agent.services.iter().enumerate().map(service).collect();
         Ok(Config { found, boot, ownership, services })
     }
@@ -85,6 +87,14 @@ impl Config {
             return Err(ConfigError::NoServer(dir.join(BOOT)));
         }
         named.iter().map(|server| server.parse().map_err(|_| ConfigError::BadServer(server.clone()))).collect()
+    }
+}
+
+/// Returns the key `use` of the service at this position of `agent.toml`.
+fn used_recipe(written: Option<&Document>, position: usize) -> Option<&str> {
+    match &written?.root.get(&KeyPath::keys(["service"]).index(position).key("use"))?.value {
+        Value::String(name) => Some(name),
+        _ => None,
     }
 }
 

@@ -1,7 +1,5 @@
 //! Notices where the machine differs from the accepted plan in ways that no update mends, and makes symptoms of that.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,7 +10,7 @@ use eccfg_agent_core::work::node::Expected;
 use tokio::sync::watch;
 
 use super::os::packages::{self, Database, Manager};
-use super::recipe_steps::{overridden_parameters, run_program};
+use super::recipe_steps::run_program;
 
 /// Each look may start a few programs.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -21,8 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Watched {
     pub(crate) expected: Expected,
-    /// The installed files in `/etc/sysctl.d`.
-    pub(crate) sysctl_files: BTreeSet<PathBuf>,
+    /// Files may be installed that their services have not loaded yet.
+    pub(crate) is_updating: bool,
 }
 
 /// `None` until the agent knows its services.
@@ -58,8 +56,9 @@ impl Watched {
                 found.push(Symptom::new("service-abandoned", service, message));
             }
         }
-        for (parameter, message) in overridden_parameters(&self.sysctl_files) {
-            found.push(Symptom::new("sysctl-overridden", parameter, message));
+        for service in &self.expected.unstopped {
+            let message = format!("{service} was retired and may still run, because it had no `units`");
+            found.push(Symptom::new("retirement-unconfirmed", service, message));
         }
         found
     }
@@ -101,6 +100,8 @@ impl Watched {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     fn names(text: &str) -> BTreeSet<String> {

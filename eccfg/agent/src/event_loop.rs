@@ -198,7 +198,7 @@ impl EventLoop {
                         reload.end(locked(&self.status).settings_error.clone());
                     }
                 }
-                Wake::Retry => driver.tell(Agent::retry_failed),
+                Wake::Retry => driver.tell(Agent::retry_on_request),
                 Wake::Revert(mut request) => {
                     if let Some(request) = request.discard.take() {
                         discard(request, &mut driver).await;

@@ -227,6 +227,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let (commands, trials) = trial::add_command(commands);
     let (watched, expectations) = watch::channel(None);
     let commands = control::maintenance::add_commands(commands, &data, expectations.clone(), watcher.prober());
+    let discrepancies = Arc::default();
+    let proving = services::proofs::observe(expectations.clone(), Arc::clone(&installer), Arc::clone(&discrepancies));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(proving));
     let drifts = Arc::default();
     tokio::spawn(stop.clone().run_until_cancelled_owned(drift::observe(expectations, Arc::clone(&drifts))));
     let delegate = Delegate::new(PROGRAM, commands.clone(), ApiUplink::new(client.clone(), &node), stop.clone());
@@ -235,7 +238,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
             delegate.receive(&command);
         }
     });
-    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), drifts);
+    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), [drifts, discrepancies]);
     tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
     shutdown.spawn(socket.serve(commands, stop));
     let restored = CancellationToken::new();

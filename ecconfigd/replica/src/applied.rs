@@ -37,6 +37,8 @@ const BY_HAND: &str = "it is updated by hand";
 const REPORT_LEAD: time::Duration = time::Duration::seconds(2);
 /// The longest reason in a rollout.
 const REASON_CHARS: usize = 300;
+/// A warning may name two files and a command.
+const WARNING_CHARS: usize = 500;
 /// The most warnings of one node's steps in a rollout.
 const STEP_WARNINGS: usize = 10;
 
@@ -299,7 +301,7 @@ impl Agent {
         let mut warnings = Vec::new();
         for step in self.report.iter().flat_map(|report| &report.steps).filter(|step| step.ok && step.is_command()) {
             for text in step.output.lines().filter_map(|line| line.strip_prefix(WARNING_MARK)) {
-                warnings.push(first_line(&format!("{}: {text}", step.service)));
+                warnings.push(printable(&format!("{}: {text:.WARNING_CHARS$}", step.service)));
             }
         }
         if warnings.len() > STEP_WARNINGS {

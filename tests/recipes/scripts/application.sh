@@ -4,3 +4,42 @@ start=$(start_of application)
 mkdir application/etc; echo one > application/etc/conf; accept
 grep one /etc/application/conf
 [ "$(start_of application)" != "$start" ]
+
+# A failed unit is reported with its journal.
+printf '[Service]\nExecStart=sh -c "echo no database here; exit 1"\n' > application/systemd/application.service
+refuse 'application has failed'
+prints 'no database here' eccfg status --node n1
+
+# A generator makes the unit of a file, so systemd runs it before the restart.
+cat > /usr/lib/systemd/system-generators/notes <<'END'
+#!/bin/sh
+printf '[Service]\nEnvironment=VERSION=%s\nExecStart=sleep infinity\n' "$(cat /etc/notes/version)" > "$1/notes.service"
+END
+chmod +x /usr/lib/systemd/system-generators/notes
+cat >> /etc/eccluster/agent.toml <<'END'
+[[service]]
+name = "notes"
+install = [{ from = "notes", to = "/etc/notes" }]
+reload = ["systemctl", "restart", "notes"]
+[[service]]
+name = "gentle"
+install = [{ from = "gentle", to = "/etc/systemd/system" }]
+reload = ["systemctl", "reload", "gentle"]
+END
+mkdir notes gentle
+printf '[Service]\nExecStart=sleep infinity\nExecReload=true\n' > gentle/gentle.service
+echo 1 > notes/version; accept
+echo 2 > notes/version; accept
+grep VERSION=2 "/proc/$(systemctl show --value --property=MainPID notes)/environ"
+
+# A reload leaves the settings of a process as they are. That is a warning, and a finding that survives the agent.
+start=$(start_of gentle)
+printf '# A comment\nRestart=always\n' >> gentle/gentle.service; accept
+not grep warning ~/printed
+echo Nice=3 >> gentle/gentle.service; accept
+grep 'warning: .*systemctl restart gentle.service' ~/printed
+systemctl restart eccfg-agent
+eventually prints not-in-force eccfg doctor
+[ "$(start_of gentle)" = "$start" ]
+systemctl restart gentle
+eventually not prints not-in-force eccfg doctor

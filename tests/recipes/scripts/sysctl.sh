@@ -18,5 +18,7 @@ is tcp_fin_timeout 60; is tcp_keepalive_probes 7
 echo 'net.ipv4.tcp_keepalive_probes = 7' > /etc/sysctl.d/zz-machine.conf
 eventually prints 'sysctl-overridden' eccfg doctor
 prints 'zz-machine.conf:1 overrides it' eccfg doctor
+echo 'net.ipv4.tcp_keepalive_probes = 6' > page.conf; accept
+grep 'warning: .*zz-machine.conf:1 overrides it' ~/printed
 rm /etc/sysctl.d/zz-machine.conf
 eventually not prints 'sysctl-overridden' eccfg doctor

@@ -3,6 +3,7 @@
 use cluster_documents::schema::agent;
 use cluster_documents::schema::prerequisites::OnRemoval;
 
+use crate::reload::{managed_units, recipe_of};
 use crate::{PlanDiff, Service, ServiceDiff, ServicePlan};
 
 /// Whether the files of a service that a change removes leave the machine.
@@ -32,7 +33,7 @@ fn removal(service: &agent::Service) -> String {
     let mut staying = lasting(service);
     let effect = if service.on_removal == OnRemoval::Retire {
         staying.push("its data".to_owned());
-        format!("retires {name}, which is stopped and disabled")
+        retirement(service)
     } else {
         staying.insert(0, "its files without secrets".to_owned());
         format!("forgets {name}, which keeps running and stays enabled unless this reverts its first installation")
@@ -43,6 +44,18 @@ fn removal(service: &agent::Service) -> String {
         return remark;
     }
     format!("{remark}. What comes back, in place of packages that conflict with it: {replaced}")
+}
+
+fn retirement(service: &agent::Service) -> String {
+    let name = &service.name;
+    let reload = service.reload.as_deref().unwrap_or_default();
+    if !managed_units(service.units.as_deref(), reload).is_empty() {
+        format!("retires {name}, which is stopped and disabled")
+    } else if recipe_of(reload).is_some() {
+        format!("retires {name}, whose recipe takes back what its files have set up")
+    } else {
+        format!("retires {name}, which loses its files and may keep running, because it has no `units`")
+    }
 }
 
 fn lasting(service: &agent::Service) -> Vec<String> {

@@ -190,6 +190,12 @@ impl Agent {
         }
     }
 
+    /// The same at the request of an operator, who thereby confirms that retired services have stopped.
+    pub fn retry_on_request(&mut self) {
+        self.ledger.footprint.unstopped.clear();
+        self.retry_failed();
+    }
+
     /// Gives a target another try whose obstacle may have gone. Returns false if there is none.
     pub fn retry_blocked(&mut self) -> bool {
         let was_blocked = self.ledger.record.rejected.take_if(|rejected| rejected.is_transient).is_some();

@@ -25,6 +25,9 @@ pub struct Entry {
     /// Those of them that it stops.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stopped: Vec<String>,
+    /// Those of them whose earlier files are from a rollout that has stopped. The node has missed the target of that stop.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reverted: Vec<String>,
     /// Those of them that were not failing before. Also the working services that have stayed after a stopped rollout: the
     /// update need not change them, but its ring judges them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -121,9 +124,13 @@ impl Entry {
         let cause = failure.cause();
         let failed = cause.service.clone().filter(|_| self.after().runs_like(accepted))?;
         if !self.inherited().any(|name| *name == failed) {
-            return self.ties.as_ref()?.without(failure, accepted);
+            let rest = self.ties.as_ref()?.without(failure, accepted);
+            let goes_back = |name: &String| rest.as_ref().is_none_or(|rest| rest.revisions.held.contains_key(name));
+            if !self.reverted.iter().any(goes_back) {
+                return rest;
+            }
         }
-        // It has no earlier files here. They come with the target of the stopped rollout.
+        // The files to return to are not here. They come with the target of the stopped rollout.
         let runs = accepted.of(&failed).clone();
         let mut revisions = accepted.clone();
         revisions

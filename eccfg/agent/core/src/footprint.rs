@@ -60,6 +60,9 @@ pub struct Footprint {
     pub(crate) directories: Vec<TakenDirectory>,
     /// The units of forgotten services that had files with secrets.
     pub(crate) abandoned: BTreeMap<String, Vec<String>>,
+    /// The retired services of which the agent knew no unit to stop.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unstopped: BTreeSet<String>,
 }
 
 /// A file of `sources` as the agent has written it.
@@ -192,6 +195,15 @@ impl Footprint {
             if !units.iter().any(|known| is_same_unit(known, unit)) {
                 units.push(unit.clone());
             }
+        }
+        units
+    }
+
+    /// Returns the units of a service, and those that it only reloads. A user's units are left out.
+    pub(crate) fn known_units(&self, service: &Service) -> BTreeSet<String> {
+        let mut units = BTreeSet::from_iter(self.units_of(service));
+        if !service.reload.iter().any(|word| word == "--user") {
+            units.extend(service.reloaded_units.iter().cloned());
         }
         units
     }

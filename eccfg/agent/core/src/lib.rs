@@ -14,6 +14,7 @@
 
 mod agent;
 mod difference;
+mod discrepancy;
 mod entry;
 mod failed_plans;
 mod footprint;
@@ -38,6 +39,7 @@ mod way_back;
 pub mod work;
 
 pub use agent::Agent;
+pub use discrepancy::{Cause, Discrepancy};
 pub use entry::{Entry, is_owed};
 pub use footprint::{Footprint, Installation, Permissions};
 pub use ledger::{Ledger, Unverified};

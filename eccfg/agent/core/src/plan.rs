@@ -40,6 +40,10 @@ pub struct Service {
     pub verify: Vec<String>,
     /// The units that `reload` names.
     pub reloaded_units: Vec<String>,
+    /// The built-in recipe whose step `reload` is.
+    pub reloading_recipe: Option<String>,
+    /// The built-in recipe that can ask its program whether the files are in force.
+    pub proving_recipe: Option<String>,
     /// `None` if it is not watched between changes.
     pub watch: Option<Watch>,
     /// A user without rights can make `health` fail, by changing their own home. Such a failure is never blamed on a
@@ -200,6 +204,11 @@ impl Service {
     /// Whether it needs the same of the machine.
     pub(crate) fn needs_like(&self, other: &Self) -> bool {
         self.packages == other.packages && self.prerequisites == other.prerequisites && self.is_idle == other.is_idle
+    }
+
+    /// Whether `reload` is a plain `systemctl reload UNIT…`, which starts no running unit anew.
+    pub(crate) fn only_signals(&self) -> bool {
+        matches!(self.reload.as_slice(), [_, verb, units @ ..] if verb == "reload" && units == self.reloaded_units)
     }
 
     /// Whether both reload one unit, which then reads the files of both.

@@ -1,6 +1,7 @@
 //! Why an update has not reached its plan.
 
 use cluster_api::report::Report;
+use cluster_api::report::WARNING_MARK;
 use cluster_api::{Fact, FailureCause, NodeFailure, NodeReport, ReportState, StepReport};
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +84,12 @@ pub(crate) fn blame(service: &str, cause: FailureCause) -> NodeFailure {
 /// Returns the report of a step that has failed without a command.
 pub(crate) fn failed_step(service: &str, step: &str, output: String) -> StepReport {
     StepReport { service: service.to_owned(), step: step.to_owned(), ok: false, exit: None, duration_ms: 0, output }
+}
+
+/// Returns the report of a successful step, whose warnings `--wait` shows.
+pub(crate) fn warning_step(service: &str, step: &str, warnings: &[String]) -> StepReport {
+    let lines: Vec<String> = warnings.iter().map(|warning| format!("{WARNING_MARK}{warning}")).collect();
+    StepReport { ok: true, exit: Some(0), ..failed_step(service, step, lines.join("\n")) }
 }
 
 impl From<Failure> for Refusal {

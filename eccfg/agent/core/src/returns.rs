@@ -74,7 +74,7 @@ impl Return {
         target: Target,
     ) -> Self {
         let rest = rest.revisions.clone();
-        let spared = entry.services.extract_if(.., |name| !rest.held.contains_key(name)).collect();
+        let spared = entry.services.extract_if(.., |name| rest.of(name) == accepted.of(name)).collect();
         Self {
             entry,
             failure,

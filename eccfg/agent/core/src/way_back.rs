@@ -107,6 +107,7 @@ impl WayBack {
             partial: (!is_whole).then(|| Plans { before: from.clone(), after: to.clone() }),
             services: Vec::new(),
             stopped: Vec::new(),
+            reverted: Vec::new(),
             worked: newest.staying.iter().filter(|_| in_rings).cloned().collect(),
             dependants: BTreeMap::new(),
             verified: None,

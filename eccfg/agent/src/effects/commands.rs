@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_api::{NOT_FOUND_STATUS, StepReport, Target};
 use cluster_daemon::os::service_manager;
@@ -13,6 +14,7 @@ use eccfg_agent_core::{Event, Service};
 use super::Effects;
 use super::error::UpdaterError;
 use crate::install::InstallError;
+use crate::recipe_steps;
 use crate::services::command::{CommandLine, Role, why_failed};
 use crate::services::isolate::{self, View};
 use crate::services::leftover::since_boot;
@@ -23,6 +25,8 @@ use crate::stop::Stop;
 
 /// In the data directory: for each service the list that `EC_CHANGED` names.
 pub(super) const CHANGED: &str = "changed";
+/// An image can have some gigabytes.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The agent stops, so the commands say nothing about the revision. The next start runs them again.
 pub(super) struct Interrupted;
@@ -32,13 +36,16 @@ pub(super) struct CommandRunner<'a> {
     pub(super) effects: &'a Effects,
     pub(super) service: Arc<Service>,
     target: Target,
+    undoes: Option<u64>,
     pub(super) stop: &'a Stop,
+    /// The units that the command starts or watches. They may be another service's.
+    pub(super) touched: Vec<String>,
     pub(super) ran: Ran,
 }
 
 impl Effects {
     pub(super) async fn run_command(&mut self, command: Command, stop: &Stop) -> Result<Event, UpdaterError> {
-        let Command { service, target, kind } = command;
+        let Command { service, target, undoes, kind } = command;
         self.take_turn(&service.name).await;
         let mut scratch = None;
         match kind {
@@ -47,9 +54,11 @@ impl Effects {
                 scratch =
                     Some(self.with_installer(|installer| installer.scratch()).await?.map_err(InstallError::from)?);
             }
+            CommandKind::Prove { .. } => self.suspend_proofs(),
             _ => {}
         }
-        let mut running = CommandRunner { effects: self, service, target, stop, ran: Ran::default() };
+        let mut running =
+            CommandRunner { effects: self, service, target, undoes, stop, touched: Vec::new(), ran: Ran::default() };
         Ok(match running.run(kind, scratch.as_deref()).await {
             Ok(()) => Event::Ran(running.ran),
             Err(Interrupted) => Event::Interrupted,
@@ -67,6 +76,7 @@ impl Effects {
         // The files are in place. A unit that systemd starts after the agent may be one of the services, and its
         // reload would wait for the agent's start.
         service_manager::notify_ready();
+        self.suspend_proofs();
         self.turns.of(service).reloaded.notify_one();
         if reloads {
             self.reloaded.insert(service.to_owned(), since_boot());
@@ -80,12 +90,27 @@ impl CommandRunner<'_> {
         let report = match kind {
             CommandKind::BeginLoading { .. } => None,
             CommandKind::SetUp(setup) => self.set_up(&setup).await,
-            CommandKind::Check { .. } => Some(self.check(scratch).await),
+            CommandKind::Check { .. } => {
+                Some(self.staged(Role::Check, &self.service.check, scratch).run(self.stop).await)
+            }
+            CommandKind::Fetch(recipe) => {
+                let argv = ["eccfg", recipe_steps::NAME, &recipe, "fetch"].map(str::to_owned);
+                Some(
+                    CommandLine { timeout: FETCH_TIMEOUT, ..self.staged(Role::Fetch, &argv, None) }
+                        .run(self.stop)
+                        .await,
+                )
+            }
+            CommandKind::Prove { proof, is_loaded } => return self.prove(&proof, is_loaded).await,
             CommandKind::Start(units) => return self.systemctl("start", &units).await,
-            CommandKind::Restart(units) => return self.systemctl("try-restart", &units).await,
-            CommandKind::Reload { past, undoes } => return self.reload(past, undoes).await,
+            CommandKind::Restart(units) => return self.systemctl("restart", &units).await,
+            CommandKind::Reload { past } => return self.reload(past).await,
             CommandKind::Verify { units } => {
-                let units = UnitCommand::for_watching(&self.service.reload).and_then(|reload| reload.only(units));
+                self.touched.clone_from(&units);
+                let units = match UnitCommand::for_watching(&self.service.reload) {
+                    Some(reload) => reload.only(units),
+                    None => UnitCommand::of_units(&units),
+                };
                 Some(verify::hold(&self.verify(), self.service.settle, Units::new(units), self.stop).await)
             }
             CommandKind::VerifyOnce => {
@@ -103,22 +128,22 @@ impl CommandRunner<'_> {
         }
     }
 
-    /// Runs `check` in a namespace where the staged tree is bound over the working copy.
-    async fn check(&self, sealed: Option<&Path>) -> StepReport {
+    /// Returns a command that runs in a namespace where the staged tree is bound over the working copy.
+    fn staged(&self, role: Role, command: &[String], sealed: Option<&Path>) -> CommandLine {
         let underway = &self.effects.underway;
         let over = self.effects.tree.wc.root();
         let staged = underway.staged.as_ref().map_or(over, |staged| staged.path());
         let view = View { staged, over, preview: underway.preview.as_ref(), sealed };
-        let mut line = self.line(Role::Check, &[]);
+        let mut line = self.line(role, &[]);
         line.argv = vec![OsString::from("/proc/self/exe")];
-        line.argv.extend(isolate::arguments(view, &self.service.check));
+        line.argv.extend(isolate::arguments(view, command));
         line.arg0 = Some("eccfg".into());
         // The working copy itself is entered only after the staged tree has been bound over it.
         line.cwd = PathBuf::from("/");
-        line.run(self.stop).await
+        line
     }
 
-    fn verify(&self) -> CommandLine {
+    pub(super) fn verify(&self) -> CommandLine {
         let mut line = self.line(Role::Verify, &self.service.verify);
         // Without a command, only the units have to stay up.
         if line.argv.is_empty() {
@@ -162,6 +187,7 @@ impl CommandRunner<'_> {
         let mut env = role.variables(&tree.node, name, tree.wc.root());
         env.push(("EC_SERIAL".into(), self.target.serial.to_string().into()));
         env.push(("EC_CHANGED".into(), data.join(CHANGED).join(name).into()));
+        env.extend(self.undoes.map(|revision| ("EC_UNDOES".into(), revision.to_string().into())));
         if let Some(outer) = tree.wc.mounts().first()
             && let Some(head) = self.target.repos.get(&outer.name)
         {
@@ -182,7 +208,7 @@ impl CommandRunner<'_> {
     }
 
     /// Adds the report of a command. A failure does not count while the agent or the machine stops.
-    pub(super) async fn record(&mut self, report: StepReport) -> Result<(), Interrupted> {
+    pub(super) async fn record(&mut self, mut report: StepReport) -> Result<(), Interrupted> {
         let StepReport { service, step, ok, duration_ms, .. } = &report;
         tracing::info!(service, step, ok, duration_ms, "ran");
         if !ok && systemd::is_interrupted(self.stop).await {
@@ -190,6 +216,9 @@ impl CommandRunner<'_> {
             return Err(Interrupted);
         }
         self.ran.failure = why_failed(&report).map(|reason| format!("{step} of {service} failed: {reason}"));
+        if !ok && [Role::Reload.name(), Role::Verify.name()].contains(&step.as_str()) {
+            report.output.push_str(&self.journals().await);
+        }
         self.ran.reports.push(report);
         Ok(())
     }

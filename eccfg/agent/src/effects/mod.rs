@@ -12,6 +12,7 @@ mod daemons;
 pub(crate) mod driver;
 pub(crate) mod edits;
 pub(crate) mod error;
+mod evidence;
 mod links;
 pub(crate) mod moved;
 mod node;

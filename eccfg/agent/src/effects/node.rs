@@ -1,14 +1,15 @@
 //! Probes, findings, and the way to the servers.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use cluster_api::sync::locked;
+use cluster_daemon::os::files::write_atomic;
 use eccfg_agent_core::work::node::{self, Expected, NodeWork};
-use eccfg_agent_core::{Event, Plan};
+use eccfg_agent_core::{Event, Plan, Service};
 
 use super::Effects;
 use crate::drift::Watched;
+use crate::services::health::installed_list;
 use crate::states::probation::Probation;
 
 impl Effects {
@@ -34,6 +35,9 @@ impl Effects {
 
     fn watch(&mut self, plan: &Plan) {
         self.reporter.declare(&self.plans.declaring(plan.services()));
+        for service in plan.services() {
+            self.list_installed(service);
+        }
         if let Some(machine) = &mut self.machine {
             machine.watcher.watch(plan.services());
         }
@@ -57,14 +61,32 @@ impl Effects {
         });
     }
 
+    /// Suspends the proofs between updates, until the next [`NodeWork::Expect`].
+    pub(super) fn suspend_proofs(&self) {
+        let Some(machine) = &self.machine else { return };
+        machine.watched.send_if_modified(|known| {
+            known.as_mut().is_some_and(|watched| !std::mem::replace(&mut watched.is_updating, true))
+        });
+    }
+
+    /// Writes the list that `EC_INSTALLED` names. Only the recipe `quadlet` has to tell its files from the machine's.
+    fn list_installed(&self, service: &Service) {
+        if service.reloading_recipe.as_deref() != Some("quadlet") {
+            return;
+        }
+        let files = locked(&self.installer).files_of(&service.install, None);
+        let text: String = files.iter().flat_map(|path| [path.as_str(), "\n"]).collect();
+        let path = installed_list(&self.data, &service.name);
+        if std::fs::read_to_string(&path).ok().as_ref() != Some(&text)
+            && let Err(error) = write_atomic(&path, text.as_bytes(), 0o600)
+        {
+            tracing::warn!(%error, "cannot list the installed files");
+        }
+    }
+
     fn expect(&self, expected: Expected) {
         let Some(machine) = &self.machine else { return };
-        let sysctl_files = locked(&self.installer)
-            .files_below("/etc/sysctl.d")
-            .iter()
-            .map(|path| PathBuf::from(path.as_str()))
-            .collect();
-        let watched = Watched { expected, sysctl_files };
+        let watched = Watched { expected, is_updating: false };
         machine.watched.send_if_modified(|known| known.replace(watched.clone()) != Some(watched));
     }
 }

@@ -22,11 +22,13 @@ const JOB_INTERVAL: Duration = Duration::from_millis(200);
 impl CommandRunner<'_> {
     pub(super) async fn systemctl(&mut self, verb: &str, units: &[String]) -> Result<(), Interrupted> {
         let command = [["systemctl", verb].map(str::to_owned).as_slice(), units].concat();
-        let adapted = Adapted { commands: vec![command], acted_on: UnitCommand::of_units(units), ..Adapted::default() };
-        self.run_adapted(adapted, None).await
+        self.touched = units.to_vec();
+        let prepare = Some([["systemctl", "reset-failed"].map(str::to_owned).as_slice(), units].concat());
+        let acted_on = UnitCommand::of_units(units);
+        self.run_adapted(Adapted { prepare, commands: vec![command], acted_on, ..Adapted::default() }).await
     }
 
-    pub(super) async fn reload(&mut self, past: Past, undoes: Option<u64>) -> Result<(), Interrupted> {
+    pub(super) async fn reload(&mut self, past: Past) -> Result<(), Interrupted> {
         if past.may_be_reloading {
             self.await_earlier_reload().await;
         }
@@ -42,7 +44,7 @@ impl CommandRunner<'_> {
         }
         self.note_skipped(&adapted).await;
         self.ran.is_left_alone = adapted.commands.is_empty();
-        self.run_adapted(adapted, undoes).await?;
+        self.run_adapted(adapted).await?;
         fault::point("agent.reloaded");
         Ok(())
     }
@@ -59,10 +61,9 @@ impl CommandRunner<'_> {
         }
     }
 
-    async fn run_adapted(&mut self, adapted: Adapted, undoes: Option<u64>) -> Result<(), Interrupted> {
+    async fn run_adapted(&mut self, adapted: Adapted) -> Result<(), Interrupted> {
         let name = self.service.name.clone();
         let mut line = self.line(Role::Reload, &[]);
-        line.env.extend(undoes.map(|revision| ("EC_UNDOES".into(), revision.to_string().into())));
         if let Some(command) = &adapted.prepare {
             tracing::info!(service = name, "preparing a service that does not run");
             line.argv = command.iter().map(Into::into).collect();

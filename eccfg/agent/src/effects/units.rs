@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_api::sync::locked;
 use cluster_daemon::os::program_error::{ProgramError, succeeded};
 use eccfg_agent_core::Event;
-use eccfg_agent_core::work::units::{FirewallWork, UnitState, UnitWork, Verb};
+use eccfg_agent_core::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb};
 
 use super::{Effects, links};
 use crate::os::firewall::FormerRules;
@@ -39,13 +39,15 @@ impl Effects {
         Event::Answer(is_done)
     }
 
-    async fn read_unit_files(&self, units: &[String]) {
+    async fn read_unit_files(&self, units: &AffectedUnits) {
         let changed = locked(&self.installer).changed_paths().into_values().flatten();
         let changed: Vec<_> = changed.filter(|path| enabled::is_unit_file(path)).collect();
-        if !changed.is_empty() {
+        if units.may_restart || !changed.is_empty() || may_be_outdated(&units.all).await {
             daemon_reload().await;
+        }
+        if !changed.is_empty() {
             let installed = locked(&self.installer).files_below("/etc/systemd/system");
-            links::relink_units(units, &changed, &installed).await;
+            links::relink_units(&units.managed, &changed, &installed).await;
         }
     }
 
@@ -65,6 +67,13 @@ impl Effects {
     }
 }
 
+/// False if all units run, none is generated, and systemd knows their files. A plain reload then needs no `daemon-reload`.
+async fn may_be_outdated(names: &[String]) -> bool {
+    let is_current =
+        |unit: &Unit| is_running(unit) && unit.get("SourcePath").is_empty() && unit.get("NeedDaemonReload") != "yes";
+    os::has_systemd() && !show(names).await.iter().all(|(_, unit)| is_current(unit))
+}
+
 fn word_of(verb: Verb) -> &'static str {
     match verb {
         Verb::Start => "start",
@@ -79,12 +88,13 @@ pub(super) async fn states(names: &[String]) -> Vec<UnitState> {
     let mut states = Vec::new();
     for (name, unit) in show(names).await {
         let is_running = is_running(&unit);
+        let is_script_enabled = enabled::is_script_enabled(unit.get("Id"));
         states.push(UnitState {
             id: unit.get("Id").to_owned(),
             is_running,
             is_masked: unit.get("LoadState") == "masked",
-            is_enabled: unit.get("UnitFileState") == "enabled",
-            is_disabled: unit.get("UnitFileState") == "disabled",
+            is_enabled: unit.get("UnitFileState") == "enabled" || is_script_enabled == Some(true),
+            is_disabled: unit.get("UnitFileState") == "disabled" || is_script_enabled == Some(false),
             needs_enabling: needs_enabling(&name, &unit).await,
             triggers: unit.get("TriggeredBy").split_whitespace().map(str::to_owned).collect(),
             rivals: if is_running { Vec::new() } else { running_rivals(&unit).await },

@@ -175,6 +175,24 @@ impl Installer {
         below(&self.inventory.files, directory).map(|(path, _)| path.clone()).collect()
     }
 
+    /// Returns the files that these entries have, and all files below a directory, once the present installation is done.
+    pub(crate) fn files_of(&self, entries: &[InstallEntry], directory: Option<&str>) -> BTreeSet<MachinePath> {
+        let select = |inventory: &Inventory| {
+            let mut paths: BTreeSet<_> = entries.iter().flat_map(|entry| inventory.paths_of(entry)).cloned().collect();
+            if let Some(directory) = directory {
+                paths.extend(below(&inventory.files, directory).map(|(path, _)| path.clone()));
+            }
+            paths.retain(|path| inventory.files.contains_key(path));
+            paths
+        };
+        let mut paths = select(&self.inventory);
+        if let Some(changes) = self.current() {
+            paths.retain(|path| !changes.earlier.files.contains_key(path));
+            paths.extend(select(&changes.inventory));
+        }
+        paths
+    }
+
     /// Whether an installed file of these entries has a secret.
     pub(crate) fn has_secrets(&self, entries: &[InstallEntry]) -> bool {
         let mut paths = entries.iter().flat_map(|entry| self.inventory.paths_of(entry));

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use eccfg_agent_core::work::commands::TRY_AGAIN_STATUS;
+
 pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
 
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +22,9 @@ pub(crate) enum Error {
     /// What is wrong with the service or its files, if possible in the words of its own programs.
     #[error("{0}")]
     Service(String),
+    /// A later try of `fetch` may succeed.
+    #[error("{0}")]
+    Temporary(String),
 }
 
 impl Error {
@@ -38,6 +43,7 @@ impl Error {
         match self {
             Error::Usage => 2,
             Error::Start { source, .. } if source.kind() == io::ErrorKind::NotFound => 127,
+            Error::Temporary(_) => TRY_AGAIN_STATUS,
             _ => 1,
         }
     }

@@ -9,6 +9,7 @@
 mod bind;
 mod chrony;
 mod error;
+mod includes;
 mod logins;
 mod machine;
 mod mail;
@@ -18,6 +19,9 @@ mod openssh;
 mod postfix;
 mod postgresql;
 mod probe;
+mod prometheus;
+mod proof;
+mod quadlet;
 mod rsyslog;
 mod smtp;
 mod startup;
@@ -35,22 +39,19 @@ pub(crate) use error::Error as StepError;
 use error::{Error, Result};
 pub(crate) use machine::note::notes_directory;
 use machine::program::print;
-pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};
-pub(crate) use nftables::Rules;
+pub(crate) use machine::program::{attempt as attempt_program, journal, run as run_program, run_with_input};
+pub(crate) use nftables::{AddedRules, Rules};
+pub(crate) use machine::processes::from_ticks;
+pub(crate) use proof::has_proof;
+pub(crate) use systemd::{failed_units, units_of_files};
 use step::{Kind, Step};
-pub(crate) use sysctl::overridden_parameters;
 
 /// The hidden command of `eccfg`.
-pub const NAME: &str = "recipe-step";
+pub const NAME: &str = cluster_plan::reload::RECIPE_STEP;
 
 /// True for a command line that begins with `eccfg recipe-step`.
-pub(crate) fn is_step(argv: &[impl AsRef<OsStr>]) -> bool {
+fn is_step(argv: &[impl AsRef<OsStr>]) -> bool {
     matches!(argv, [program, command, ..] if program.as_ref() == "eccfg" && command.as_ref() == NAME)
-}
-
-/// True for a step of the recipe `logins`.
-pub(crate) fn is_of_logins(argv: &[String]) -> bool {
-    is_step(argv) && argv.get(2).is_some_and(|recipe| recipe == "logins")
 }
 
 /// Lets the running program execute a step. The `eccfg` on the `PATH` may be of another release, or missing.
@@ -72,7 +73,7 @@ pub fn run(args: &[OsString]) -> u8 {
 }
 
 fn dispatch(step: &Step) -> Result {
-    use Kind::{Build, Check, Health, Reload, Restart, Verify};
+    use Kind::{Build, Check, Fetch, Health, Prove, Reload, Restart, Verify};
     match (step.recipe.as_str(), step.kind) {
         ("apache", Reload) => web::reload_apache(step),
         ("apache", Verify | Health) => web::probe_apache(step),
@@ -101,6 +102,10 @@ fn dispatch(step: &Step) -> Result {
         ("postgresql", Check) => postgresql::check(step),
         ("postgresql", Reload) => postgresql::reload(step),
         ("postgresql", Verify | Health) => postgresql::probe(step),
+        ("quadlet", Check) => quadlet::check(step),
+        ("quadlet", Fetch) => quadlet::fetch(step),
+        ("quadlet", Reload) => quadlet::reload(step),
+        ("quadlet", Verify | Health) => quadlet::probe(step),
         ("rsyslog", Verify | Health) => rsyslog::probe(step),
         ("sysctl", Check) => sysctl::check(step),
         ("sysctl", Reload) => sysctl::reload(step),
@@ -111,6 +116,7 @@ fn dispatch(step: &Step) -> Result {
         ("unbound", Check) => unbound::check(step),
         ("unbound", Reload | Restart) => unbound::reload(step),
         ("unbound", Verify | Health) => unbound::probe(),
+        (_, Prove) => proof::prove(step),
         (_, Restart) => step.load(true),
         (_, Build) => Ok(()),
         _ => Err(Error::Usage),

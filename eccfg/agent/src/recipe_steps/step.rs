@@ -12,6 +12,8 @@ use super::machine::program::{print_fatal_messages, run, systemctl};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Check,
+    /// After the checks of an update: downloads what the new files name.
+    Fetch,
     /// The units run.
     Reload,
     /// Instead of a reload: the units have failed, or never ran.
@@ -20,6 +22,7 @@ pub(super) enum Kind {
     Build,
     Verify,
     Health,
+    Prove,
 }
 
 #[derive(Debug)]
@@ -29,11 +32,13 @@ pub(super) struct Step {
     pub(super) units: Vec<String>,
     /// The files that the update changes or removes. `None`: any may have changed.
     pub(super) changed: Option<BTreeSet<PathBuf>>,
-    /// For `verify`: the uptime at which the reload began, if that is known.
+    /// For `prove` and `health`: the files that the agent has installed for this service.
+    pub(super) installed: BTreeSet<PathBuf>,
+    /// For `verify`, and for `prove` after a reload: the uptime at which the reload began, if that is known.
     pub(super) reloaded: Option<Duration>,
     /// That of the subcluster's repository.
     pub(super) revision: u64,
-    /// For a reload that takes changes back: the revision after which they were made.
+    /// For an update that takes changes back: the revision after which they were made.
     pub(super) undoes: Option<u64>,
     service: String,
 }
@@ -43,20 +48,25 @@ impl Step {
         let [recipe, kind, units @ ..] = words else { return Err(Error::Usage) };
         let kind = match kind.as_str() {
             "check" => Kind::Check,
+            "fetch" => Kind::Fetch,
             "reload" => Kind::Reload,
             "restart" => Kind::Restart,
             "build" => Kind::Build,
             "verify" => Kind::Verify,
             "health" => Kind::Health,
+            "prove" => Kind::Prove,
             _ => return Err(Error::Usage),
         };
         let variable = |name: &str| std::env::var(name).ok();
-        let list = variable("EC_CHANGED").and_then(|path| std::fs::read_to_string(path).ok());
+        // Before an update, the list has the new files already.
+        let mut installed = listed_in("EC_INSTALLED").unwrap_or_default();
+        installed.retain(|path| path.symlink_metadata().is_ok());
         Ok(Step {
             recipe: recipe.clone(),
             kind,
             units: units.to_vec(),
-            changed: list.map(|list| list.lines().map(PathBuf::from).collect()),
+            changed: listed_in("EC_CHANGED"),
+            installed,
             reloaded: variable("EC_RELOADED").and_then(|ticks| from_ticks(&ticks)).filter(|time| !time.is_zero()),
             revision: variable("EC_REVISION").and_then(|number| number.parse().ok()).unwrap_or_default(),
             undoes: variable("EC_UNDOES").and_then(|number| number.parse().ok()),
@@ -113,4 +123,10 @@ impl Step {
     pub(super) fn is_socket_activated(&self) -> bool {
         self.units.iter().any(|unit| run(&["systemctl", "is-active", &format!("{unit}.socket")]).is_ok())
     }
+}
+
+/// Returns the paths in the file that a variable names.
+fn listed_in(variable: &str) -> Option<BTreeSet<PathBuf>> {
+    let list = std::fs::read_to_string(std::env::var_os(variable)?).ok()?;
+    Some(list.lines().map(PathBuf::from).collect())
 }

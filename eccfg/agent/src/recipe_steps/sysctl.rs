@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use eccfg_agent_core::{Cause, Discrepancy};
+
 use super::error::{Result, fail, fail_on};
 use super::machine::files;
 use super::machine::program::print;
@@ -54,12 +56,11 @@ pub(super) fn check(step: &Step) -> Result {
 }
 
 pub(super) fn reload(step: &Step) -> Result {
-    let (note, all) = (step.note("written"), all_settings());
+    let note = step.note("written");
     let mut written: BTreeMap<String, Written> = note.read().unwrap_or_default();
     let mut due: BTreeSet<String> = step.note("former").read().unwrap_or_default();
     due.extend(written.iter().filter(|(_, its)| step.changes(&its.file)).map(|(key, _)| key.clone()));
-    let settings = effective(all.clone());
-    all.iter().filter(|setting| setting.is_of(step)).for_each(|setting| warn_if_overridden(setting, &settings));
+    let settings = effective(all_settings());
     let mut failures = Vec::new();
 
     // Parameters that no file has any more.
@@ -101,24 +102,26 @@ pub(super) fn probe(step: &Step) -> Result {
     fail_on(settings.iter().filter(|setting| setting.is_of(step) && !setting.is_optional).filter_map(differs))
 }
 
-/// Returns the parameters of these files to which another file gives another value, each with a message.
-pub(crate) fn overridden_parameters(own: &BTreeSet<PathBuf>) -> Vec<(String, String)> {
-    if own.is_empty() {
-        return Vec::new();
-    }
-    overridden_among(all_settings(), own)
+pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
+    Ok(overridden_among(all_settings(), &step.installed))
 }
 
 /// `all` are in the order in which a boot applies them.
-fn overridden_among(all: Vec<Setting>, own: &BTreeSet<PathBuf>) -> Vec<(String, String)> {
+fn overridden_among(all: Vec<Setting>, own: &BTreeSet<PathBuf>) -> Vec<Discrepancy> {
     let in_force = effective(all.clone());
     let mut found = Vec::new();
     for setting in effective(all.into_iter().filter(|setting| own.contains(&setting.file)).collect()) {
         let Some(other) = in_force.iter().find(|other| other.key == setting.key) else { continue };
         let values = [&setting, other].map(|one| one.value.as_deref().unwrap_or_default());
         if !own.contains(&other.file) && !is_same(values[0], values[1]) {
-            let message = setting.message(&format!("{}:{} overrides it", other.file.display(), other.line));
-            found.push((swap_separators(&setting.key), message));
+            found.push(Discrepancy {
+                cause: Cause::Overridden,
+                subject: swap_separators(&setting.key),
+                committed: values[0].to_owned(),
+                files: BTreeSet::from([setting.file.clone()]),
+                message: setting.message(&format!("{}:{} overrides it", other.file.display(), other.line)),
+                remedy: format!("remove that line, and run `sysctl --load={}`", setting.file.display()),
+            });
         }
     }
     found
@@ -131,12 +134,6 @@ impl Setting {
 
     fn message(&self, text: &str) -> String {
         format!("{}:{}: {}: {text}", self.file.display(), self.line, swap_separators(&self.key))
-    }
-}
-
-fn warn_if_overridden(setting: &Setting, effective: &[Setting]) {
-    if let Some(other) = effective.iter().find(|other| other.key == setting.key && other.value != setting.value) {
-        print(&setting.message(&format!("{}:{} overrides it", other.file.display(), other.line)));
     }
 }
 
@@ -239,7 +236,8 @@ mod tests {
         let all = files.iter().flat_map(|(name, text)| parse(Path::new(name), text)).collect();
         let own = BTreeSet::from(["50-own.conf", "60-own.conf"].map(PathBuf::from));
         let message = "50-own.conf:3: a.other: 99-machine.conf:2 overrides it";
-        assert_eq!(overridden_among(all, &own), [("a.other".to_owned(), message.to_owned())]);
+        let found: Vec<_> = overridden_among(all, &own).into_iter().map(|one| (one.subject, one.message)).collect();
+        assert_eq!(found, [("a.other".to_owned(), message.to_owned())]);
     }
 
     #[test]

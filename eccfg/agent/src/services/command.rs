@@ -28,6 +28,8 @@ use crate::stop::Stop;
 pub(crate) const TERM_GRACE: Duration = Duration::from_secs(2);
 /// Begins the line that the agent puts before the output of a failed `verify`.
 pub(super) const NOT_HELD: &str = "did not hold";
+/// The agent's variables that a service's commands must not see.
+pub(super) const CREDENTIALS: [&str; 2] = ["ECCFG_PASSWORD", "ECCFG_TOKEN"];
 
 /// When a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,8 @@ pub(crate) enum Role {
     Setup,
     /// Before the exchange, on the staged tree.
     Check,
+    /// After the checks, on the staged tree.
+    Fetch,
     /// After the exchange.
     Reload,
     /// After the reload.
@@ -50,6 +54,7 @@ impl Role {
         match self {
             Role::Setup => "setup",
             Role::Check => "check",
+            Role::Fetch => "fetch",
             Role::Reload => "reload",
             Role::Verify => "verify",
             Role::Health => "health",
@@ -133,8 +138,7 @@ impl CommandLine {
         if let Some(arg0) = &self.arg0 {
             command.arg0(arg0);
         }
-        // A service's commands must not see the agent's credentials.
-        for secret in ["ECCFG_PASSWORD", "ECCFG_TOKEN"] {
+        for secret in CREDENTIALS {
             command.env_remove(secret);
         }
         // Tests kill the agent, not its commands.

@@ -41,6 +41,11 @@ pub(crate) async fn end_leftovers(data: &Path, wc: &Path) {
     }
 }
 
+/// Returns the file that lists a service's installed files for its `health`.
+pub(crate) fn installed_list(data: &Path, service: &str) -> PathBuf {
+    data.join(format!("{service}.installed"))
+}
+
 /// What the probes of all services share.
 #[derive(Clone)]
 pub(crate) struct Environment {
@@ -227,12 +232,14 @@ impl Probe {
             return of_units.unwrap_or_else(|| unknown("it has no `health`, and systemd does not say whether it runs"));
         };
         let data = environment.data.join(RUNNING).join(service);
+        let mut env = Role::Health.variables(&environment.node, service, &environment.wc);
+        env.push(("EC_INSTALLED".into(), installed_list(&environment.data, service).into()));
         let step = CommandLine {
             service: service.to_owned(),
             role: Role::Health,
             argv: argv.iter().map(OsString::from).collect(),
             arg0: None,
-            env: Role::Health.variables(&environment.node, service, &environment.wc),
+            env,
             // An update may exchange the working copy at any time.
             cwd: PathBuf::from("/"),
             timeout: self.watch.timeout.get(),

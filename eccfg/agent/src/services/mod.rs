@@ -4,6 +4,7 @@ pub(super) mod command;
 pub(super) mod health;
 pub mod isolate;
 pub(super) mod leftover;
+pub(super) mod proofs;
 pub(super) mod running;
 pub(super) mod systemd;
 pub(super) mod turns;
@@ -13,15 +14,18 @@ use cluster_api::spec::{DeclaredBy, DeclaredService};
 use cluster_documents::schema::agent;
 use cluster_documents::schema::prerequisites::OnRemoval;
 use cluster_documents::services::Entry;
+use cluster_plan::reload::{managed_units, recipe_of};
+use eccfg_agent_core::work::commands::Proof;
 use eccfg_agent_core::{InstallEntry, OwnKeys, Service};
 
 use self::systemd::UnitCommand;
-use crate::recipe_steps::is_of_logins;
+use crate::recipe_steps::has_proof;
 
-/// Returns a service of `agent.toml`. `own` has the keys that an entry of `install` sets itself, by its position.
-pub(crate) fn local_service(document: &agent::Service, own: impl Fn(usize) -> OwnKeys) -> Service {
+/// Returns a service of `agent.toml`. `used` is its key `use`.
+/// `own` has the keys that an entry of `install` sets itself, by its position.
+pub(crate) fn local_service(document: &agent::Service, used: Option<&str>, own: impl Fn(usize) -> OwnKeys) -> Service {
     let explicit_modes: Vec<bool> = (0..document.install.len()).map(|at| own(at).mode).collect();
-    service_of(document, cluster_plan::declare(document, DeclaredBy::Machine, &explicit_modes), own)
+    service_of(document, cluster_plan::declare(document, DeclaredBy::Machine, &explicit_modes), used, own)
 }
 
 /// Returns a service of `services.toml`, as a plan has it.
@@ -30,19 +34,22 @@ pub(crate) fn service_of_entry(Entry { service: document, written }: &Entry, dec
         Some(entry) => OwnKeys { mode: entry.mode.is_some(), owner: entry.owner.is_some() },
         None => OwnKeys::default(),
     };
-    let service = service_of(document, declaration, own);
-    let is_of_user = service.reload.iter().any(|word| word == "--user");
-    let reloaded = if is_of_user { Vec::new() } else { service.reloaded_units.clone() };
+    let service = service_of(document, declaration, written.r#use.as_deref(), own);
     Service {
         packages: document.packages.clone(),
-        units: document.units.clone().unwrap_or(reloaded),
+        units: managed_units(document.units.as_deref(), &service.reload),
         prerequisites: document.prerequisites.clone(),
         retires: document.on_removal == OnRemoval::Retire,
         ..service
     }
 }
 
-fn service_of(document: &agent::Service, declaration: DeclaredService, own: impl Fn(usize) -> OwnKeys) -> Service {
+fn service_of(
+    document: &agent::Service,
+    declaration: DeclaredService,
+    used: Option<&str>,
+    own: impl Fn(usize) -> OwnKeys,
+) -> Service {
     let name = &document.name;
     let entry = |(at, install): (usize, &agent::Install)| InstallEntry {
         service: name.clone(),
@@ -58,10 +65,12 @@ fn service_of(document: &agent::Service, declaration: DeclaredService, own: impl
         install: document.install.iter().enumerate().map(entry).collect(),
         check: document.check.clone().unwrap_or_default(),
         reloaded_units: UnitCommand::for_watching(&reload).map(|command| command.units).unwrap_or_default(),
+        reloading_recipe: recipe_of(&reload).map(str::to_owned),
         reload,
         verify: document.verify.clone().unwrap_or_default(),
         watch: document.watch.clone(),
-        health_depends_on_users: health.is_some_and(is_of_logins),
+        health_depends_on_users: health.and_then(recipe_of) == Some("logins"),
+        proving_recipe: proving_recipe(document, used),
         stay_connected: document.stay_connected,
         settle: document.settle.get(),
         timeout: document.timeout.get(),
@@ -69,4 +78,14 @@ fn service_of(document: &agent::Service, declaration: DeclaredService, own: impl
         after: document.after.clone(),
         ..Service::default()
     }
+}
+
+/// The proof of a recipe also applies if the service has its own `verify`, as long as it reloads that program.
+fn proving_recipe(document: &agent::Service, used: Option<&str>) -> Option<String> {
+    let reload = document.reload.as_deref().unwrap_or_default();
+    let units = managed_units(None, reload);
+    let stepping = recipe_of(reload).or_else(|| recipe_of(document.verify.as_deref()?));
+    let recipe = stepping.or(used.filter(|used| units.iter().any(|unit| unit.trim_end_matches(".service") == *used)))?;
+    // The proof of units applies to all services.
+    (has_proof(recipe) && recipe != Proof::OF_UNITS).then(|| recipe.to_owned())
 }

@@ -3,7 +3,7 @@
 //! `systemctl reload` fails for a unit that does not run, and `systemctl restart` starts one that an operator
 //! has stopped. An update shall do neither: a unit that was stopped, disabled or masked stays so, and one that
 //! has failed is started, because the update may be its repair. So the state of the units is read first, and
-//! the command is adapted to it. The same holds for the [reload of a recipe](recipe_steps) that names units.
+//! the command is adapted to it. The same holds for the [reload of a recipe](crate::recipe_steps) that names units.
 //!
 //! Every other command runs as it is written: one that does not begin with `systemctl`, one with options that
 //! this module does not know, and all of them where systemd does not answer.
@@ -15,20 +15,17 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use cluster_api::{ServiceHealth, ServiceState};
+use cluster_plan::reload::UnitReload;
 use eccfg_agent_core::work::commands::Past;
 
+use crate::os;
 use crate::stop::Stop;
 use crate::unit::Unit;
-use crate::{os, recipe_steps};
 
 /// systemd answers from memory, in some milliseconds. During a boot or a `daemon-reload` it can take many seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// An answer after this time is slow.
 const PROMPT: Duration = Duration::from_secs(3);
-/// The verbs that make a running unit load its configuration.
-const VERBS: &[&str] = &["reload", "restart", "try-restart", "reload-or-restart", "try-reload-or-restart"];
-/// Options without a value. One that is unknown here may have its value in the next argument.
-const FLAGS: &[&str] = &["--user", "--system", "--quiet", "-q", "--no-block", "--no-pager", "--no-ask-password"];
 
 /// What to run instead of a `reload` for the present state of its units.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -92,37 +89,8 @@ pub(crate) struct UnitCommand {
 
 impl UnitCommand {
     fn parse(argv: &[String]) -> Option<UnitCommand> {
-        if recipe_steps::is_step(argv) && argv.len() > 4 {
-            let (program, recipe) = (vec!["systemctl".to_owned()], Some(argv[..3].to_vec()));
-            return Some(UnitCommand { program, recipe, verb: argv[3].clone(), units: argv[4..].to_vec() });
-        }
-        let is = |argument: &String, name: &str| Path::new(argument).file_name().is_some_and(|file| file == name);
-        let systemctl = argv.iter().position(|argument| is(argument, "systemctl"))?;
-        let before = &argv[..systemctl];
-        if let Some((first, options)) = before.split_first()
-            && (!is(first, "sudo") || options.iter().any(|option| option != "-n"))
-        {
-            return None;
-        }
-        let (options, words): (Vec<&String>, Vec<&String>) =
-            argv[systemctl + 1..].iter().partition(|argument| argument.starts_with('-'));
-        let is_known = |option: &&String| FLAGS.contains(&option.as_str()) || option.contains('=');
-        let (verb, units) = words.split_first()?;
-        let is_pattern = |unit: &&String| unit.contains(['*', '?', '[']);
-        if !options.iter().all(is_known)
-            || !VERBS.contains(&verb.as_str())
-            || units.is_empty()
-            || units.iter().any(is_pattern)
-        {
-            return None;
-        }
-        let program = argv[..=systemctl].iter().chain(options).cloned().collect();
-        Some(UnitCommand {
-            program,
-            recipe: None,
-            verb: (*verb).clone(),
-            units: units.iter().map(|unit| (*unit).clone()).collect(),
-        })
+        let UnitReload { program, recipe, verb, units } = UnitReload::parse(argv)?;
+        Some(UnitCommand { program, recipe, verb, units })
     }
 
     /// The units of a `reload`, to read their state again and again.
@@ -248,6 +216,8 @@ const PROPERTIES: &[&str] = &[
     "ActiveExitTimestampMonotonic",
     "RuntimeMaxUSec",
     "Job",
+    "NeedDaemonReload",
+    "SourcePath",
     "InvocationID",
     "MainPID",
     "TriggeredBy",

@@ -217,7 +217,7 @@ fn start(
     }
     let document: Agent = parse_local("agent.toml", text.as_bytes()).unwrap();
     let own = OwnKeys { mode: broken == Some(Promise::Mode), owner: false };
-    let local = document.services.iter().map(|service| Arc::new(local_service(service, |_| own))).collect();
+    let local = document.services.iter().map(|service| Arc::new(local_service(service, None, |_| own))).collect();
     driver.configure(Settings { node: name.to_owned(), is_managed, reloads: true, ..Settings::default() }, local);
     (driver, outbox)
 }

@@ -47,6 +47,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let after = if before.health == Some(NodeHealth::Healthy) {
         cx.ui.note(format!("nothing has failed on {}", args.node));
+        // The request also ends the finding `retirement-unconfirmed`.
+        if let Err(error) = client.retry_target(&args.node).await {
+            cx.ui.note(format!("its agent was not asked: {error}"));
+        }
         before
     } else {
         client.retry_target(&args.node).await?;

@@ -242,6 +242,7 @@ impl Machine {
                 let lacking = |entry| LackingPackage { entry, installed: InstalledVersion::None };
                 return Event::Lacking(entries.into_iter().map(lacking).collect());
             }
+            PackageWork::Resolve(_) => return Event::Represented(Default::default()),
             PackageWork::Snapshot(service) => {
                 let versions = self.packages.iter().map(|name| (name.clone(), String::new())).collect();
                 return Installation { service, enabled: self.enabled(), versions, ..Installation::default() }.into();
@@ -307,7 +308,7 @@ impl Machine {
                 ran(name, "setup", Some(0))
             }
             CommandKind::Check { .. } => self.check(name, servers.history),
-            CommandKind::Reload { past, .. } if self.unit(name).is_running || past.is_new || past.was_reloaded => {
+            CommandKind::Reload { past } if self.unit(name).is_running || past.is_new || past.was_reloaded => {
                 if servers.broken != Some(Promise::Plan) || name != "c" {
                     self.change_unit(Verb::Start, name, servers.history);
                 }
@@ -319,7 +320,8 @@ impl Machine {
                 let fails = self.unit(name).loaded.is_some_and(|text| text.flaw == Some(Flaw::FailsVerify));
                 ran(name, "verify", Some(i32::from(fails)))
             }
-            CommandKind::BeginLoading { .. } | CommandKind::VerifyReach => Ran::default(),
+            CommandKind::Fetch(_) => unreachable!("no service has a recipe"),
+            CommandKind::BeginLoading { .. } | CommandKind::Prove { .. } | CommandKind::VerifyReach => Ran::default(),
             CommandKind::Start(_) | CommandKind::Restart(_) => unreachable!("`reload` names all units"),
         }
     }

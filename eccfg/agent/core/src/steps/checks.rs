@@ -10,11 +10,12 @@ use std::sync::Arc;
 use cluster_api::{ReportState, StepReport, Target};
 
 use super::loading::{command, mark_unverified};
-use super::{Context, End, Step};
+use super::{Context, End, Step, prerequisites};
 use crate::revisions::target_at;
-use crate::work::commands::{Command, CommandKind, Ran};
+use crate::transition::Course;
+use crate::work::commands::{Command, CommandKind, Ran, TRY_AGAIN_STATUS};
 use crate::work::files::FileWork;
-use crate::work::prerequisites::{InstalledVersion, LackingPackage, PackageWork};
+use crate::work::prerequisites::{InstalledVersion, LackingPackage, Obstacle, PackageWork};
 use crate::{Failure, Service, Work};
 
 pub(super) fn set_up_and_check(cx: &mut Context<'_>) -> Vec<Step> {
@@ -32,6 +33,33 @@ pub(super) fn set_up_and_check(cx: &mut Context<'_>) -> Vec<Step> {
     steps.extend(checks(cx, false).into_iter().map(|check| check.then(judge)));
     steps.push(Step::of_node(Work::Pass("agent.checked")));
     steps
+}
+
+/// Pulls the images of containers while the former ones still run.
+pub(super) fn fetch(cx: &mut Context<'_>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for service in with_files(cx).into_iter().filter(|_| cx.memory.settings.reloads) {
+        if let Some(recipe) = service.reloading_recipe.clone().filter(|recipe| recipe == "quadlet") {
+            let step = command(cx, &service, CommandKind::Fetch(recipe));
+            steps.push(step.then(move |cx, ran| judge_fetch(cx, &service.name, ran)));
+        }
+    }
+    steps
+}
+
+/// An absent registry says nothing about the commit, like an absent source of packages.
+fn judge_fetch(cx: &mut Context<'_>, service: &str, ran: Ran) -> Vec<Step> {
+    let last_pause = cx.memory.fetch_pause.take();
+    let is_temporary =
+        ran.reports.iter().any(|report| report.exit.is_none_or(|exit| exit == i32::from(TRY_AGAIN_STATUS)));
+    if !is_temporary || cx.run.course() != Course::Update {
+        return judge(cx, ran);
+    }
+    // The other prerequisites were met, which has reset the pause.
+    cx.memory.retry_pause = last_pause;
+    prerequisites::meet_obstacle(cx, service, Obstacle::Unreachable(ran.failure.unwrap_or_default()));
+    cx.memory.fetch_pause = cx.memory.retry_pause;
+    former_set_up(cx)
 }
 
 /// After a part of an update was rolled back, the rest has to pass without it.
@@ -72,7 +100,7 @@ fn checks(cx: &Context<'_>, is_sealed: bool) -> Vec<Step> {
 }
 
 /// Returns the affected services, without those that have no file to check.
-fn with_files(cx: &Context<'_>) -> Vec<Arc<Service>> {
+pub(super) fn with_files(cx: &Context<'_>) -> Vec<Arc<Service>> {
     let services = cx.run.affected.iter().map(Arc::clone);
     services.filter(|service| !service.is_idle && !cx.run.compared.emptied.contains(&service.name)).collect()
 }
@@ -105,7 +133,7 @@ fn former_set_up(cx: &Context<'_>) -> Vec<Step> {
         let target = target_at(cx.run.transition.serial, cx.run.transition.from.of(&old.name));
         for setup in setups.iter().filter(|setup| has_others && has_run && !setup.after_reload) {
             let kind = CommandKind::SetUp(setup.clone());
-            let work = Command { service: Arc::clone(old), target: target.clone(), kind };
+            let work = Command { service: Arc::clone(old), target: target.clone(), undoes: None, kind };
             let name = old.name.clone();
             let target = target.clone();
             steps.push(Step::of(&old.name, work).found(move |cx, ran| note_former_set_up(cx, &name, &target, ran)));

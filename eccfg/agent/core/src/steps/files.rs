@@ -13,7 +13,7 @@ use super::{Context, End, Run, Step, units};
 use crate::transition::{Course, Transition};
 use crate::work::files::{Compared, Comparison, Desired, FileWork, Layers, Share, Undone};
 use crate::work::node::{NewProbation, NodeWork};
-use crate::work::units::{FirewallWork, UnitWork};
+use crate::work::units::FirewallWork;
 use crate::{Entry, Event, Heads, PendingUpdate, Service, Work};
 
 /// Finds the files that change, and the services that this affects.
@@ -163,6 +163,10 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     let Run { affected, difference, compared, .. } = &*cx.run;
     entry.services = affected.iter().map(|service| service.name.clone()).collect();
     entry.stopped = difference.stopping.iter().cloned().collect();
+    let reverted = &cx.run.transition.reverted;
+    for earlier in cx.ledger.way_back.entries().iter().filter(|earlier| reverted.entries.contains(&earlier.number)) {
+        entry.reverted.extend(earlier.services.iter().filter(|name| reverted.services.contains_key(*name)).cloned());
+    }
     entry.worked = entry.services.iter().chain(entry.inherited()).cloned().collect();
     entry.worked.retain(|name| cx.seen.working.contains(name));
     entry.ties = cx.run.progress.clone().filter(|_| entry.in_rings).map(Box::new);
@@ -255,9 +259,7 @@ fn end_switch(cx: &mut Context<'_>) -> Vec<Step> {
     cx.announce(ReportState::Applied, String::new());
     let mut steps = Vec::new();
     if cx.memory.settings.reloads {
-        let running = cx.run.affected.iter().filter(|service| !service.is_idle);
-        let units = running.flat_map(|service| cx.ledger.footprint.units_of(service)).collect();
-        steps.push(Step::of_node(UnitWork::ReadFiles(units)));
+        steps.push(units::read_files(cx));
     }
     steps.push(Step::of_node(FileWork::AwaitExchange));
     steps

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cluster_api::{GLOBAL, ReportState, StepReport, Target};
 
-use super::{Context, End, Step, replaced, units};
+use super::{Context, End, Step, proofs, replaced, units};
 use crate::refusal::failed_step;
 use crate::transition::Course;
 use crate::work::commands::{Command, CommandKind, Past, Ran};
@@ -24,6 +24,8 @@ pub(crate) struct Loading {
     pub(super) starting: Vec<UnitState>,
     /// Its units that run a former version of their packages. A reload would leave that running.
     pub(super) upgraded: Vec<String>,
+    /// The units that were restarted for a credential or their environment.
+    pub(super) restarted: Vec<String>,
     /// The units that have to stay up during `verify`.
     reloaded: Vec<String>,
     failures: Vec<String>,
@@ -85,8 +87,10 @@ fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
         steps.push(later(|cx, service| replaced::make_way(cx, service)));
     }
     steps.push(later(start_and_reload));
+    steps.push(later(proofs::prove_units));
     steps.extend(set_up(cx, service, true));
     steps.push(later(verify));
+    steps.push(later(proofs::prove_recipe));
     steps.push(later(verify_reach));
     steps.push(Step::of(name, Work::Pass("agent.verified")).after({
         let name = name.clone();
@@ -140,7 +144,7 @@ fn start_and_reload(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
         let was_reloaded = !by_reload.is_empty() || has_reloaded(&cx.run.reports, &service.name);
         let is_new = !cx.ledger.activated.contains(&service.name);
         let past = Past { is_new, was_reloaded, may_be_reloading: cx.run.course() == Course::Resume };
-        steps.push(loading(cx, service, CommandKind::Reload { past, undoes: undoes(cx, service) }));
+        steps.push(loading(cx, service, CommandKind::Reload { past }));
     }
     if !late.is_empty() {
         steps.push(loading(cx, service, CommandKind::Start(late)));
@@ -161,7 +165,7 @@ fn has_reloaded(reports: &[StepReport], service: &str) -> bool {
 }
 
 /// Returns the revision after which the list takes changes of a service back, or 0 for all that it changes.
-fn undoes(cx: &Context<'_>, service: &Service) -> Option<u64> {
+pub(super) fn undoes(cx: &Context<'_>, service: &Service) -> Option<u64> {
     if service.is_idle || cx.run.course().leads_back() {
         return Some(0);
     }
@@ -171,12 +175,13 @@ fn undoes(cx: &Context<'_>, service: &Service) -> Option<u64> {
 }
 
 fn verify(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
-    // No check has seen a new program, so its units at least have to stay up.
-    let is_upgraded = cx.run.course().can_fail() && !cx.run.loading.upgraded.is_empty();
-    if service.is_idle || (service.verify.is_empty() && !is_upgraded) {
+    // No check has seen a new program or its environment, so its units at least have to stay up.
+    let Loading { upgraded, restarted, reloaded, .. } = &cx.run.loading;
+    let has_restarted = cx.run.course().can_fail() && !(upgraded.is_empty() && restarted.is_empty());
+    if service.is_idle || (service.verify.is_empty() && !has_restarted) {
         return Vec::new();
     }
-    vec![proving(cx, service, CommandKind::Verify { units: cx.run.loading.reloaded.clone() })]
+    vec![proving(cx, service, CommandKind::Verify { units: [reloaded.as_slice(), restarted].concat() })]
 }
 
 /// Finds the servers that the node reaches, if one of these services may cut it off.
@@ -200,14 +205,14 @@ fn stays_connected(cx: &Context<'_>, service: &Service) -> bool {
 
 pub(super) fn command(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
     let target = cx.run.transition.target_of(&service.name);
-    Step::of(&service.name, Command { service: Arc::clone(service), target, kind })
+    Step::of(&service.name, Command { service: Arc::clone(service), target, undoes: undoes(cx, service), kind })
 }
 
 /// Returns a step without which there is nothing to verify.
-fn loading(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
+pub(super) fn loading(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
     let name = service.name.clone();
     let is_reload = matches!(kind, CommandKind::Reload { .. });
-    command(cx, service, kind).found(move |cx, Ran { reports, failure, units, is_left_alone }| {
+    command(cx, service, kind).found(move |cx, Ran { reports, failure, units, is_left_alone, .. }| {
         cx.run.reports.extend(reports);
         if is_reload {
             cx.run.loading.reloaded = units;
@@ -233,8 +238,14 @@ fn proving(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step 
 
 /// Ends the steps of a service with a failure that no command has reported.
 pub(super) fn fail_to_load(cx: &mut Context<'_>, service: &str, why: String) {
-    cx.run.loading.failures.push(format!("reload of {service} failed: {why}"));
-    cx.run.reports.push(failed_step(service, "reload", why));
+    fail_step(cx, service, "reload", why);
+}
+
+/// The first line of `output` is the reason.
+pub(super) fn fail_step(cx: &mut Context<'_>, service: &str, step: &str, output: String) {
+    let why = output.lines().next().unwrap_or_default();
+    cx.run.loading.failures.push(format!("{step} of {service} failed: {why}"));
+    cx.run.reports.push(failed_step(service, step, output));
     conclude(cx, service, Extent::SomeSteps);
 }
 

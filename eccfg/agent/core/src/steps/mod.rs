@@ -29,9 +29,11 @@ mod files;
 mod interim;
 mod last_file;
 mod loading;
+mod package_warnings;
 mod packages;
 mod plans;
 mod prerequisites;
+mod proofs;
 mod repetition;
 mod replaced;
 mod run;
@@ -74,11 +76,14 @@ const UPDATE: &[Phase] = &[
     files::end_if_needless,
     files::stage,
     checks::set_up_and_check,
+    checks::fetch,
+    proofs::take_baselines,
     plans::ask_for_ties,
     files::begin,
     units::stop_leaving,
     files::install,
     loading::load,
+    package_warnings::report,
     files::finish,
 ];
 
@@ -94,6 +99,8 @@ const REPAIR: &[Phase] = &[
     files::end_if_needless,
     files::stage,
     checks::set_up_and_check,
+    checks::fetch,
+    proofs::take_baselines,
     files::begin,
     files::install,
     loading::load,
@@ -123,6 +130,7 @@ const RESUME: &[Phase] = &[
     files::install,
     checks::check_again,
     loading::load,
+    package_warnings::report,
     files::finish,
 ];
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use cluster_api::{ReportState, StepReport};
 
 use super::loading::Loading;
+use super::package_warnings::Unreported;
 use super::prerequisites;
 use crate::difference::Difference;
 use crate::failed_plans::FailedPlans;
@@ -17,7 +18,8 @@ use crate::ties::Survey;
 use crate::transition::{Course, Transition};
 use crate::work::files::{Compared, FileWork};
 use crate::{
-    Entry, Event, Failure, Footprint, Ledger, NodeRevisions, Observed, Plan, Progress, Refusal, Service, Settings, Work,
+    Discrepancy, Entry, Event, Failure, Footprint, Ledger, NodeRevisions, Observed, Plan, Progress, Refusal, Service,
+    Settings, Work,
 };
 
 pub(crate) struct Step {
@@ -56,10 +58,16 @@ pub(crate) struct Memory {
     pub(crate) unloaded: BTreeSet<String>,
     /// What an operator should know about the prerequisites, until a report has it.
     pub(crate) remarks: Vec<String>,
+    /// By service: what its installations of packages have done, until a report has it.
+    pub(crate) unreported: BTreeMap<String, Unreported>,
     /// How soon prerequisites are tried again, after an obstacle that is no fault of a commit.
     pub(crate) retry_pause: Option<Duration>,
     /// The services that wait for a source of packages, each with the package manager's message.
     pub(crate) failing_sources: BTreeMap<String, String>,
+    /// The pause after the last `fetch`, if that has found no registry.
+    pub(crate) fetch_pause: Option<Duration>,
+    /// By service: what its proof has found before its last update.
+    pub(crate) baselines: BTreeMap<String, Vec<Discrepancy>>,
     /// The serial of the last target whose fetch the servers have acknowledged.
     pub(crate) acknowledged: Option<u64>,
     /// After a failed clean-up: when it is repeated, and how long the pause is.

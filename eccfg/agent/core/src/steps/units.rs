@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use super::{Context, Step, addresses};
 use crate::footprint::ClaimedUnit;
 use crate::plan::is_same_unit;
+use crate::refusal::warning_step;
 use crate::transition::Course;
-use crate::work::units::{FirewallWork, UnitState, UnitWork, Verb, is_firewall};
+use crate::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb, is_firewall};
 use crate::{Event, Service};
 
 type Leaving = BTreeMap<String, ClaimedUnit>;
@@ -50,6 +51,20 @@ fn claim_unit(cx: &mut Context<'_>, service: &str, unit: UnitState) -> Vec<Step>
     steps
 }
 
+/// A generator can make a unit of any file, so no path says whether systemd has to read it.
+pub(super) fn read_files(cx: &Context<'_>) -> Step {
+    let mut affected = AffectedUnits::default();
+    for service in &cx.run.affected {
+        let units = cx.ledger.footprint.known_units(service);
+        affected.may_restart |= !units.is_empty() && !service.only_signals();
+        affected.all.extend(units);
+        if !service.is_idle {
+            affected.managed.extend(cx.ledger.footprint.units_of(service));
+        }
+    }
+    Step::of_node(UnitWork::ReadFiles(affected))
+}
+
 /// Stops and disables what the list takes away from the node, while the files of these units are still in place.
 pub(super) fn stop_leaving(cx: &mut Context<'_>) -> Vec<Step> {
     if !cx.memory.settings.is_managed {
@@ -67,8 +82,15 @@ pub(super) fn stop_leaving(cx: &mut Context<'_>) -> Vec<Step> {
 
     // A retired service ends even if it ran before the agent came.
     let mut retired = BTreeMap::new();
-    for service in plan.services().iter().filter(|service| is_retired(cx, &service.name)) {
-        retired.extend(cx.ledger.footprint.units_of(service).into_iter().map(|unit| (unit, service.name.clone())));
+    for service in plan.services() {
+        if !is_retired(cx, &service.name) {
+            continue;
+        }
+        let units = cx.ledger.footprint.units_of(service);
+        if units.is_empty() {
+            note_unstopped(cx, service);
+        }
+        retired.extend(units.into_iter().map(|unit| (unit, service.name.clone())));
     }
     if retired.is_empty() {
         return take_back(cx, leaving);
@@ -83,6 +105,16 @@ pub(super) fn stop_leaving(cx: &mut Context<'_>) -> Vec<Step> {
         }
         take_back(cx, leaving)
     })]
+}
+
+/// A service without commands has only files, and a recipe takes back by itself what it has set up.
+fn note_unstopped(cx: &mut Context<'_>, service: &Service) {
+    let has_program = !service.reload.is_empty() || !service.verify.is_empty() || service.health().is_some();
+    if has_program && service.reloading_recipe.is_none() {
+        cx.ledger.footprint.unstopped.insert(service.name.clone());
+        let warning = "it is retired and may still run, because it has no `units`".to_owned();
+        cx.run.reports.push(warning_step(&service.name, "retire", &[warning]));
+    }
 }
 
 /// False for a service that was idle: the units that it names are still the machine's own.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Context, Step, replaced};
+use super::{Context, Step, proofs, replaced};
 use crate::work::node::{Expected, NodeWork};
 use crate::work::units::{FirewallWork, UnitWork};
 
@@ -41,8 +41,9 @@ pub(super) fn serve_metrics(cx: &mut Context<'_>) -> Vec<Step> {
 }
 
 pub(super) fn expect(cx: &mut Context<'_>) -> Vec<Step> {
+    cx.ledger.footprint.unstopped.retain(|service| !cx.run.to.runs(service));
     let expected = if cx.memory.settings.is_managed { expected(cx) } else { Expected::default() };
-    vec![Step::of_node(NodeWork::Expect(expected))]
+    vec![Step::of_node(NodeWork::Expect(Expected { proofs: proofs::of_accepted(cx), ..expected }))]
 }
 
 fn expected(cx: &Context<'_>) -> Expected {
@@ -64,5 +65,7 @@ fn expected(cx: &Context<'_>) -> Expected {
         broken: footprint.broken.clone(),
         failing_sources: cx.memory.failing_sources.clone(),
         abandoned,
+        unstopped: footprint.unstopped.clone(),
+        proofs: Vec::new(),
     }
 }

@@ -1,11 +1,15 @@
 //! The commands of a service. No probe of a service runs between its consecutive commands.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster_api::{StepReport, Target};
 use cluster_documents::schema::prerequisites::Setup;
 
-use crate::Service;
+use crate::{Discrepancy, InstallEntry, Service};
+
+/// The exit status of a `fetch` that may succeed later: `EX_TEMPFAIL`.
+pub const TRY_AGAIN_STATUS: u8 = 75;
 
 /// Answer: [`Ran`].
 #[derive(Debug)]
@@ -13,6 +17,8 @@ pub struct Command {
     pub service: Arc<Service>,
     /// What its variables name.
     pub target: Target,
+    /// `EC_UNDOES`.
+    pub undoes: Option<u64>,
     pub kind: CommandKind,
 }
 
@@ -24,19 +30,25 @@ pub enum CommandKind {
     Check {
         is_sealed: bool,
     },
+    /// Has this recipe download what the staged files name.
+    Fetch(String),
+    /// Runs a proof for the files that change. `is_loaded` is false while the former files are in place.
+    Prove {
+        proof: Proof,
+        is_loaded: bool,
+    },
     /// Outdates the service's last probe. With `reloads`, `verify` counts only processes that start from now on.
     BeginLoading {
         reloads: bool,
     },
     Start(Vec<String>),
-    /// Restarts those of these units that run.
+    /// Restarts these units, also if they have failed.
     Restart(Vec<String>),
-    /// Runs `reload`, for the units that no operator has stopped. `undoes` is `EC_UNDOES`.
+    /// Runs `reload`, for the units that no operator has stopped.
     Reload {
         past: Past,
-        undoes: Option<u64>,
     },
-    /// Repeats `verify` until it has held, while these units of `reload` have to stay up.
+    /// Repeats `verify` until it has held, while these units have to stay up.
     Verify {
         units: Vec<String>,
     },
@@ -44,6 +56,23 @@ pub enum CommandKind {
     VerifyOnce,
     /// Waits until the node reaches the servers that it reached before the update.
     VerifyReach,
+}
+
+/// The question to a program whether some installed files are in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proof {
+    pub recipe: String,
+    /// Those that have installed the files.
+    pub entries: Vec<InstallEntry>,
+    /// For the proof of units: those of all services, because a unit may load another service's file.
+    pub units: BTreeSet<String>,
+}
+
+impl Proof {
+    /// The recipe that proves the units of any service.
+    pub const OF_UNITS: &str = "systemd";
+    /// The recipe that proves the kernel parameters of any service.
+    pub const OF_KERNEL: &str = "sysctl";
 }
 
 /// What the agent knows about a service's past.
@@ -66,4 +95,6 @@ pub struct Ran {
     pub units: Vec<String>,
     /// No unit of the service runs, on purpose, so `reload` has not run.
     pub is_left_alone: bool,
+    /// What a proof has found.
+    pub discrepancies: Vec<Discrepancy>,
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_documents::services::{MaintenanceCommand, Metrics};
 
+use super::commands::Proof;
 use crate::{Heads, Plan};
 
 #[derive(Debug)]
@@ -66,4 +67,7 @@ pub struct Expected {
     pub failing_sources: BTreeMap<String, String>,
     /// The units of the removed services that have lost files with secrets.
     pub abandoned: BTreeMap<String, Vec<String>>,
+    /// The retired services that may still run.
+    pub unstopped: BTreeSet<String>,
+    pub proofs: Vec<Proof>,
 }

@@ -8,10 +8,19 @@ pub enum UnitWork {
     Show(Vec<String>),
     /// Answer: whether it has succeeded.
     Change(Verb, String),
-    /// Makes systemd read the unit files that the installation changes. Those of these units that are enabled get the
-    /// links that their files ask for.
-    ReadFiles(Vec<String>),
+    /// Makes systemd read its files and run its generators, if the installation may have changed a unit.
+    ReadFiles(AffectedUnits),
     Firewall(FirewallWork),
+}
+
+/// The units of the services whose files have changed.
+#[derive(Debug, Default)]
+pub struct AffectedUnits {
+    pub all: Vec<String>,
+    /// Those that get the links which their files ask for, if they are enabled.
+    pub managed: Vec<String>,
+    /// A `reload` may restart a running one.
+    pub may_restart: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,25 +2,25 @@
 
 use std::path::Path;
 
-pub(super) const DIRECTORY: &str = "/etc/systemd/system";
+pub(crate) const DIRECTORY: &str = "/etc/systemd/system";
 const TYPES: [&str; 11] =
     ["service", "socket", "timer", "path", "target", "mount", "automount", "swap", "slice", "scope", "device"];
 
 /// A file that the update changes or removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change<'a> {
+pub(crate) enum Change<'a> {
     /// The file of a unit, or of a template.
     Unit(&'a str),
     /// For a unit, a template, a prefix such as `user-.slice`, or a type such as `service`.
     DropIn(&'a str),
     /// A link that enables this unit.
     Link(&'a str),
-    /// Perhaps an `EnvironmentFile`.
+    /// Perhaps an `EnvironmentFile` or a credential.
     Other(&'a str),
 }
 
 impl<'a> Change<'a> {
-    pub(super) fn of(path: &'a Path) -> Change<'a> {
+    pub(crate) fn of(path: &'a Path) -> Change<'a> {
         let inner = path.strip_prefix(DIRECTORY).ok().and_then(Path::to_str).unwrap_or_default();
         let has_type = |name: &str| TYPES.iter().any(|known| *known == type_of(name));
         let (directory, file) = inner.split_once('/').unwrap_or(("", inner));
@@ -33,18 +33,18 @@ impl<'a> Change<'a> {
     }
 }
 
-pub(super) fn type_of(name: &str) -> &str {
+pub(crate) fn type_of(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or_default()
 }
 
 /// `a@.service` for `a@b.service`. Any other name stays.
-pub(super) fn template_of(name: &str) -> String {
+pub(crate) fn template_of(name: &str) -> String {
     name.split_once('@').map_or_else(|| name.to_owned(), |(stem, _)| format!("{stem}@.{}", type_of(name)))
 }
 
 /// Whether the drop-ins in `DIRECTORY.d` are a unit's own. Those for a whole type are not: they would restart
 /// everything on the machine.
-pub(super) fn is_drop_in_of(directory: &str, unit: &str) -> bool {
+pub(crate) fn is_drop_in_of(directory: &str, unit: &str) -> bool {
     let prefix = directory.rsplit_once('.').filter(|(stem, kind)| stem.ends_with('-') && *kind == type_of(unit));
     directory == unit || directory == template_of(unit) || prefix.is_some_and(|(stem, _)| unit.starts_with(stem))
 }

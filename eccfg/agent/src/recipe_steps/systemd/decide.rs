@@ -1,8 +1,10 @@
 //! What a reload does to which unit. This reads and changes nothing.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use super::change::{Change, is_drop_in_of, template_of, type_of};
+use super::start_files::StartFiles;
 use crate::unit::Unit;
 
 /// Their restart would end logins, or this update. They go on until the next boot.
@@ -19,16 +21,16 @@ const SPARED: [&str; 8] = [
 
 /// In the order of their execution.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Actions {
-    pub(super) stop: Vec<String>,
-    pub(super) restart_sockets: Vec<String>,
-    pub(super) restart: Vec<String>,
+pub(crate) struct Actions {
+    pub(crate) stop: Vec<String>,
+    pub(crate) restart_sockets: Vec<String>,
+    pub(crate) restart: Vec<String>,
     /// Oneshot jobs, whose end is not awaited.
-    pub(super) begin: Vec<String>,
+    pub(crate) begin: Vec<String>,
 }
 
 /// `units` are as systemd has them after it has read the new files. `owed` are those that an earlier reload has stopped.
-pub(super) fn actions(changes: &[Change<'_>], units: &[Unit], owed: &BTreeSet<String>) -> Actions {
+pub(crate) fn actions(changes: &[Change<'_>], units: &[Unit], owed: &BTreeSet<String>) -> Actions {
     let mut actions = Actions::default();
     for unit in units.iter().filter(|unit| is_concerned(changes, unit) && !is_spared(unit, units)) {
         let id = unit.get("Id").to_owned();
@@ -81,7 +83,7 @@ impl Actions {
 }
 
 /// True if the update changes, enables or disables the unit.
-pub(super) fn is_concerned(changes: &[Change<'_>], unit: &Unit) -> bool {
+pub(crate) fn is_concerned(changes: &[Change<'_>], unit: &Unit) -> bool {
     is_changed(changes, unit) || is_linked(changes, unit)
 }
 
@@ -91,13 +93,14 @@ fn is_linked(changes: &[Change<'_>], unit: &Unit) -> bool {
 
 fn is_changed(changes: &[Change<'_>], unit: &Unit) -> bool {
     let id = unit.get("Id");
+    let loaded = std::cell::LazyCell::new(|| StartFiles::of(unit));
     changes.iter().any(|change| match *change {
         Change::Unit(name) => name == id || (name == template_of(id) && !unit.get("FragmentPath").ends_with(id)),
         Change::DropIn(directory) => {
             unit.get("Names").split(' ').chain([id]).any(|name| is_drop_in_of(directory, name))
         }
         Change::Link(_) => false,
-        Change::Other(path) => is_environment_of(unit, path) || has(unit, "FragmentPath", path),
+        Change::Other(path) => loaded.contains(Path::new(path)) || has(unit, "FragmentPath", path),
     })
 }
 
@@ -110,20 +113,25 @@ fn is_new(changes: &[Change<'_>], unit: &Unit, units: &[Unit]) -> bool {
         && units.iter().any(|other| other.get("ActiveState") == "active" && wants(other))
 }
 
-fn is_spared(unit: &Unit, units: &[Unit]) -> bool {
+pub(super) fn is_spared(unit: &Unit, units: &[Unit]) -> bool {
+    let refuses = unit.get("RefuseManualStop") == "yes" || unit.get("RefuseManualStart") == "yes";
+    ends_by_itself(unit, units) || refuses || SPARED.iter().any(|start| unit.get("Id").starts_with(start))
+}
+
+/// True for a running job, and for an instance that serves one connection.
+pub(super) fn ends_by_itself(unit: &Unit, units: &[Unit]) -> bool {
     let id = unit.get("Id");
     let socket = id.split_once('@').map(|(stem, _)| format!("{stem}.socket")).unwrap_or_default();
     let serves_connection = units.iter().any(|other| other.get("Id") == socket && other.get("Accept") == "yes");
     let is_running_job = unit.get("Type") == "oneshot" && unit.get("SubState").starts_with("start");
-    let refuses = unit.get("RefuseManualStop") == "yes" || unit.get("RefuseManualStart") == "yes";
-    serves_connection || is_running_job || refuses || SPARED.iter().any(|start| id.starts_with(start))
+    serves_connection || is_running_job
 }
 
 fn exists(unit: &Unit) -> bool {
     !matches!(unit.get("LoadState"), "not-found" | "masked")
 }
 
-fn is_inactive(unit: &Unit) -> bool {
+pub(super) fn is_inactive(unit: &Unit) -> bool {
     // Some daemons end with an error when they are stopped.
     let was_stopped = type_of(unit.get("Id")) == "service" && unit.get("ActiveState") == "failed" && !unit.has_failed();
     unit.get("ActiveState") == "inactive" || was_stopped
@@ -133,23 +141,12 @@ fn is_job(unit: &Unit) -> bool {
     unit.get("Type") == "oneshot" && unit.get("RemainAfterExit") != "yes"
 }
 
-/// An `EnvironmentFile` may have wildcards.
-fn is_environment_of(unit: &Unit, path: &str) -> bool {
-    unit.get("EnvironmentFiles").split_whitespace().any(|pattern| {
-        let glob = globset::GlobBuilder::new(pattern).literal_separator(true).build();
-        pattern == path
-            || pattern.contains(['*', '?', '[']) && glob.is_ok_and(|glob| glob.compile_matcher().is_match(path))
-    })
-}
-
 fn has(unit: &Unit, property: &str, word: &str) -> bool {
     unit.get(property).split_whitespace().any(|other| other == word)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     const UNITS: &[&str] = &[

@@ -3,15 +3,20 @@
 //! Invariant: only the update's list of changed files decides which units are touched. systemd's own
 //! `NeedDaemonReload` cannot: since release 255 it is true for all units after any `enable --no-reload`.
 
-mod change;
+pub(super) mod change;
 mod check;
-mod decide;
+pub(super) mod decide;
+mod overrides;
+mod proof;
+mod settings;
+mod start_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(super) use check::check;
+pub(super) use proof::prove;
 
 use super::error::{Result, fail_on};
 use super::machine::program::{run, systemctl};
@@ -21,8 +26,9 @@ use change::{Change, DIRECTORY};
 
 const PROPERTIES: &str = "--property=Id,Names,Type,RemainAfterExit,LoadState,ActiveState,SubState,FragmentPath,\
     DropInPaths,EnvironmentFiles,Accept,Triggers,WantedBy,RequiredBy,RefuseManualStart,RefuseManualStop,Result,\
-    ExecMainStatus,RuntimeMaxUSec,InactiveExitTimestampMonotonic,ActiveExitTimestampMonotonic,\
-    ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
+    ReloadResult,InvocationID,SourcePath,ExecMainStatus,RuntimeMaxUSec,InactiveExitTimestampMonotonic,\
+    InactiveExitTimestamp,ExecMainStartTimestamp,ActiveExitTimestampMonotonic,\
+    ConsistsOf,ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
 const PATTERNS: [&str; 5] = ["*.service", "*.socket", "*.timer", "*.path", "*.target"];
 
 pub(super) fn reload(step: &Step) -> Result {
@@ -68,10 +74,49 @@ pub(super) fn probe(step: &Step) -> Result {
     let listed =
         run(&["systemctl", "list-units", "--plain", "--full", "--no-legend", "--state=failed,activating"])?.stdout;
     let units = properties(listed.lines().filter_map(|line| line.split_whitespace().next()).collect())?;
-    let has_failed =
-        |unit: &&Unit| unit.get("ActiveState") == "failed" || unit.get("SubState").starts_with("auto-restart");
-    let failed = units.iter().filter(has_failed).filter(counts).map(|unit| unit.get("Id"));
+    let failed = units.iter().filter(|unit| is_failing(unit)).filter(counts).map(|unit| unit.get("Id"));
     fail_on(failed.map(|id| format!("{id} has failed; `journalctl -u {id}` may say why")))
+}
+
+/// Returns the units and templates that these files belong to.
+pub(crate) fn units_of_files(paths: &[String]) -> BTreeSet<String> {
+    let mut units = BTreeSet::new();
+    for path in paths {
+        if let Change::Unit(name) | Change::DropIn(name) | Change::Link(name) = Change::of(Path::new(path))
+            && name.contains('.')
+            && !name.contains("-.")
+        {
+            units.insert(name.to_owned());
+        }
+    }
+    units
+}
+
+/// Returns those of these units and their instances that have failed, or whose reload has.
+pub(crate) fn failed_units(names: &[String]) -> Vec<String> {
+    let mut units = with_instances(names).unwrap_or_default();
+    units.retain(|unit| is_failing(unit) || !matches!(unit.get("ReloadResult"), "" | "success"));
+    units.iter().map(|unit| unit.get("Id").to_owned()).collect()
+}
+
+fn is_failing(unit: &Unit) -> bool {
+    unit.get("ActiveState") == "failed" || unit.get("SubState").starts_with("auto-restart")
+}
+
+/// Returns these units with their instances, such as the clusters of `postgresql`, and the sockets of templates.
+fn with_instances(names: &[String]) -> Result<Vec<Unit>> {
+    let mut patterns = Vec::new();
+    for name in names {
+        match name.split_once("@.") {
+            Some((stem, kind)) => patterns.extend([format!("{stem}@*.{kind}"), format!("{stem}.socket")]),
+            None => patterns.push(name.clone()),
+        }
+    }
+    let mut units = properties(patterns.iter().map(String::as_str).collect())?;
+    let wrappers = units.iter().filter(|unit| unit.get("Type") == "oneshot");
+    let members = properties(wrappers.flat_map(|unit| unit.get("ConsistsOf").split_whitespace()).collect())?;
+    units.extend(members);
+    Ok(units)
 }
 
 /// A full disk can cost a rollback its list. That has the same files as the last reload's.
@@ -102,11 +147,11 @@ fn show<'a>(named: impl Iterator<Item = &'a str>) -> Result<Vec<Unit>> {
     properties(names)
 }
 
-fn properties(names: Vec<&str>) -> Result<Vec<Unit>> {
+pub(super) fn properties(names: Vec<&str>) -> Result<Vec<Unit>> {
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    let shown = run(&[vec!["systemctl", "show", PROPERTIES, "--"], names].concat())?.stdout;
+    let shown = run(&[vec!["env", "TZ=UTC", "systemctl", "show", PROPERTIES, "--"], names].concat())?.stdout;
     let by_id: BTreeMap<String, Unit> =
         shown.split("\n\n").map(Unit::parse).map(|unit| (unit.get("Id").to_owned(), unit)).collect();
     Ok(by_id.into_values().collect())

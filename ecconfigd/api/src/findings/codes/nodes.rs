@@ -133,6 +133,18 @@ kinds! {
         "A file of the machine overrides a kernel parameter of the repository",
         "Give your file a name that sorts after the other one, or remove the other line on {NODE}.")
         .reported();
+    SETTING_OVERRIDDEN = warn("setting-overridden", topic::SERVICES,
+        "A file of the machine overrides a committed setting",
+        "The message names the file on {NODE}, and what corrects it. The agent does not change that file.")
+        .reported();
+    NOT_IN_FORCE = warn("not-in-force", topic::SERVICES,
+        "A service runs without a part of its committed configuration",
+        "The message says what corrects it on {NODE}. A service that has refused its files may not start again.")
+        .reported();
+    RETIREMENT_UNCONFIRMED = warn("retirement-unconfirmed", topic::SERVICES,
+        "A retired service may still run, because the agent knows none of its units",
+        "Stop {SUBJECT} on {NODE}. Then run `eccfg node retry {NODE}`, which ends this finding.")
+        .reported();
     AGENT_SETTINGS_REFUSED = bad("agent-settings-refused", topic::TARGET,
         "The agent goes on with its former settings",
         "Correct the file on {NODE}. The agent then reads it by itself.")

@@ -1,0 +1,145 @@
+//! Judges whether the files of a service are in force. A proof asks systemd or the service's program, and returns
+//! [discrepancies](Discrepancy).
+//!
+//! Invariants: a proof fails only the update that has caused a refusal, and never a revert. Every other discrepancy of a
+//! changed file is a warning. Between updates, proofs raise only findings.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::checks::with_files;
+use super::loading::{command, fail_step, loading, undoes};
+use super::{Context, Step};
+use crate::refusal::warning_step;
+use crate::work::commands::{CommandKind, Proof, Ran};
+use crate::{Cause, Discrepancy, InstallEntry, Plan, Service};
+
+/// Finds what is wrong already, while the former files are in place.
+pub(super) fn take_baselines(cx: &mut Context<'_>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for service in with_files(cx).into_iter().filter(|_| cx.memory.settings.reloads) {
+        // That proof notes by itself what the units have loaded, for all services at once.
+        if steps.is_empty() {
+            let proof = of_units(cx, &cx.plan(), Vec::new());
+            steps.push(command(cx, &service, CommandKind::Prove { proof, is_loaded: false }));
+        }
+        if let Some(proof) = of_recipe(&service) {
+            let step = command(cx, &service, CommandKind::Prove { proof, is_loaded: false });
+            steps.push(step.found(move |cx, ran: Ran| {
+                cx.memory.baselines.insert(service.name.clone(), ran.discrepancies);
+            }));
+        }
+    }
+    steps
+}
+
+/// Restarts the units that load a changed file at their start, unless `reload` has done so.
+pub(super) fn prove_units(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
+    let proof = of_units(cx, &cx.plan(), service.install.clone());
+    let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
+    let service = Arc::clone(service);
+    vec![step.then(move |cx, mut ran: Ran| {
+        let outdated = ran.discrepancies.extract_if(.., |found| found.cause == Cause::NeedsRestart);
+        let units: BTreeSet<String> = outdated.map(|found| found.subject).collect();
+        warn(cx, &service, &ran);
+        if units.is_empty() { Vec::new() } else { vec![restart(cx, &service, Vec::from_iter(units))] }
+    })]
+}
+
+fn restart(cx: &mut Context<'_>, service: &Arc<Service>, units: Vec<String>) -> Step {
+    // A rollback has to restart them again, also for a service that has no commands.
+    if let Some(pending) = &mut cx.ledger.record.pending
+        && !pending.services.contains(&service.name)
+    {
+        pending.services.push(service.name.clone());
+    }
+    cx.run.loading.restarted.clone_from(&units);
+    loading(cx, service, CommandKind::Restart(units))
+}
+
+/// Follows `verify`.
+pub(super) fn prove_recipe(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
+    let Some(proof) = of_recipe(service).filter(|_| cx.run.course().can_fail()) else { return Vec::new() };
+    let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
+    let service = Arc::clone(service);
+    vec![step.found(move |cx, ran: Ran| {
+        let baseline = cx.memory.baselines.get(&service.name).map_or(&[][..], Vec::as_slice);
+        let refusals = new_refusals(&ran.discrepancies, baseline);
+        if refusals.is_empty() || undoes(cx, &service).is_some() {
+            warn(cx, &service, &ran);
+        } else {
+            fail_step(cx, &service.name, "verify", refusals.join("\n"));
+        }
+    })]
+}
+
+/// Returns their messages.
+fn new_refusals<'a>(found: &'a [Discrepancy], baseline: &[Discrepancy]) -> Vec<&'a str> {
+    let mut messages = Vec::new();
+    for discrepancy in found {
+        if discrepancy.cause == Cause::Refused && !baseline.iter().any(|known| known.is_same(discrepancy)) {
+            messages.push(discrepancy.message.as_str());
+        }
+    }
+    messages
+}
+
+fn warn(cx: &mut Context<'_>, service: &Service, ran: &Ran) {
+    let mut warnings: Vec<String> = ran.discrepancies.iter().map(Discrepancy::to_string).collect();
+    warnings.extend(ran.failure.iter().map(|why| format!("it is unknown whether its files are in force: {why}")));
+    if !warnings.is_empty() {
+        cx.run.reports.push(warning_step(&service.name, "prove", &warnings));
+    }
+}
+
+/// Returns the proofs that are repeated between updates.
+pub(super) fn of_accepted(cx: &Context<'_>) -> Vec<Proof> {
+    let plan = &cx.run.to;
+    let mut proofs = Vec::new();
+    let mut entries = Vec::new();
+    for service in plan.running().filter(|service| service.watch.is_some()) {
+        proofs.extend(of_recipe(service).filter(|proof| proof.recipe != Proof::OF_KERNEL));
+        entries.extend(service.install.iter().cloned());
+    }
+    proofs.push(of_units(cx, plan, entries));
+    proofs.push(Proof { recipe: Proof::OF_KERNEL.to_owned(), entries: Vec::new(), units: BTreeSet::new() });
+    proofs
+}
+
+fn of_recipe(service: &Service) -> Option<Proof> {
+    let recipe = service.proving_recipe.clone().filter(|_| !service.is_idle)?;
+    Some(Proof { recipe, entries: service.install.clone(), units: BTreeSet::new() })
+}
+
+fn of_units(cx: &Context<'_>, plan: &Plan, entries: Vec<InstallEntry>) -> Proof {
+    let units = plan.running().flat_map(|service| cx.ledger.footprint.known_units(service)).collect();
+    Proof { recipe: Proof::OF_UNITS.to_owned(), entries, units }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn discrepancy(cause: Cause, committed: &str, message: &str) -> Discrepancy {
+        Discrepancy {
+            cause,
+            subject: "certificate".into(),
+            committed: committed.into(),
+            files: BTreeSet::new(),
+            message: message.into(),
+            remedy: String::new(),
+        }
+    }
+
+    #[test]
+    fn only_a_new_refusal_fails_an_update() {
+        let baseline = [discrepancy(Cause::Refused, "old", "line 1")];
+        let found = [
+            discrepancy(Cause::Refused, "old", "moved to line 2"),
+            discrepancy(Cause::Refused, "new", "another value"),
+            discrepancy(Cause::Overridden, "new", "overridden"),
+            discrepancy(Cause::NotLoaded, "new", "not included"),
+        ];
+        assert_eq!(new_refusals(&found, &baseline), ["another value"]);
+    }
+}

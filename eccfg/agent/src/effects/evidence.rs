@@ -1,0 +1,69 @@
+//! What the machine says about the result of a reload: the proofs, and the journals of failed units.
+
+use std::time::{Duration, Instant};
+
+use cluster_api::sync::{blocking, locked};
+use eccfg_agent_core::Cause;
+use eccfg_agent_core::work::commands::Proof;
+
+use super::commands::{CommandRunner, Interrupted};
+use crate::os::{self, journal};
+use crate::output::shown_output;
+use crate::recipe_steps::{failed_units, from_ticks, units_of_files};
+use crate::services::command::Role;
+use crate::services::{proofs, systemd};
+
+/// A refusal counts once it has lasted so long. Without `verify`, nothing else waits for the end of a reload.
+const REFUSAL_PATIENCE: Duration = Duration::from_secs(5);
+const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
+/// When many units fail at once, they have one cause.
+const MOST_JOURNALS: usize = 3;
+
+impl CommandRunner<'_> {
+    pub(super) async fn prove(&mut self, proof: &Proof, is_loaded: bool) -> Result<(), Interrupted> {
+        let variables = if is_loaded { self.verify().env } else { self.line(Role::Check, &[]).env };
+        let begun = Instant::now();
+        loop {
+            let result = tokio::select! {
+                biased;
+                result = proofs::run(proof, &self.effects.installer, &variables) => result,
+                () = self.stop.expired() => return Err(Interrupted),
+            };
+            let is_refused = result.iter().flatten().any(|found| found.cause == Cause::Refused);
+            if (is_refused || result.is_err()) && systemd::is_interrupted(self.stop).await {
+                return Err(Interrupted);
+            }
+            if is_refused && is_loaded && begun.elapsed() < REFUSAL_PATIENCE {
+                tokio::time::sleep(REFUSAL_PAUSE).await;
+                continue;
+            }
+            match result {
+                Ok(found) => self.ran.discrepancies = found,
+                Err(error) => self.ran.failure = Some(error.to_string()),
+            }
+            return Ok(());
+        }
+    }
+
+    /// Returns what the service's failed units have logged since its reload. Each unit's part begins with a line break.
+    pub(super) async fn journals(&self) -> String {
+        let service = &self.service;
+        let since = self.effects.reloaded.get(&service.name).and_then(|ticks| from_ticks(ticks));
+        let Some(since) = since.filter(|_| os::has_systemd()) else { return String::new() };
+        let files = locked(&self.effects.installer).files_of(&service.install, None);
+        let mut names = units_of_files(&files.iter().map(ToString::to_string).collect::<Vec<_>>());
+        names.extend(service.units.iter().chain(&service.reloaded_units).chain(&self.touched).cloned());
+        let read = move || {
+            let mut text = String::new();
+            for unit in failed_units(&Vec::from_iter(names)).iter().take(MOST_JOURNALS) {
+                let lines = journal::last_lines(unit, since);
+                if !lines.is_empty() {
+                    text.push('\n');
+                    text.push_str(&lines);
+                }
+            }
+            shown_output(text.as_bytes())
+        };
+        blocking(read).await.unwrap_or_default()
+    }
+}

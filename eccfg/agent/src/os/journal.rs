@@ -1,0 +1,21 @@
+//! The journal of a unit that has failed.
+
+use std::time::Duration;
+
+use crate::recipe_steps::{journal, run_program};
+
+/// systemd's own lines about a failure are about five of these.
+const LINES: usize = 15;
+
+/// Returns the last lines that a unit has logged since an uptime, below a heading. Empty if there are none.
+/// The caller masks secrets.
+pub(crate) fn last_lines(unit: &str, since: Duration) -> String {
+    // journald may not have read the last words of the process yet.
+    let _ = run_program(&["timeout", "3", "journalctl", "--sync"]);
+    let text = journal(unit, since);
+    let lines: Vec<&str> = text.lines().collect();
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!("the journal of {unit} ends with:\n  {}", lines[lines.len().saturating_sub(LINES)..].join("\n  "))
+}
