@@ -34,9 +34,9 @@ pause_outlasts_its_rollout() {
   shared_rollout
   eccfg rollout pause
   put default/mail/later waits
-  eccfg revert --commit "$web" --repo default
-  eventually "eccfg rollout $mail | has 'is waiting: admin has paused'"
-  eventually 'has one < a/web/conf'
+  revert "$web"
+  has one < a/web/conf
+  eccfg rollout "$mail" | has 'is waiting: admin has paused'
   is a healthy
   eccfg service list --node a | grep ^mail | has "default ${web#r},"
   reloaded a web

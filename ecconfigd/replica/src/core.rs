@@ -93,6 +93,7 @@ pub use self::delegation::{Commands, CoreUplink, Order};
 pub use self::diagnosis::DiagnosisRecords;
 pub use self::disk::{has_free_space, reports_full_disk};
 pub use self::effects::Effects;
+pub(crate) use self::effects::KnownEffects;
 pub use self::epochs::Epochs;
 use self::forward::{RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};
@@ -140,7 +141,7 @@ struct Inner {
     /// `None` once the core stops.
     queue: Mutex<Option<CommitQueue>>,
     reports: reports::ReportQueue,
-    effects: effects::KnownEffects,
+    effects: KnownEffects,
     planned_secrets: secrets::PlannedSecrets,
     review: review::KnownReview,
     readiness: watch::Sender<Readiness>,

@@ -16,6 +16,7 @@ use repos::{RefName, TreeChange};
 
 use crate::applied::Contacts;
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
+use crate::core::{Effects, KnownEffects};
 use crate::entry::{
     Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord, SnapshotFile,
 };
@@ -32,6 +33,7 @@ const MAX_STEPS: usize = 60;
 
 pub struct Leader {
     state: Arc<State>,
+    effects: KnownEffects,
     index: u64,
     pub clock_ms: u64,
     /// The nodes whose agents are connected.
@@ -41,7 +43,13 @@ pub struct Leader {
 impl Leader {
     /// A cluster of this version with these repositories, in an empty directory.
     pub fn new(dir: &Path, version: u32, repos: &[RepoName]) -> Result<Leader> {
-        let mut leader = Leader { state: State::open(dir, 10)?, index: 0, clock_ms: 0, heard: BTreeSet::new() };
+        let mut leader = Leader {
+            state: State::open(dir, 10)?,
+            effects: KnownEffects::default(),
+            index: 0,
+            clock_ms: 0,
+            heard: BTreeSet::new(),
+        };
         let raise = (2..=version).map(|version| Op::RaiseVersion { version, members: BTreeSet::new(), global: 0 });
         let create = repos.iter().map(|repo| Op::CreateRepo { repo: repo.clone(), head_ref: RefName::main() });
         for op in [Op::InitCluster { cluster: "c".into() }].into_iter().chain(raise).chain(create) {
@@ -84,6 +92,8 @@ impl Leader {
         let view = self.view();
         let Some(found) = meant(&view, user, |_| true)? else { return Ok(BTreeMap::new()) };
         let (op, confirmed) = confirm(&view, found)?;
+        let effects = Effects { state: &self.state, known: &self.effects };
+        effects.check_confirmable(&confirmed.revisions, &self.contacts())?;
         self.apply(vec![op], Vec::new())?;
         Ok(confirmed.revisions)
     }
@@ -168,8 +178,7 @@ impl Leader {
 
     /// Takes all steps that are due.
     pub fn lead(&mut self) -> Result<()> {
-        let ago = self.heard.iter().map(|node| (node.clone(), Duration::ZERO)).collect();
-        let contacts = Contacts { ago, ..Contacts::default() };
+        let contacts = self.contacts();
         for _ in 0..MAX_STEPS {
             let view = self.view();
             let mut observed = observe(&self.state, &view, &contacts)?;
@@ -186,6 +195,11 @@ impl Leader {
             }
         }
         Err(Error::Internal("the leader's decisions do not converge".into()))
+    }
+
+    fn contacts(&self) -> Contacts {
+        let ago = self.heard.iter().map(|node| (node.clone(), Duration::ZERO)).collect();
+        Contacts { ago, ..Contacts::default() }
     }
 
     fn request(&mut self, request: &CommitRequest) -> Result<()> {

@@ -74,12 +74,18 @@ enum Promise {
     Bystander,
     /// A failure during a hold takes only the failed service and its ties back.
     Spared,
+    /// A ring without a hold waits for the probes of its changed services.
+    Probed,
+    /// A rollback of `global` keeps the entries of newer nodes.
+    Entries,
+    /// A commit that waits behind a failure on every node is not confirmed.
+    Confirmed,
 }
 
 impl Promise {
     /// Whether the rollouts of cluster version 4 break it.
     fn needs_service_verdicts(self) -> bool {
-        matches!(self, Self::Stay | Self::Pause | Self::OwnWitness | Self::Bystander)
+        matches!(self, Self::Stay | Self::Pause | Self::OwnWitness | Self::Bystander | Self::Probed)
     }
 }
 
@@ -160,8 +166,8 @@ fn every_broken_promise_is_noticed() {
 
 #[test]
 fn every_broken_promise_of_rings_is_noticed() {
-    use Promise::{Bystander, OwnWitness, Pause, Spared, Stay};
-    [Stay, Pause, OwnWitness, Bystander, Spared].into_iter().for_each(is_noticed);
+    use Promise::{Bystander, Confirmed, Entries, OwnWitness, Pause, Probed, Spared, Stay};
+    [Stay, Pause, OwnWitness, Bystander, Spared, Probed, Entries, Confirmed].into_iter().for_each(is_noticed);
 }
 
 fn is_noticed(promise: Promise) {
@@ -188,4 +194,14 @@ fn lost_witness_is_replaced_although_its_ring_answers() {
 #[test]
 fn failure_of_a_staying_service_stops_the_next_rollout() {
     assert_eq!(World::break_what_stays(), Ok(()));
+}
+
+#[test]
+fn canary_never_returns_to_reverted_files() {
+    assert_eq!(World::fail_after_a_missed_stop(), Ok(()));
+}
+
+#[test]
+fn first_ring_without_nodes_pauses_until_resumed() {
+    assert_eq!(World::lose_the_first_ring(), Ok(()));
 }

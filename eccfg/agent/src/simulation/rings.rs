@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ecconfigd_replica::entry::{RepoName, Rollout};
 use ecconfigd_replica::in_process::Leader;
 
-use super::model::{At, Model, REPOS, at, plan, require, revisions, tree};
+use super::model::{At, Commit, Model, REPOS, at, plan, require, revisions, tree};
 use super::node::{Node, SERVICES};
 use super::services::inputs;
 use super::{Promise, Violation};
@@ -108,6 +108,17 @@ pub(super) fn check_evidence(rollout: &Rollout, messages: &[String], nodes: &[No
         require(!is_blamed || node.has_had.contains(&revisions(rollout)[1]), Promise::Bystander, how)?;
     }
     Ok(())
+}
+
+/// Checks a commit whose confirmation the leader has just accepted.
+pub(super) fn check_confirmed(leader: &Leader, commit: &Commit, nodes: &[Node]) -> Result<(), Violation> {
+    let Some(text) = commit.text.as_ref().filter(|_| leader.view().epoch() == 0) else { return Ok(()) };
+    let keeps_it_out = |node: &Node| {
+        let Some(rejected) = node.record().rejected.as_ref().filter(|_| node.is_connected) else { return false };
+        let is_wanted = plan(leader, &node.name, at(&rejected.repos)).values().any(|other| other == text);
+        is_wanted && node.driver.ledger().is_between_updates() && !node.loaded().values().any(|other| other == text)
+    };
+    require(!nodes.iter().all(keeps_it_out), Promise::Confirmed, || format!("no node runs {commit:?}"))
 }
 
 impl Model {

@@ -25,7 +25,7 @@ use super::model::{
 };
 use super::node::{BAD, Connection, Node, SERVICES, client, services_toml};
 use super::restores::{Answers, Vault, check_restored};
-use super::rings::{Paused, check_evidence, check_stay, running};
+use super::rings::{Paused, check_confirmed, check_evidence, check_stay, running};
 use super::services::{check_alone, check_secrets, check_shown, inputs};
 use super::{Promise, Violation};
 use crate::effects::error::UpdaterError;
@@ -488,6 +488,9 @@ impl World {
         let confirmed = self.leader.confirm(acting).unwrap_or_default();
         self.tell(format!("{user} confirms {confirmed:?}"));
         let is_confirmed = |commit: &&Commit| confirmed.get(&repo(commit.repo)) == Some(&commit.revision);
+        for commit in self.model.commits.iter().filter(is_confirmed) {
+            check_confirmed(&self.leader, commit, &self.nodes)?;
+        }
         let is_of_another = self.model.commits.iter().filter(is_confirmed).any(|commit| commit.user != user);
         require(!(has_own && is_of_another), Promise::Meant, || format!("{user} has confirmed {confirmed:?}"))
     }
@@ -675,6 +678,10 @@ impl World {
         let Some(mut report) = node.is_connected.then(|| node.take_report()).flatten() else { return Ok(()) };
         match self.broken {
             Some(Promise::Shown) => report.partial = None,
+            Some(Promise::Confirmed) => {
+                report.partial = None;
+                report.progress.state = ReportState::Healthy;
+            }
             Some(Promise::Witness) => report.declarations = Default::default(),
             Some(Promise::Blame) => {
                 report.partial = None;
@@ -682,7 +689,7 @@ impl World {
             }
             _ => {}
         }
-        if self.broken != Some(Promise::Blame) {
+        if !matches!(self.broken, Some(Promise::Blame | Promise::Confirmed)) {
             check_shown(&self.leader, node, &report)?;
         }
         self.store(index, report);

@@ -27,39 +27,40 @@ use crate::applied::Agent;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads, Ties};
-use crate::state::View;
+use crate::state::{State, View};
 
 /// Results of each kind, enough for the waiting revisions of several nodes. With one more, all are forgotten.
 const REMEMBERED: usize = 20_000;
 
 #[derive(Clone, Copy)]
 pub struct Effects<'a> {
-    core: &'a Core,
+    pub(crate) state: &'a State,
+    pub(crate) known: &'a KnownEffects,
 }
 
 impl Core {
     pub fn effects(&self) -> Effects<'_> {
-        Effects { core: self }
+        Effects { state: self.replicated().state(), known: &self.inner.effects }
+    }
+
+    /// Says which commits change which services of a node.
+    pub fn node_changes(&self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
+        self.replicated().require(Feature::PartialUpdates)?;
+        let compare = |before: &Heads, after: &Heads| self.effects().changed_services(node, before, after);
+        rollout::node_changes(self.replicated().state(), &self.view(), node, request, compare)
     }
 }
 
 impl Effects<'_> {
-    /// Says which commits change which services of a node.
-    pub fn changes(self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
-        self.core.replicated().require(Feature::PartialUpdates)?;
-        let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
-        rollout::node_changes(self.core.replicated().state(), &self.core.view(), node, request, compare)
-    }
-
     fn commit_effects(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<Option<Vec<CommitEffect>>> {
         let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
-        rollout::commit_effects(self.core.replicated().state(), &self.core.view(), from, to, compare)
+        rollout::commit_effects(self.state, &self.state.view(), from, to, compare)
     }
 
     fn changed_services(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
-        let view = self.core.view();
+        let view = self.state.view();
         let key = (node.name.clone(), compact(from), compact(to));
-        self.core.inner.effects.services.get(&view, key, || rollout::changed_services(&view, node, from, to))
+        self.known.services.get(&view, key, || rollout::changed_services(&view, node, from, to))
     }
 
     /// Returns the commits that tie services of a node to a failed one.
@@ -79,7 +80,7 @@ impl Effects<'_> {
             }
         }
         let key = (node.name.clone(), failed.to_owned(), runs, compact(&to));
-        self.core.inner.effects.ties.get(&self.core.view(), key, || {
+        self.known.ties.get(&self.state.view(), key, || {
             let commits = self.commit_effects(node, &from, &to)?.unwrap_or_default();
             Ok(Ties::find(failed, held, tried, &commits))
         })
@@ -111,11 +112,11 @@ impl Effects<'_> {
         from: &Heads,
         to: &Heads,
     ) -> Result<Option<BlamedRevision>> {
-        let view = self.core.view();
+        let view = self.state.view();
         let newest = view.target_heads(&node.subcluster);
         let key = (node.name.clone(), service.map(str::to_owned), [compact(from), compact(to), compact(&newest)]);
         let find = || self.first_revertible(node, service, from, to);
-        self.core.inner.effects.blamed.get(&view, key, find)
+        self.known.blamed.get(&view, key, find)
     }
 
     fn first_revertible(
@@ -132,7 +133,7 @@ impl Effects<'_> {
             let repo = part.repo.parse().map_err(Error::internal)?;
             let blamed = BlamedRevision { repo: part.repo, revision: part.revision };
             // Where later commits have changed the same lines, those have to be reverted first.
-            if rollout::can_revert(self.core.replicated().state(), &self.core.view(), &repo, part.revision)? {
+            if rollout::can_revert(self.state, &self.state.view(), &repo, part.revision)? {
                 return Ok(Some(blamed));
             }
             first.get_or_insert(blamed);
@@ -142,18 +143,18 @@ impl Effects<'_> {
 
     /// True if it is known that a revision changes the plan of no node, and no document.
     pub fn is_unused(self, repo: &RepoName, revision: u64) -> Result<bool> {
-        let view = self.core.view();
+        let view = self.state.view();
         // Agents of former releases declare no services.
         if !view.supports_plans() || revision == 0 {
             return Ok(false);
         }
         for subcluster in view.targets.keys().filter(|name| repo.is_global() || *name == repo) {
             let other = if repo.is_global() { subcluster.clone() } else { RepoName::global() };
-            let head = self.core.repos().head(&other)?;
+            let head = view.head(&other).ok_or_else(|| Error::no_repo(&other))?;
             let with = |own| Heads::from([(other.clone(), head), (repo.clone(), own)]);
             let (from, to) = (with(self.head_at(repo, revision - 1)?), with(self.head_at(repo, revision)?));
             let key = (compact(&from), compact(&to));
-            if self.core.inner.effects.used.get(&view, key, || rollout::is_used(&view, subcluster, &from, &to))? {
+            if self.known.used.get(&view, key, || rollout::is_used(&view, subcluster, &from, &to))? {
                 return Ok(false);
             }
         }
@@ -161,8 +162,13 @@ impl Effects<'_> {
     }
 
     fn head_at(self, repo: &RepoName, revision: u64) -> Result<Head> {
-        let commit = if revision == 0 { Oid::NULL } else { self.core.repos().revision_record(repo, revision)?.commit };
-        Ok(Head { revision, commit })
+        if revision == 0 {
+            return Ok(Head { revision, commit: Oid::NULL });
+        }
+        match self.state.revision(repo, revision)? {
+            Some(record) => Ok(Head { revision, commit: record.commit }),
+            None => Err(Error::NotFound { kind: "revision".into(), name: format!("r{revision} of {repo}") }),
+        }
     }
 }
 
@@ -182,7 +188,7 @@ type Failed = (NodeName, Option<String>, [CompactHeads; 3]);
 type Held = (NodeName, String, Vec<(String, CompactHeads)>, CompactHeads);
 
 #[derive(Default)]
-pub(super) struct KnownEffects {
+pub(crate) struct KnownEffects {
     services: Memo<(NodeName, CompactHeads, CompactHeads), BTreeSet<String>>,
     blamed: Memo<Failed, Option<BlamedRevision>>,
     ties: Memo<Held, Ties>,

@@ -189,7 +189,11 @@ fn next_commit(state: &State, queues: &mut [VecDeque<RevisionRecord>]) -> Result
 }
 
 /// Finds the reverts that undo only revisions among these, and returns the span of each revision involved.
-fn undone_spans(state: &State, view: &View, records: &[RevisionRecord]) -> Result<BTreeMap<u64, UndoneSpan>> {
+pub(super) fn undone_spans(
+    state: &State,
+    view: &View,
+    records: &[RevisionRecord],
+) -> Result<BTreeMap<u64, UndoneSpan>> {
     let mut spans = BTreeMap::new();
     let floor = records.first().map_or(0, |record| record.revision - 1);
     for revert in records {

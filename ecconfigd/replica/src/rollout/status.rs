@@ -7,7 +7,7 @@ use cluster_api::{RolloutRing, RolloutStage, SubclusterRollout};
 
 use super::confirm::{self, confirm_within};
 use super::history::{counts_at, open_changes, why_reverted};
-use super::pauses::carried_pause;
+use super::pauses::{carried_pause, undone_during_pause};
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
 use super::{corrections, stop_reasons, undoing, witnesses};
@@ -50,6 +50,10 @@ pub fn stages(
             stage.unconfirmed =
                 stage.changes.iter().copied().filter(|change| confirm_within(view, repo, *change).is_some()).collect();
             stage.from = Some(rollout.range(repo).0);
+        }
+        if stage.state == RolloutStage::Waiting && undone_during_pause(state, view, name, repo, revision)?.is_some() {
+            let reason = Some("it reverts a paused commit, and needs no rollout".to_owned());
+            stage = SubclusterRollout { state: RolloutStage::Done, reason, behind: None, blocked: false, ..stage };
         }
         stages.insert(name.clone(), stage);
     }
@@ -196,10 +200,7 @@ fn waits_for(view: &View, subcluster: &RepoName, newest: Option<&Rollout>) -> Op
         return Some(format!("{repo} is in CONFLICT until `eccfg subcluster resolve {repo}`"));
     }
     if let Some(by) = carried_pause(view, subcluster) {
-        return Some(format!(
-            "{by} has paused the rollouts until `eccfg rollout resume --repo {subcluster}`; \
-             the revert of a paused commit takes effect without that"
-        ));
+        return Some(format!("{by} has paused the rollouts until `eccfg rollout resume --repo {subcluster}`"));
     }
     let running = newest.filter(|rollout| rollout.is_running())?;
     let bringing = running.target.repos.iter().filter(|(repo, head)| running.brings(repo, head.revision));

@@ -1,6 +1,9 @@
 //! For each promise, the shortest story that relies on it.
 
-use cluster_api::ServiceHealth;
+use cluster_api::report::Probation;
+use cluster_api::{ChangeStatus, DiffEntry, ServiceHealth};
+use cluster_plan::rollback::{DOCUMENT, Documents, Rollback};
+use ecconfigd_replica::entry::Phase;
 
 use super::super::model::{Commit, require};
 use super::super::node::{self, BAD};
@@ -16,7 +19,7 @@ impl World {
     pub(in crate::simulation) fn rely_on(promise: Promise, broken: Option<Promise>) -> Checked {
         let seed = match promise {
             Promise::Witness | Promise::OwnWitness => OWN_FILE,
-            Promise::Stay | Promise::Pause | Promise::Bystander | Promise::Spared => RINGS,
+            Promise::Stay | Promise::Pause | Promise::Bystander | Promise::Spared | Promise::Probed => RINGS,
             Promise::Hold | Promise::Canary | Promise::Stop | Promise::Blame => RINGS,
             _ => PLAIN,
         };
@@ -89,6 +92,14 @@ impl World {
                 self.fail_probes_of("a")?;
                 self.expect(0, "b/x", Some("rotated"), promise)?;
                 self.expect(0, "a/y", None, promise)?;
+            }
+            Promise::Probed => self.leave_a_probe_open()?,
+            Promise::Entries => self.roll_global_back()?,
+            Promise::Confirmed => {
+                self.put(alice, "a/y", BAD, false);
+                self.put(bob, "a/x", "risky", true);
+                (0..2).try_for_each(|node| self.deliver(node))?;
+                self.confirm(bob)?;
             }
             Promise::Meant => {
                 self.put(alice, "a/y", "risky", true);
@@ -192,6 +203,77 @@ impl World {
         let ring = world.rollout().unwrap().rings.remove(0).nodes;
         require(ring.len() == 3, Promise::Witness, || format!("the first ring has {ring:?}"))?;
         world.finish()
+    }
+
+    /// The canary gets a revert together with the next change of that service, which then fails in its hold.
+    pub(in crate::simulation) fn fail_after_a_missed_stop() -> Checked {
+        let mut world = World::new(RINGS, 3, None);
+        let (_, page) = world.share_the_canary()?;
+        world.put(USERS[1], "a/next", "deadly", false);
+        world.undo(USERS[1], page)?;
+        world.deliver(0)?;
+        world.expect(0, "a/next", Some("deadly"), Promise::Plan)?;
+        world.fail_probes_of("a")?;
+        world.expect(0, "a/y", None, Promise::Stop)?;
+        world.deliver(0)?;
+        world.expect(0, "a/next", None, Promise::Canary)?;
+        world.expect(0, "b/x", Some("rotated"), Promise::Stay)?;
+        world.finish()
+    }
+
+    /// All nodes are off until the first ring's timeout.
+    pub(in crate::simulation) fn lose_the_first_ring() -> Checked {
+        let mut world = World::new(RINGS, 2, None);
+        (0..2).for_each(|node| world.switch(node));
+        world.put(USERS[0], "b/x", "new", false);
+        world.lead()?;
+        world.pass(700_000);
+        world.lead()?;
+        let phase = world.rollout().map(|rollout| rollout.phase);
+        require(matches!(phase, Some(Phase::Paused { .. })), Promise::Bystander, || format!("it is {phase:?}"))?;
+        world.finish()?;
+        world.expect(1, "b/x", Some("new"), Promise::Bystander)
+    }
+
+    /// The canary of a ring without a hold has accepted a change, and has not probed it yet.
+    fn leave_a_probe_open(&mut self) -> Checked {
+        self.commit_file(USERS[0], 0, ".rollout.toml", "partial = true\n[[ring]]\nnodes = [\"w0\"]\n");
+        self.finish()?;
+        self.put(USERS[0], "b/x", "deadly", false);
+        self.lead()?;
+        self.receive(0);
+        self.attempt(0, None).unwrap();
+        self.nodes[0].acknowledged.take();
+        let mut report = self.nodes[0].take_report().unwrap();
+        report.probations.insert("b".into(), Probation { to: report.progress.repos.clone(), ..Probation::default() });
+        self.store(0, report);
+        self.leader.lead().unwrap();
+        let active = self.rollout().map(|rollout| rollout.active());
+        require(active == Some(1), Promise::Probed, || format!("{active:?} rings have begun"))
+    }
+
+    /// `eccfg rollback` to a revision of `global` from before `w1` had its entry, and with it the files of its group.
+    fn roll_global_back(&mut self) -> Checked {
+        let earlier = "[node.w0]\n".to_owned();
+        let present = format!("{earlier}labels = [\"wrong\"]\n[node.w1]\ngroups = [\"blue\"]\n");
+        self.commit_file(USERS[0], 0, "blue/c/x", "of the group");
+        self.commit_file(USERS[0], 1, DOCUMENT, &earlier);
+        self.commit_file(USERS[0], 1, DOCUMENT, &present);
+        self.deliver(1)?;
+
+        let mut enrolled = Vec::new();
+        for node in self.nodes.iter().filter(|node| node.name == "w0" || self.broken != Some(Promise::Entries)) {
+            let info = serde_json::json!({ "name": node.name, "subcluster": "default", "role": "client" });
+            enrolled.push(serde_json::from_value(info).unwrap());
+        }
+        let changes = vec![DiffEntry { path: DOCUMENT.into(), status: ChangeStatus::Modified, old: None, new: None }];
+        let documents = Documents { present, earlier };
+        let text =
+            Rollback::of_repository("global", changes, &enrolled, &documents).document.unwrap_or(documents.earlier);
+        require(!text.contains("wrong"), Promise::Revert, || text.clone())?;
+        self.commit_file(USERS[1], 1, DOCUMENT, &text);
+        self.deliver(1)?;
+        self.expect(1, "c/x", Some("of the group"), Promise::Entries)
     }
 
     /// Brings a commit of each team to the canary, in one rollout.

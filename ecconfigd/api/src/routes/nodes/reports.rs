@@ -94,7 +94,7 @@ async fn agent_report(
             format!("a node can have at most {DIRECTORIES_MAX} entries of install"),
         ));
     }
-    app.core.effects().record_corrections(&node, &report.progress.repos).await?;
+    app.core.record_corrections(&node, &report.progress.repos).await?;
     report.progress.time = Some(rfc3339(now_ms()));
     let json = serde_json::to_vec(&report).map_err(|error| ApiError::internal(&error))?;
     app.core.reports().store(ReportRecord { node, program: report.progress.program, json }).await?;

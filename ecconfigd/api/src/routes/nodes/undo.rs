@@ -121,7 +121,7 @@ async fn changes(
     app.core.catch_up().await?;
     let record = app.core.nodes().get(&node)?;
     let core = app.core.clone();
-    app.blocking(move || Ok(JsonBody(core.effects().changes(&record, &request)?))).await
+    app.blocking(move || Ok(JsonBody(core.node_changes(&record, &request)?))).await
 }
 
 /// Has the cluster revert a revision that waits for its confirmation, or has not passed all rings.

@@ -22,7 +22,7 @@ impl Effects<'_> {
             if !followers.iter().any(|(_, agent)| agent.has_failed_or_holds()) {
                 continue;
             }
-            let stages = self.core.rollouts().stages(repo, revision)?;
+            let stages = crate::rollout::stages(self.state, &self.state.view(), repo, revision)?;
             for (node, agent) in followers {
                 // A report may name revisions that a restore has lost. Such a node is no evidence.
                 let changed = self.changed_by(&node, &agent, repo, revision).ok().flatten().unwrap_or_default();

@@ -10,8 +10,8 @@ use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use time::OffsetDateTime;
 
-use super::Effects;
 use crate::applied::{Agent, Contacts};
+use crate::core::Core;
 use crate::entry::{NodeName, ReportRecord};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
@@ -19,11 +19,11 @@ use crate::rollout::{self, Heads};
 /// Revisions as a report names them.
 type Named = BTreeMap<String, cluster_api::Head>;
 
-impl Effects<'_> {
+impl Core {
     /// Call it before an agent's report about the revisions `next` is stored. It does not block, and fails only if the
     /// agent should send its report again.
-    pub async fn record_corrections(self, node: &NodeName, next: &Named) -> Result<()> {
-        if !self.core.supports(Feature::ServiceVerdicts) {
+    pub async fn record_corrections(&self, node: &NodeName, next: &Named) -> Result<()> {
+        if !self.supports(Feature::ServiceVerdicts) {
             return Ok(());
         }
         let result = self.try_record_corrections(node, next).await;
@@ -36,32 +36,32 @@ impl Effects<'_> {
         }
     }
 
-    async fn try_record_corrections(self, node: &NodeName, next: &Named) -> Result<()> {
-        let core = self.core.clone();
+    async fn try_record_corrections(&self, node: &NodeName, next: &Named) -> Result<()> {
+        let core = self.clone();
         let name = node.clone();
-        let agent = blocking(move || core.effects().last_reported(&name)).await.map_err(Error::internal)??;
+        let agent = blocking(move || core.last_reported(&name)).await.map_err(Error::internal)??;
         if agent.failed_services().is_empty() || agent.tried() == Some(next) {
             return Ok(());
         }
         // A server that lags would not know the revisions.
-        self.core.catch_up().await?;
-        let node = self.core.nodes().get(node)?;
+        self.catch_up().await?;
+        let node = self.nodes().get(node)?;
         let Some(next) = rollout::heads_of(&node, next) else { return Ok(()) };
-        let core = self.core.clone();
+        let core = self.clone();
         let find = move || -> Result<Option<ReportRecord>> {
             let compare = |before: &Heads, after: &Heads| core.effects().changed_services(&node, before, after);
             let view = core.view();
             rollout::corrected_on(core.replicated().state(), &view, &node, &agent, &next, compare)
         };
         match blocking(find).await.map_err(Error::internal)?? {
-            Some(record) => self.core.reports().store(record).await,
+            Some(record) => self.reports().store(record).await,
             None => Ok(()),
         }
     }
 
     /// Returns what the stored report of an agent says. Whether the agent is heard does not matter here.
-    fn last_reported(self, node: &NodeName) -> Result<Agent> {
-        let report = self.core.report_of_agent(node)?;
+    fn last_reported(&self, node: &NodeName) -> Result<Agent> {
+        let report = self.report_of_agent(node)?;
         Ok(Agent::new(node, report.as_slice(), &Contacts::default(), OffsetDateTime::UNIX_EPOCH))
     }
 }

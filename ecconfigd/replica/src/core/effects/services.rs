@@ -37,7 +37,7 @@ impl Effects<'_> {
             return Some(false);
         }
         let runs = rollout::heads_of(node, runs)?;
-        let newest = self.core.view().target_heads(&node.subcluster);
+        let newest = self.state.view().target_heads(&node.subcluster);
         if runs == newest {
             return Some(true);
         }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::report::Report;
-use cluster_api::{FailureCause, NodeHealth, RolloutNode, RolloutStage, SubclusterRollout};
+use cluster_api::{FailureCause, NodeHealth, RolloutNode, RolloutStage, SubclusterRollout, Target};
 use time::OffsetDateTime;
 
 use super::Effects;
-use crate::applied::{AGENT, Agent, Contacts};
+use crate::applied::{AGENT, Agent, Contacts, first_line};
 use crate::entry::{NodeName, NodeRecord, RepoName};
 use crate::error::Result;
 use crate::rollout;
@@ -20,7 +20,7 @@ impl Effects<'_> {
     /// Returns the nodes that get a repository and have an agent, in the order of their names.
     pub fn followers(self, repo: &RepoName, contacts: &Contacts) -> Result<Vec<(Arc<NodeRecord>, Agent)>> {
         let mut reports: BTreeMap<NodeName, Vec<Report>> = BTreeMap::new();
-        for record in self.core.reports().all()? {
+        for record in self.state.all_reports()? {
             // The reports of other programs say which program an unnamed watch may be of.
             if record.program == AGENT || contacts.unnamed.contains_key(&record.node) {
                 reports.entry(record.node).or_default().extend(Report::from_stored(&record.json));
@@ -28,10 +28,10 @@ impl Effects<'_> {
         }
         let now = OffsetDateTime::now_utc();
         let mut followers = Vec::new();
-        for node in self.core.nodes().all().into_iter().filter(|node| repo.is_global() || node.subcluster == *repo) {
+        for node in self.state.view().nodes.values().filter(|node| repo.is_global() || node.subcluster == *repo) {
             let agent = Agent::new(&node.name, &reports.remove(&node.name).unwrap_or_default(), contacts, now);
             if agent.exists() {
-                followers.push((node, agent));
+                followers.push((Arc::clone(node), agent));
             }
         }
         Ok(followers)
@@ -52,7 +52,7 @@ impl Effects<'_> {
         if stage.is_some_and(|stage| is_still_to_come(stage, &node.name)) {
             return None;
         }
-        let target = self.core.watches().target(&node.name).ok().map(|event| event.api());
+        let target = self.state.view().targets_of(&node.subcluster).map(|targets| targets.of(&node.name).api());
         let reported = agent.rollout(repo.as_str(), revision, target.as_ref());
         if let Some(stage) = stage
             && matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted)
@@ -62,8 +62,39 @@ impl Effects<'_> {
             let reason = Some(format!("the rollout has stopped: {why}"));
             return Some(RolloutNode { state: NodeHealth::Failed, reason, failure: None, ..reported });
         }
+        if let Some(target) = &target
+            && let Ok(Some(verdict)) = self.judge_early_revert(node, agent, repo, revision, target)
+        {
+            return Some(verdict);
+        }
         let judged = self.judge_failure(node, agent, repo, revision, reported);
         Some(self.judge_probations(node, agent, repo, revision, judged))
+    }
+
+    /// Judges a revert that a pause keeps from the node's target. It is in force once no service runs what it undoes.
+    /// `None` for any other revision.
+    fn judge_early_revert(
+        self,
+        node: &NodeRecord,
+        agent: &Agent,
+        repo: &RepoName,
+        revision: u64,
+        target: &Target,
+    ) -> Result<Option<RolloutNode>> {
+        let undone = rollout::undone_during_pause(self.state, &self.state.view(), &node.subcluster, repo, revision)?;
+        let Some(undone) = undone else { return Ok(None) };
+        let changed = self.changed_by(node, agent, repo, revision)?.unwrap_or_default();
+        let mut verdict = agent.rollout(repo.as_str(), revision, Some(target));
+        let (state, reason) = agent.health(Some(target));
+        let has_other_failure = agent.tried() == Some(&target.repos)
+            && agent.held().is_some_and(|held| held.keys().all(|name| !changed.contains(name)));
+        verdict.state = if state == NodeHealth::Failed && has_other_failure { NodeHealth::Healthy } else { state };
+        verdict.reason = reason.as_deref().map(first_line).filter(|_| verdict.state != NodeHealth::Healthy);
+        if verdict.state == NodeHealth::Healthy && changed.iter().any(|service| runs(agent, service, repo, undone)) {
+            verdict.state = NodeHealth::Pending;
+            verdict.reason = Some(format!("it still runs revision {undone}"));
+        }
+        Ok(Some(verdict))
     }
 
     /// Without rings, a revision that was corrected after a failure may have run on other nodes.
@@ -74,7 +105,7 @@ impl Effects<'_> {
         repo: &RepoName,
         revision: u64,
     ) -> bool {
-        let view = self.core.view();
+        let view = self.state.view();
         let mut own = view.corrections.get(&node.name).into_iter().flatten();
         stage.at_once
             && stage.corrected_by.is_some()
@@ -152,7 +183,7 @@ impl Effects<'_> {
         let mut from = to.clone();
         from.insert(repo.clone(), self.head_at(repo, revision - 1)?);
         // A commit to both repositories is judged as a whole.
-        for (other, part) in self.core.replicated().state().parts(repo, revision)? {
+        for (other, part) in self.state.parts(repo, revision)? {
             if let Some(head) = to.get_mut(&other) {
                 *head = part;
                 from.insert(other.clone(), self.head_at(&other, part.revision - 1)?);
