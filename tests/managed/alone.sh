@@ -70,6 +70,21 @@ console_agrees_with_the_commands() {
   counts /rollouts/default rollouts: | has "healthy:0,failed:0,blocked:1,blocked_by:[${bad}ofdefault]"
 }
 
+console_preview_names_what_a_correction_lets_in() {
+  web_and_mail "$(service app a)\nafter = ['web']"
+  fails put default/web/conf BAD --wait
+  bad=$(revision)
+  fails put default/app/conf two --wait
+  browse() { curl --silent --show-error --fail --cacert "$ECCFG_CA" -b jar -c jar "https://$LISTEN$1" "${@:2}"; }
+  token_of() { browse "$1" | grep -oP 'name="csrf" value="\K[^"]*' | sed -n 1p; }
+  browse /login --data "username=admin" --data-urlencode "password=$(cat n1/data/admin-password)"
+  preview_of() {
+    browse /configuration/default/edit --data "csrf=$(token_of /)&base=$(revision | tr -d r)&path=$1&to=$1&text=new&step=check"
+  }
+  preview_of default/mail/conf | grep "On a, app runs $bad of default" | has 'It waits for web.'
+  preview_of default/web/conf | has 'If this change corrects web, app can follow.'
+}
+
 each_service_shows_its_own_revision() {
   web_and_mail "health = ['true']\n$(service app a)\nhealth = ['true']"
   listed() { eventually "eccfg service list | tr -s ' ' | grep -E '^$1'"; }
@@ -358,7 +373,7 @@ wait_lasts_until_the_rollout_ends() {
   waits_for() { eventually "fails eccfg wait $rotation --all-rings --timeout 500ms | has '$1'"; }
   waits_for 'the end of a hold'
   eccfg rollout promote
-  eccfg wait "$risky" --all-rings
+  eccfg wait "$risky" --all-rings 2>&1 | has 'its rollout can still be reverted'
   waits_for "the confirmation of $risky"
   eccfg confirm
   eccfg wait "$rotation" --all-rings

@@ -105,6 +105,7 @@ stories! {
     ring_without_a_hold_awaits_health,
     #[ignore = "system tier"]
     canary_that_is_off_is_replaced,
+    console_preview_names_what_a_correction_lets_in,
     bare_wait_names_a_reverted_commit,
     wait_lasts_until_the_rollout_ends,
     confirm_needs_a_node_that_runs_it,

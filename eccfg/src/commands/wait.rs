@@ -270,6 +270,11 @@ pub(super) fn conclude_for(
         } else if bad.is_empty() {
             let degraded = rollout.degraded_suffix();
             cx.ui.progress(format!("Revision {revision} of {repo} is healthy on {count} node{plural}{degraded}"))?;
+            if all_rings && rollout.confirm_within.is_some() && reverts_on_failure(rollout) {
+                cx.ui.warning(format!(
+                    "its rollout can still be reverted; confirm it, and run `eccfg wait {revision} --repo {repo} --all-rings`"
+                ));
+            }
             if let Some(note) = rollout.unused_note() {
                 cx.ui.note(note);
             }

@@ -4,6 +4,7 @@
 //! * Only the step `commit` commits. It is never a form's default button, so Enter in a field only checks.
 //! * A review never fails. Whatever the server objects to is part of the page, which still has the user's work.
 
+mod outdated;
 mod view;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
@@ -65,6 +66,8 @@ struct Outcome {
     /// The first conflict. The next is shown when this one is resolved.
     theirs: Option<Conflict>,
     effect: Option<ChangeEffect>,
+    /// Notes on the services that run other files than the newest ones.
+    outdated: Vec<String>,
     trial: Option<CommandInfo>,
     /// Why the last step was not done.
     problem: Option<String>,
@@ -172,7 +175,9 @@ impl Review {
         if self.is_acceptable() {
             // An account with limits may commit without seeing what the nodes get.
             let compared = visit.post::<ChangeEffect>(&api_address(&self.repo, "effect"), request).await;
-            self.outcome.effect = Some(compared.unwrap_or_else(|_| effect::unknown(self.nodes.clone())));
+            let compared = compared.unwrap_or_else(|_| effect::unknown(self.nodes.clone()));
+            self.outcome.outdated = outdated::notes(visit, &compared).await;
+            self.outcome.effect = Some(compared);
         }
         Ok(())
     }

@@ -119,6 +119,7 @@ impl Review {
         let files = patch(&check.patch, check.truncated, None);
         let Some(compared) = &self.outcome.effect else { return files };
         html! {
+            @for note in &self.outcome.outdated { p.note { (note) } }
             div.views {
                 div.tabs role="radiogroup" aria-label="Difference" {
                     label { input type="radio" name="view" value="files" checked[!self.is_rendered_open]; (effect::SOURCE_TAB) }
