@@ -6,6 +6,11 @@ trap 'echo "$BASH_SOURCE:$LINENO failed: $BASH_COMMAND (from line ${BASH_LINENO[
 commit() { (cd ~/conf; eccfg commit --add-all --delete-all -m Change --wait --timeout 5m) > ~/printed 2>&1; }
 save() { rm -rf ~/good; cp -a ~/conf/default ~/good; }
 accept() { commit; save; }
+# warns TEXT: the node accepts the edits with this warning.
+warns() { accept; grep -q -- "warning: .*$1" ~/printed; }
+accept_quietly() { accept; not grep warning: ~/printed; }
+# From here on, only the recipe's proof judges an update.
+replace_verify() { echo 'verify = ["true"]' >> /etc/eccluster/agent.toml; systemctl restart eccfg-agent; }
 # refuse TEXT: the node does not accept the edits, and says why. They are undone afterwards.
 refuse() {
   not commit

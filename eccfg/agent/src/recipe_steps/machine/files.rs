@@ -1,8 +1,11 @@
 //! Finds and reads the files of a service.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+
+use sha2::{Digest as _, Sha256};
 
 /// Empty if the file cannot be read.
 pub(crate) fn text(path: impl AsRef<Path>) -> String {
@@ -62,4 +65,28 @@ pub(crate) fn matching(pattern: &Path) -> Vec<PathBuf> {
 /// Where a check, which sees the new files, finds the present version of one: in the agent's view of the machine.
 pub(crate) fn before_update(path: &Path) -> PathBuf {
     format!("/proc/{}/root{}", std::os::unix::process::parent_id(), path.display()).into()
+}
+
+/// Returns those of the paths that are the same file as one of the targets, once links are followed.
+pub(crate) fn leading_to(
+    paths: &BTreeSet<PathBuf>,
+    targets: impl IntoIterator<Item = impl AsRef<Path>>,
+) -> BTreeSet<PathBuf> {
+    let targets: BTreeSet<PathBuf> = targets.into_iter().map(|target| resolved(target.as_ref())).collect();
+    paths.iter().filter(|path| targets.contains(&resolved(path))).cloned().collect()
+}
+
+/// Identifies contents without revealing them.
+pub(crate) fn digest(contents: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
+    let mut hash = Sha256::new();
+    for content in contents {
+        hash.update(content);
+        hash.update([0]);
+    }
+    hex::encode(hash.finalize())
+}
+
+/// A path that does not exist stays as it is.
+fn resolved(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }

@@ -1,0 +1,173 @@
+//! PostgreSQL. Its unit only wraps the clusters on Debian, and a reload reports no mistake. So each cluster is asked.
+//!
+//! Invariants: an update touches only the clusters whose files it changes. A cluster that answers is restarted only for
+//! a committed setting, and never with rules or TLS files that are known to keep it from starting.
+
+mod cluster;
+mod rules;
+mod settings;
+mod tls;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use eccfg_agent_core::Discrepancy;
+
+use super::error::{Result, fail, fail_on};
+use super::machine::files;
+use super::machine::program::print;
+use super::step::{Kind, Step};
+use cluster::{Cluster, Server};
+use rules::Rules;
+use settings::Settings;
+
+/// The note with the service's files, which only a proof is given. A changed `include` can bring an unchanged file into
+/// force, and the reload has to know that its settings are committed.
+const INSTALLED: &str = "installed";
+
+pub(super) fn check(step: &Step) -> Result {
+    for path in step.listed().filter(|path| path.exists()) {
+        if cluster::directory_of(path).is_some_and(|directory| !directory.join("postgresql.conf").exists()) {
+            return fail(format!("{} belongs to no cluster; `pg_lsclusters` lists them", path.display()));
+        }
+    }
+    for cluster in Cluster::all() {
+        if cluster.is_automatic && step.changed.as_ref().is_none_or(|changed| cluster.may_own_any(changed)) {
+            cluster.data_directory()?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn reload(step: &Step) -> Result {
+    let mut result = Ok(());
+    // A rollback has to reach the clusters after one that fails.
+    for cluster in Cluster::all().iter().filter(|cluster| is_changed(cluster, step)) {
+        result = result.and(load(cluster, step));
+    }
+    result
+}
+
+pub(super) fn probe(step: &Step) -> Result {
+    let mut clusters = Cluster::all();
+    clusters.retain(|cluster| cluster.is_automatic);
+    if clusters.is_empty() {
+        return fail("PostgreSQL has no cluster that starts with its unit");
+    }
+    for cluster in &clusters {
+        if step.kind == Kind::Health {
+            cluster.ready_server()?;
+        } else if is_changed(cluster, step) && !cluster.was_stopped() {
+            verify(&cluster.ready_server()?, step)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
+    step.note(INSTALLED).write(&step.installed);
+    let mut found = Vec::new();
+    // Any other cluster is stopped, or belongs to a manager such as Patroni.
+    for cluster in Cluster::all().into_iter().filter(|cluster| cluster.is_automatic || cluster.is_unit_active()) {
+        if !uses_any(&cluster, &step.installed) || !is_changed(&cluster, step) {
+            continue;
+        }
+        let Some(server) = cluster.server()? else { continue };
+        let settings = Settings::of(&server)?;
+        found.extend(settings.prove(&cluster, &step.installed));
+        found.extend(Rules::hba(&server, &settings)?.prove(&cluster, &step.installed));
+        if let Some(maps) = Rules::ident(&server, &settings)? {
+            found.extend(maps.prove(&cluster, &step.installed));
+        }
+        found.extend(tls::prove(&server, &settings, &committed(step)));
+    }
+    Ok(found)
+}
+
+fn is_changed(cluster: &Cluster, step: &Step) -> bool {
+    step.changed.as_ref().is_none_or(|changed| changed.is_empty() || uses_any(cluster, changed))
+}
+
+/// A cluster can also use a file in the directory of another one, such as a certificate.
+fn uses_any(cluster: &Cluster, paths: &BTreeSet<PathBuf>) -> bool {
+    if cluster.may_own_any(paths) {
+        return true;
+    }
+    let Ok(Some(server)) = cluster.server() else { return false };
+    let Ok(settings) = Settings::of(&server) else { return false };
+    !files::leading_to(paths, settings.files(&server)).is_empty()
+}
+
+/// Returns the service's files, with those that the update has removed.
+fn committed(step: &Step) -> BTreeSet<PathBuf> {
+    let mut paths: BTreeSet<PathBuf> = step.note(INSTALLED).read().unwrap_or_default();
+    paths.extend(step.listed().map(PathBuf::from));
+    paths
+}
+
+fn load(cluster: &Cluster, step: &Step) -> Result {
+    if !cluster.is_automatic {
+        return if cluster.is_unit_active() { cluster.reload(step) } else { Ok(()) };
+    }
+    if cluster.was_stopped() {
+        print(&format!("warning: the cluster {} is stopped and stays so", cluster.name));
+        return Ok(());
+    }
+    // With a mistake in its settings, the server would not start again.
+    cluster.data_directory()?;
+    let Ok(server) = cluster.ready_server() else { return restart(cluster, step) };
+    cluster.reload(step)?;
+    let settings = match Settings::of(&server) {
+        Err(_) if cluster.lockout(step).read() == Some(server.process.id) => return restart(cluster, step),
+        settings => settings?,
+    };
+    cluster.lockout(step).remove();
+    let hba = Rules::hba(&server, &settings)?;
+    hba.must_accept_changes(step)?;
+
+    let committed = committed(step);
+    let (own, others): (Vec<_>, Vec<_>) =
+        settings.pending().into_iter().partition(|pending| pending.is_caused_by(&committed));
+    if own.is_empty() {
+        return Ok(());
+    }
+    if let Some(maps) = Rules::ident(&server, &settings)? {
+        maps.must_accept_changes(step)?;
+    }
+    // What a reload has only refused is fatal at a start.
+    if let Some(refusal) = hba.refusal().or_else(|| tls::refusal(&server, &settings)) {
+        let why = format!("the cluster {} needs a restart, and would not start again: {refusal}", cluster.name);
+        if step.undoes.is_none() {
+            return fail(why);
+        }
+        print(&format!("warning: {why}"));
+        return Ok(());
+    }
+    for pending in others {
+        print(&format!(
+            "warning: the restart of {} also applies an uncommitted change of {}",
+            cluster.name, pending.name
+        ));
+    }
+    restart(cluster, step)
+}
+
+fn restart(cluster: &Cluster, step: &Step) -> Result {
+    cluster.restart(step)?;
+    if let Some(server) = cluster.server()?
+        && Settings::of(&server).is_err()
+    {
+        cluster.lockout(step).write(&server.process.id);
+    }
+    Ok(())
+}
+
+fn verify(server: &Server<'_>, step: &Step) -> Result {
+    let settings = Settings::of(server)?;
+    let hba = Rules::hba(server, &settings)?;
+    hba.must_accept_changes(step)?;
+    let committed = committed(step);
+    let mut pending = settings.pending();
+    pending.retain(|pending| step.undoes.is_none() && pending.is_caused_by(&committed));
+    fail_on(pending.iter().map(|pending| pending.message(server.cluster)))
+}

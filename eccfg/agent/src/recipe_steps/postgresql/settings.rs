@@ -1,0 +1,229 @@
+//! Compares the settings in a cluster's files with those of its server.
+//!
+//! Invariant: no message has a value, because some have passwords. Non-goal: the settings of roles and databases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use eccfg_agent_core::{Cause, Discrepancy};
+use serde::Deserialize;
+
+use super::cluster::{Cluster, Server};
+use crate::recipe_steps::error::Result;
+use crate::recipe_steps::includes;
+use crate::recipe_steps::machine::files;
+
+const LINES: &str = "select lower(name) as name, setting as value, sourcefile as file, sourceline as number, error \
+                     from pg_file_settings where name is not null order by seqno";
+const RUNNING: &str = "select lower(name) as name, coalesce(setting, '') as value, sourcefile as file, \
+                       context = 'postmaster' as needs_restart, vartype = 'string' as is_text, \
+                       source = 'command line' as is_argument, setting is not distinct from boot_val as is_default \
+                       from pg_settings";
+/// `ALTER SYSTEM` writes it.
+const AUTO_FILE: &str = "postgresql.auto.conf";
+
+pub(super) struct Settings {
+    /// What the files have now. The last line with a name counts.
+    lines: Vec<Line>,
+    pub(super) running: BTreeMap<String, Running>,
+}
+
+#[derive(Deserialize)]
+struct Line {
+    name: String,
+    value: String,
+    file: PathBuf,
+    number: u32,
+    error: Option<String>,
+}
+
+/// A setting as the server uses it.
+#[derive(Deserialize)]
+pub(super) struct Running {
+    pub(super) name: String,
+    pub(super) value: String,
+    /// Where the server has read this value.
+    pub(super) file: Option<PathBuf>,
+    pub(super) is_default: bool,
+    needs_restart: bool,
+    is_text: bool,
+    is_argument: bool,
+}
+
+/// A setting that a restart would change.
+pub(super) struct Pending<'a> {
+    pub(super) name: &'a str,
+    /// Empty for the default.
+    value: &'a str,
+    /// The file that has the next value, and the one that has lost the present value.
+    files: Vec<&'a Path>,
+}
+
+impl Pending<'_> {
+    pub(super) fn is_caused_by(&self, paths: &BTreeSet<PathBuf>) -> bool {
+        !files::leading_to(paths, &self.files).is_empty()
+    }
+
+    pub(super) fn message(&self, cluster: &Cluster) -> String {
+        format!("the cluster {} runs with another {} than its files have", cluster.name, self.name)
+    }
+}
+
+impl Running {
+    /// Returns the file that the setting names, if it is one that a reload reads.
+    pub(super) fn path(&self, server: &Server<'_>) -> Option<PathBuf> {
+        let is_path = self.name.ends_with("_file") || self.name == "ssl_crl_dir";
+        (is_path && !self.value.is_empty()).then(|| server.data.join(&self.value))
+    }
+}
+
+impl Settings {
+    pub(super) fn of(server: &Server<'_>) -> Result<Settings> {
+        let running = server.rows::<Running>(RUNNING)?.into_iter().map(|one| (one.name.clone(), one)).collect();
+        Ok(Settings { lines: server.rows(LINES)?, running })
+    }
+
+    /// Empty if this release has no such setting.
+    pub(super) fn value(&self, name: &str) -> &str {
+        self.running.get(name).map_or("", |running| &running.value)
+    }
+
+    pub(super) fn major_version(&self) -> u32 {
+        self.value("server_version_num").parse::<u32>().unwrap_or_default() / 10_000
+    }
+
+    /// Returns the files that have settings, and those that settings name.
+    pub(super) fn files(&self, server: &Server<'_>) -> BTreeSet<PathBuf> {
+        let mut found: BTreeSet<PathBuf> = self.lines.iter().map(|line| line.file.clone()).collect();
+        for running in self.running.values() {
+            found.extend(running.file.clone());
+            found.extend(running.path(server));
+        }
+        found
+    }
+
+    pub(super) fn pending(&self) -> Vec<Pending<'_>> {
+        let fixed = self.running.values().filter(|running| running.needs_restart && !running.is_argument);
+        fixed.filter_map(|running| self.pending_change(running)).collect()
+    }
+
+    pub(super) fn prove(&self, cluster: &Cluster, installed: &BTreeSet<PathBuf>) -> Vec<Discrepancy> {
+        let mut committed = BTreeMap::new();
+        for line in self.lines.iter().filter(|line| !files::leading_to(installed, [&line.file]).is_empty()) {
+            committed.insert(&line.name, line);
+        }
+        let mut found: Vec<Discrepancy> =
+            committed.values().filter_map(|line| self.prove_line(line, cluster, installed)).collect();
+        for pending in self.pending().iter().filter(|pending| pending.is_caused_by(installed)) {
+            found.push(Discrepancy {
+                cause: Cause::NotLoaded,
+                subject: format!("{} {}", cluster.name, pending.name),
+                committed: files::digest([pending.value]),
+                files: files::leading_to(installed, &pending.files),
+                message: pending.message(cluster),
+                remedy: format!("run `systemctl restart {}`", cluster.unit),
+            });
+        }
+        for file in includes::unread(installed, self.lines.iter().map(|line| &line.file)) {
+            if file.starts_with(&cluster.directory) && self.has_only_settings(&file) {
+                found.push(includes::discrepancy(
+                    "PostgreSQL",
+                    &file,
+                    "name it conf.d/*.conf, or include it in postgresql.conf",
+                ));
+            }
+        }
+        found
+    }
+
+    fn last_line(&self, name: &str) -> Option<&Line> {
+        self.lines.iter().rfind(|line| line.name == name)
+    }
+
+    fn pending_change<'a>(&'a self, running: &'a Running) -> Option<Pending<'a>> {
+        let name = running.name.as_str();
+        let source = running.file.as_deref();
+        let removed_from = source.filter(|file| !self.lines.iter().any(|line| line.name == name && line.file == *file));
+        let Some(next) = self.last_line(name) else {
+            return removed_from.filter(|_| !running.is_default).map(|file| Pending {
+                name,
+                value: "",
+                files: vec![file],
+            });
+        };
+        let mut files = vec![next.file.as_path()];
+        // That file comes last, so its value does not depend on what another file has lost.
+        if files::name(&next.file) != AUTO_FILE {
+            files.extend(removed_from);
+        }
+        next.error.is_some().then_some(Pending { name, value: &next.value, files })
+    }
+
+    /// Judges the last committed line of a setting.
+    fn prove_line(&self, line: &Line, cluster: &Cluster, installed: &BTreeSet<PathBuf>) -> Option<Discrepancy> {
+        let name = &line.name;
+        let running = self.running.get(name);
+        let needs_restart = running.is_some_and(|running| running.needs_restart);
+        let last = self.last_line(name)?;
+        let cause;
+        let problem;
+        let remedy;
+        if running.is_some_and(|running| running.is_argument && self.differs(line, &running.value, cluster)) {
+            cause = Cause::Overridden;
+            problem = "the server's command line overrides it".to_owned();
+            remedy = format!("remove that option, and run `systemctl restart {}`", cluster.unit);
+        } else if self.differs(line, &last.value, cluster) {
+            let verb = if needs_restart { "restart" } else { "reload" };
+            cause = Cause::Overridden;
+            problem = format!("{}:{} overrides it", last.file.display(), last.number);
+            remedy = format!("{}, and run `systemctl {verb} {}`", last.removal(), cluster.unit);
+        } else {
+            // `check` has tested all settings but those of extensions.
+            cause = Cause::Refused;
+            problem = line.error.clone().filter(|_| name.contains('.') && !needs_restart)?;
+            remedy = "correct that line".to_owned();
+        }
+        Some(Discrepancy {
+            cause,
+            subject: format!("{} {name}", cluster.name),
+            committed: files::digest([&line.value]),
+            files: files::leading_to(installed, [&line.file]),
+            message: format!("{}:{}: {name}: {problem}", line.file.display(), line.number),
+            remedy,
+        })
+    }
+
+    fn differs(&self, line: &Line, other: &str, cluster: &Cluster) -> bool {
+        // `ALTER SYSTEM` reformats lists.
+        if line.value.replace([' ', '"'], "").eq_ignore_ascii_case(&other.replace([' ', '"'], "")) {
+            return false;
+        }
+        // A text may have a password, which must not appear on a command line.
+        self.running.get(&line.name).is_none_or(|running| running.is_text)
+            || cluster.normalized(&line.name, &line.value) != cluster.normalized(&line.name, other)
+    }
+
+    /// A cluster's directory also has rules, scripts, and the files of other programs.
+    fn has_only_settings(&self, file: &Path) -> bool {
+        let lines = includes::statements(file);
+        !lines.is_empty() && lines.iter().all(|line| self.is_setting(line))
+    }
+
+    fn is_setting(&self, line: &str) -> bool {
+        let Some((name, _)) = line.split_once('=') else { return false };
+        let name = name.trim().to_ascii_lowercase();
+        let is_of_extension =
+            name.contains('.') && name.chars().all(|one| one.is_ascii_lowercase() || "._".contains(one));
+        is_of_extension || self.running.contains_key(&name)
+    }
+}
+
+impl Line {
+    fn removal(&self) -> String {
+        if files::name(&self.file) == AUTO_FILE {
+            format!("execute `ALTER SYSTEM RESET {}`", self.name)
+        } else {
+            "remove that line".to_owned()
+        }
+    }
+}
