@@ -10,3 +10,8 @@ echo 'Redirect /page http://elsewhere/${PAGE}' > apache/conf-enabled/page.conf; 
 [ "$(start_of apache2)" = "$start" ]
 (cat /etc/apache2/envvars; echo 'export PAGE=five') > apache/envvars; accept
 prints elsewhere/five curl -si http://localhost/page
+
+mkdir apache/sites-available apache/sites-enabled
+printf '<VirtualHost *:80>\n</VirtualHost>\n' | tee apache/sites-available/{a,b}.conf
+ln -s ../sites-available/a.conf apache/sites-enabled/a.conf; accept_quietly
+ln -s ../sites-available/b.conf apache/sites-enabled/b; warns 'Apache does not read /etc/apache2/sites-enabled/b'

@@ -1,19 +1,26 @@
-//! What `verify` and `health` have in common for all daemons.
+//! What `verify`, `health` and `prove` have in common for all daemons.
 //!
 //! Many daemons log every connection. Those get one only when a dialogue is [due](Daemon::when_due). In between, a
 //! probe tests that the daemon runs and accepts its clients.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use eccfg_agent_core::{Cause, Discrepancy};
 
 use super::error::{Error, Result, fail};
+use super::machine::files;
 use super::machine::processes::{self, Process, uptime};
 use super::machine::sockets::{self, Listener};
 use super::step::{Kind, Step};
 
 /// Longer than the 6 s for which postscreen delays a greeting, and shorter than the default `health_timeout`.
 pub(super) const PATIENCE: Duration = Duration::from_secs(8);
+/// How long a proof waits for a reload. The user's own `verify` may hold before the daemon has acted on its signal.
+pub(super) const RELOAD_TIME: Duration = Duration::from_secs(4);
+const RELOAD_POLL: Duration = Duration::from_millis(200);
 /// The note with the last dialogue. Without it, the next one is due.
 pub(super) const DIALOGUE: &str = "dialogue";
 /// Between two dialogues of `health` that succeed.
@@ -66,13 +73,35 @@ impl Daemon {
 
     /// A daemon that cannot use new files, as when a port is taken, keeps its old children. systemctl reports success.
     pub(super) fn must_have_workers(&self, step: &Step, candidates: &[Process], log: &str) -> Result {
-        let workers = candidates.iter().filter(|process| process.is_child_of(&self.processes));
-        match workers.map(|worker| worker.started).max() {
+        match self.newest_worker(candidates) {
             None => fail(format!("{} has no worker process", self.title)),
             newest if newest < step.reloaded => {
                 fail(format!("{} does not use the new files; {log} says why", self.title))
             }
             Some(_) => Ok(()),
+        }
+    }
+
+    /// True if it has workers, and all are older than the reload.
+    pub(super) fn has_only_old_workers(&self, step: &Step) -> bool {
+        let newest = self.newest_worker(&self.processes);
+        newest.is_some() && newest < step.reloaded
+    }
+
+    /// Returns the uptime at its start.
+    fn newest_worker(&self, candidates: &[Process]) -> Option<Duration> {
+        candidates.iter().filter(|process| process.is_child_of(&self.processes)).map(|worker| worker.started).max()
+    }
+
+    /// Describes a reload that the daemon has refused as a whole.
+    pub(super) fn refusal(&self, step: &Step, log: &str) -> Discrepancy {
+        Discrepancy {
+            cause: Cause::Refused,
+            subject: "reload".to_owned(),
+            committed: files::digest(step.installed.iter().map(files::text)),
+            files: BTreeSet::new(),
+            message: format!("{} has refused its last reload, and uses its former files", self.title),
+            remedy: format!("correct what {log} reports, and run `systemctl reload {}`", self.processes[0].name),
         }
     }
 
@@ -112,6 +141,18 @@ impl Daemon {
         let address = self.address(|port| udp.iter().any(|listener| listener.address.port() == port));
         address.map_or(Ok(()), |address| exchange(address, &REQUEST))
     }
+}
+
+/// Tests a condition once. After a reload, it waits for the condition until the timeout.
+pub(super) fn holds_after_reload(step: &Step, timeout: Duration, holds: impl Fn() -> Result<bool>) -> Result<bool> {
+    let begun = Instant::now();
+    while !holds()? {
+        if step.reloaded.is_none() || begun.elapsed() > timeout {
+            return Ok(false);
+        }
+        std::thread::sleep(RELOAD_POLL);
+    }
+    Ok(true)
 }
 
 pub(super) fn connect(address: SocketAddr) -> io::Result<TcpStream> {
