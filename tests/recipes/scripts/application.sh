@@ -43,3 +43,17 @@ eventually prints not-in-force eccfg doctor
 [ "$(start_of gentle)" = "$start" ]
 systemctl restart gentle
 eventually not prints not-in-force eccfg doctor
+
+# Its environment restarts it all the same, also in a rollback.
+cat > gentle/gentle.service <<'END'
+[Service]
+EnvironmentFile=/etc/systemd/system/gentle.env
+ExecStart=sh -c "test $$MODE != bad && exec sleep infinity"
+ExecReload=true
+END
+runs_with() { grep "MODE=$1" "/proc/$(systemctl show --value --property=MainPID gentle)/environ"; }
+echo MODE=good > gentle/gentle.env; accept
+runs_with good
+not grep warning ~/printed
+echo MODE=bad > gentle/gentle.env; refuse 'gentle.* has failed'
+eventually runs_with good

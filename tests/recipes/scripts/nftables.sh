@@ -1,6 +1,5 @@
 . ~/helpers.sh
 
-warns() { accept; grep -q -- "warning: .*$1" ~/printed; }
 prove() { eccfg recipe-step nftables prove; }
 is_in_force() { prove > ~/printed; grep -qx '\[]' ~/printed; }
 

@@ -36,26 +36,23 @@ sed -i s/7101/8099/ app.socket; rm worker@.service multi-user.target.wants/worke
 runs app.socket; runs app; runs worker@1
 [ "$(start_of page systemd-journald)" = "$others" ]
 
-# A credential and an environment restart their unit, also if a service without commands installs them.
+# A credential restarts its unit. A file of another service does not.
 printf '[[service]]\nname = "values"\ninstall = [{ from = "values", to = "/etc/values" }]\n' >> /etc/eccluster/agent.toml
 put api.token one
 put ../values/api.env 'MODE=good\n'
 put api.service '[Service]\nLoadCredential=token:%%E/systemd/system/%%N.token\nEnvironmentFile=/etc/values/api.env\nNice=1\n'
-echo 'ExecStart=sh -c "echo the mode is $$MODE; test $$MODE != bad && exec sleep infinity"' >> api.service
+echo 'ExecStart=sleep infinity' >> api.service
 ln -s ../api.service multi-user.target.wants/
 accept
 of_api() { cat "/proc/$(systemctl show --value --property=MainPID api)/$1" | tr '\0' '\n'; }
 put api.token two; accept
 [ "$(of_api root/run/credentials/api.service/token)" = two ]
-put ../values/api.env 'MODE=better\n'; accept
-prints MODE=better of_api environ
-put ../values/api.env 'MODE=bad\n'; refuse 'api.service has failed'
-prints 'the mode is bad' eccfg status --node n1
-eventually prints MODE=better of_api environ
+put ../values/api.env 'MODE=better\n'; warns 'systemctl restart api.service'
+prints MODE=good of_api environ
 
 # A drop-in of the machine overrides a committed setting.
 put /run/systemd/system/api.service.d/override.conf '[Service]\nNice=5\n'
 sed -i s/Nice=1/Nice=2/ api.service; accept
 grep 'api.service:4: Nice: .*/override.conf:2 overrides it' ~/printed
 eventually prints setting-overridden eccfg doctor
-not prints not-in-force eccfg doctor
+eventually not prints not-in-force eccfg doctor

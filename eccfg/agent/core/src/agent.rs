@@ -190,9 +190,11 @@ impl Agent {
         }
     }
 
-    /// The same at the request of an operator, who thereby confirms that retired services have stopped.
+    /// The same at the request of an operator. If nothing has failed, it confirms that retired services have stopped.
     pub fn retry_on_request(&mut self) {
-        self.ledger.footprint.unstopped.clear();
+        if self.ledger.record.rejected.is_none() && self.ledger.unverified.is_empty() {
+            self.ledger.footprint.unstopped.clear();
+        }
         self.retry_failed();
     }
 

@@ -30,7 +30,7 @@ pub enum Cause {
     Overridden,
     /// The program does not read the file, or reads the setting only at its next start.
     NotLoaded,
-    /// The subject is a unit that has started with a former credential or environment. An update restarts it.
+    /// The subject is a unit that has started with a former credential or environment.
     NeedsRestart,
 }
 

@@ -206,6 +206,11 @@ impl Service {
         self.packages == other.packages && self.prerequisites == other.prerequisites && self.is_idle == other.is_idle
     }
 
+    /// Whether its recipe downloads images before an update, and has to tell its files from the machine's.
+    pub fn runs_containers(&self) -> bool {
+        self.reloading_recipe.as_deref() == Some("quadlet")
+    }
+
     /// Whether `reload` is a plain `systemctl reload UNIT…`, which starts no running unit anew.
     pub(crate) fn only_signals(&self) -> bool {
         matches!(self.reload.as_slice(), [_, verb, units @ ..] if verb == "reload" && units == self.reloaded_units)

@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use cluster_api::{NOT_FOUND_STATUS, StepReport, Target};
 use cluster_daemon::os::service_manager;
@@ -25,8 +24,6 @@ use crate::stop::Stop;
 
 /// In the data directory: for each service the list that `EC_CHANGED` names.
 pub(super) const CHANGED: &str = "changed";
-/// An image can have some gigabytes.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The agent stops, so the commands say nothing about the revision. The next start runs them again.
 pub(super) struct Interrupted;
@@ -38,7 +35,7 @@ pub(super) struct CommandRunner<'a> {
     target: Target,
     undoes: Option<u64>,
     pub(super) stop: &'a Stop,
-    /// The units that the command starts or watches. They may be another service's.
+    /// The units that the command starts or watches.
     pub(super) touched: Vec<String>,
     pub(super) ran: Ran,
 }
@@ -55,6 +52,8 @@ impl Effects {
                     Some(self.with_installer(|installer| installer.scratch()).await?.map_err(InstallError::from)?);
             }
             CommandKind::Prove { .. } => self.suspend_proofs(),
+            // A download takes long, and the probes have to go on meanwhile.
+            CommandKind::Fetch(_) => self.turn = None,
             _ => {}
         }
         let mut running =
@@ -96,7 +95,7 @@ impl CommandRunner<'_> {
             CommandKind::Fetch(recipe) => {
                 let argv = ["eccfg", recipe_steps::NAME, &recipe, "fetch"].map(str::to_owned);
                 Some(
-                    CommandLine { timeout: FETCH_TIMEOUT, ..self.staged(Role::Fetch, &argv, None) }
+                    CommandLine { timeout: self.effects.package_time, ..self.staged(Role::Fetch, &argv, None) }
                         .run(self.stop)
                         .await,
                 )

@@ -69,9 +69,9 @@ impl Effects {
         });
     }
 
-    /// Writes the list that `EC_INSTALLED` names. Only the recipe `quadlet` has to tell its files from the machine's.
+    /// Writes the list that `EC_INSTALLED` names for `health`.
     fn list_installed(&self, service: &Service) {
-        if service.reloading_recipe.as_deref() != Some("quadlet") {
+        if !service.runs_containers() {
             return;
         }
         let files = locked(&self.installer).files_of(&service.install, None);

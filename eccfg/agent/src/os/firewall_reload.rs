@@ -88,7 +88,9 @@ impl FirewallReload {
         delete(&due, &after)?;
         self.declared.retain(|object, _| self.rules.has(object));
         store(&self.data, &self.declared)?;
-        AddedRules::note_reload(&self.rules)?;
+        if let Err(error) = AddedRules::note_reload(&self.rules) {
+            tracing::warn!(%error, "rules that stay after this reload will raise no finding");
+        }
         Ok(warnings)
     }
 

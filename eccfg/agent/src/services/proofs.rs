@@ -74,12 +74,7 @@ pub(crate) async fn run(
 }
 
 async fn installed_files(proof: &Proof, installer: &Arc<Mutex<Installer>>) -> io::Result<Vec<String>> {
-    // Any service can have files there.
-    let shared = match proof.recipe.as_str() {
-        Proof::OF_UNITS => Some("/etc/systemd/system"),
-        Proof::OF_KERNEL => Some("/etc/sysctl.d"),
-        _ => None,
-    };
+    let shared = proof.shared_directory;
     let installer = Arc::clone(installer);
     let entries = proof.entries.clone();
     let paths = blocking(move || locked(&installer).files_of(&entries, shared)).await.map_err(io::Error::other)?;

@@ -39,7 +39,7 @@ pub(super) fn set_up_and_check(cx: &mut Context<'_>) -> Vec<Step> {
 pub(super) fn fetch(cx: &mut Context<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     for service in with_files(cx).into_iter().filter(|_| cx.memory.settings.reloads) {
-        if let Some(recipe) = service.reloading_recipe.clone().filter(|recipe| recipe == "quadlet") {
+        if let Some(recipe) = service.reloading_recipe.clone().filter(|_| service.runs_containers()) {
             let step = command(cx, &service, CommandKind::Fetch(recipe));
             steps.push(step.then(move |cx, ran| judge_fetch(cx, &service.name, ran)));
         }
@@ -50,8 +50,7 @@ pub(super) fn fetch(cx: &mut Context<'_>) -> Vec<Step> {
 /// An absent registry says nothing about the commit, like an absent source of packages.
 fn judge_fetch(cx: &mut Context<'_>, service: &str, ran: Ran) -> Vec<Step> {
     let last_pause = cx.memory.fetch_pause.take();
-    let is_temporary =
-        ran.reports.iter().any(|report| report.exit.is_none_or(|exit| exit == i32::from(TRY_AGAIN_STATUS)));
+    let is_temporary = ran.reports.iter().any(|report| report.exit == Some(i32::from(TRY_AGAIN_STATUS)));
     if !is_temporary || cx.run.course() != Course::Update {
         return judge(cx, ran);
     }

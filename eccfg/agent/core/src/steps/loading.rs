@@ -118,7 +118,7 @@ fn set_up(cx: &Context<'_>, service: &Arc<Service>, after_reload: bool) -> Vec<S
         return Vec::new();
     }
     let setups = service.prerequisites.setup.iter().filter(|setup| setup.after_reload == after_reload);
-    setups.map(|setup| proving(cx, service, CommandKind::SetUp(setup.clone()))).collect()
+    setups.map(|setup| verifying(cx, service, CommandKind::SetUp(setup.clone()))).collect()
 }
 
 /// `reload` starts the units that it names. The others follow it, except that a socket has to precede its service.
@@ -181,7 +181,7 @@ fn verify(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     if service.is_idle || (service.verify.is_empty() && !has_restarted) {
         return Vec::new();
     }
-    vec![proving(cx, service, CommandKind::Verify { units: [reloaded.as_slice(), restarted].concat() })]
+    vec![verifying(cx, service, CommandKind::Verify { units: [reloaded.as_slice(), restarted].concat() })]
 }
 
 /// Finds the servers that the node reaches, if one of these services may cut it off.
@@ -195,7 +195,7 @@ fn note_reach(cx: &Context<'_>, services: &[Arc<Service>]) -> Option<Step> {
 }
 
 fn verify_reach(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
-    if stays_connected(cx, service) { vec![proving(cx, service, CommandKind::VerifyReach)] } else { Vec::new() }
+    if stays_connected(cx, service) { vec![verifying(cx, service, CommandKind::VerifyReach)] } else { Vec::new() }
 }
 
 /// A way back has to end in any case.
@@ -225,7 +225,7 @@ pub(super) fn loading(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKin
 }
 
 /// Returns a step after whose failure a way back goes on with the service.
-fn proving(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
+fn verifying(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
     let name = service.name.clone();
     command(cx, service, kind).found(move |cx, ran: Ran| {
         cx.run.reports.extend(ran.reports);

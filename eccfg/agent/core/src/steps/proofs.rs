@@ -33,28 +33,46 @@ pub(super) fn take_baselines(cx: &mut Context<'_>) -> Vec<Step> {
     steps
 }
 
-/// Restarts the units that load a changed file at their start, unless `reload` has done so.
+/// Restarts the service's units that load a changed file at their start, unless `reload` has done so.
+///
+/// The unit of another service gets a warning. Nothing would verify it, and this service's files may need no `control`.
 pub(super) fn prove_units(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
-    let proof = of_units(cx, &cx.plan(), service.install.clone());
-    let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
+    let step = ask_all_units(cx, service);
     let service = Arc::clone(service);
-    vec![step.then(move |cx, mut ran: Ran| {
-        let outdated = ran.discrepancies.extract_if(.., |found| found.cause == Cause::NeedsRestart);
-        let units: BTreeSet<String> = outdated.map(|found| found.subject).collect();
-        warn(cx, &service, &ran);
-        if units.is_empty() { Vec::new() } else { vec![restart(cx, &service, Vec::from_iter(units))] }
+    vec![step.then(move |cx, ran: Ran| {
+        if outdated_units(&ran).is_empty() || service.is_idle || !service.loads() {
+            warn(cx, &service, &ran);
+            return Vec::new();
+        }
+        let restart = restart_own_units(cx, &service);
+        vec![restart, ask_all_units(cx, &service).found(move |cx, ran| warn(cx, &service, &ran))]
     })]
 }
 
-fn restart(cx: &mut Context<'_>, service: &Arc<Service>, units: Vec<String>) -> Step {
-    // A rollback has to restart them again, also for a service that has no commands.
-    if let Some(pending) = &mut cx.ledger.record.pending
-        && !pending.services.contains(&service.name)
-    {
-        pending.services.push(service.name.clone());
-    }
-    cx.run.loading.restarted.clone_from(&units);
-    loading(cx, service, CommandKind::Restart(units))
+fn ask_all_units(cx: &Context<'_>, service: &Arc<Service>) -> Step {
+    let proof = of_units(cx, &cx.plan(), service.install.clone());
+    command(cx, service, CommandKind::Prove { proof, is_loaded: true })
+}
+
+fn restart_own_units(cx: &Context<'_>, service: &Arc<Service>) -> Step {
+    let proof = Proof {
+        recipe: Proof::OF_UNITS.to_owned(),
+        entries: service.install.clone(),
+        shared_directory: None,
+        units: cx.ledger.footprint.known_units(service),
+    };
+    let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
+    let service = Arc::clone(service);
+    step.then(move |cx, ran: Ran| {
+        let units = Vec::from_iter(outdated_units(&ran));
+        cx.run.loading.restarted.clone_from(&units);
+        if units.is_empty() { Vec::new() } else { vec![loading(cx, &service, CommandKind::Restart(units))] }
+    })
+}
+
+fn outdated_units(ran: &Ran) -> BTreeSet<String> {
+    let outdated = ran.discrepancies.iter().filter(|found| found.cause == Cause::NeedsRestart);
+    outdated.map(|found| found.subject.clone()).collect()
 }
 
 /// Follows `verify`.
@@ -63,7 +81,8 @@ pub(super) fn prove_recipe(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<
     let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
     let service = Arc::clone(service);
     vec![step.found(move |cx, ran: Ran| {
-        let baseline = cx.memory.baselines.get(&service.name).map_or(&[][..], Vec::as_slice);
+        // After a restart of the agent, it is unknown what the update has caused.
+        let baseline = cx.memory.baselines.get(&service.name).unwrap_or(&ran.discrepancies);
         let refusals = new_refusals(&ran.discrepancies, baseline);
         if refusals.is_empty() || undoes(cx, &service).is_some() {
             warn(cx, &service, &ran);
@@ -102,18 +121,23 @@ pub(super) fn of_accepted(cx: &Context<'_>) -> Vec<Proof> {
         entries.extend(service.install.iter().cloned());
     }
     proofs.push(of_units(cx, plan, entries));
-    proofs.push(Proof { recipe: Proof::OF_KERNEL.to_owned(), entries: Vec::new(), units: BTreeSet::new() });
+    proofs.push(of_program(Proof::OF_KERNEL, Vec::new()));
     proofs
 }
 
 fn of_recipe(service: &Service) -> Option<Proof> {
-    let recipe = service.proving_recipe.clone().filter(|_| !service.is_idle)?;
-    Some(Proof { recipe, entries: service.install.clone(), units: BTreeSet::new() })
+    let recipe = service.proving_recipe.as_ref().filter(|_| !service.is_idle)?;
+    Some(of_program(recipe, service.install.clone()))
+}
+
+fn of_program(recipe: &str, entries: Vec<InstallEntry>) -> Proof {
+    let shared_directory = (recipe == Proof::OF_KERNEL).then_some("/etc/sysctl.d");
+    Proof { recipe: recipe.to_owned(), entries, shared_directory, units: BTreeSet::new() }
 }
 
 fn of_units(cx: &Context<'_>, plan: &Plan, entries: Vec<InstallEntry>) -> Proof {
     let units = plan.running().flat_map(|service| cx.ledger.footprint.known_units(service)).collect();
-    Proof { recipe: Proof::OF_UNITS.to_owned(), entries, units }
+    Proof { recipe: Proof::OF_UNITS.to_owned(), entries, shared_directory: Some("/etc/systemd/system"), units }
 }
 
 #[cfg(test)]

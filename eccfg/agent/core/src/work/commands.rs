@@ -64,7 +64,9 @@ pub struct Proof {
     pub recipe: String,
     /// Those that have installed the files.
     pub entries: Vec<InstallEntry>,
-    /// For the proof of units: those of all services, because a unit may load another service's file.
+    /// The files that other services have installed there count too.
+    pub shared_directory: Option<&'static str>,
+    /// For the proof of units: those to ask about, beside the units of the files.
     pub units: BTreeSet<String>,
 }
 

@@ -16,7 +16,7 @@ use time::format_description::well_known::Rfc3339;
 use super::change::type_of;
 use super::decide::{ends_by_itself, is_inactive, is_spared};
 use super::start_files::StartFiles;
-use super::{overrides, settings, with_instances};
+use super::{is_failing, overrides, settings, with_instances};
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::note::Note;
@@ -61,12 +61,18 @@ pub(in crate::recipe_steps) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
             continue;
         }
         let start_files = StartFiles::of(unit);
-        for file in outdated_files(unit, &start_files) {
+        let mut outdated = outdated_files(unit, &start_files);
+        // It may have failed within the second before its files were taken back.
+        if step.undoes.is_some() && is_failing(unit) {
+            outdated.extend(step.listed().filter(|file| start_files.contains(file)).map(Path::to_owned));
+        }
+        let may_restart = type_of(id) == "service" && !is_spared(unit, &units) && nix::unistd::geteuid().is_root();
+        for file in outdated {
             let real = file.canonicalize().unwrap_or_else(|_| file.clone());
             if !step.installed.contains(&file) && !step.installed.contains(&real) && !step.lists(&file) {
                 continue;
             }
-            let restarts = type_of(id) == "service" && start_files.contains(&file) && !is_spared(unit, &units);
+            let restarts = may_restart && start_files.contains(&file);
             found.push(Discrepancy {
                 cause: if restarts { Cause::NeedsRestart } else { Cause::NotLoaded },
                 subject: id.to_owned(),

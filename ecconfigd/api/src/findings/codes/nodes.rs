@@ -123,10 +123,10 @@ kinds! {
         "`dpkg --configure --pending` on {NODE} says why. Repair or remove {SUBJECT} there.")
         .reported();
     PACKAGE_SOURCE_FAILING = warn("package-source-failing", topic::SERVICES,
-        "An update waits for a source of packages that is misspelt, or does not answer",
-        "If the address in the message is wrong, correct it in the `sources` of {SUBJECT}, or on {NODE}. In rings, \
-         run `eccfg rollout abort` before you commit that. If it is right, mend the mirror. The agent tries again by \
-         itself.")
+        "An update waits for a source of packages or images that is misspelt, or does not answer",
+        "If the address in the message is wrong, correct it in the `sources` or quadlets of {SUBJECT}, or on {NODE}. \
+         In rings, run `eccfg rollout abort` before you commit that. If it is right, mend the mirror. The agent tries \
+         again by itself.")
         .reported()
         .sent_after(60);
     SYSCTL_OVERRIDDEN = warn("sysctl-overridden", topic::SERVICES,
