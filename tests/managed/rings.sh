@@ -36,6 +36,7 @@ pause_outlasts_its_rollout() {
   put default/mail/later waits
   revert "$web"
   has one < a/web/conf
+  eventually "fails eccfg wait --all-rings --timeout 2s | has 'admin has paused'"
   eccfg rollout "$mail" | has 'is waiting: admin has paused'
   is a healthy
   eccfg service list --node a | grep ^mail | has "default ${web#r},"

@@ -149,7 +149,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             login = Some(user);
         }
     }
-    let rollout = until_done(&client, &repo, &revision, until, cx).await?;
+    let mut rollout = until_done(&client, &repo, &revision, until, cx).await?;
+    if let Some(earlier) = underway.first()
+        && let Some(paused) = earlier.paused(&client, &done_despite_pause(&rollout)).await?
+    {
+        rollout = until_done(&client, &repo, &RevisionSpec::Number(paused), until, cx).await?;
+    }
     if cx.ui.json() {
         cx.ui.json_document(&rollout)?;
     }
@@ -160,6 +165,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     served.verify(&rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await?;
     conclude(&rollouts, args.all_rings, cx)?;
     Ok(0)
+}
+
+/// Returns the paused subclusters in which a revision is done.
+fn done_despite_pause(rollout: &Rollout) -> Vec<String> {
+    let done = rollout.subclusters.iter().filter(|stage| stage.state == RolloutStage::Done);
+    done.map(|stage| stage.subcluster.clone()).filter(|name| rollout.paused.contains(name)).collect()
 }
 
 /// Follows a revision until every node has ended, or until the deadline. Prints the nodes as they end.

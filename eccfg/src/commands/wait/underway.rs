@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::{RolloutStage, RolloutSummary};
+use cluster_api::{RolloutStage, RolloutSummary, SubclusterRollout};
 
 use crate::client::ConfigClient;
 use crate::error::CommandError;
@@ -30,12 +30,22 @@ impl Underway {
             };
             revisions.extend(page.iter().filter(|summary| is_underway(summary)).map(|summary| summary.revision));
             // Rollouts end in the order of their revisions.
-            if page.iter().any(is_done) {
+            if page.last().is_some_and(is_done) {
                 break;
             }
             upto = before_page(&page);
         }
         Ok(Self { repo: repo.to_owned(), revisions })
+    }
+
+    /// Returns the newest of them that a pause holds back. A later revert can be in force before it.
+    pub(super) async fn paused(&self, client: &ConfigClient, paused: &[String]) -> Result<Option<u64>, CommandError> {
+        let Some(&upto) = self.revisions.last().filter(|_| !paused.is_empty()) else { return Ok(None) };
+        let is_held = |stage: &SubclusterRollout| {
+            paused.contains(&stage.subcluster) && matches!(stage.state, RolloutStage::Waiting | RolloutStage::Paused)
+        };
+        let page = client.rollouts(&self.repo, 0, upto).await?;
+        Ok(page.iter().find(|summary| summary.subclusters.iter().any(is_held)).map(|summary| summary.revision))
     }
 
     /// Fails if the nodes do not get one of them any more, and names each.

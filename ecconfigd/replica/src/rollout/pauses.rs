@@ -53,6 +53,10 @@ pub(crate) fn undone_during_pause(
     };
     let head = furthest.and_then(|target| target.repos.get(repo));
     let Some(head) = head.filter(|head| head.revision < revert) else { return Ok(None) };
+    // A deployment stands for its whole tree, of which other changes may still wait.
+    if state.newest_deployment(repo)?.is_some() {
+        return Ok(None);
+    }
     let spans = undone_spans(state, view, &state.revisions(repo, head.revision + 1, revert)?)?;
     Ok(spans.get(&revert).map(|span| span.first))
 }
