@@ -166,24 +166,28 @@ fn systemd() {
 
 /// A test for each recipe on each release of Debian.
 macro_rules! recipes {
-    ($($name:ident)*) => {
+    ($($name:ident)*; only on 13: $($newer:ident)*) => {
         mod debian_12 {
             $(#[test] #[ignore = "release tier"] fn $name() { super::play(stringify!($name), super::Debian::Bookworm); })*
         }
 
         mod debian_13 {
             $(#[test] #[ignore = "release tier"] fn $name() { super::play(stringify!($name), super::Debian::Trixie); })*
+            $(#[test] #[ignore = "release tier"] fn $newer() { super::play(stringify!($newer), super::Debian::Trixie); })*
         }
 
         #[test]
         fn every_recipe_has_a_case() {
             let names = cluster_documents::recipes::Recipes::of_machine(Path::new("/nonexistent")).names().unwrap();
-            assert_eq!([$(stringify!($name),)*].as_slice(), names);
+            let mut tested = [$(stringify!($name),)* $(stringify!($newer),)*];
+            tested.sort_unstable();
+            assert_eq!(tested.as_slice(), names);
         }
     };
 }
 
 recipes!(
     apache application bind chrony dovecot exim files haproxy logins nftables nginx opendkim openssh postfix postgresql
-    prometheus rsyslog sysctl systemd unbound
+    prometheus rsyslog sysctl systemd unbound;
+    only on 13: quadlet
 );

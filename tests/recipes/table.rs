@@ -254,6 +254,20 @@ pub const CASES: &[Case] = &[
         ..NONE
     },
     Case {
+        recipe: "quadlet",
+        packages: &["podman", "aardvark-dns", "busybox-static", "catatonit", "curl", "docker-registry", "nftables"],
+        prepare: include_str!("scripts/registry.sh"),
+        keys: "timeout = \"40s\"",
+        unit: "page",
+        file: "/etc/containers/systemd/page.container",
+        change: "mkdir -p default/quadlet\n\
+                 printf '[Install]\\nWantedBy=multi-user.target\\n[Container]\\nImage=n1.example:5000/notes:%s\\n\
+                 PublishPort=7000:8080\\n' $N > default/quadlet/page.container",
+        probe: "curl --silent --max-time 2 http://n1:7000/ | sed 's/Notes //'",
+        broken: "sed -i s/PublishPort/PublishPrt/ default/quadlet/page.container",
+        unusable: "sed -i s/notes:./notes:5/ default/quadlet/page.container",
+    },
+    Case {
         recipe: "rsyslog",
         packages: &["rsyslog"],
         // The journal writes to the socket, which starts the service.

@@ -112,6 +112,8 @@ pub enum Feature {
     /// Rollouts that judge and take back single services: the record of what outlasts a rollout, the services that stay in
     /// a target, and the witnesses of single commits.
     ServiceVerdicts,
+    /// The recipe `quadlet`.
+    Quadlets,
 }
 
 impl Feature {
@@ -158,7 +160,7 @@ impl Feature {
             | Self::Authority
             | Self::NodeMoves
             | Self::PartialUpdates => 4,
-            Self::ProgramTrust | Self::ServiceVerdicts => 5,
+            Self::ProgramTrust | Self::ServiceVerdicts | Self::Quadlets => 5,
         }
     }
 }

@@ -84,6 +84,8 @@ pub struct Image {
     pub(super) top: PathBuf,
     /// All directories, as `mount` wants them for an overlay.
     pub(super) layers: String,
+    /// Whether Podman is installed or offered. It needs more of the host than other programs.
+    pub(super) has_podman: bool,
 }
 
 impl Image {
@@ -117,7 +119,9 @@ impl Image {
 
     fn layer(top: PathBuf, below: &str, script: &str, packages: &[&str]) -> Image {
         make(&top, LAYER, &[&[below, script][..], packages].concat());
-        Image { layers: format!("{}/upper:{below}", top.display()), top }
+        // The path of a layer names its packages, and those of the layers below it.
+        let has_podman = top.to_string_lossy().contains("+podman");
+        Image { layers: format!("{}/upper:{below}", top.display()), top, has_podman }
     }
 }
 

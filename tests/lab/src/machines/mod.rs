@@ -186,6 +186,9 @@ impl Machines {
         container.args(["--quiet", "--boot", "--register=no", "--keep-unit", "--resolv-conf=off", "--link-journal=no"]);
         container.args(["--console=pipe", "--capability=CAP_NET_ADMIN"]).arg(format!("--machine={name}"));
         container.arg(format!("--bind-ro={}:/opt/eccluster", binary()));
+        if self.planned[number - 1].1.has_podman {
+            prepare_for_podman(&dir, &mut container);
+        }
         if let Some((variable, file)) = tiers::panic_log() {
             std::fs::create_dir_all(dir.join("upper/etc/systemd/system.conf.d")).unwrap();
             let settings = format!("[Manager]\nDefaultEnvironment={variable}={PANIC_LOG}\n");
@@ -265,6 +268,24 @@ impl Machines {
         shell.arg(format!("--target={}", self.network.id())).args(["--net", "bash"]);
         String::from_utf8_lossy(&with_input(shell, script).stdout).into_owned()
     }
+}
+
+/// Lets Podman run containers within a machine, and pull from registries on the other machines.
+fn prepare_for_podman(dir: &Path, container: &mut Command) {
+    for (directory, settings) in [
+        ("containers.conf.d", "[containers]\npids_limit = 0\ndefault_ulimits = []\n"),
+        ("registries.conf.d", "[[registry]]\nprefix = \"*.example\"\ninsecure = true\n"),
+    ] {
+        let directory = dir.join("upper/etc/containers").join(directory);
+        std::fs::create_dir_all(&directory).unwrap();
+        std::fs::write(directory.join("lab.conf"), settings).unwrap();
+    }
+    // Podman's overlays cannot be on the machine's overlay.
+    let storage = dir.join("containers");
+    std::fs::create_dir(&storage).unwrap();
+    container.arg(format!("--bind={}:/var/lib/containers", storage.display()));
+    container.arg("--system-call-filter=add_key keyctl bpf");
+    container.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1").env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "network");
 }
 
 /// Runs a command whose process and children are killed when this thread ends, however that happens.

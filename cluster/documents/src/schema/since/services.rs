@@ -8,36 +8,54 @@ use crate::tree::Value;
 use crate::{Document, Findings};
 
 const SERVICE_KEYS: [&str; 7] = ["sources", "replaces", "users", "groups", "directories", "setup", "on_removal"];
-const RECIPES: [&str; 3] = ["application", "logins", "postgresql"];
+const RECIPES: [(&str, Feature); 4] = [
+    ("application", Feature::Prerequisites),
+    ("logins", Feature::Prerequisites),
+    ("postgresql", Feature::Prerequisites),
+    ("quadlet", Feature::Quadlets),
+];
 
 /// Refuses what the agents of the cluster may not know yet, in a `services.toml` or in a recipe. `is_own_recipe` says
 /// whether the repository has a recipe of this name.
 pub fn check_services(document: &Document, reached: &Reached, is_own_recipe: &dyn Fn(&str) -> bool) -> Findings {
     let mut findings = Findings::new();
-    let feature = Feature::Prerequisites;
-    if reached.version >= feature.version() {
-        return findings;
-    }
-    let mut refuse = |pattern: &[&str], is_new: &dyn Fn(&str) -> bool| {
+    let mut refuse = |feature: Feature, pattern: &[&str], is_new: &dyn Fn(&str) -> bool| {
         visit(&document.root, &KeyPath::ROOT, pattern, &mut |path, location| {
             let text = match document.root.get(path).map(|item| &item.value) {
                 Some(Value::String(text)) => text.as_str(),
                 _ => "",
             };
             let key = pattern[pattern.len() - 1];
-            if is_new(text) {
+            if reached.version < feature.version() && is_new(text) {
                 let name = if matches!(key, "*" | "use") { text } else { key };
                 findings.push(too_new(name, feature, reached, location).with_key(path));
             }
         });
     };
-    refuse(&["maintenance"], &|_| true);
-    refuse(&["service", "*", "use"], &|name| RECIPES.contains(&name) && !is_own_recipe(name));
+    refuse(Feature::Prerequisites, &["maintenance"], &|_| true);
+    for (recipe, feature) in RECIPES {
+        refuse(feature, &["service", "*", "use"], &|name| name == recipe && !is_own_recipe(name));
+    }
     for service in [&["service", "*"][..], &["on", "*"], &[]] {
         for key in SERVICE_KEYS {
-            refuse(&[service, &[key]].concat(), &|_| true);
+            refuse(Feature::Prerequisites, &[service, &[key]].concat(), &|_| true);
         }
-        refuse(&[service, &["packages", "*"]].concat(), &|entry| entry.contains('='));
+        refuse(Feature::Prerequisites, &[service, &["packages", "*"]].concat(), &|entry| entry.contains('='));
     }
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn built_in_quadlet_recipe_waits_for_version_5() {
+        let document = Document::parse("default/services.toml", b"[service.web]\nuse = \"quadlet\"\n").unwrap();
+        for (version, is_own, refusals) in [(4, false, 1), (4, true, 0), (5, false, 0)] {
+            let findings = check_services(&document, &Reached { version, obstacle: None }, &|_| is_own);
+            assert_eq!(findings.into_iter().count(), refusals, "{version} {is_own}");
+        }
+    }
 }

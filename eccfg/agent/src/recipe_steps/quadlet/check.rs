@@ -1,0 +1,75 @@
+//! Checks the changed files with the generator, and their units with systemd. The machine may have invalid quadlets.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::definition::{DIRECTORY, Quadlet, defines, drop_in_target, values};
+use super::generator::{Generated, mentions};
+use crate::recipe_steps::error::{Error, Result, fail_on};
+use crate::recipe_steps::machine::files;
+use crate::recipe_steps::machine::program::{attempt, print};
+use crate::recipe_steps::step::Step;
+
+pub(in crate::recipe_steps) fn check(step: &Step) -> Result {
+    let generated = Generated::read()?;
+    let mut mistakes = generator_errors(&generated, step);
+    for quadlet in generated.of_service(step) {
+        let changed: Vec<&Path> = step.listed().filter(|path| defines(path, &quadlet.source)).collect();
+        if changed.iter().any(|path| files::text(path) != files::text(files::before_update(path))) {
+            mistakes.extend(ignored_lines(quadlet)?);
+        }
+        for path in changed {
+            if files::is_private(path) {
+                let path = path.display();
+                print(&format!("warning: systemd shows {path} to every user; put secrets into an EnvironmentFile"));
+            }
+            if always_pulls(path) {
+                let message =
+                    format!("{}: with Pull=always, a rollback needs the registry; use Pull=newer", path.display());
+                if always_pulls(&files::before_update(path)) {
+                    print(&format!("warning: {message}"));
+                } else {
+                    mistakes.insert(message);
+                }
+            }
+        }
+    }
+    if step.undoes.is_some() {
+        mistakes.iter().for_each(|mistake| print(&format!("warning: {mistake}")));
+        return Ok(());
+    }
+    fail_on(mistakes)
+}
+
+fn generator_errors(generated: &Generated, step: &Step) -> BTreeSet<String> {
+    let mut errors = BTreeSet::new();
+    for source in files::below(Path::new(DIRECTORY)) {
+        let Some(refusal) = generated.refusal(&source) else { continue };
+        // An unchanged container is refused if the update removes its network.
+        if step.listed().any(|path| defines(path, &source) || mentions(&refusal, path)) {
+            errors.insert(refusal);
+        }
+    }
+    // The generator goes on without a drop-in that it cannot parse.
+    for drop_in in step.listed().filter(|path| drop_in_target(path).is_some()) {
+        errors.extend(generated.errors.iter().filter(|error| mentions(error, drop_in)).cloned());
+    }
+    errors
+}
+
+/// The generator copies sections such as `[Service]` without checking them.
+fn ignored_lines(quadlet: &Quadlet) -> Result<Vec<String>> {
+    let scratch = tempfile::tempdir().map_err(|error| Error::file("write to", &std::env::temp_dir(), error))?;
+    let file = scratch.path().join(&quadlet.unit);
+    std::fs::write(&file, &quadlet.text).map_err(|error| Error::file("write", &file, error))?;
+    let file = file.display().to_string();
+    let output = attempt(&["systemd-analyze", "verify", "--man=no", "--", &file])?;
+    // The line numbers are those of the generated unit.
+    let messages = output.stderr.lines().filter_map(|line| line.strip_prefix(&file)?.split_once(": "));
+    let ignored = messages.filter(|(_, message)| message.to_ascii_lowercase().contains("ignoring"));
+    Ok(ignored.map(|(_, message)| format!("{}: {message}", quadlet.source.display())).collect())
+}
+
+fn always_pulls(path: &Path) -> bool {
+    values(&files::text(path), "Pull").last() == Some(&"always")
+}

@@ -1,0 +1,177 @@
+//! Finds installed quadlets that are not in force, although their containers may run.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use eccfg_agent_core::{Cause, Discrepancy};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use super::definition::{DIRECTORIES, Quadlet, defines, drop_in_target, is_literal, is_searched, is_source, values};
+use super::generator::Generated;
+use super::podman::{Containers, inspect};
+use super::units::{Instance, State};
+use crate::recipe_steps::error::Result;
+use crate::recipe_steps::machine::files;
+use crate::recipe_steps::step::Step;
+
+/// Keys of which only the last value counts. A drop-in adds to most others.
+const SINGLE_KEYS: [&str; 8] =
+    ["Image", "Exec", "Entrypoint", "User", "ReadOnly", "NoNewPrivileges", "HealthCmd", "Pod"];
+
+pub(in crate::recipe_steps) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
+    let generated = Generated::read()?;
+    generated.note_sources(step);
+    let containers = Containers::read()?;
+    let mut found: Vec<Discrepancy> =
+        step.installed.iter().filter_map(|path| unread_file(path, &generated, step)).collect();
+    for instance in Instance::all_of(&generated.of_service(step))? {
+        let quadlet = &instance.quadlet;
+        if instance.is_overridden() {
+            let file = instance.unit.get("FragmentPath");
+            let message = format!("{file} overrides {}", quadlet.source.display());
+            let remedy = format!("remove {file}, and {}", restart(quadlet));
+            found.push(discrepancy(Cause::Overridden, &quadlet.source, step, message, remedy));
+            continue;
+        }
+        found.extend(SINGLE_KEYS.iter().filter_map(|key| overridden_key(quadlet, key, step)));
+        match quadlet.kind() {
+            "network" | "volume" => found.extend(ignored_options(quadlet, step)?),
+            "container" if instance.state() == State::Running => {
+                found.extend(other_image(quadlet, &generated, &containers, step)?);
+            }
+            _ => {}
+        }
+    }
+    Ok(found)
+}
+
+fn unread_file(path: &Path, generated: &Generated, step: &Step) -> Option<Discrepancy> {
+    if let Some(message) = generated.refusal(path) {
+        let remedy = "correct the file that Podman names, and run `systemctl daemon-reload`".to_owned();
+        return Some(discrepancy(Cause::Refused, path, step, message, remedy));
+    }
+    if is_source(path) {
+        let other = generated.named(files::name(path)).filter(|other| other.source != path)?;
+        let message = format!("{} overrides {}", other.source.display(), path.display());
+        let remedy = format!("remove {}, and {}", other.source.display(), restart(other));
+        return Some(discrepancy(Cause::Overridden, path, step, message, remedy));
+    }
+    if !is_searched(path)
+        || drop_in_target(path).is_some()
+        || !files::text(path).lines().any(|line| line == "[Container]")
+    {
+        return None;
+    }
+    let is_link_target =
+        generated.quadlets.iter().any(|other| other.source.canonicalize().is_ok_and(|real| real == path));
+    let message = format!("Podman does not read {}", path.display());
+    let remedy = "name it NAME.container, or NAME.container.d/NAME.conf".to_owned();
+    (!is_link_target).then(|| discrepancy(Cause::NotLoaded, path, step, message, remedy))
+}
+
+/// Finds a drop-in of the machine that replaces a committed value.
+fn overridden_key(quadlet: &Quadlet, key: &str, step: &Step) -> Option<Discrepancy> {
+    let last_value = |path: &PathBuf| values(&files::text(path), key).pop().map(str::to_owned);
+    let effective = values(&quadlet.text, key).pop()?.to_owned();
+    let own = committed_files(&quadlet.source, step);
+    let committed: Vec<String> = own.iter().filter_map(last_value).collect();
+    if committed.is_empty() || committed.contains(&effective) {
+        return None;
+    }
+    let mut drop_ins = DIRECTORIES.map(|directory| files::below(Path::new(directory))).concat();
+    drop_ins.retain(|path| defines(path, &quadlet.source));
+    let file = drop_ins.iter().find(|path| last_value(path).as_ref() == Some(&effective))?.display();
+    let message = format!("{file} overrides {key} of {}", quadlet.source.display());
+    let remedy = format!("remove {key} from {file}, and {}", restart(quadlet));
+    let subject = format!("{} {key}", files::name(&quadlet.source));
+    Some(Discrepancy { subject, ..discrepancy(Cause::Overridden, &quadlet.source, step, message, remedy) })
+}
+
+fn other_image(
+    quadlet: &Quadlet,
+    generated: &Generated,
+    containers: &Containers,
+    step: &Step,
+) -> Result<Option<Discrepancy>> {
+    let Some(container) = containers.of_unit(&quadlet.unit) else { return Ok(None) };
+    let Some(image) = generated.image(quadlet) else { return Ok(None) };
+    if container.runs_image(&image)? {
+        return Ok(None);
+    }
+    let message = format!("{} runs the image {}, and not {image}", quadlet.unit, container.image());
+    let found = discrepancy(Cause::Refused, &quadlet.source, step, message, restart(quadlet));
+    Ok(Some(Discrepancy { committed: image, ..found }))
+}
+
+/// Podman creates a network or a volume only if none has its name, and never changes one.
+fn ignored_options(quadlet: &Quadlet, step: &Step) -> Result<Option<Discrepancy>> {
+    let kind = quadlet.kind();
+    let name = quadlet.words("ExecStart").pop().unwrap_or_default();
+    let Some(actual) = inspect(kind, &[&name])?.pop() else { return Ok(None) };
+    let keys =
+        if kind == "network" { network_differences(quadlet, &actual) } else { volume_differences(quadlet, &actual) };
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    let message = format!("the {kind} {name} keeps its former {}, because Podman changes no {kind}", keys.join(", "));
+    let remedy = match kind {
+        "network" => {
+            format!("run `systemctl stop {}` and `podman network rm {name}`, and start its containers", quadlet.unit)
+        }
+        _ => "commit another VolumeName, and copy the data".to_owned(),
+    };
+    Ok(Some(discrepancy(Cause::NotLoaded, &quadlet.source, step, message, remedy)))
+}
+
+fn network_differences(quadlet: &Quadlet, actual: &Value) -> Vec<&'static str> {
+    let command = quadlet.words("ExecStart");
+    let has_flag = |flag: &str| command.iter().any(|word| word.trim_end_matches("=true") == flag);
+    let subnets = actual["subnets"].as_array().cloned().unwrap_or_default();
+    let has_addresses = |field: &str| {
+        // An IPv6 address has several spellings.
+        let mut wanted = quadlet.option(&format!("--{field}"));
+        wanted.retain(|address| is_literal(address) && !address.contains(':'));
+        wanted.iter().all(|address| subnets.iter().any(|subnet| subnet[field] == *address))
+    };
+    differing(&[
+        ("Subnet", has_addresses("subnet")),
+        ("Gateway", has_addresses("gateway")),
+        ("Internal", actual["internal"] == has_flag("--internal")),
+        ("IPv6", !has_flag("--ipv6") || actual["ipv6_enabled"] == true),
+        ("DisableDNS", !has_flag("--disable-dns") || actual["dns_enabled"] == false),
+        ("Driver", quadlet.option("--driver").iter().all(|driver| actual["driver"] == *driver)),
+        ("Label", has_pairs(&actual["labels"], &quadlet.option("--label"))),
+    ])
+}
+
+fn volume_differences(quadlet: &Quadlet, actual: &Value) -> Vec<&'static str> {
+    differing(&[
+        ("Driver", quadlet.option("--driver").iter().all(|driver| actual["Driver"] == *driver)),
+        ("mount options", has_pairs(&actual["Options"], &quadlet.option("--opt"))),
+        ("Label", has_pairs(&actual["Labels"], &quadlet.option("--label"))),
+    ])
+}
+
+fn has_pairs(actual: &Value, wanted: &[String]) -> bool {
+    let mut pairs = wanted.iter().filter(|pair| is_literal(pair)).filter_map(|pair| pair.split_once('='));
+    pairs.all(|(key, value)| actual[key] == value)
+}
+
+fn differing(keys: &[(&'static str, bool)]) -> Vec<&'static str> {
+    keys.iter().filter(|(_, is_in_force)| !is_in_force).map(|(key, _)| *key).collect()
+}
+
+fn discrepancy(cause: Cause, source: &Path, step: &Step, message: String, remedy: String) -> Discrepancy {
+    let paths = committed_files(source, step);
+    let committed = hex::encode(Sha256::digest(paths.iter().map(files::text).collect::<String>()));
+    Discrepancy { cause, subject: files::name(source).to_owned(), committed, files: paths, message, remedy }
+}
+
+fn committed_files(source: &Path, step: &Step) -> BTreeSet<PathBuf> {
+    step.installed.iter().filter(|path| defines(path, source)).cloned().collect()
+}
+
+fn restart(quadlet: &Quadlet) -> String {
+    format!("run `systemctl daemon-reload` and `systemctl restart {}`", quadlet.unit)
+}

@@ -1,0 +1,150 @@
+//! What systemd reports about the units of quadlets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::definition::Quadlet;
+use crate::recipe_steps::error::Result;
+use crate::recipe_steps::machine::program::{journal, run};
+use crate::recipe_steps::systemd::change::template_of;
+use crate::unit::Unit;
+
+const JOURNAL_LINES: usize = 15;
+const PROPERTIES: &str = "--property=Id,Type,RemainAfterExit,LoadState,ActiveState,SubState,Job,FragmentPath,SourcePath,\
+    ExecStart,WantedBy,RequiredBy,UpheldBy,BoundBy,ConsistsOf,TriggeredBy,Result,NRestarts,ExecMainStatus,RuntimeMaxUSec,\
+    ConditionResult,ConditionTimestampMonotonic,InactiveExitTimestampMonotonic,ActiveExitTimestampMonotonic,\
+    ExecMainExitTimestampMonotonic";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Running,
+    /// It starts, stops, or waits for its next start.
+    Changing,
+    Failed,
+    /// It has ended by itself, without an error.
+    Exited,
+    Stopped,
+    /// A condition keeps it from starting on this machine.
+    Skipped,
+    NeverStarted,
+}
+
+impl State {
+    pub(super) fn of(unit: &Unit) -> State {
+        let main_exit = number(unit, "ExecMainExitTimestampMonotonic");
+        match unit.get("ActiveState") {
+            "active" | "reloading" => State::Running,
+            "activating" | "deactivating" => State::Changing,
+            _ if !unit.get("Job").is_empty() => State::Changing,
+            _ if unit.has_failed() => State::Failed,
+            _ if unit.get("ConditionResult") == "no" && number(unit, "ConditionTimestampMonotonic") > 0 => {
+                State::Skipped
+            }
+            _ if number(unit, "InactiveExitTimestampMonotonic") == 0 => State::NeverStarted,
+            _ if main_exit > 0 && main_exit <= number(unit, "ActiveExitTimestampMonotonic") => State::Exited,
+            _ => State::Stopped,
+        }
+    }
+
+    pub(super) fn is_up(self) -> bool {
+        matches!(self, State::Running | State::Changing)
+    }
+}
+
+/// A quadlet with its unit. A template has one for each instance.
+pub(super) struct Instance {
+    pub(super) quadlet: Quadlet,
+    pub(super) unit: Unit,
+}
+
+impl Instance {
+    pub(super) fn all_of(quadlets: &[&Quadlet]) -> Result<Vec<Instance>> {
+        let named = |name: &str| quadlets.iter().find(|quadlet| quadlet.unit == name).copied();
+        let mut instances = Vec::new();
+        for unit in show(quadlets.iter().map(|quadlet| &quadlet.unit))? {
+            let id = unit.get("Id").to_owned();
+            if let Some(quadlet) = named(&id).or_else(|| named(&template_of(&id))) {
+                instances.push(Instance { quadlet: Quadlet { unit: id, ..quadlet.clone() }, unit });
+            }
+        }
+        Ok(instances)
+    }
+
+    pub(super) fn state(&self) -> State {
+        State::of(&self.unit)
+    }
+
+    /// True if systemd has another file for the unit, or a mask.
+    pub(super) fn is_overridden(&self) -> bool {
+        self.unit.get("LoadState") != "not-found" && Path::new(self.unit.get("SourcePath")) != self.quadlet.source
+    }
+}
+
+/// The name of a template stands for its instances.
+pub(super) fn show(names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<Unit>> {
+    let patterns: Vec<String> = names.into_iter().map(|name| name.as_ref().replace("@.", "@*.")).collect();
+    if patterns.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut argv = vec!["systemctl", "show", "--all", PROPERTIES, "--"];
+    argv.extend(patterns.iter().map(String::as_str));
+    let shown = run(&argv)?.stdout;
+    let units = shown.split_terminator("\n\n").map(Unit::parse);
+    let by_id: BTreeMap<String, Unit> = units.map(|unit| (unit.get("Id").to_owned(), unit)).collect();
+    Ok(by_id.into_values().collect())
+}
+
+/// True if a running unit or a reached target asks for this unit, so that a boot would have started it.
+pub(super) fn is_wanted(unit: &Unit) -> Result<bool> {
+    Ok(show(related(unit, &["WantedBy", "RequiredBy", "UpheldBy"]))?.iter().any(|other| State::of(other).is_up()))
+}
+
+/// Adds the running units that systemd stops together with these.
+pub(super) fn with_dependents(names: &[String]) -> Result<BTreeSet<String>> {
+    let mut found = BTreeSet::new();
+    let mut next = names.to_vec();
+    while !next.is_empty() {
+        for unit in show(std::mem::take(&mut next))? {
+            if State::of(&unit).is_up() && found.insert(unit.get("Id").to_owned()) {
+                next.extend(related(&unit, &["RequiredBy", "BoundBy", "ConsistsOf"]));
+            }
+        }
+    }
+    Ok(found)
+}
+
+pub(super) fn related(unit: &Unit, properties: &[&str]) -> Vec<String> {
+    properties.iter().flat_map(|property| unit.get(property).split_whitespace()).map(str::to_owned).collect()
+}
+
+/// When its present run began, by the clock of the file systems. Long ago if that is unknown.
+pub(super) fn started(unit: &Unit) -> SystemTime {
+    // systemd makes this link for journald. Its monotonic times do not fit the uptime that an LXC machine shows.
+    let link = format!("/run/systemd/units/invocation:{}", unit.get("Id"));
+    let time = std::fs::symlink_metadata(link).and_then(|metadata| metadata.modified());
+    // The clock may have been set back.
+    time.ok().filter(|time| *time <= SystemTime::now()).unwrap_or(UNIX_EPOCH)
+}
+
+pub(super) fn age(unit: &Unit) -> Duration {
+    started(unit).elapsed().unwrap_or_default()
+}
+
+/// The end of a unit's journal, without the many lines that Podman itself logs for each start.
+pub(super) fn last_lines(unit: &str, since: Duration) -> String {
+    let _ = run(&["timeout", "3", "journalctl", "--sync"]);
+    let text = journal(unit, since);
+    let lines: Vec<&str> = text.lines().filter(|line| !is_routine(line)).collect();
+    format!("the journal of {unit} ends with:\n  {}", lines[lines.len().saturating_sub(JOURNAL_LINES)..].join("\n  "))
+}
+
+fn is_routine(line: &str) -> bool {
+    let is_event = line.split(' ').nth(4).is_some_and(|word| word.starts_with("m=+"));
+    let is_id = line.len() == 64 && line.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_event || is_id || (line.starts_with("conmon ") && line.contains("<nwarn>"))
+}
+
+pub(super) fn number(unit: &Unit, property: &str) -> u64 {
+    unit.get(property).parse().unwrap_or_default()
+}

@@ -1,0 +1,86 @@
+. ~/helpers.sh
+
+cd quadlet
+IMAGE=n1.example:5000/notes
+INSTALLED=/etc/containers/systemd
+# container VERSION [LINE…]
+container() { printf '%s\n' '[Install]' WantedBy=multi-user.target '[Container]' "Image=$IMAGE:$1" "${@:2}"; }
+runs() { systemctl is-active --quiet "$1"; }
+serves() { eventually prints "$2" curl --silent --max-time 2 "http://10.78.0.1:$1/"; }
+warns() { grep -q -- "warning: .*$1" ~/printed; }
+
+# The machine's own quadlets are left alone, also a broken one. Adopting one does not restart it.
+container 1 Volume=/etc:/host:ro > $INSTALLED/other.container
+container 1 Nonsense=1 > $INSTALLED/broken.container
+container 1 > $INSTALLED/adopted.container
+systemctl daemon-reload; systemctl start other adopted
+others=$(start_of other adopted page)
+cp $INSTALLED/adopted.container .
+printf '[Network]\nSubnet=10.99.1.0/24\n' > app.network
+printf '[Volume]\nLabel=a=1\n' > app.volume
+printf '[Pod]\nPublishPort=7002:8080\n' > group.pod
+printf '[Image]\nImage=%s\n' $IMAGE:1 > member.image
+printf '[Container]\nImage=member.image\nPod=group.pod\n[Install]\nWantedBy=default.target\n' > member.container
+container 1 ServiceName=named PublishPort=7001:8080 Network=app.network Volume=app.volume:/data Volume=./key:/key:ro \
+  EnvironmentFile=app.env 'HealthCmd=test ! -e /sick' > app.container
+container 1 '[Unit]' Requires=named.service After=named.service > client.container
+container 1 '[Install]' DefaultInstance=a > worker@.container
+echo A=1 > app.env; echo one > key
+accept; not warns ''
+serves 7001 'Notes 1'; serves 7002 'Notes 1'; runs worker@a
+[ "$(start_of other adopted page)" = "$others" ]
+
+# Mistakes that stop no container.
+app=$(start_of named)
+printf '[Service]\nRestrat=always\n' >> app.container; refuse Restrat
+echo Pull=always >> app.container; refuse 'rollback needs the registry'
+mkdir app.container.d; echo nonsense > app.container.d/a.conf; refuse a.conf
+rm app.network; refuse 'no unit of .*app.container'
+sed -i s/notes:1/notes:9/ app.container; refuse 'manifest unknown'
+
+# Podman ignores these changes.
+sed -i s/99.1/99.2/ app.network; sed -i s/a=1/a=2/ app.volume; container 1 > typo.contaner; accept
+warns 'network systemd-app keeps its former Subnet'; warns 'volume systemd-app keeps'; warns 'does not read .*typo'
+[ "$(start_of named)" = "$app" ]
+echo NetworkName=second >> app.network; sed -i s/a=2/a=1/ app.volume; rm typo.contaner; accept; not warns ''
+prints 10.99.2 podman inspect systemd-named
+
+# Files that a container reads, the only container of a pod, and the instance of a template.
+echo A=2 > app.env; sed -i s/notes:1/notes:2/ member.image worker@.container; accept
+prints A=2 podman inspect systemd-named; serves 7002 'Notes 2'; prints notes:2 podman inspect systemd-worker_a
+echo two > key; sed -i s/7002/7003/ group.pod; accept
+prints two cat "/proc/$(podman inspect --format '{{.State.Pid}}' systemd-named)/root/key"; serves 7003 'Notes 2'; runs client
+
+# A trial run pulls nothing. An update waits for an absent registry, while the former container serves.
+podman rmi $IMAGE:3
+mkdir app.container.d; printf '[Container]\nImage=%s\n' $IMAGE:3 > app.container.d/image.conf
+eccfg try --add-all > ~/printed 2>&1
+not podman image exists $IMAGE:3
+systemctl stop docker-registry
+eccfg commit --add-all -m Change
+eventually prints 'cannot pull' eccfg status --node n1
+serves 7001 'Notes 1'
+systemctl start docker-registry; serves 7001 'Notes 3'
+eventually eccfg wait; save
+
+# Rollbacks need no registry, and start what the update has stopped.
+systemctl stop docker-registry
+printf 'Image=%s\n[Service]\nRestart=always\n' $IMAGE:5 >> app.container.d/image.conf; rm member.* group.pod
+refuse 'named.service'; prints 'cannot open the database' eccfg status --node n1
+serves 7001 'Notes 3'; serves 7003 'Notes 2'; runs client
+echo 'HealthCmd=test -e /missing' >> app.container.d/image.conf; refuse 'health check'
+[ "$(start_of other adopted page)" = "$others" ]
+
+# Files of the machine keep a new image from running.
+mkdir $INSTALLED/adopted.container.d; printf '[Container]\nImage=%s\n' $IMAGE:1 > $INSTALLED/adopted.container.d/pin.conf
+container 2 > adopted.container; accept; warns 'pin.conf overrides Image'
+mkdir /etc/systemd/system/page.service.d
+{ printf '[Service]\nExecStart=\n'; systemctl cat page | grep '^ExecStart=/'; } > ~/pin.conf
+mv ~/pin.conf /etc/systemd/system/page.service.d/
+sed -i s/notes:4/notes:2/ page.container; refuse 'runs the image .*notes:4'
+
+# Removed quadlets stop, also if systemd has forgotten their units. Their data stays.
+echo nonsense > $INSTALLED/broken.container; systemctl daemon-reload; rm $INSTALLED/broken.container
+rm -r app.* client.* member.* group.pod worker@.container; accept
+[ "$(podman ps --all --format '{{.Names}}' | sort | xargs)" = 'systemd-adopted systemd-other systemd-page' ]
+podman volume exists systemd-app; podman image exists $IMAGE:3
