@@ -149,6 +149,24 @@ fn guides_print_what_they_show() {
 }
 
 #[test]
+#[ignore = "release tier"]
+fn containers_are_updated_rolled_back_and_retired() {
+    let with_registry =
+        ["podman", "aardvark-dns", "busybox-static", "catatonit", "curl", "docker-registry", "nftables"];
+    let web1 = Image::new(Debian::Trixie, &with_registry).offering(&["ca-certificates"]);
+    let web2 =
+        Image::new(Debian::Trixie, &["ca-certificates"]).offering(&["podman", "aardvark-dns", "catatonit", "nftables"]);
+    let names = ["web1", "web2"];
+    let mut machines = Machines::boot_images(&[("web1", &web1), ("web2", &web2)]);
+    machines.run("web1", &format!("apt-get update\n{}", page("tests/recipes/scripts/registry.sh")));
+    place_package(&machines, &names);
+    for name in manual::list("containers") {
+        println!("{}", run(&machines, &names, &[name]));
+        machines.follow_reboots();
+    }
+}
+
+#[test]
 fn blocks_name_their_machine() {
     let page = "text\n\n    ignored\n\n    # on n1\n    one\n    two\n\n    # on n2\n    three\n\ntext\n\n    ignored\n\n\
                 text\n\n    # on n2\n    four\n";
