@@ -2,13 +2,11 @@
 
 as() { ssh -i ~/key -o BatchMode=yes -o StrictHostKeyChecking=no "$1@127.0.0.1" "${@:2}"; }
 person() { printf '[%s]\nkeys = ["%s"]\nsudo = %s\n' "$1" "$(cat ~/key.pub)" "$2"; }
-# warns TEXT…: the node accepts the edits, with these warnings.
-warns() { accept; for text; do grep -q -- "warning: .*$text" ~/printed; done; }
 finds() { eccfg recipe-step logins prove > ~/printed; grep -q -- "$1" ~/printed; }
 finds_nothing() { finds '^\[\]$'; }
 sshd_has() {
   printf '%s\n' "$@" > /etc/ssh/sshd_config.d/machine.conf
-  systemctl reset-failed ssh; systemctl restart ssh
+  systemctl reset-failed; systemctl restart ssh
 }
 # Newer releases block an address after a few failed logins.
 if prints persourcepenalties sshd -T; then echo 'PerSourcePenalties no' > /etc/ssh/sshd_config.d/penalties.conf; fi
@@ -70,13 +68,15 @@ echo "carol.keys = ['form=\"*\" $(cat ~/key.pub)']" > logins/more.toml; refuse '
 
 # Settings that shut a person out, and similar ones that do not.
 for line in 'AllowUsers alice' 'AllowGroups alice' 'DenyUsers c*' 'DenyGroups carol' 'PubkeyAuthentication no' \
-  'AuthenticationMethods password' 'RevokedKeys /missing' 'AuthorizedKeysFile /etc/ssh/%u' \
+  'AuthenticationMethods '{,publickey\,}password 'RevokedKeys /missing' 'AuthorizedKeysFile /etc/ssh/%u' \
   'PubkeyAcceptedAlgorithms rsa-sha2-512' $'Match Group carol\nPubkeyAuthentication no'; do
   sshd_has "$line"; not as carol true; finds 'machine.conf:[12] .* carol'
 done
-cp ~/key.pub /etc/ssh/all_keys
+sshd_has 'AuthenticationMethods publickey,password'; finds 'carol has none'; not finds 'alice has none'
+echo '-auth sufficient pam_sss.so' >> /etc/pam.d/sshd; finds_nothing; sed -i '$d' /etc/pam.d/sshd
+install --group users --mode 640 ~/key.pub /etc/ssh/all_keys; gpasswd --members alice,carol users
 for line in 'AllowUsers alice car?l@127.0.0.0/8' 'DenyUsers carol@192.0.2.1' 'AllowGroups alice carol' \
-  'AuthorizedKeysFile '{/etc/ssh/all_keys,/home/%u/.ssh/authorized_keys} \
+  'AuthorizedKeysFile '{/etc/ssh/all_keys,/home/%u/.ssh/authorized_keys} 'AuthenticationMethods publickey,password publickey' \
   $'AllowUsers alice\nMatch Address 127.0.0.1\nAllowUsers carol'; do
   sshd_has "$line"; as carol true; finds_nothing
 done
@@ -91,6 +91,18 @@ echo '# again' >> logins/more.toml; warns 'shuts carol out'
 person dave false > logins/more.toml; warns 'shuts dave out'
 sshd_has; not as carol true; finds_nothing
 
+# A departure does not excuse locking all administrators out.
+for option in 'form="*"' 'expiry-time="20200101"'; do
+  echo "alice = { sudo = true, keys = ['$option $(cat ~/key.pub)'] }" > logins/people.toml
+  rm logins/more.toml; refuse 'check of logins failed: .*keys\? of alice'
+done
+# sshd is asked even while it is stopped.
+sshd_has 'AllowUsers alice'; systemctl stop ssh
+person erin true > logins/people.toml; refuse 'shuts erin out'
+echo 'Nonsense yes' > /etc/ssh/sshd_config.d/machine.conf
+echo '# again' >> logins/more.toml; warns 'unknown whether sshd admits'
+sshd_has
+
 # The machine's rules for sudo.
 echo 'alice ALL=(ALL) ALL' > /etc/sudoers.d/early; echo 'ALL ALL=/bin/ls' > /etc/sudoers.d/late
 as alice sudo --non-interactive true; finds_nothing
@@ -98,7 +110,8 @@ mv /etc/sudoers.d/{early,late}
 not as alice sudo --non-interactive true; finds 'asks alice for a password: /etc/sudoers.d/late has'
 groupadd --users dave ops
 printf '%s ALL=(ALL) NOPASSWD:ALL\n' %ops FORMER > /etc/sudoers.d/late; echo 'User_Alias FORMER = carol' >> /etc/sudoers
-echo '# again' >> logins/more.toml; warns 'dave keeps sudo.*sudoers.d/late has .%ops' 'carol keeps sudo.*sudoers.d/late'
+echo '# again' >> logins/more.toml; warns 'dave keeps sudo.*sudoers.d/late has .%ops'
+grep -q 'warning: .*carol keeps sudo.*sudoers.d/late' ~/printed
 as dave sudo --non-interactive true
 eventually prints 'dave keeps sudo' eccfg doctor
 sed -i /^@includedir/d /etc/sudoers

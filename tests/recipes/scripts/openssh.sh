@@ -3,8 +3,6 @@
 is_quiet journalctl -u ssh
 adopt_skips ssh_host_ed25519_key.pub moduli
 banner() { head -n 1 < /dev/tcp/10.78.0.1/22; }
-# warns TEXT…: the node accepts the edits, with these warnings.
-warns() { accept; for text; do grep -q -- "warning: .*$text" ~/printed; done; }
 proof() {
   find ssh -type f -printf '/etc/%p\n' > ~/installed
   EC_INSTALLED=~/installed eccfg recipe-step openssh prove > ~/printed
@@ -21,12 +19,14 @@ machine_has 'PasswordAuthentication yes'
 printf '%s\n' 'PasswordAuthentication no' 'ChallengeResponseAuthentication no' 'LoginGraceTime 1m' 'X11Forwarding no' \
   'AllowUsers nobody' 'DenyUsers bin' 'AcceptEnv A' 'Subsystem own /bin/true' 'UseLogin no' \
   'Match User daemon' 'PermitTTY no' 'X11Forwarding no' > $own
-warns 'own.conf:1: PasswordAuthentication: .*50-cloud-init.conf:1 overrides it' 'UseLogin: this sshd ignores'
+warns 'own.conf:1: PasswordAuthentication: .*50-cloud-init.conf:1 overrides it'
+grep -q 'warning: .*UseLogin: this sshd ignores' ~/printed
 prints 'publickey,password' login
 eventually prints 50-cloud-init.conf eccfg doctor
 machine_has 'kbdinteractiveauthentication=yes'; finds 'ChallengeResponseAuthentication: .*init.conf:1 overrides'
 machine_has 'AllowUsers root'; finds 'AllowUsers: .*init.conf:1 adds to it'
 machine_has 'Match Address 10.0.0.0/8' 'PasswordAuthentication yes'; finds 'init.conf:2 overrides it for .Match Address'
+grep -q 'or commit that file' ~/printed
 machine_has 'Match all' 'DenyUsers sys'; finds 'DenyUsers: .*init.conf:2 overrides'
 machine_has 'Match Group daemon' 'PermitTTY yes'; finds 'PermitTTY: .*init.conf:2 overrides'
 machine_has 'LoginGraceTime 60' 'PasswordAuthentication "No" # as committed' 'DenyUsers sys' 'PermitTTY yes' \
@@ -56,7 +56,8 @@ ssh-keygen -q -s ~/other -I n1 -h ~/other.pub
 cp ~/other-cert.pub ssh/cert.pub; echo 'HostCertificate /etc/ssh/cert.pub' > $own; refuse 'No matching private key'
 printf 'HostKey /etc/ssh/%s\n' ssh_host_rsa_key missing > $own; refuse 'Unable to load host key'
 printf '%s\n' 'HostKey /etc/ssh/ssh_host_'{ed25519,dsa}_key 'Banner /etc/ssh/banner' > $own
-warns 'Unable to load host key' 'banner does not exist'
+warns 'Unable to load host key'
+grep -q 'warning: .*banner does not exist' ~/printed
 # Adopting a file does not cause what is wrong with it.
 echo 'HostCertificate /missing' | tee {/etc/,}ssh/sshd_config.d/adopted.conf; accept; finds 'Could not load host cert'
 echo '# corrected' > ssh/sshd_config.d/adopted.conf; accept
@@ -66,7 +67,18 @@ mkdir /etc/logins
 printf '[%s]\nkeys = ["%s"]\nsudo = %s\n' alice "$(cat ~/other.pub)" true bob "$(cat ~/other.pub)" false > /etc/logins/a.toml
 echo 'AllowUsers bob' > $own; refuse 'no listed person with sudo can log in'
 echo 'DenyUsers bob' > $own; warns 'own.conf:1 shuts bob out'
-rm $own; accept; finds_nothing
+useradd --create-home --password '*' alice
+echo 'AuthenticationMethods publickey,password' > $own; refuse 'can log in: .*demands a password'
+echo 'AuthorizedKeysFile /etc/ssh/keys/%u' > $own; refuse 'can log in: AuthorizedKeysFile'
+# Certificates may still work.
+printf '%s\n' 'AuthorizedKeysFile /etc/ssh/keys/%u' 'TrustedUserCAKeys /root/other.pub' 'AllowUsers alice' > $own
+warns 'reading the listed keys of alice'
+machine_has 'AllowUsers deploy'
+rm $own; refuse 'can log in: AllowUsers in .*init.conf:1'
+# The update has not caused this lockout.
+machine_has 'DenyUsers alice'
+echo '# empty' > $own; warns 'can log in: DenyUsers'
+machine_has; finds_nothing
 
 systemctl disable --now ssh; systemctl enable --now ssh.socket
 prints page4 banner

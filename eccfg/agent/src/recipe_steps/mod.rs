@@ -86,7 +86,7 @@ fn dispatch(step: &Step) -> Result {
         ("exim", Reload) => mail::reload_exim(step),
         ("exim", Verify | Health) => mail::probe_exim(step),
         ("haproxy", Verify | Health) => web::probe_haproxy(step),
-        ("logins", Check) => logins::check(),
+        ("logins", Check) => logins::check(step),
         ("logins", Reload) => logins::reload(step),
         ("logins", Verify | Health) => logins::probe(step),
         ("nftables", Verify | Health) => nftables::probe(),

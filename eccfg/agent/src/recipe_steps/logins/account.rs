@@ -44,7 +44,7 @@ pub(super) struct Shadow {
     /// As in [`Access`].
     expiry: String,
     /// A locked one counts.
-    has_password: bool,
+    pub(super) has_password: bool,
     pub(super) is_locked: bool,
     /// When the password was changed, in days since 1970. Zero demands a change.
     changed_day: Option<u64>,
@@ -186,7 +186,7 @@ impl Account {
         let uid = format!("--reuid={}", self.0.uid);
         let gid = format!("--regid={}", self.0.gid);
         let home = self.0.dir.to_string_lossy();
-        ["timeout", "5", "setpriv", &uid, &gid, "--clear-groups", "sh", "-ec", script, &home].map(str::to_owned)
+        ["timeout", "5", "setpriv", &uid, &gid, "--init-groups", "sh", "-ec", script, &home].map(str::to_owned)
     }
 }
 

@@ -2,11 +2,12 @@
 //!
 //! A setting that depends on the client's address counts as admitting the person.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::account::Account;
 use super::key::Key;
 use super::list::Person;
+use super::pam;
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::machine::program::{run, run_with_input};
 use crate::recipe_steps::openssh::{Settings, Sshd, restart_command};
@@ -16,7 +17,6 @@ const MIN_RSA_BITS: u32 = 1024;
 
 /// A setting that keeps a person or a key out.
 pub(super) struct Barrier {
-    pub(super) keyword: &'static str,
     pub(super) message: String,
     pub(super) remedy: String,
 }
@@ -46,6 +46,14 @@ impl<'a> Admission<'a> {
         all?.pop()
     }
 
+    /// Returns a refusal, or the lack of something that an operator may supply after listing the person.
+    pub(super) fn lockout(&self, person: &Person) -> Option<Barrier> {
+        if person.keys.is_empty() {
+            return None;
+        }
+        self.refusal(person).or_else(|| self.missing_password()).or_else(|| self.missing_central_keys(person))
+    }
+
     pub(super) fn refused_key(&self, line: &str) -> Option<Barrier> {
         let key = Key::parse(line);
         if key.is_authority() {
@@ -60,8 +68,7 @@ impl<'a> Admission<'a> {
     /// Returns a barrier if sshd reads keys from other files, and those lack a listed key.
     pub(super) fn unread_keys(&self, person: &Person) -> Option<Barrier> {
         let account = self.account.as_ref()?;
-        let patterns = self.settings.value("AuthorizedKeysFile");
-        let paths: Vec<_> = patterns.split(' ').map(|pattern| account.expand(pattern)).collect();
+        let paths = self.key_files(account);
         if paths.contains(&account.expand(".ssh/authorized_keys")) || self.is_set("AuthorizedKeysCommand") {
             return None;
         }
@@ -71,6 +78,53 @@ impl<'a> Admission<'a> {
         let effect = format!("keeps sshd from reading the listed keys of {}", self.name);
         let remedy = format!("add .ssh/authorized_keys to {keyword}, and run {}", restart_command());
         Some(Barrier { remedy, ..self.barrier(keyword, &effect, "") })
+    }
+
+    /// Returns a barrier if sshd reads keys only from files outside the home, and those have no listed key.
+    fn missing_central_keys(&self, person: &Person) -> Option<Barrier> {
+        let account = self.account.as_ref()?;
+        let paths = self.key_files(account);
+        if paths.iter().any(|path| path.starts_with(account.expand("%h"))) {
+            return None;
+        }
+        let other_sources = ["TrustedUserCAKeys", "AuthorizedKeysCommand"];
+        if other_sources.iter().any(|keyword| self.is_set(keyword) || self.may_vary(keyword)) {
+            return None;
+        }
+        let present: String = paths.iter().map(|path| account.read(path)).collect();
+        if present.contains("cert-authority") || person.keys.iter().any(|key| present.contains(Key::parse(key).base64))
+        {
+            return None;
+        }
+        self.unread_keys(person)
+    }
+
+    fn key_files(&self, account: &Account) -> Vec<PathBuf> {
+        let patterns = self.settings.value("AuthorizedKeysFile");
+        patterns.split(' ').filter(|pattern| *pattern != "none").map(|pattern| account.expand(pattern)).collect()
+    }
+
+    /// Returns a barrier if each list of methods includes a password, and the account has none.
+    fn missing_password(&self) -> Option<Barrier> {
+        let needs_password =
+            self.settings.value("AuthenticationMethods").split(' ').all(|list| list.contains("password"));
+        let keyword = self.first_broken(&[("AuthenticationMethods", needs_password && !self.may_have_password())])?;
+        let effect = format!("demands a password, and {} has none", self.name);
+        Some(self.barrier(keyword, &effect, &format!("run `passwd {}`", self.name)))
+    }
+
+    fn may_have_password(&self) -> bool {
+        if ["KerberosAuthentication", "PermitEmptyPasswords"]
+            .iter()
+            .any(|keyword| self.settings.value(keyword) == "yes")
+        {
+            return true;
+        }
+        if self.settings.value("UsePAM") == "yes" && !pam::has_only_local_passwords() {
+            return true;
+        }
+        let Some(account) = &self.account else { return false };
+        account.shadow().ok().is_none_or(|shadow| shadow.has_password && !shadow.is_locked)
     }
 
     fn refused_account(&self) -> Option<Barrier> {
@@ -121,7 +175,6 @@ impl<'a> Admission<'a> {
         let origins: Vec<String> = self.sshd.config.lines_of(keyword).map(|line| line.origin()).collect();
         let origin = if origins.is_empty() { "the defaults of sshd".to_owned() } else { origins.join(" and ") };
         Barrier {
-            keyword,
             message: format!("{keyword} in {origin} {effect}"),
             remedy: format!("change {keyword} and run {}, or {alternative}", restart_command()),
         }

@@ -7,6 +7,7 @@ mod account;
 mod admission;
 mod key;
 mod list;
+mod pam;
 mod proof;
 mod sudo;
 
@@ -39,7 +40,7 @@ struct Given {
     has_left: bool,
 }
 
-pub(super) fn check() -> Result {
+pub(super) fn check(step: &Step) -> Result {
     let people = list::read(Path::new(list::DIRECTORY))?;
     for (name, person) in &people {
         Account::find(name)?;
@@ -52,6 +53,9 @@ pub(super) fn check() -> Result {
     }
     if !people.values().any(Person::is_admin) {
         return fail("the lists leave no person with a key and sudo");
+    }
+    if step.undoes.is_some() {
+        return Ok(());
     }
     fail_on(proof::new_refusals(&people))
 }

@@ -1,10 +1,12 @@
 //! Whether the listed people can really log in.
 //!
-//! Invariants: nothing that a person can change fails an update. No refusal blocks a revert or a person's removal.
+//! Invariants: nothing that a person can change fails an update. No refusal blocks a revert. A person's removal is
+//! refused only if no administrator could log in afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use cluster_daemon::os::files::create_dirs;
 use eccfg_agent_core::{Cause, Discrepancy};
 
 use super::account::Account;
@@ -12,7 +14,7 @@ use super::admission::{Admission, Barrier, has_expired};
 use super::key::Key;
 use super::list::{self, People, Person};
 use super::{read_record, sudo};
-use crate::recipe_steps::error::Result;
+use crate::recipe_steps::error::{Error, Result};
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::openssh::Sshd;
 use crate::recipe_steps::step::Step;
@@ -21,9 +23,15 @@ use crate::recipe_steps::step::Step;
 pub(crate) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     let people = list::read(Path::new(list::DIRECTORY))?;
     let record = read_record()?;
-    // A machine need not have sshd.
-    let sshd = Sshd::ask().ok();
     let mut found = Vec::new();
+    let answer = Sshd::ask_if_installed();
+    // Like a proof that fails, this is a warning and no finding. The rest can still be proven.
+    if let Err(error) = &answer
+        && step.changed.is_some()
+    {
+        found.push(unknown_admission(error));
+    }
+    let sshd = answer.unwrap_or_default();
     let mut has_sudo = BTreeMap::new();
     for name in record.keys() {
         let Ok(Some(account)) = Account::find(name) else {
@@ -42,17 +50,79 @@ pub(crate) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     Ok(found)
 }
 
-/// For the check: returns what sshd would refuse of the people and keys that the update adds.
+/// For the check: returns why the update would lock all administrators out, or what sshd would refuse of its additions.
 pub(super) fn new_refusals(people: &People) -> Vec<String> {
     let Ok(former) = list::read(&files::before_update(Path::new(list::DIRECTORY))) else {
         return Vec::new();
     };
-    if std::env::var_os("EC_UNDOES").is_some()
-        || former.iter().any(|(name, before)| loses_access(before, people.get(name)))
-    {
+    let sshd = ask_in_check();
+    if !admits_an_admin(sshd.as_ref(), people) && admits_an_admin(sshd.as_ref(), &former) {
+        let mut refusals = vec!["the lists leave no person with a usable key and sudo".to_owned()];
+        for (name, person) in people.iter().filter(|(_, person)| person.is_admin()) {
+            let barrier = sshd.as_ref().and_then(|sshd| any_barrier(sshd, name, person));
+            let reason = ignored_key(name, person).or_else(|| barrier.map(|barrier| overridden(name, barrier)));
+            refusals.extend(reason.map(|reason| reason.to_string()));
+        }
+        return refusals;
+    }
+    if former.iter().any(|(name, before)| loses_access(before, people.get(name))) {
         return Vec::new();
     }
-    let sshd = Sshd::ask().ok();
+    refused_additions(sshd.as_ref(), &former, people)
+}
+
+/// For the recipe `openssh`: returns the listed people whom sshd shuts out.
+pub(crate) fn shut_out_by(sshd: &Sshd) -> Vec<Discrepancy> {
+    let people = list::read(Path::new(list::DIRECTORY)).unwrap_or_default();
+    if let Some(barrier) = lockout_of_all(sshd, &admins_with_valid_keys(&people)) {
+        let message = format!("no listed person with sudo can log in: {}", barrier.message);
+        return vec![discrepancy(Cause::Refused, "logins".to_owned(), message, barrier.remedy)];
+    }
+    people.iter().filter_map(|(name, person)| Some(overridden(name, any_barrier(sshd, name, person)?))).collect()
+}
+
+/// If sshd does not answer, the proof warns of that after the reload.
+fn ask_in_check() -> Option<Sshd> {
+    Sshd::ask_if_installed().unwrap_or_else(|_| {
+        // `sshd -T` needs this directory, which is there only while sshd runs.
+        create_dirs(Path::new("/run/sshd"), 0o755).ok()?;
+        Sshd::ask().ok()
+    })
+}
+
+fn unknown_admission(error: &Error) -> Discrepancy {
+    let text = error.to_string();
+    let reason = text.lines().next_back().unwrap_or_default().trim();
+    let message = format!("it is unknown whether sshd admits the listed people: {reason}");
+    discrepancy(Cause::NotLoaded, "sshd".to_owned(), message, "correct what `sshd -T` reports".to_owned())
+}
+
+fn admits_an_admin(sshd: Option<&Sshd>, people: &People) -> bool {
+    let admins = admins_with_valid_keys(people);
+    !admins.is_empty() && sshd.is_none_or(|sshd| lockout_of_all(sshd, &admins).is_none())
+}
+
+/// Leaves out the keys that have expired or have an invalid option.
+fn admins_with_valid_keys(people: &People) -> People {
+    let mut admins = People::new();
+    for (name, person) in people.iter().filter(|(_, person)| person.sudo) {
+        let mut keys = person.keys.clone();
+        keys.retain(|key| Key::parse(key).refused_option().is_none() && !has_expired(key));
+        if !keys.is_empty() {
+            admins.insert(name.clone(), Person { keys, sudo: true });
+        }
+    }
+    admins
+}
+
+/// If all of these people are locked out, returns the barrier of one.
+fn lockout_of_all(sshd: &Sshd, people: &People) -> Option<Barrier> {
+    let all: Option<Vec<Barrier>> =
+        people.iter().map(|(name, person)| Admission::of(sshd, name).ok()?.lockout(person)).collect();
+    all?.pop()
+}
+
+fn refused_additions(sshd: Option<&Sshd>, former: &People, people: &People) -> Vec<String> {
     let unlisted = Person::default();
     let mut refusals = Vec::new();
     for (name, person) in people {
@@ -62,7 +132,7 @@ pub(super) fn new_refusals(people: &People) -> Vec<String> {
             continue;
         }
         refusals.extend(added.iter().filter_map(|key| option_refusal(name, key)));
-        if let Some(sshd) = &sshd
+        if let Some(sshd) = sshd
             && refusal(sshd, name, before).is_none()
             && let Some(barrier) = refusal(sshd, name, person)
         {
@@ -70,28 +140,6 @@ pub(super) fn new_refusals(people: &People) -> Vec<String> {
         }
     }
     refusals
-}
-
-/// For the recipe `openssh`: returns the listed people whom its committed keywords shut out.
-pub(crate) fn shut_out_by(sshd: &Sshd, step: &Step, is_committed: impl Fn(&str) -> bool) -> Vec<Discrepancy> {
-    let people = list::read(Path::new(list::DIRECTORY)).unwrap_or_default();
-    let mut found = Vec::new();
-
-    let admins = people.iter().filter(|(_, person)| person.is_admin());
-    let of_all_admins: Option<Vec<Barrier>> = admins.map(|(name, person)| refusal(sshd, name, person)).collect();
-    if let Some(barrier) = of_all_admins.into_iter().flatten().find(|barrier| is_committed(barrier.keyword)) {
-        let message = format!("no listed person with sudo can log in: {}", barrier.message);
-        found.push(discrepancy(Cause::Refused, "logins".to_owned(), message, barrier.remedy));
-    }
-
-    // Outside an update, the recipe `logins` reports single people.
-    if found.is_empty() && step.changed.is_some() {
-        for (name, person) in &people {
-            let barrier = any_barrier(sshd, name, person).filter(|barrier| is_committed(barrier.keyword));
-            found.extend(barrier.map(|barrier| overridden(name, barrier)));
-        }
-    }
-    found
 }
 
 /// True if a person leaves, loses sudo, or loses a key without getting another.
@@ -109,7 +157,7 @@ fn refusal(sshd: &Sshd, name: &str, person: &Person) -> Option<Barrier> {
 /// Returns a setting that keeps at least one key of the person from working.
 fn any_barrier(sshd: &Sshd, name: &str, person: &Person) -> Option<Barrier> {
     let admission = Admission::of(sshd, name).ok()?;
-    let of_person = admission.refusal(person).or_else(|| admission.unread_keys(person));
+    let of_person = admission.lockout(person).or_else(|| admission.unread_keys(person));
     of_person.or_else(|| person.keys.iter().find_map(|key| admission.refused_key(key)))
 }
 

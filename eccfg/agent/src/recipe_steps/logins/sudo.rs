@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use eccfg_agent_core::{Cause, Discrepancy};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::SUDOERS;
 use crate::recipe_steps::machine::files;
@@ -56,7 +55,7 @@ fn digest_of(sudoers: &Sudoers, accounts: &BTreeMap<&str, bool>) -> String {
     let period = uptime().as_secs() / ANSWER_LIFETIME_S;
     let databases = ["/etc/group", "/etc/passwd", "/etc/nsswitch.conf"].map(files::text);
     let written: Vec<_> = sudoers.0.keys().map(|file| files::modified(file)).collect();
-    hex::encode(Sha256::digest(format!("{sudoers:?} {accounts:?} {period} {databases:?} {written:?}")))
+    files::digest([format!("{sudoers:?} {accounts:?} {period} {databases:?} {written:?}")])
 }
 
 fn discrepancy(sudoers: &Sudoers, name: &str, has_sudo: bool) -> Option<Discrepancy> {

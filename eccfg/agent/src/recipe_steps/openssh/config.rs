@@ -17,7 +17,7 @@ pub(crate) struct Config {
     pub(super) main: PathBuf,
     /// Without `Include` and `Match`. The options of the command line come first.
     pub(super) lines: Vec<Line>,
-    pub(super) files: BTreeSet<PathBuf>,
+    files: BTreeSet<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use eccfg_agent_core::{Cause, Discrepancy};
-use sha2::{Digest as _, Sha256};
 
 use super::config::{Line, MAIN};
 use super::sshd::Sshd;
@@ -37,36 +36,13 @@ pub(crate) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
             found.extend(obsolete_keyword(&sshd, line));
         }
     }
-    found.extend(committed_refusals(step, &sshd));
+    found.extend(sshd.config.lines.iter().filter_map(|line| unloaded_key(&sshd, line, own)));
+    // The machine's lines count too, because removing a committed line can put them in force. The agent's baseline excuses
+    // an earlier lockout. Between updates, the recipe `logins` reports these people.
+    if step.changed.is_some() {
+        found.extend(logins::shut_out_by(&sshd));
+    }
     Ok(found)
-}
-
-/// An update that adopts a file of the machine has not caused what was wrong with it. The agent's baseline covers only
-/// committed files, so the refusals in the other files are noted between updates.
-fn committed_refusals(step: &Step, sshd: &Sshd) -> Vec<Discrepancy> {
-    let note = step.note("refusals");
-    let mut found = refusals(step, sshd, &step.installed);
-    if step.changed.is_none() {
-        let mut foreign = refusals(step, sshd, &sshd.config.files);
-        foreign.retain(|one| !found.contains(one));
-        note.write(&foreign);
-        return found;
-    }
-    let foreign: Vec<Discrepancy> = note.read().unwrap_or_default();
-    for one in &mut found {
-        if foreign.iter().any(|known| known.subject == one.subject && known.committed == one.committed) {
-            one.cause = Cause::NotLoaded;
-        }
-    }
-    found
-}
-
-/// Returns the host keys and the people that sshd refuses because of these files.
-fn refusals(step: &Step, sshd: &Sshd, own: &BTreeSet<PathBuf>) -> Vec<Discrepancy> {
-    let mut found: Vec<_> = sshd.config.lines.iter().filter_map(|line| unloaded_key(sshd, line, own)).collect();
-    let is_committed = |keyword: &str| sshd.config.lines_of(keyword).any(|line| line.is_in(own));
-    found.extend(logins::shut_out_by(sshd, step, is_committed));
-    found
 }
 
 fn unread_file(sshd: &Sshd, file: &Path) -> Option<Discrepancy> {
@@ -131,7 +107,7 @@ fn unloaded_key(sshd: &Sshd, line: &Line, own: &BTreeSet<PathBuf>) -> Option<Dis
     Some(Discrepancy {
         cause: if is_leftover { Cause::NotLoaded } else { Cause::Refused },
         subject: files::name(path).to_owned(),
-        committed: hex::encode(Sha256::digest(format!("{name}\n{}", files::text(path)))),
+        committed: files::digest([name, files::text(path).as_str()]),
         // A certificate also depends on its key, and on the line that names the key.
         files: BTreeSet::new(),
         ..about_line(line, warning, "correct that file or remove the line, until `sshd -t` prints nothing")

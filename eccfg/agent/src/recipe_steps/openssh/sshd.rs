@@ -1,9 +1,10 @@
 //! Asks sshd for its effective configuration, with the options of the running listener. That logs nothing.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use super::config::{Config, Line, MAIN};
-use crate::recipe_steps::error::Result;
+use crate::recipe_steps::error::{Error, Result};
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::processes::{self, Process};
 use crate::recipe_steps::machine::program::{run, run_with_input};
@@ -35,6 +36,13 @@ impl Sshd {
             warnings: output.stderr,
             arguments,
         })
+    }
+
+    pub(crate) fn ask_if_installed() -> Result<Option<Sshd>> {
+        match Sshd::ask() {
+            Err(Error::Start { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(None),
+            answer => answer.map(Some),
+        }
     }
 
     /// Blocks that depend on the connection do not apply.
