@@ -7,7 +7,10 @@ INSTALLED=/etc/containers/systemd
 container() { printf '%s\n' '[Install]' WantedBy=multi-user.target '[Container]' "Image=$IMAGE:$1" "${@:2}"; }
 runs() { systemctl is-active --quiet "$1"; }
 serves() { eventually prints "$2" curl --silent --max-time 2 "http://10.78.0.1:$1/"; }
-warns() { grep -q -- "warning: .*$1" ~/printed; }
+has_warned() { grep -q -- "warning: .*$1" ~/printed; }
+prove() { find $INSTALLED/app.* > ~/installed; EC_INSTALLED=~/installed eccfg recipe-step quadlet prove > ~/printed; }
+finds() { prove; grep -q -- "$1" ~/printed; }
+finds_nothing() { prove; [ "$(cat ~/printed)" = '[]' ]; }
 
 # The machine's own quadlets are left alone, also a broken one. Adopting one does not restart it.
 container 1 Volume=/etc:/host:ro > $INSTALLED/other.container
@@ -22,27 +25,43 @@ printf '[Pod]\nPublishPort=7002:8080\n' > group.pod
 printf '[Image]\nImage=%s\n' $IMAGE:1 > member.image
 printf '[Container]\nImage=member.image\nPod=group.pod\n[Install]\nWantedBy=default.target\n' > member.container
 container 1 ServiceName=named PublishPort=7001:8080 Network=app.network Volume=app.volume:/data Volume=./key:/key:ro \
-  EnvironmentFile=app.env 'HealthCmd=test ! -e /sick' > app.container
+  EnvironmentFile=app.env Environment=B=1 HostName=app StopTimeout=9 'HealthCmd=test ! -e /sick' > app.container
 container 1 '[Unit]' Requires=named.service After=named.service > client.container
 container 1 '[Install]' DefaultInstance=a > worker@.container
 echo A=1 > app.env; echo one > key
-accept; not warns ''
+accept_quietly
 serves 7001 'Notes 1'; serves 7002 'Notes 1'; runs worker@a
 [ "$(start_of other adopted page)" = "$others" ]
+
+# Files change without a reload of this service. Restored and overridden values are no finding.
+echo A=9 > $INSTALLED/app.env; finds 'before .*app.env changed'
+printf 'A=1\nB=2\n#C=3\n' > $INSTALLED/app.env; finds_nothing
+cat app.env > $INSTALLED/app.env
+mkdir $INSTALLED/container.d; printf '[Container]\nLabel=a=1\n' > $INSTALLED/container.d/a.conf
+systemctl daemon-reload; finds 'other options'
+rm -r $INSTALLED/container.d; systemctl daemon-reload; finds_nothing
+
+# A container is healthy only once its health check has passed.
+container 1 Network=none 'HealthCmd=test -e /ready' HealthStartPeriod=1h > $INSTALLED/slow.container
+systemctl daemon-reload; systemctl start slow; echo $INSTALLED/slow.container > ~/installed
+EC_INSTALLED=~/installed prints 'does not pass its health check' not health
+touch "/proc/$(podman inspect --format '{{.State.Pid}}' systemd-slow)/root/ready"
+EC_INSTALLED=~/installed eventually health
+systemctl stop slow; rm $INSTALLED/slow.container
 
 # Mistakes that stop no container.
 app=$(start_of named)
 printf '[Service]\nRestrat=always\n' >> app.container; refuse Restrat
-echo Pull=always >> app.container; refuse 'rollback needs the registry'
+echo Pull=always >> app.container; refuse 'rollback needs the registry.*new tag or digest'
 mkdir app.container.d; echo nonsense > app.container.d/a.conf; refuse a.conf
 rm app.network; refuse 'no unit of .*app.container'
 sed -i s/notes:1/notes:9/ app.container; refuse 'manifest unknown'
 
 # Podman ignores these changes.
 sed -i s/99.1/99.2/ app.network; sed -i s/a=1/a=2/ app.volume; container 1 > typo.contaner; accept
-warns 'network systemd-app keeps its former Subnet'; warns 'volume systemd-app keeps'; warns 'does not read .*typo'
+has_warned 'network systemd-app keeps its former Subnet'; has_warned 'volume systemd-app keeps'; has_warned 'does not read .*typo'
 [ "$(start_of named)" = "$app" ]
-echo NetworkName=second >> app.network; sed -i s/a=2/a=1/ app.volume; rm typo.contaner; accept; not warns ''
+echo NetworkName=second >> app.network; sed -i s/a=2/a=1/ app.volume; rm typo.contaner; accept_quietly
 prints 10.99.2 podman inspect systemd-named
 
 # Files that a container reads, the only container of a pod, and the instance of a template.
@@ -50,6 +69,19 @@ echo A=2 > app.env; sed -i s/notes:1/notes:2/ member.image worker@.container; ac
 prints A=2 podman inspect systemd-named; serves 7002 'Notes 2'; prints notes:2 podman inspect systemd-worker_a
 echo two > key; sed -i s/7002/7003/ group.pod; accept
 prints two cat "/proc/$(podman inspect --format '{{.State.Pid}}' systemd-named)/root/key"; serves 7003 'Notes 2'; runs client
+
+# The operator stops a container that this update has restarted. Neither a repair nor another update's rollback starts it.
+note=$(echo /run/eccluster-recipes/*.interrupted); grep -q client "$note"; cp "$note" ~/note
+noted() { grep -oP "\"$1\":\\K[0-9]+" ~/note; }
+# reload OFFSET: reloads at the update's revision. The offset is added to its serial.
+reload() {
+  cp ~/note "$note"
+  EC_SERVICE=$(basename "$note" .interrupted) EC_SERIAL=$(($(noted serial) + $1)) EC_REVISION=$(noted revision) \
+    EC_CHANGED=/dev/null eccfg recipe-step quadlet reload
+}
+systemctl stop client
+reload 0; reload 1; EC_UNDOES=0 reload 0; not runs client
+EC_UNDOES=0 reload -1; runs client
 
 # A trial run pulls nothing. An update waits for an absent registry, while the former container serves.
 podman rmi $IMAGE:3
@@ -68,12 +100,13 @@ systemctl stop docker-registry
 printf 'Image=%s\n[Service]\nRestart=always\n' $IMAGE:5 >> app.container.d/image.conf; rm member.* group.pod
 refuse 'named.service'; prints 'cannot open the database' eccfg status --node n1
 serves 7001 'Notes 3'; serves 7003 'Notes 2'; runs client
-echo 'HealthCmd=test -e /missing' >> app.container.d/image.conf; refuse 'health check'
+echo 'HealthCmd=test -e /missing' >> app.container.d/image.conf; refuse 'health check'; finds_nothing
 [ "$(start_of other adopted page)" = "$others" ]
 
 # Files of the machine keep a new image from running.
 mkdir $INSTALLED/adopted.container.d; printf '[Container]\nImage=%s\n' $IMAGE:1 > $INSTALLED/adopted.container.d/pin.conf
-container 2 > adopted.container; accept; warns 'pin.conf overrides Image'
+systemctl start docker-registry
+container 2 Pull=newer > adopted.container; warns 'pin.conf overrides Image'; has_warned 'Pull=newer.*no rollback undoes'
 mkdir /etc/systemd/system/page.service.d
 { printf '[Service]\nExecStart=\n'; systemctl cat page | grep '^ExecStart=/'; } > ~/pin.conf
 mv ~/pin.conf /etc/systemd/system/page.service.d/
@@ -84,3 +117,10 @@ echo nonsense > $INSTALLED/broken.container; systemctl daemon-reload; rm $INSTAL
 rm -r app.* client.* member.* group.pod worker@.container; accept
 [ "$(podman ps --all --format '{{.Names}}' | sort | xargs)" = 'systemd-adopted systemd-other systemd-page' ]
 podman volume exists systemd-app; podman image exists $IMAGE:3
+
+# An application ends five times before its database answers.
+mkdir /srv/patient
+echo 'for n in 1 2 3 4 5; do test -e /state/$n || { : > /state/$n; exit 1; }; done; . /start' > /srv/patient/start
+container 1 Network=none Volume=/srv/patient:/state 'Exec=sh /state/start' \
+  '[Unit]' StartLimitIntervalSec=0 '[Service]' Restart=always > patient.container
+accept; runs patient; [ -e /srv/patient/5 ]

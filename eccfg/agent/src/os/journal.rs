@@ -13,9 +13,16 @@ pub(crate) fn last_lines(unit: &str, since: Duration) -> String {
     // journald may not have read the last words of the process yet.
     let _ = run_program(&["timeout", "3", "journalctl", "--sync"]);
     let text = journal(unit, since);
-    let lines: Vec<&str> = text.lines().collect();
+    let lines: Vec<&str> = text.lines().filter(|line| !is_podman_routine(line)).collect();
     if lines.is_empty() {
         return String::new();
     }
     format!("the journal of {unit} ends with:\n  {}", lines[lines.len().saturating_sub(LINES)..].join("\n  "))
+}
+
+/// Podman logs so many lines for each start that they would displace the container's own.
+fn is_podman_routine(line: &str) -> bool {
+    let is_event = line.split(' ').nth(4).is_some_and(|word| word.starts_with("m=+"));
+    let is_id = line.len() == 64 && line.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_event || is_id || (line.starts_with("conmon ") && line.contains("<nwarn>"))
 }

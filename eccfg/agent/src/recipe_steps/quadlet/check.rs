@@ -23,15 +23,7 @@ pub(in crate::recipe_steps) fn check(step: &Step) -> Result {
                 let path = path.display();
                 print(&format!("warning: systemd shows {path} to every user; put secrets into an EnvironmentFile"));
             }
-            if always_pulls(path) {
-                let message =
-                    format!("{}: with Pull=always, a rollback needs the registry; use Pull=newer", path.display());
-                if always_pulls(&files::before_update(path)) {
-                    print(&format!("warning: {message}"));
-                } else {
-                    mistakes.insert(message);
-                }
-            }
+            mistakes.extend(check_pull_policy(path));
         }
     }
     if step.undoes.is_some() {
@@ -70,6 +62,23 @@ fn ignored_lines(quadlet: &Quadlet) -> Result<Vec<String>> {
     Ok(ignored.map(|(_, message)| format!("{}: {message}", quadlet.source.display())).collect())
 }
 
-fn always_pulls(path: &Path) -> bool {
-    values(&files::text(path), "Pull").last() == Some(&"always")
+/// Returns the mistake if the update adds `Pull=always`. Warns of other settings that pull at each start.
+fn check_pull_policy(path: &Path) -> Option<String> {
+    let policy = pull_policy(path);
+    let risk = match policy.as_str() {
+        "always" => "a rollback needs the registry",
+        "newer" => "any restart may pull another image, which no rollback undoes",
+        _ => return None,
+    };
+    let remedy = "remove that line, and commit a new tag or digest for each release";
+    let message = format!("{}: with Pull={policy}, {risk}; {remedy}", path.display());
+    if policy == "always" && pull_policy(&files::before_update(path)) != policy {
+        return Some(message);
+    }
+    print(&format!("warning: {message}"));
+    None
+}
+
+fn pull_policy(path: &Path) -> String {
+    values(&files::text(path), "Pull").pop().unwrap_or_default().to_owned()
 }

@@ -48,6 +48,11 @@ impl Container {
         words.filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
     }
 
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        let variables = self.0["Config"]["Env"].as_array()?;
+        variables.iter().find_map(|variable| variable.as_str()?.strip_prefix(name)?.strip_prefix('='))
+    }
+
     /// `starting`, `healthy` or `unhealthy`. Empty without a health check.
     pub(super) fn health(&self) -> &str {
         self.get("/State/Health/Status")

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::generator::Generated;
 use super::podman::{Container, Containers};
 use super::units::{self, Instance, State};
+use crate::os::journal;
 use crate::recipe_steps::error::{Result, fail, fail_on};
 use crate::recipe_steps::step::{Kind, Step};
 
@@ -34,7 +35,7 @@ pub(in crate::recipe_steps) fn probe(step: &Step) -> Result {
             // The log of a container that runs may name its clients.
             let has_ended = containers.of_unit(name).is_none() || units::number(&instance.unit, "NRestarts") > 0;
             if let Some(since) = step.reloaded.filter(|_| has_ended) {
-                failures.push(units::last_lines(name, since));
+                failures.push(journal::last_lines(name, since));
             }
         }
     }
@@ -79,7 +80,8 @@ fn probe_container(container: &Container, image: Option<String>, step: &Step) ->
         return fail(format!("runs the image {}, and not {image}", container.image()));
     }
     match container.health() {
-        "starting" | "unhealthy" if is_verify => container.hasten_health_check(),
+        "starting" => container.hasten_health_check(),
+        "unhealthy" if is_verify => container.hasten_health_check(),
         "unhealthy" => {}
         _ => return Ok(()),
     }

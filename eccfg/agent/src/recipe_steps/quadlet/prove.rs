@@ -1,16 +1,15 @@
 //! Finds installed quadlets that are not in force, although their containers may run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use eccfg_agent_core::{Cause, Discrepancy};
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 
 use super::definition::{DIRECTORIES, Quadlet, defines, drop_in_target, is_literal, is_searched, is_source, values};
 use super::generator::Generated;
-use super::podman::{Containers, inspect};
-use super::units::{Instance, State};
+use super::podman::{Container, Containers, inspect};
+use super::units::{Instance, State, has_changed_since, is_command_of, started};
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::step::Step;
@@ -38,7 +37,9 @@ pub(in crate::recipe_steps) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
         match quadlet.kind() {
             "network" | "volume" => found.extend(ignored_options(quadlet, step)?),
             "container" if instance.state() == State::Running => {
-                found.extend(other_image(quadlet, &generated, &containers, step)?);
+                let Some(container) = containers.of_unit(&quadlet.unit) else { continue };
+                let image = other_image(quadlet, &generated, container, step)?;
+                found.extend(image.or_else(|| former_settings(&instance, container, step)));
             }
             _ => {}
         }
@@ -91,10 +92,9 @@ fn overridden_key(quadlet: &Quadlet, key: &str, step: &Step) -> Option<Discrepan
 fn other_image(
     quadlet: &Quadlet,
     generated: &Generated,
-    containers: &Containers,
+    container: &Container,
     step: &Step,
 ) -> Result<Option<Discrepancy>> {
-    let Some(container) = containers.of_unit(&quadlet.unit) else { return Ok(None) };
     let Some(image) = generated.image(quadlet) else { return Ok(None) };
     if container.runs_image(&image)? {
         return Ok(None);
@@ -102,6 +102,44 @@ fn other_image(
     let message = format!("{} runs the image {}, and not {image}", quadlet.unit, container.image());
     let found = discrepancy(Cause::Refused, &quadlet.source, step, message, restart(quadlet));
     Ok(Some(Discrepancy { committed: image, ..found }))
+}
+
+/// Finds a container that has missed a restart, as when another service installs a file that it reads.
+fn former_settings(instance: &Instance, container: &Container, step: &Step) -> Option<Discrepancy> {
+    let quadlet = &instance.quadlet;
+    let message = if has_other_command(instance, &container.command()) {
+        format!("{} has started with other options than its unit has now", quadlet.unit)
+    } else {
+        format!("{} has started before {} changed", quadlet.unit, unloaded_environment_file(instance, container)?)
+    };
+    Some(discrepancy(Cause::NotLoaded, &quadlet.source, step, message, restart(quadlet)))
+}
+
+fn has_other_command(instance: &Instance, command: &str) -> bool {
+    // A drop-in may start Podman through another program. systemd shows a command only up to a line break.
+    let program = command.split(' ').next().unwrap_or_default();
+    let is_comparable =
+        instance.unit.get("ExecStart").contains(&format!("argv[]={program} ")) && !command.contains('\n');
+    is_comparable && !is_command_of(&instance.unit, command)
+}
+
+/// The time of a file is not enough evidence, because a rollback restores the values that the container has.
+fn unloaded_environment_file(instance: &Instance, container: &Container) -> Option<String> {
+    let mut variables = BTreeMap::new();
+    for file in instance.quadlet.option("--env-file") {
+        let text = std::fs::read_to_string(&file).ok()?;
+        let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
+        for (name, value) in lines.filter_map(|line| line.split_once('=')) {
+            variables.insert(name.to_owned(), (value.to_owned(), file.clone()));
+        }
+    }
+    // Options such as `--env` and `--secret` take precedence.
+    for word in container.command().split([' ', '=', ',']) {
+        variables.remove(word);
+    }
+    variables.retain(|name, (value, _)| container.variable(name) != Some(value.as_str()));
+    let start = started(&instance.unit);
+    variables.into_values().map(|(_, file)| file).find(|file| has_changed_since(Path::new(file), start))
 }
 
 /// Podman creates a network or a volume only if none has its name, and never changes one.
@@ -164,7 +202,7 @@ fn differing(keys: &[(&'static str, bool)]) -> Vec<&'static str> {
 
 fn discrepancy(cause: Cause, source: &Path, step: &Step, message: String, remedy: String) -> Discrepancy {
     let paths = committed_files(source, step);
-    let committed = hex::encode(Sha256::digest(paths.iter().map(files::text).collect::<String>()));
+    let committed = files::digest(paths.iter().map(files::text));
     Discrepancy { cause, subject: files::name(source).to_owned(), committed, files: paths, message, remedy }
 }
 

@@ -3,16 +3,16 @@
 //! `systemctl restart` would not do. It fails for the last container of a pod, and for a network it restarts all containers.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 use super::definition::{Quadlet, default_unit, defines, is_source};
 use super::generator::{Generated, changed_files, noted_sources};
 use super::podman::Containers;
-use super::units::{self, Instance, State};
+use super::units::{self, Instance, State, has_changed_since, is_command_of};
+use crate::os::journal;
 use crate::recipe_steps::error::{Result, fail_on};
 use crate::recipe_steps::machine::processes::uptime;
 use crate::recipe_steps::machine::program::{print, run, systemctl};
@@ -31,7 +31,11 @@ const MAX_RESTARTS: u64 = 5;
 /// The units that an update has stopped. Its rollback starts them, in whatever state the failure has left them.
 #[derive(Default, Serialize, Deserialize)]
 struct Interrupted {
+    /// `EC_SERIAL`, which also grows with a change in `global`.
+    serial: u64,
     revision: u64,
+    /// The reload has started the units again. From then on, only the rollback uses them.
+    is_resumed: bool,
     units: BTreeSet<String>,
 }
 
@@ -65,17 +69,25 @@ pub(in crate::recipe_steps) fn reload(step: &Step) -> Result {
     interrupted.add(&outdated, step)?;
     systemctl(&["stop"], &outdated)?;
 
-    due.extend(interrupted.units);
-    start(&due)?;
+    due.extend(interrupted.units.iter().cloned());
+    start(&due, step)?;
+    interrupted.finish(step);
     warn_of_idle(&instances)
 }
 
 impl Interrupted {
     fn read(step: &Step) -> Interrupted {
         let last: Interrupted = step.note("interrupted").read().unwrap_or_default();
-        let is_undone = step.undoes.unwrap_or(step.revision) < last.revision;
-        let units = if is_undone || step.revision == last.revision { last.units } else { BTreeSet::new() };
-        Interrupted { revision: step.revision, units }
+        let serial: u64 = std::env::var("EC_SERIAL").unwrap_or_default().parse().unwrap_or_default();
+        // A rollback has the restored revision, and the serial of the last accepted update.
+        let is_rollback = step.undoes.is_some() && (serial < last.serial || step.revision < last.revision);
+        let is_retry = serial == last.serial && !last.is_resumed;
+        let units = if is_rollback || is_retry { last.units } else { BTreeSet::new() };
+        Interrupted { serial, revision: step.revision, is_resumed: false, units }
+    }
+
+    fn finish(self, step: &Step) {
+        step.note("interrupted").write(&Interrupted { is_resumed: true, ..self });
     }
 
     fn add(&mut self, names: &[String], step: &Step) -> Result {
@@ -163,25 +175,6 @@ fn is_outdated(instance: &Instance, generated: &Generated, containers: &Containe
     instance.state() == State::Changing || is_newer(quadlet) || resources.into_iter().any(is_newer)
 }
 
-/// A rollback restores a file with its former time of modification, so this uses the inode's time of change.
-fn has_changed_since(path: &Path, time: SystemTime) -> bool {
-    [path.metadata(), path.symlink_metadata()].into_iter().any(|metadata| {
-        let Ok(metadata) = metadata else { return true };
-        let seconds = Duration::from_secs(metadata.ctime().unsigned_abs());
-        UNIX_EPOCH + seconds + Duration::from_nanos(metadata.ctime_nsec().unsigned_abs()) >= time
-    })
-}
-
-/// True if the unit would run this command. Words with variables are not compared.
-fn is_command_of(unit: &Unit, command: &str) -> bool {
-    let (_, rest) = unit.get("ExecStart").split_once("argv[]=").unwrap_or_default();
-    let declared = rest.split(" ; ignore_errors=").next().unwrap_or_default();
-    if !declared.contains('$') {
-        return declared == command;
-    }
-    declared.split(' ').all(|word| word.contains('$') || command.split(' ').any(|other| other == word))
-}
-
 /// Whether a changed unit that does not run has to start.
 fn is_due(instance: &Instance) -> Result<bool> {
     match instance.state() {
@@ -191,7 +184,7 @@ fn is_due(instance: &Instance) -> Result<bool> {
     }
 }
 
-fn start(names: &BTreeSet<String>) -> Result {
+fn start(names: &BTreeSet<String>, step: &Step) -> Result {
     let begun = uptime();
     let mut loaded = units::show(names)?;
     loaded.retain(|unit| !matches!(unit.get("LoadState"), "not-found" | "masked"));
@@ -200,20 +193,20 @@ fn start(names: &BTreeSet<String>) -> Result {
     let (jobs, daemons): (Vec<Unit>, Vec<Unit>) = loaded.into_iter().partition(Unit::is_oneshot);
     systemctl(&["start", "--no-block"], &ids(&jobs))?;
     let names = ids(&daemons);
-    let started = systemctl(&["start"], &names).and_then(|()| watch_for_crashes(&names));
+    let started = systemctl(&["start"], &names).and_then(|()| watch_for_crashes(&names, step));
     let Err(error) = started else { return Ok(()) };
     let mut failed = units::show(&names)?;
-    failed.retain(|unit| State::of(unit) != State::Running || has_crashed(unit));
-    let journals = failed.iter().map(|unit| units::last_lines(unit.get("Id"), begun));
+    failed.retain(|unit| State::of(unit) != State::Running || has_crashed(unit, step));
+    let journals = failed.iter().map(|unit| journal::last_lines(unit.get("Id"), begun));
     fail_on([error.to_string()].into_iter().chain(journals))
 }
 
 /// A start succeeds even if the container ends at once. `verify` would report that only after its timeout.
-fn watch_for_crashes(names: &[String]) -> Result {
+fn watch_for_crashes(names: &[String], step: &Step) -> Result {
     let deadline = Instant::now() + WATCH_LIMIT;
     loop {
         let units = units::show(names)?;
-        let crashed = units.iter().filter(|unit| has_crashed(unit));
+        let crashed = units.iter().filter(|unit| has_crashed(unit, step));
         fail_on(crashed.map(|unit| format!("{} has failed right after its start", unit.get("Id"))))?;
         let have_started =
             units.iter().all(|unit| State::of(unit) != State::Changing && units::age(unit) > STARTED_AFTER);
@@ -224,8 +217,16 @@ fn watch_for_crashes(names: &[String]) -> Result {
     }
 }
 
-fn has_crashed(unit: &Unit) -> bool {
-    State::of(unit) == State::Failed || units::number(unit, "NRestarts") >= MAX_RESTARTS
+fn has_crashed(unit: &Unit, step: &Step) -> bool {
+    let counts_restarts = step.undoes.is_none() && !expects_restarts(unit);
+    State::of(unit) == State::Failed || (counts_restarts && units::number(unit, "NRestarts") >= MAX_RESTARTS)
+}
+
+/// An application that ends until its database answers needs other settings than these, which are systemd's defaults.
+fn expects_restarts(unit: &Unit) -> bool {
+    unit.get("RestartUSec") != "100ms"
+        || unit.get("StartLimitIntervalUSec") != "10s"
+        || units::number(unit, "StartLimitBurst") != MAX_RESTARTS
 }
 
 fn warn_of_idle(instances: &[Instance]) -> Result {

@@ -1,20 +1,20 @@
 //! What systemd reports about the units of quadlets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::definition::Quadlet;
 use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::program::{journal, run};
+use crate::recipe_steps::machine::program::run;
 use crate::recipe_steps::systemd::change::template_of;
 use crate::unit::Unit;
 
-const JOURNAL_LINES: usize = 15;
 const PROPERTIES: &str = "--property=Id,Type,RemainAfterExit,LoadState,ActiveState,SubState,Job,FragmentPath,SourcePath,\
     ExecStart,WantedBy,RequiredBy,UpheldBy,BoundBy,ConsistsOf,TriggeredBy,Result,NRestarts,ExecMainStatus,RuntimeMaxUSec,\
     ConditionResult,ConditionTimestampMonotonic,InactiveExitTimestampMonotonic,ActiveExitTimestampMonotonic,\
-    ExecMainExitTimestampMonotonic";
+    ExecMainExitTimestampMonotonic,RestartUSec,StartLimitIntervalUSec,StartLimitBurst";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -131,18 +131,30 @@ pub(super) fn age(unit: &Unit) -> Duration {
     started(unit).elapsed().unwrap_or_default()
 }
 
-/// The end of a unit's journal, without the many lines that Podman itself logs for each start.
-pub(super) fn last_lines(unit: &str, since: Duration) -> String {
-    let _ = run(&["timeout", "3", "journalctl", "--sync"]);
-    let text = journal(unit, since);
-    let lines: Vec<&str> = text.lines().filter(|line| !is_routine(line)).collect();
-    format!("the journal of {unit} ends with:\n  {}", lines[lines.len().saturating_sub(JOURNAL_LINES)..].join("\n  "))
+/// A rollback restores a file with its former time of modification, so this uses the inode's time of change.
+pub(super) fn has_changed_since(path: &Path, time: SystemTime) -> bool {
+    [path.metadata(), path.symlink_metadata()].into_iter().any(|metadata| {
+        let Ok(metadata) = metadata else { return true };
+        let seconds = Duration::from_secs(metadata.ctime().unsigned_abs());
+        UNIX_EPOCH + seconds + Duration::from_nanos(metadata.ctime_nsec().unsigned_abs()) >= time
+    })
 }
 
-fn is_routine(line: &str) -> bool {
-    let is_event = line.split(' ').nth(4).is_some_and(|word| word.starts_with("m=+"));
-    let is_id = line.len() == 64 && line.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_event || is_id || (line.starts_with("conmon ") && line.contains("<nwarn>"))
+/// True if the unit would run this command. Words with variables are not compared.
+/// Nor is the order, which may differ between two runs of the generator.
+pub(super) fn is_command_of(unit: &Unit, command: &str) -> bool {
+    let (_, rest) = unit.get("ExecStart").split_once("argv[]=").unwrap_or_default();
+    let declared = rest.split(" ; ignore_errors=").next().unwrap_or_default();
+    if !declared.contains('$') {
+        return sorted_words(declared) == sorted_words(command);
+    }
+    declared.split(' ').all(|word| word.contains('$') || command.split(' ').any(|other| other == word))
+}
+
+fn sorted_words(command: &str) -> Vec<&str> {
+    let mut words: Vec<&str> = command.split(' ').collect();
+    words.sort_unstable();
+    words
 }
 
 pub(super) fn number(unit: &Unit, property: &str) -> u64 {
