@@ -143,7 +143,8 @@ impl<'a> Decision<'a> {
             self.edited.insert(MachinePath::new(path), entry.service.clone());
             return Ok(());
         }
-        match self.returning(path).filter(|_| self.facts.undone.covers(path)) {
+        let undone = self.facts.undone;
+        match self.returning(path).filter(|_| undone.covers(path) && !undone.keeps_away(&entry.service, path)) {
             Some(former) => self.restore(entry, path, there, former, is_edited),
             None => self.change(entry, path, there, None, is_edited),
         }

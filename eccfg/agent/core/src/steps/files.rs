@@ -24,7 +24,7 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
         (Course::Return, Some(number)) => {
             Desired::WayBack { number, after: transition.reverted.after.clone(), spared: transition.spared.clone() }
         }
-        _ => Desired::Layers(layers(cx.run)),
+        _ => Desired::Layers(layers(cx)),
     };
     let comparison = Comparison {
         from: transition.from.clone(),
@@ -38,12 +38,16 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     vec![Step::of_node(FileWork::Compare(Box::new(comparison))).found(note_changes)]
 }
 
-fn layers(run: &Run) -> Layers {
+fn layers(cx: &Context<'_>) -> Layers {
+    let run = &*cx.run;
     let Transition { course, to, reverted, .. } = &run.transition;
     let mut undone = Undone { after: reverted.after.clone(), ..Undone::default() };
     for (name, revert) in reverted.services.iter().filter(|(name, _)| !to.held.contains_key(*name)) {
         undone.paths.extend(revert.files.iter().cloned());
         undone.services.insert(name.clone());
+    }
+    for service in run.from.services().iter().filter(|one| one.runs_containers() && units::is_retired(cx, &one.name)) {
+        undone.retired_quadlets.insert(service.name.clone());
     }
     let is_untouched = |runs: &Heads| match course {
         // A service that is held at the target's revisions has failed with the machine's own declaration.

@@ -109,9 +109,16 @@ pub struct Undone {
     pub is_everything: bool,
     /// The reverts take back changes after these revisions.
     pub after: Revisions,
+    /// The services of the recipe `quadlet` that the installation retires.
+    pub retired_quadlets: BTreeSet<String>,
 }
 
 impl Undone {
+    /// Whether the machine's former file stays among the saved ones. A quadlet cannot be disabled, so it would start again.
+    pub fn keeps_away(&self, service: &str, path: &str) -> bool {
+        self.retired_quadlets.contains(service) && [".container", ".pod", ".kube"].iter().any(|end| path.ends_with(end))
+    }
+
     pub fn covers(&self, path: &str) -> bool {
         self.is_everything || self.paths.contains(path)
     }
