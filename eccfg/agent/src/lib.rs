@@ -238,7 +238,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
             delegate.receive(&command);
         }
     });
-    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), [drifts, discrepancies]);
+    let conditions =
+        condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), [drifts, discrepancies]);
     tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
     shutdown.spawn(socket.serve(commands, stop));
     let restored = CancellationToken::new();

@@ -116,3 +116,6 @@ as dave sudo --non-interactive true
 eventually prints 'dave keeps sudo' eccfg doctor
 sed -i /^@includedir/d /etc/sudoers
 not as alice sudo --non-interactive true; finds '/etc/sudoers does not include'
+
+useradd --create-home --shell /bin/bash zoe; install -d -m 700 ~zoe/.ssh
+person zoe false > logins/zoe.toml; warns 'zoe cannot write to /home/zoe/.ssh'

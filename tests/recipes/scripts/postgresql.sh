@@ -59,6 +59,8 @@ eventually prints 'postgresql.auto.conf:3 overrides it' eccfg doctor
 sql 'alter system reset all'; rm "/etc/$main/conf.d/z.conf"
 eventually not prints 'overrides it' eccfg doctor
 
+echo 'default_table_access_method = heep' >> "$main/conf.d/size.conf"; refuse default_table_access_method
+
 # An operator's pending changes restart nothing.
 sql 'alter system set port = 7009'; sql 'alter system set max_connections = 50'
 echo 'work_mem = 11MB' > "$main/conf.d/size.conf"; accept
@@ -92,6 +94,16 @@ prints auto_explain sql 'show shared_preload_libraries'
 echo 'auto_explain.log_format = nonsense' >> "$main/extra.conf"; refuse 'extra.conf:2: auto_explain.log_format'
 rm "$main/extra.conf" "$main/conf.d/extra.conf"; accept_quietly
 not prints auto_explain sql 'show shared_preload_libraries'
+
+echo "listen_addresses = 'localhost, 192.0.2.99'" > "$other/listen.conf"; warns 'does not listen on 192.0.2.99'
+
+# A failed cluster keeps no change from another one.
+systemctl kill --signal KILL "postgresql@$version-other"
+eventually prints 'service postgresql is failing' eccfg status --node n1
+echo 'work_mem = 12MB' > "$main/conf.d/size.conf"; accept
+prints 12MB sql 'show work_mem'
+systemctl restart "postgresql@$version-other"
+eventually prints 'service postgresql is healthy' eccfg status --node n1
 
 # The unit `postgresql` stays active.
 systemctl kill --signal KILL "$cluster"

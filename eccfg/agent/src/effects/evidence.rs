@@ -7,9 +7,9 @@ use eccfg_agent_core::Cause;
 use eccfg_agent_core::work::commands::Proof;
 
 use super::commands::{CommandRunner, Interrupted};
-use crate::os::{self, journal};
+use crate::os;
 use crate::output::shown_output;
-use crate::recipe_steps::{failed_units, from_ticks, units_of_files};
+use crate::recipe_steps::{failed_units, from_ticks, last_lines, units_of_files};
 use crate::services::command::Role;
 use crate::services::{proofs, systemd};
 
@@ -56,7 +56,7 @@ impl CommandRunner<'_> {
         let read = move || {
             let mut text = String::new();
             for unit in failed_units(&Vec::from_iter(names)).iter().take(MOST_JOURNALS) {
-                let lines = journal::last_lines(unit, since);
+                let lines = last_lines(unit, since);
                 if !lines.is_empty() {
                     text.push('\n');
                     text.push_str(&lines);

@@ -69,6 +69,11 @@ impl CommandRunner<'_> {
             line.argv = command.iter().map(Into::into).collect();
             let _ = line.run(self.stop).await;
         }
+        // A recipe leaves the members alone whose files have not changed, such as another cluster of PostgreSQL.
+        let failed_before = match &adapted.acted_on {
+            Some(units) if self.service.reloading_recipe.is_some() => units.failed_beside_running().await,
+            _ => None,
+        };
         let firewall = self.begin_firewall_reload(&adapted).await;
         for command in &adapted.commands {
             line.argv = command.iter().map(Into::into).collect();
@@ -93,6 +98,9 @@ impl CommandRunner<'_> {
         }
         let Some(acted_on) = adapted.acted_on else { return Ok(()) };
         if let Some(member) = acted_on.failed_member().await {
+            if failed_before.as_ref() == Some(&member) {
+                return Ok(());
+            }
             let why = format!("{member} has failed; `journalctl -u {member}` may say why");
             return self.record(StepReport { ok: false, ..left_alone(&name, why) }).await;
         }

@@ -10,7 +10,6 @@ pub(super) mod directories;
 pub(super) mod enabled;
 pub(super) mod firewall;
 pub(super) mod firewall_reload;
-pub(super) mod journal;
 pub(super) mod packages;
 pub(super) mod tmpfiles;
 

@@ -37,14 +37,15 @@ use cluster_api::error::Chain;
 
 pub(crate) use error::Error as StepError;
 use error::{Error, Result};
+pub(crate) use machine::journal::last_lines;
 pub(crate) use machine::note::notes_directory;
-use machine::program::print;
-pub(crate) use machine::program::{attempt as attempt_program, journal, run as run_program, run_with_input};
-pub(crate) use nftables::{AddedRules, Rules};
 pub(crate) use machine::processes::from_ticks;
+use machine::program::print;
+pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};
+pub(crate) use nftables::{AddedRules, Rules};
 pub(crate) use proof::has_proof;
-pub(crate) use systemd::{failed_units, units_of_files};
 use step::{Kind, Step};
+pub(crate) use systemd::{failed_units, units_of_files};
 
 /// The hidden command of `eccfg`.
 pub const NAME: &str = cluster_plan::reload::RECIPE_STEP;

@@ -46,7 +46,12 @@ struct Dialogue {
 
 impl Daemon {
     pub(super) fn named(title: &'static str, names: &[&str]) -> Result<Daemon> {
-        Daemon::of(title, processes::named(names))
+        let mut found = processes::named(names);
+        // A user may run the same program beside the service.
+        if !found.iter().all(Process::is_of_login) {
+            found.retain(|process| !process.is_of_login());
+        }
+        Daemon::of(title, found)
     }
 
     pub(super) fn of(title: &'static str, processes: Vec<Process>) -> Result<Daemon> {

@@ -147,6 +147,12 @@ impl UnitCommand {
         Some(failed.get(wrappers::MEMBER).to_owned())
     }
 
+    /// The same, if another member runs.
+    pub(crate) async fn failed_beside_running(&self) -> Option<String> {
+        self.show().await?.iter().find(|unit| unit.0.contains_key(wrappers::HAS_RUNNING))?;
+        self.failed_member().await
+    }
+
     async fn show_own(&self) -> Option<Vec<Unit>> {
         let mut show = self.with_verb("show", &self.units);
         show.push(format!("--property={}", PROPERTIES.join(",")));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::recipe_steps::error::{Result, fail};
 use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::{attempt, run, run_with_input};
+use crate::recipe_steps::machine::program::{attempt, print, run, run_with_input};
 
 /// The ids that Debian and Fedora give to people.
 const PERSONAL_IDS: RangeInclusive<u32> = 1000..=60_000;
@@ -177,7 +177,12 @@ impl Account {
             return Ok(());
         }
         // A home that cannot be written must not roll anybody's departure back. `health` names it.
-        let _ = run_with_input(&self.as_owner(WRITE_KEYS).each_ref().map(String::as_str), &wanted.keys);
+        if run_with_input(&self.as_owner(WRITE_KEYS).each_ref().map(String::as_str), &wanted.keys).is_err() {
+            let home = self.0.dir.display();
+            print(&format!(
+                "warning: the keys of {name} are not installed, because {name} cannot write to {home}/.ssh"
+            ));
+        }
         Ok(())
     }
 

@@ -21,7 +21,7 @@ use self::account::{Access, Account};
 use self::list::{People, Person};
 pub(super) use self::proof::{prove, shut_out_by};
 use super::error::{Error, Result, fail, fail_on};
-use super::machine::program::run_with_input;
+use super::machine::program::{print, run_with_input};
 use super::step::{Kind, Step};
 
 const RECORD: &str = "/var/lib/eccluster/logins.json";
@@ -123,6 +123,9 @@ fn admit(name: &str, person: &Person, record: &mut Record, step: &Step) -> Resul
     let account = account.map_or_else(|| Account::create(name), Ok)?;
     // A failure must not roll a departure back. The proof names the account.
     let _ = account.stop_ageing();
+    if let Some(obstacle) = account.obstacle(&account.shadow()?) {
+        print(&format!("warning: {name} {obstacle}"));
+    }
     account.set_access(&access_of(person, &record[name]))
 }
 

@@ -7,8 +7,11 @@ use std::time::SystemTime;
 
 use sha2::{Digest as _, Sha256};
 
-/// Empty if the file cannot be read.
+/// Empty if the file cannot be read, or is no regular file. A service's user may have put a link to a device there.
 pub(crate) fn text(path: impl AsRef<Path>) -> String {
+    if !path.as_ref().is_file() {
+        return String::new();
+    }
     String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
 }
 

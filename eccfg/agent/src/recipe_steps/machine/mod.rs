@@ -1,6 +1,7 @@
 //! What steps read and do on the machine, whatever their service is.
 
 pub(super) mod files;
+pub(super) mod journal;
 pub(super) mod note;
 pub(super) mod processes;
 pub(super) mod program;

@@ -39,6 +39,11 @@ impl Process {
         parents.iter().any(|parent| parent.id == self.parent)
     }
 
+    pub(crate) fn is_of_login(&self) -> bool {
+        let groups = files::text(format!("/proc/{}/cgroup", self.id));
+        groups.contains("/user.slice/") && !groups.contains("/system.slice/")
+    }
+
     fn is_in_container(&self) -> bool {
         let namespace = |id: &str| std::fs::read_link(format!("/proc/{id}/ns/pid")).ok();
         namespace(&self.id.to_string()).is_some_and(|its| Some(its) != namespace("self"))

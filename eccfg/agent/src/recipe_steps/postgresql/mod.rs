@@ -75,6 +75,7 @@ pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
         let Some(server) = cluster.server()? else { continue };
         let settings = Settings::of(&server)?;
         found.extend(settings.prove(&cluster, &step.installed));
+        found.extend(settings.prove_addresses(&server, &step.installed));
         found.extend(Rules::hba(&server, &settings)?.prove(&cluster, &step.installed));
         if let Some(maps) = Rules::ident(&server, &settings)? {
             found.extend(maps.prove(&cluster, &step.installed));
@@ -115,7 +116,8 @@ fn load(cluster: &Cluster, step: &Step) -> Result {
     }
     // With a mistake in its settings, the server would not start again.
     cluster.data_directory()?;
-    let Ok(server) = cluster.ready_server() else { return restart(cluster, step) };
+    // A server that does not answer may be recovering, which a restart would only delay.
+    let Some(server) = cluster.server()? else { return restart(cluster, step) };
     cluster.reload(step)?;
     let settings = match Settings::of(&server) {
         Err(_) if cluster.lockout(step).read() == Some(server.process.id) => return restart(cluster, step),
@@ -153,13 +155,13 @@ fn load(cluster: &Cluster, step: &Step) -> Result {
 }
 
 fn restart(cluster: &Cluster, step: &Step) -> Result {
-    cluster.restart(step)?;
+    let restarted = cluster.restart(step);
     if let Some(server) = cluster.server()?
         && Settings::of(&server).is_err()
     {
         cluster.lockout(step).write(&server.process.id);
     }
-    Ok(())
+    restarted
 }
 
 fn verify(server: &Server<'_>, step: &Step) -> Result {

@@ -3,6 +3,7 @@
 //! Invariant: no message has a value, because some have passwords. Non-goal: the settings of roles and databases.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use eccfg_agent_core::{Cause, Discrepancy};
@@ -11,7 +12,7 @@ use serde::Deserialize;
 use super::cluster::{Cluster, Server};
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::includes;
-use crate::recipe_steps::machine::files;
+use crate::recipe_steps::machine::{files, sockets};
 
 const LINES: &str = "select lower(name) as name, setting as value, sourcefile as file, sourceline as number, error \
                      from pg_file_settings where name is not null order by seqno";
@@ -159,6 +160,27 @@ impl Settings {
         next.error.is_some().then_some(Pending { name, value: &next.value, files })
     }
 
+    /// The server starts without an address that the machine lacks. That may be a virtual one, so it is no refusal.
+    pub(super) fn prove_addresses(&self, server: &Server<'_>, installed: &BTreeSet<PathBuf>) -> Option<Discrepancy> {
+        let setting = self.running.get("listen_addresses").filter(|_| sockets::are_visible())?;
+        let committed = files::leading_to(installed, &setting.file);
+        let listeners = sockets::tcp(std::slice::from_ref(&server.process));
+        let bound: Vec<IpAddr> = listeners.iter().map(|listener| listener.address.ip()).collect();
+        if committed.is_empty() || bound.iter().any(IpAddr::is_unspecified) {
+            return None;
+        }
+        let mut named = setting.value.split(',').filter_map(|word| word.trim().parse::<IpAddr>().ok());
+        let missing = named.find(|address| !bound.contains(address))?;
+        Some(Discrepancy {
+            cause: Cause::NotLoaded,
+            subject: format!("{} {missing}", server.cluster.name),
+            committed: setting.value.clone(),
+            files: committed,
+            message: format!("the cluster {} does not listen on {missing}", server.cluster.name),
+            remedy: format!("give the machine that address, and run `systemctl restart {}`", server.cluster.unit),
+        })
+    }
+
     /// Judges the last committed line of a setting.
     fn prove_line(&self, line: &Line, cluster: &Cluster, installed: &BTreeSet<PathBuf>) -> Option<Discrepancy> {
         let name = &line.name;
@@ -178,9 +200,9 @@ impl Settings {
             problem = format!("{}:{} overrides it", last.file.display(), last.number);
             remedy = format!("{}, and run `systemctl {verb} {}`", last.removal(), cluster.unit);
         } else {
-            // `check` has tested all settings but those of extensions.
+            // `check` cannot test the settings of extensions, nor those that need the catalog.
             cause = Cause::Refused;
-            problem = line.error.clone().filter(|_| name.contains('.') && !needs_restart)?;
+            problem = line.error.clone().filter(|_| !needs_restart)?;
             remedy = "correct that line".to_owned();
         }
         Some(Discrepancy {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::generator::Generated;
 use super::podman::{Container, Containers};
 use super::units::{self, Instance, State};
-use crate::os::journal;
 use crate::recipe_steps::error::{Result, fail, fail_on};
+use crate::recipe_steps::machine::journal;
 use crate::recipe_steps::step::{Kind, Step};
 
 /// A container that systemd has restarted counts as running after this time. Otherwise a loop of crashes would pass.

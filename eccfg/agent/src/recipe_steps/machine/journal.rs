@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::recipe_steps::{journal, run_program};
+use super::program::{journal, run};
 
 /// systemd's own lines about a failure are about five of these.
 const LINES: usize = 15;
@@ -11,7 +11,7 @@ const LINES: usize = 15;
 /// The caller masks secrets.
 pub(crate) fn last_lines(unit: &str, since: Duration) -> String {
     // journald may not have read the last words of the process yet.
-    let _ = run_program(&["timeout", "3", "journalctl", "--sync"]);
+    let _ = run(&["timeout", "3", "journalctl", "--sync"]);
     let text = journal(unit, since);
     let lines: Vec<&str> = text.lines().filter(|line| !is_podman_routine(line)).collect();
     if lines.is_empty() {
