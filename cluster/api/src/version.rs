@@ -114,6 +114,12 @@ pub enum Feature {
     ServiceVerdicts,
     /// The recipe `quadlet`.
     Quadlets,
+    /// The key `ports` of an address, and the record of the checks that have passed.
+    AddressEvidence,
+    /// `private` and lists in `never`, the exchange of the nodes' addresses, and alarms on lines without an address.
+    ProtectedAddresses,
+    /// The key `container` of a log, and a manager's record of its files.
+    ContainerLogs,
 }
 
 impl Feature {
@@ -160,7 +166,12 @@ impl Feature {
             | Self::Authority
             | Self::NodeMoves
             | Self::PartialUpdates => 4,
-            Self::ProgramTrust | Self::ServiceVerdicts | Self::Quadlets => 5,
+            Self::ProgramTrust
+            | Self::ServiceVerdicts
+            | Self::Quadlets
+            | Self::AddressEvidence
+            | Self::ProtectedAddresses
+            | Self::ContainerLogs => 5,
         }
     }
 }
