@@ -3,8 +3,11 @@
 //! The tables in `docs/reference/findings.md` are made from these:
 //! `UPDATE_FINDINGS=1 tests/run manual_lists_all_codes`.
 
+mod addresses;
+mod blocks;
 mod changes;
 mod daemons;
+mod logs;
 mod nodes;
 mod restores;
 mod servers;
@@ -13,17 +16,23 @@ use std::time::Duration;
 
 use cluster_api::Level;
 
+pub use self::addresses::named::*;
+pub use self::blocks::named::*;
 pub use self::changes::named::*;
 pub use self::daemons::named::*;
+pub use self::logs::named::*;
 pub use self::nodes::named::*;
 pub use self::restores::named::*;
 pub use self::servers::named::*;
 
-const SECTIONS: [(&str, &[&Kind]); 5] = [
+const SECTIONS: [(&str, &[&Kind]); 8] = [
     ("Servers", servers::ALL),
     ("Changes", changes::ALL),
     ("Nodes", nodes::ALL),
     ("Daemons", daemons::ALL),
+    ("Virtual addresses", addresses::ALL),
+    ("Logs", logs::ALL),
+    ("Counts and blocks", blocks::ALL),
     ("Restores and copies", restores::ALL),
 ];
 

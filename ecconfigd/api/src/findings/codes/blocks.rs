@@ -1,0 +1,43 @@
+//! The findings about counts and blocks.
+
+use super::{Kind, bad, kinds, topic, warn};
+
+kinds! {
+    BLOCKS_NOT_IN_FIREWALL = bad("blocks-not-in-firewall", topic::BLOCKS,
+        "Blocks do not reach the firewall",
+        "Mend what the message names on {NODE}. cidr then fills the firewall by itself.")
+        .reported();
+    BLOCKS_FULL = warn("blocks-full", topic::BLOCKS,
+        "The list of blocks was full within the last day",
+        "Raise `blocked.max_blocks` in `cidr.toml`, or shorten the blocks.")
+        .reported();
+    WATCHED_FULL = warn("watched-full", topic::BLOCKS,
+        "cidr has forgotten addresses with recent events",
+        "Raise `blocked.max_watched` in `cidr.toml`.")
+        .reported();
+    COUNTS_UNDELIVERED = warn("counts-undelivered", topic::BLOCKS,
+        "Counts do not reach their server",
+        "Start cidr on the servers of `cidr.toml`, and let {NODE} reach them. If the message names a disk, free space \
+         on it or mount it.")
+        .reported();
+    SERIES_NEVER_MATCHED = warn("series-never-matched", topic::BLOCKS,
+        "A series has matched no line in the hour since cidr started",
+        "Try its patterns with `cidr test {SUBJECT} FILE` on {NODE}.")
+        .reported().shown_after(3600);
+    SERIES_LINES_OLD = warn("series-lines-old", topic::BLOCKS,
+        "New lines seem old, and raise no alarm",
+        "Correct `timezone` of the series {SUBJECT} in `cidr.toml`, or the sender's clock.")
+        .reported();
+    SERIES_LOG_UNREADABLE = bad("series-log-unreadable", topic::BLOCKS,
+        "cidr cannot read the log of a series",
+        "Start logd on {NODE}, and declare the log in `logd.toml`.")
+        .reported().sent_after(5);
+    CIDR_NODE_SILENT = warn("cidr-node-silent", topic::BLOCKS,
+        "The events of a node are missing from the sums",
+        "Start cidr on {SUBJECT}, and let {NODE} reach it.")
+        .reported().missing_peer("cidr");
+    BLOCKS_UNDELIVERED = warn("blocks-undelivered", topic::BLOCKS,
+        "Blocks do not reach another node",
+        "Start cidr on {SUBJECT}, and let {NODE} reach its port, 9000 by default.")
+        .reported().missing_peer("cidr");
+}
