@@ -23,6 +23,7 @@
 mod alarms;
 mod arrivals;
 mod block_lists;
+mod block_set;
 mod cli;
 mod clock;
 mod counters;

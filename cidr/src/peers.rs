@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 
 use crate::alarms::BlockedEntry;
+use crate::settings::Settings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because a mail server may delay a message until it has the count.
@@ -66,6 +68,8 @@ pub struct Peers {
     identity: Option<Arc<ReloadingIdentity>>,
     /// By node.
     clients: Mutex<BTreeMap<String, Arc<PeerClient>>>,
+    /// The nodes that share counts and blocks with this one.
+    queried: Mutex<Vec<Arc<PeerClient>>>,
 }
 
 struct PeerClient {
@@ -78,14 +82,14 @@ struct PeerClient {
 impl Peers {
     /// `identity` authenticates this node. Without it there are no peers.
     pub fn new(identity: Option<Arc<ReloadingIdentity>>) -> Self {
-        Self { identity, clients: Mutex::default() }
+        Self { identity, clients: Mutex::default(), queried: Mutex::default() }
     }
 
     /// Replaces the peers. Connections to unchanged addresses stay open.
-    pub fn set_addresses(&self, addresses: &BTreeMap<String, HostPort>) {
+    pub fn set_addresses(&self, settings: &Settings) {
         let Some(identity) = &self.identity else { return };
         let mut clients = locked(&self.clients);
-        let new = addresses.iter().map(|(node, address)| {
+        let new = settings.others.iter().map(|(node, address)| {
             let unchanged = clients.get(node).filter(|client| client.address == *address).cloned();
             let client = unchanged.unwrap_or_else(|| {
                 Arc::new(PeerClient {
@@ -98,6 +102,7 @@ impl Peers {
             (node.clone(), client)
         });
         *clients = new.collect();
+        *locked(&self.queried) = settings.peers.keys().filter_map(|node| clients.get(node).cloned()).collect();
     }
 
     fn client(&self, node: &str) -> Result<Arc<PeerClient>, PeerError> {
@@ -150,6 +155,14 @@ impl Peers {
         self.client(node)?.send_anew(Method::POST, "/cluster/blocked".into(), body, CONNECT_TIMEOUT).await.map(drop)
     }
 
+    /// The addresses on a node's interfaces. Former releases refuse the request.
+    pub async fn interfaces(&self, node: &str) -> Result<Vec<IpAddr>, PeerError> {
+        let client = self.client(node)?;
+        let response =
+            client.send_anew(Method::GET, "/cluster/interfaces".into(), Bytes::new(), CONNECT_TIMEOUT).await?;
+        serde_json::from_slice(response.body()).map_err(|error| client.unreachable(error))
+    }
+
     /// The body of a response that a node may hold back until it has something to say.
     pub async fn wait_for(&self, node: &str, path: String, timeout: Duration) -> Result<Bytes, PeerError> {
         Ok(self.client(node)?.send_anew(Method::GET, path, Bytes::new(), timeout).await?.into_body())
@@ -164,7 +177,7 @@ impl Peers {
 
     /// Sends a request to all peers concurrently.
     async fn query_all(&self, method: Method, path: &str) -> Vec<(String, Result<Response<Bytes>, PeerError>)> {
-        let clients: Vec<Arc<PeerClient>> = locked(&self.clients).values().cloned().collect();
+        let clients = locked(&self.queried).clone();
         join_all(clients.into_iter().map(|client| {
             let (method, path, body) = (method.clone(), path.to_owned(), Bytes::new());
             async move { (client.node.clone(), client.send(method, path, body, QUERY_TIMEOUT).await) }

@@ -16,11 +16,12 @@ use cluster_documents::schema::values::{Host, HostPort};
 use cluster_documents::{Document, DocumentKind, KeyPath, NodeConf, Value};
 
 use crate::block_lists::BlockLists;
+use crate::block_set::BlockSet;
 use crate::lines::{Rule, UnknownZone};
 use crate::working_copy;
 
 /// The directory of the lists in each directory of the search path.
-const LISTS: &str = "cidr/lists/";
+pub const LISTS: &str = "cidr/lists/";
 /// The same for the lists that feed the firewall, and what their names begin with.
 const FIREWALL_LISTS: &str = "cidr/firewall/";
 const FIREWALL_NAME: &str = "firewall/";
@@ -64,9 +65,10 @@ pub struct Settings {
     /// The ports at which other nodes reach the programs of this one.
     pub cluster_ports: Vec<u16>,
     pub lists: BlockLists,
-    /// Addresses that alarms never block: those of the configuration, of all nodes, the virtual ones, and those of
-    /// this machine.
+    /// The protected addresses that documents name. [`Settings::protected`] adds those of lists.
     pub never: Vec<Block>,
+    /// The addresses of all other nodes, also in other subclusters.
+    pub others: BTreeMap<String, HostPort>,
     /// Where other nodes reach this one.
     pub own_address: Option<HostPort>,
     /// `as_logger.base_dir` as written: the first release did not expand it.
@@ -96,13 +98,16 @@ impl Settings {
         let literal_base_dir = cidr.as_logger.base_dir.take();
         cidr.as_logger.base_dir = literal_base_dir.as_deref().map(|dir| expanded(dir, node, conf.subcluster()));
         let servers = if cidr.servers.is_empty() { vec![node.to_owned()] } else { cidr.servers.clone() };
-        let is_peer =
-            |peer: &&Node| peer.name != node && (peer.subcluster == conf.subcluster() || servers.contains(&peer.name));
-        let peers = conf.cluster().nodes.values().filter(is_peer).filter_map(|peer| {
-            let host = peer.address.clone()?;
-            Some((peer.name.clone(), HostPort { host, port: peer.ports.cidr }))
-        });
-        let peers: BTreeMap<String, HostPort> = peers.collect();
+        let mut others = BTreeMap::new();
+        let mut peers = BTreeMap::new();
+        for other in conf.cluster().nodes.values().filter(|other| other.name != node) {
+            let Some(host) = other.address.clone() else { continue };
+            let address = HostPort { host, port: other.ports.cidr };
+            if other.subcluster == conf.subcluster() || servers.contains(&other.name) {
+                peers.insert(other.name.clone(), address.clone());
+            }
+            others.insert(other.name.clone(), address);
+        }
         for server in servers.iter().filter(|server| *server != node && !peers.contains_key(*server)) {
             tracing::warn!(server, "cluster.toml has no address for this CIDR server: its windows wait in the outbox");
         }
@@ -134,11 +139,30 @@ impl Settings {
             peers,
             lists,
             never,
+            others,
             own_address,
             literal_base_dir,
             has_default_retention,
             version,
         })
+    }
+
+    /// The addresses that the configuration protects.
+    pub fn protected(&self) -> BlockSet {
+        let mut blocks = self.never.clone();
+        for list in self.cidr.blocked.never_lists.iter().filter_map(|name| self.lists.lists.get(name)) {
+            blocks.extend_from_slice(BlockSet::of_list(list).blocks());
+        }
+        BlockSet::from_iter(blocks)
+    }
+
+    /// The lists of `blocked.never` that this node lacks, or that protect nothing.
+    pub fn missing_lists(&self) -> Vec<&String> {
+        self.cidr.blocked.never_lists.iter().filter(|name| !self.has_entries_in(name)).collect()
+    }
+
+    fn has_entries_in(&self, list: &str) -> bool {
+        self.lists.lists.get(list).is_some_and(|list| list.blocks().any(|(_, is_exception)| !is_exception))
     }
 
     /// The lists that feed the firewall.
@@ -174,6 +198,7 @@ impl Settings {
             peers: BTreeMap::new(),
             lists: BlockLists::default(),
             never: Vec::new(),
+            others: BTreeMap::new(),
             own_address: None,
             literal_base_dir: None,
             has_default_retention: false,
@@ -193,10 +218,14 @@ impl Settings {
         self.cidr.series.iter().map(|(name, series)| (name.clone(), shape(series))).collect()
     }
 
-    /// The alarms by series.
+    /// The alarms by series. They only report while a list of protected addresses is missing.
     pub fn alarms(&self) -> BTreeMap<String, Alarm> {
         let series = self.cidr.series.iter();
-        series.filter_map(|(name, series)| Some((name.clone(), series.alarm?))).collect()
+        let mut alarms = BTreeMap::from_iter(series.filter_map(|(name, series)| Some((name.clone(), series.alarm?))));
+        if !self.missing_lists().is_empty() {
+            alarms.values_mut().for_each(|alarm| alarm.report_only = true);
+        }
+        alarms
     }
 
     pub fn retention_of(&self, series: &str) -> RetentionPolicy {
@@ -207,7 +236,7 @@ impl Settings {
 }
 
 /// The machine itself, its neighbour discovery, and clients of DHCP.
-fn local() -> [Block; 5] {
+pub fn local() -> [Block; 5] {
     ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/127", "fe80::/10"]
         .map(|block| block.parse().expect("the block is constant"))
 }
@@ -232,14 +261,6 @@ pub fn protected<'a>(
                 Ok(addresses) => addresses.for_each(|address| protect(address.ip())),
                 Err(error) => tracing::warn!(name, %error, "alarms may block this node: its name has no address"),
             },
-        }
-    }
-    for interface in nix::ifaddrs::getifaddrs().into_iter().flatten() {
-        let Some(address) = interface.address else { continue };
-        if let Some(v4) = address.as_sockaddr_in() {
-            protect(v4.ip().into());
-        } else if let Some(v6) = address.as_sockaddr_in6() {
-            protect(v6.ip().into());
         }
     }
     never

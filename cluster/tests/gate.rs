@@ -541,3 +541,30 @@ fn keys_of_cluster_blocks_wait_for_their_version() {
     let report = cluster.check_with(&["global:cidr.toml"], &GateLimits::default()).to_string();
     assert_eq!(report.matches("needs cluster version 3").count(), 3, "{report}");
 }
+
+#[test]
+fn lists_in_never_must_have_entries() {
+    let document = ("default:default/cidr.toml", "[blocked]\nnever = ['private', 'cdn']");
+    let shared = ("global:cidr/lists/cdn", "198.51.100.0/24\n");
+    let own = ("default:n1/cidr/lists/cdn", "# none\n");
+    Cluster::new(ONE, &[document, shared]).passes(&[document.0]);
+    for (files, changed, expected) in [
+        (vec![document], document.0, "cidr.toml:2:21: unknown list \"cdn\""),
+        (vec![document], shared.0, "cidr.toml:2:21: unknown list \"cdn\""),
+        (vec![document, shared, own], own.0, "the list n1/cidr/lists/cdn is empty"),
+    ] {
+        let report = Cluster::new(ONE, &files).check_with(&[changed], &GateLimits::default()).to_string();
+        assert!(report.contains(expected), "{report}");
+    }
+    Cluster::new(ONE, &[document]).passes(&["global:cidr/lists/other"]);
+}
+
+#[test]
+fn names_in_never_and_rates_need_version_5() {
+    let text = "[series.a]\npattern = 'oom'\nlog = 'kernel'\nalarm.report_only = true\n[blocked]\nnever = ['private']";
+    let mut cluster = Cluster::new(ONE, &[("global:cidr.toml", text)]);
+    cluster.passes(&["global:cidr.toml"]);
+    cluster.version = Reached { version: 4, obstacle: None };
+    let report = cluster.check_with(&["global:cidr.toml"], &GateLimits::default()).to_string();
+    assert_eq!(report.matches("needs cluster version 5").count(), 2, "{report}");
+}

@@ -117,6 +117,22 @@ async fn groups_cannot_activate_hooks_of_daemons() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lists_in_never_need_control() {
+    let site = Site::start(json!({})).await;
+    let files = [
+        ("default/cidr.toml", "[blocked]\nnever = ['cdn']\n"),
+        ("default/cidr/lists/cdn", "198.51.100.0/24\n"),
+        ("lab/cidr/lists/cdn", "203.0.113.0/24\n"),
+    ];
+    site.0.commit("default", &files).await;
+    for path in ["default/cidr/lists/cdn", "n1/cidr/lists/cdn"] {
+        site.refuses("default", put(path, "192.0.2.0/24\n"), &["cidr on n1", path]).await;
+    }
+    site.refuses("global", put("cluster.toml", IN_LAB), &["cidr on n1"]).await;
+    site.accepts("dev", put("default/cidr/lists/other", "192.0.2.0/24\n")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn undecided_plans_refuse_only_their_inputs() {
     let site = Site::start(json!({})).await;
     site.0.commit("default", &[("default/jobs/job.j2", "{{ vars.missing }}")]).await;

@@ -17,17 +17,17 @@ fn nft(commands: &str) -> String {
 }
 
 #[track_caller]
-fn wait_for_rules(what: &str, is_there: impl Fn(&str) -> bool) {
+pub(super) fn wait_for_rules(what: &str, is_there: impl Fn(&str) -> bool) {
     eventually(what, || is_there(&nft("list ruleset")).then_some(()));
 }
 
 /// A client with one address, in a network that is connected to this thread's.
-struct Client(String);
+pub(super) struct Client(pub(super) String);
 
 impl Client {
     const SERVER: &str = "198.18.0.1";
 
-    fn new(number: u8, address: &str) -> Self {
+    pub(super) fn new(number: u8, address: &str) -> Self {
         let name = format!("cidr-{}-{number}", std::process::id());
         ip(&format!("netns add {name}"));
         ip(&format!("link add c{number} type veth peer name eth0 netns {name}"));
@@ -121,13 +121,13 @@ fn open_and_forwarded_connections_are_dropped_on_request() {
     in_own_network(|| {
         let top = tempfile::tempdir().unwrap();
         let settings =
-            "[blocked]\nfirewall = true\ndrop_open = true\ndrop_forwarded = true\nports = [25, 2027, 8080]\n";
+            "[blocked]\nfirewall = true\ndrop_open = true\ndrop_forwarded = true\nports = [25, 2027, 8080, 9000]\n";
         let conf = write_conf(&top, &[("default/cidr.toml", settings)]);
         let offender = Client::new(1, "198.51.100.7");
         let container = Client::new(2, "172.17.0.2");
         ip(&format!("-n {} route add default via {}", container.0, Client::SERVER));
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
-        let publish = "type nat hook prerouting priority -100; tcp dport 8080 dnat to 172.17.0.2:80;";
+        let publish = "type nat hook prerouting priority -100; tcp dport { 8080, 9000 } dnat to 172.17.0.2:80;";
         nft(&format!("table ip containers {{ chain publish {{ {publish} }}; }}"));
         let _service = within(&container.0, || TcpListener::bind("0.0.0.0:80").unwrap());
         let ports = [25, 2027];
@@ -135,6 +135,7 @@ fn open_and_forwarded_connections_are_dropped_on_request() {
         let node = Node::start(top.path(), &conf, "n1");
         wait_for_rules("the table exists", |rules| rules.contains("@blocked_v4"));
         offender.wait_until_it_reaches(8080);
+        offender.wait_until_it_reaches(9000);
         let mut clients = ports.map(|port| offender.wait_until_it_reaches(port));
         let [mut closed, mut exempt] = listeners.each_ref().map(|listener| listener.accept().unwrap().0);
 
@@ -143,6 +144,7 @@ fn open_and_forwarded_connections_are_dropped_on_request() {
         clients.iter_mut().for_each(|client| client.write_all(b"x").unwrap());
         exempt.read_exact(&mut [0]).unwrap();
         assert!(offender.connect(8080).is_none());
+        assert!(offender.connect(9000).is_none(), "the cluster's ports are not exempt for a container");
         closed.set_nonblocking(true).unwrap();
         assert_eq!(closed.read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 

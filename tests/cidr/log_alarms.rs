@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use lab::logs::Lab;
 use lab::{eventually, fails, ok};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::{Node, write_conf};
@@ -117,4 +118,38 @@ fn file_is_tried_without_changing_anything() {
         (ok(&mut node.cidr(&["count", "all in ssh"])), ok(&mut node.cidr(&["blocks"]))),
         ("0\n".into(), "".into())
     );
+}
+
+#[test]
+fn lines_without_an_address_raise_a_finding() {
+    let top = tempfile::tempdir().unwrap();
+    let file = top.path().join("kernel");
+    let logd = format!("[log.kernel]\ninput = \"file:{}\"\n", file.display());
+    let mut cidr = String::new();
+    for (series, pattern) in [("oom", "Out of memory"), ("killed", "Killed"), ("quiet", "I/O error")] {
+        cidr += &format!("[series.{series}]\nlog = 'kernel'\npattern = '{pattern}'\n");
+        cidr += "alarm = { count = 2, report_only = true }\n";
+    }
+    let line = format!("ts={} Out of memory: Killed process 7\n", now());
+    append(&file, &line);
+    let mut cluster = Lab::new(&["n1"], &logd);
+    cluster.start("n1");
+    let conf = write_conf(&top, &[("default/cidr.toml", &cidr), ("default/logd.toml", &logd)]);
+    let mut node = Node::new(top.path(), &conf, "n1");
+    std::os::unix::fs::symlink(cluster.path("n1/data/journal"), node.home.join("logs")).unwrap();
+    node.spawn();
+    eventually("the line is read", || (node.status()["logs"]["oom"]["matched"] == 1).then_some(()));
+    assert_eq!(node.finding("lines-matched"), None);
+
+    append(&file, &line);
+    node.wait_for_symptoms(&[("lines-matched", "killed"), ("lines-matched", "oom")]);
+    node.stop(Signal::SIGTERM);
+    node.spawn();
+    assert_eq!(node.finding("lines-matched").unwrap(), "killed: 2 or more lines within 10m in the log kernel");
+    assert_eq!(ok(&mut node.cidr(&["count", "all in oom"])), "2\n");
+    assert_eq!(ok(&mut node.cidr(&["blocks"])), "");
+    assert!(ok(&mut node.cidr(&["test", "oom", file.to_str().unwrap()])).contains("would raise a finding: oom: 2"));
+
+    write_conf(&top, &[("default/cidr.toml", &cidr.replacen("count = 2", "count = 2, block_for = '1s'", 1))]);
+    node.wait_for_symptoms(&[("lines-matched", "killed")]);
 }

@@ -9,6 +9,7 @@ mod log_alarms;
 mod member;
 mod networks;
 mod own_address;
+mod protected;
 mod real_programs;
 mod replaced_server;
 mod shell;

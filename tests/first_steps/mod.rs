@@ -167,6 +167,19 @@ fn containers_are_updated_rolled_back_and_retired() {
 }
 
 #[test]
+#[ignore = "release tier"]
+fn clients_are_blocked_behind_a_proxy() {
+    let proxy = Image::new(Debian::Bookworm, &["ca-certificates", "nftables"]).offering(&["haproxy"]);
+    let other = without_nginx();
+    let machines = Machines::boot_images(&[("web1", &proxy), ("web2", &other), ("client", &other)]);
+    let nodes = ["web1", "web2"];
+    place_package(&machines, &nodes);
+    for name in manual::list("proxy") {
+        println!("{}", run(&machines, &nodes, &[name]));
+    }
+}
+
+#[test]
 fn blocks_name_their_machine() {
     let page = "text\n\n    ignored\n\n    # on n1\n    one\n    two\n\n    # on n2\n    three\n\ntext\n\n    ignored\n\n\
                 text\n\n    # on n2\n    four\n";

@@ -157,6 +157,12 @@ impl Block {
     }
 }
 
+/// The networks of RFC 1918, that of carrier-grade NAT, and IPv6's unique local addresses.
+pub fn private_networks() -> [Block; 5] {
+    ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"]
+        .map(|block| block.parse().expect("the block is constant"))
+}
+
 fn host_mask(family: Family, length: u8) -> u128 {
     let host = u32::from(family.bits() - length);
     if host == 128 { u128::MAX } else { (1 << host) - 1 }

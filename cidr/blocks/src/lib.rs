@@ -13,5 +13,5 @@ mod address;
 pub mod list;
 mod log;
 
-pub use address::{Address, Block, BlockError, Family};
+pub use address::{Address, Block, BlockError, Family, private_networks};
 pub use log::find_address;

@@ -12,6 +12,8 @@ use cidr_engine::{Block, Timestamp};
 use cluster_daemon::clock_leaps::LEAP_S;
 use serde::{Deserialize, Serialize};
 
+use crate::block_set::BlockSet;
+
 /// How long a block is remembered at least after its end, so that other nodes learn of a removal.
 pub(super) const MEMORY_S: i64 = 86_400;
 /// Ended blocks that are remembered even if `max_blocks` is lower.
@@ -110,6 +112,12 @@ impl BlockList {
         self.forget(|(block, _), _| !is_allowed(block));
         self.expire(now);
         while self.len() > max_blocks && self.displace(now) {}
+    }
+
+    /// Forgets the blocks of these addresses. The version always grows, because networks may have other gaps now.
+    pub fn exempt(&mut self, addresses: &BlockSet) {
+        self.forget(|(block, _), _| addresses.covers(block));
+        self.version += 1;
     }
 
     /// The number of running blocks.

@@ -6,7 +6,8 @@
 //! because anyone else could have others blocked.
 //!
 //! Invariants:
-//! * No block contains a protected address. Beside one, addresses count and are blocked singly.
+//! * No protected address is blocked. Beside one, addresses count and are blocked singly.
+//! * An address on a node's interface exempts only itself: the block of a network around it stays in force.
 //! * An event leads to one block at most: those up to the last change of a block are spent, on every node.
 //! * A line counts once, also after a crash: blocks, recent events and positions in logs are saved as one
 //!   state.
@@ -14,6 +15,7 @@
 mod blocks;
 #[cfg(test)]
 mod model;
+mod rates;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -28,9 +30,12 @@ use serde::{Deserialize, Serialize};
 
 use self::blocks::{BlockList, MEMORY_S};
 pub use self::blocks::{BlockedEntry, Overflow};
+use self::rates::Rates;
 pub use self::tally::{Cursor, Page};
 use self::tally::{Key, Reached, Row, Tally};
+use crate::block_set::BlockSet;
 use crate::counters::LineEvent;
+use crate::lines::NO_ADDRESS;
 use crate::positions::{LogPosition, LogPositions, advance_position, next_record};
 
 /// The name under which the blocks are looked up, as those of any other list.
@@ -53,6 +58,8 @@ pub enum Outcome {
     Blocked,
     /// The alarm only reports.
     Reported,
+    /// The alarm counts lines, and its finding begins.
+    Finding,
     /// The list is full of blocks made by hand.
     NoRoom,
 }
@@ -82,7 +89,10 @@ pub struct Alarms {
     node: String,
     rules: BTreeMap<Arc<str>, Alarm>,
     /// Blocks that are never listed, nor any that contains one of them.
-    never: Vec<Block>,
+    never: BlockSet,
+    /// The addresses on the interfaces of all nodes.
+    interfaces: Arc<BlockSet>,
+    rates: Rates,
     tally: Tally,
     blocked: BlockList,
     /// What alarms that only report would have blocked. It stays on this node.
@@ -101,6 +111,8 @@ pub struct SavedAlarms {
     pub counted: LogPositions,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     reported: Vec<BlockedEntry>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rates: Vec<BlockedEntry>,
 }
 
 impl SavedAlarms {
@@ -117,11 +129,13 @@ impl Alarms {
     }
 
     pub fn configure(&mut self, rules: BTreeMap<String, Alarm>, never: Vec<Block>, limits: &Blocked, now: Timestamp) {
+        self.never = BlockSet::from_iter(never);
         let former = std::mem::replace(&mut self.rules, rules.into_iter().map(|(k, rule)| (k.into(), rule)).collect());
         for list in [&mut self.blocked, &mut self.reported] {
-            list.configure(limits.max_blocks as usize, |block| protected_in(block, &never).is_none(), now);
+            list.configure(limits.max_blocks as usize, |block| self.never.overlap(block).is_none(), now);
         }
-        (self.never, self.tally.max_watched) = (never, limits.max_watched as usize);
+        self.tally.max_watched = limits.max_watched as usize;
+        self.rates.retain(&self.rules);
         self.forget_old(now);
         for (series, rule) in &self.rules {
             match (former.get(series).map(|former| former.across), rule.across) {
@@ -134,12 +148,44 @@ impl Alarms {
         }
     }
 
+    /// Protects the addresses on the nodes' interfaces, in place of the former ones. Returns the blocks that end.
+    pub fn set_interfaces(&mut self, interfaces: BlockSet, now: Timestamp) -> Vec<Block> {
+        if *self.interfaces == interfaces {
+            return Vec::new();
+        }
+        let ended = self.running(now).map(|(block, _)| block).filter(|block| interfaces.covers(block)).collect();
+        self.blocked.exempt(&interfaces);
+        self.reported.exempt(&interfaces);
+        self.interfaces = Arc::new(interfaces);
+        ended
+    }
+
+    pub fn interfaces(&self) -> Arc<BlockSet> {
+        self.interfaces.clone()
+    }
+
+    /// The first protected block that has an address in common with a block.
+    fn protected_in(&self, block: &Block) -> Option<Block> {
+        self.never.overlap(block).or_else(|| self.interfaces.overlap(block))
+    }
+
+    /// The block in which the events of an address count together; `None` if the address is protected.
+    fn counted_block(&self, rule: &Alarm, address: Address) -> Option<Block> {
+        if rule.counts_lines {
+            return Some(NO_ADDRESS.into());
+        }
+        let prefix = if is_translated(address) { 128 } else { prefix_of(rule, address.family()) };
+        let network = Block::new(address.family(), address.number(), prefix);
+        [network, address.into()].into_iter().find(|block| self.protected_in(block).is_none())
+    }
+
     /// Notices a clock that was set back by more than a day. Its blocks and events would count until their dates.
     pub fn follow_clock(&mut self, now: Timestamp) {
         let before = std::mem::replace(&mut self.last_now, now);
         if before - now > MEMORY_S {
             self.blocked.set_back(before, now);
             self.reported.set_back(before, now);
+            self.rates = Rates::default();
             self.tally.forget(|_| Timestamp::MAX);
         }
     }
@@ -188,10 +234,7 @@ impl Alarms {
         if time <= now - seconds(rule.within) || amount <= 0 {
             return None;
         }
-        let prefix = if is_translated(address) { 128 } else { prefix_of(&rule, address.family()) };
-        let network = Block::new(address.family(), address.number(), prefix);
-        let block = [network, address.into()].into_iter().find(|block| protected_in(block, &self.never).is_none())?;
-        let key = (series.clone(), block);
+        let key = (series.clone(), self.counted_block(&rule, address)?);
         // A clock that was ahead must not make events count for longer.
         let mut time = time.min(now);
         if let Some(spent) = spent_up_to(self.list_of(&rule), &key, now).filter(|spent| time <= *spent) {
@@ -213,8 +256,11 @@ impl Alarms {
         for (series, block, sums) in &page.rows {
             let Some((series, &rule)) = self.rules.get_key_value(series.as_str()) else { continue };
             let Ok(block) = block.parse::<Block>() else { continue };
-            let fits =
-                block.length() >= prefix_of(&rule, block.family()) && protected_in(&block, &self.never).is_none();
+            let fits = if rule.counts_lines {
+                block == Block::from(NO_ADDRESS)
+            } else {
+                block.length() >= prefix_of(&rule, block.family()) && self.protected_in(&block).is_none()
+            };
             if rule.across == Across::Subcluster && fits {
                 let key = (series.clone(), block);
                 let sums = sums.iter().copied().filter(|(time, amount)| *amount > 0 && *time <= now + MAX_AHEAD_S);
@@ -250,6 +296,9 @@ impl Alarms {
         if self.tally.len() > self.tally.max_watched {
             self.forget_old(now);
             self.tally.shrink();
+        }
+        if rule.counts_lines {
+            return self.rates.raise(key, rule, &reached?, now);
         }
         let entry = self.entry_for(key, rule, reached?, now)?;
         let outcome = if rule.report_only {
@@ -303,7 +352,13 @@ impl Alarms {
     pub fn saved(&mut self, now: Timestamp) -> SavedAlarms {
         self.forget_old(now);
         let (blocked, reported) = (self.blocked.all(now), self.reported.all(now));
-        SavedAlarms { blocked, recent: self.tally.own_rows(), counted: self.counted.clone(), reported }
+        SavedAlarms {
+            blocked,
+            recent: self.tally.own_rows(),
+            counted: self.counted.clone(),
+            reported,
+            rates: self.raised_rates(now),
+        }
     }
 
     /// Continues from the state of an earlier process, after the first configuration.
@@ -311,7 +366,7 @@ impl Alarms {
         // Treat them as local changes: the last process may have ended before it sent them.
         for (list, entries) in [(&mut self.blocked, &saved.blocked), (&mut self.reported, &saved.reported)] {
             for entry in entries {
-                if let Some(block) = allowed_block(entry, &self.never) {
+                if let Some(block) = allowed_block(entry, &self.never, &self.interfaces) {
                     list.merge(block, entry, true, now);
                 }
             }
@@ -326,12 +381,15 @@ impl Alarms {
                 self.tally.share(&key);
             }
         }
+        self.rates = Rates::restore(saved.rates);
+        self.rates.retain(&self.rules);
         self.counted = saved.counted;
     }
 
     /// Adds or updates a block of another node. Returns false if that changed nothing.
     pub fn merge(&mut self, entry: &BlockedEntry, now: Timestamp) -> bool {
-        allowed_block(entry, &self.never).is_some_and(|block| self.blocked.merge(block, entry, false, now))
+        allowed_block(entry, &self.never, &self.interfaces)
+            .is_some_and(|block| self.blocked.merge(block, entry, false, now))
     }
 
     /// Blocks by hand, in place of an earlier block of that kind.
@@ -342,7 +400,7 @@ impl Alarms {
         reason: String,
         now: Timestamp,
     ) -> Result<BlockedEntry, BlockRefused> {
-        if let Some(protected) = protected_in(&block, &self.never) {
+        if let Some(protected) = self.protected_in(&block) {
             return Err(BlockRefused::Protected(if protected.contains(&block) { block } else { protected }));
         }
         let changed = self.blocked.next_change(block, now);
@@ -384,8 +442,8 @@ impl Alarms {
     }
 
     /// The running blocks that have one of these addresses.
-    pub fn running_with(&self, protected: &[Block], now: Timestamp) -> Vec<Block> {
-        self.running(now).map(|(block, _)| block).filter(|block| protected_in(block, protected).is_some()).collect()
+    pub fn running_with(&self, protected: &BlockSet, now: Timestamp) -> Vec<Block> {
+        self.running(now).map(|(block, _)| block).filter(|block| protected.overlap(block).is_some()).collect()
     }
 
     /// Everything that other nodes should know.
@@ -398,7 +456,7 @@ impl Alarms {
         self.blocked.changes_after(after, limit)
     }
 
-    /// Grows whenever [`Alarms::running`] changes.
+    /// Grows whenever [`Alarms::in_force`] changes.
     pub fn version(&mut self, now: Timestamp) -> u64 {
         self.blocked.version(now)
     }
@@ -406,6 +464,17 @@ impl Alarms {
     /// The blocks on the list in ascending order, also those inside others.
     pub fn running(&self, now: Timestamp) -> impl Iterator<Item = (Block, &BlockedEntry)> {
         self.blocked.running(now)
+    }
+
+    /// The running blocks without the nodes' addresses. A network around such an address comes in several parts.
+    pub fn in_force(&self, now: Timestamp) -> impl Iterator<Item = (Block, &BlockedEntry)> {
+        self.running(now)
+            .flat_map(|(block, entry)| self.interfaces.remainder_of(block).into_iter().map(move |part| (part, entry)))
+    }
+
+    /// The alarms that count lines, and whose findings last.
+    pub fn raised_rates(&self, now: Timestamp) -> Vec<BlockedEntry> {
+        self.rates.running(now).cloned().collect()
     }
 
     /// What alarms that only report would block now.
@@ -445,11 +514,6 @@ fn seconds(duration: HumanDuration) -> i64 {
     (duration.as_millis() / 1_000) as i64
 }
 
-/// The first protected block that has an address in common with a block.
-fn protected_in(block: &Block, never: &[Block]) -> Option<Block> {
-    never.iter().copied().find(|never| never.contains(block) || block.contains(never))
-}
-
-fn allowed_block(entry: &BlockedEntry, never: &[Block]) -> Option<Block> {
-    entry.block.parse().ok().filter(|block| protected_in(block, never).is_none())
+fn allowed_block(entry: &BlockedEntry, never: &BlockSet, interfaces: &BlockSet) -> Option<Block> {
+    entry.block.parse().ok().filter(|block| never.overlap(block).is_none() && !interfaces.covers(block))
 }

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 
 use cidr_engine::language::nearest;
+use cidr_engine::lists::List;
 use cidr_engine::{Address, Block, Timestamp};
 use clap::Args;
 use cluster_api::daemons::cidr::BlockInfo;
@@ -18,14 +19,16 @@ use serde_json::{Value, json};
 
 use super::client::{ClientOptions, local_socket};
 use super::commands::print_json;
-use crate::alarms::Alarms;
+use crate::alarms::{Alarms, Outcome};
+use crate::block_set::BlockSet;
 use crate::clock::Clock;
 use crate::daemon::control::Rules;
 use crate::lines::times::line_time;
 use crate::lines::{Matcher, Rule};
 use crate::log_reports::Found;
 use crate::service::blocks::info;
-use crate::settings::protected;
+use crate::service::interfaces::{block_of, own_addresses};
+use crate::settings::{LISTS, protected};
 
 /// How the files of gzip, zstd and xz begin.
 const COMPRESSED: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ"];
@@ -65,6 +68,9 @@ struct Event {
     /// The block that it would cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     blocks: Option<BlockInfo>,
+    /// The finding that it would raise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    finding: Option<String>,
 }
 
 fn as_text<S: serde::Serializer>(address: &Address, serializer: S) -> Result<S::Ok, S::Error> {
@@ -92,8 +98,11 @@ impl Test {
         }
         trial.play(&mut events);
         let mut out = std::io::BufWriter::new(std::io::stdout());
-        for Event { line, address, text, blocks, .. } in events.iter().filter(|_| !self.json) {
+        for Event { line, address, text, blocks, finding, .. } in events.iter().filter(|_| !self.json) {
             writeln!(out, "{line:>6}  {:<16} {}", address.to_string(), text.replace(char::is_control, " "))?;
+            if let Some(finding) = finding {
+                writeln!(out, "        would raise a finding: {finding}")?;
+            }
             if let Some(BlockInfo { block, reason, until, .. }) = blocks {
                 writeln!(out, "        would block {block} until {until}: {reason}")?;
             }
@@ -125,13 +134,14 @@ impl Test {
             None => ask_daemon().await,
         };
         let ready = load(&format!("[series.ready]\nlog = \"log\"\nuse = {}", Value::from(self.series.as_str())));
-        let (cidr, never) = match (configured, &ready) {
+        let (cidr, mut never) = match (configured, &ready) {
             // Ready patterns can be tried without a daemon.
             (Err(_), Ok(ready)) if self.conf.is_none() => {
                 (ready.clone(), protected(ready, std::iter::empty(), std::iter::empty::<&[u8]>()))
             }
             (configured, _) => configured?,
         };
+        never.extend(own_addresses().unwrap_or_default().iter().map(block_of));
         let series = cidr.series.get(&self.series).or_else(|| ready.as_ref().ok()?.series.get("ready"));
         let Some(Series { source, alarm, .. }) = series else {
             let hint = match nearest(&self.series, cidr.series.keys().map(String::as_str)) {
@@ -166,7 +176,14 @@ fn read_working_copy(dir: &Path, node: Option<&str>) -> Result<(Cidr, Vec<Block>
     let conf = NodeConf::read(&files, node.unwrap_or("default"), None).map_err(|error| Failure::of(&error))?;
     let cidr: Cidr = conf.load().map_err(|error| Failure::of(&error))?;
     let layers = conf.search_path().layers_of("duravip.toml").filter_map(|path| files.read(&path).ok()?);
-    let never = protected(&cidr, conf.cluster().nodes.values(), layers);
+    let mut never = protected(&cidr, conf.cluster().nodes.values(), layers);
+    for name in &cidr.blocked.never_lists {
+        let mut layers = conf.search_path().directories().iter();
+        let content = layers.find_map(|layer| std::fs::read(dir.join(layer).join(LISTS).join(name)).ok());
+        let content =
+            content.ok_or_else(|| Failure::new(format!("blocked.never names {LISTS}{name}, which no layer has")))?;
+        never.extend_from_slice(BlockSet::of_list(&List::parse(&content).list).blocks());
+    }
     Ok((cidr, never))
 }
 
@@ -192,7 +209,7 @@ impl Trial {
         self.untimed += u64::from(written.is_none());
         self.last = written.or(self.last);
         let (address, amount) = (found.address, found.amount);
-        Some(Event { line: number, address, amount, text: line.into(), time: self.last, blocks: None })
+        Some(Event { line: number, address, amount, text: line.into(), time: self.last, blocks: None, finding: None })
     }
 
     /// Counts the events in the order of their times, which that of several files or hosts is not.
@@ -203,8 +220,13 @@ impl Trial {
         for event in in_order {
             let time = event.time.unwrap_or(first);
             let raised = self.alarms.count(&self.matcher.rules[0].series, event.address, event.amount, time, time);
-            self.blocks += u64::from(raised.is_some());
-            event.blocks = raised.map(|raised| BlockInfo { nodes: Vec::new(), ..info(&raised.entry) });
+            let Some(raised) = raised else { continue };
+            if raised.outcome == Outcome::Finding {
+                event.finding = Some(raised.entry.reason);
+            } else {
+                self.blocks += 1;
+                event.blocks = Some(BlockInfo { nodes: Vec::new(), ..info(&raised.entry) });
+            }
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use cluster_api::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
+use crate::block_set::BlockSet;
 use crate::firewall::{Firewall, Wanted};
 use crate::service::findings::{CODES, FIREWALL, LOG_UNREADABLE, NEVER_MATCHED, UNDELIVERED};
 use crate::service::{Service, saved};
@@ -122,7 +123,13 @@ impl Progress {
 pub async fn keep_firewall(service: Arc<Service>, stop: CancellationToken) {
     let data = service.data.clone();
     let Ok(firewall) = blocking(move || Firewall::new(&data)).await else { return };
-    let keeper = Keeper { firewall, wanted: Wanted::default(), settings: Arc::new(Settings::none()), version: None };
+    let keeper = Keeper {
+        firewall,
+        wanted: Wanted::default(),
+        settings: Arc::new(Settings::none()),
+        interfaces: Arc::default(),
+        version: None,
+    };
     let Some(Keeper { firewall, .. }) = repeat(service, stop, keeper, Keeper::step).await else { return };
     if let Ok(Err(error)) = blocking(move || firewall.stop()).await {
         tracing::warn!(%error, "the firewall keeps its blocks");
@@ -131,23 +138,26 @@ pub async fn keep_firewall(service: Arc<Service>, stop: CancellationToken) {
 
 struct Keeper {
     firewall: Firewall,
-    /// Made from these settings and this version of the blocks.
+    /// Made from these settings, these addresses of nodes, and this version of the blocks.
     wanted: Wanted,
     settings: Arc<Settings>,
+    interfaces: Arc<BlockSet>,
     version: Option<u64>,
 }
 
 impl Keeper {
     fn step(&mut self, service: &Service) {
         let settings = service.settings();
-        if !Arc::ptr_eq(&settings, &self.settings) {
-            self.wanted.configure(&settings);
+        let interfaces = service.with_alarms(|alarms, _| alarms.interfaces());
+        if !Arc::ptr_eq(&settings, &self.settings) || !Arc::ptr_eq(&interfaces, &self.interfaces) {
+            self.wanted.configure(&settings, &interfaces);
+            self.interfaces = interfaces;
             (self.settings, self.version) = (settings, None);
         }
         let blocks = service.with_alarms(|alarms, now| {
             let version = Some(alarms.version(now));
             let has_changed = std::mem::replace(&mut self.version, version) != version;
-            has_changed.then(|| alarms.running(now).map(|(block, entry)| (block, entry.until)).collect::<Vec<_>>())
+            has_changed.then(|| alarms.in_force(now).map(|(block, entry)| (block, entry.until)).collect::<Vec<_>>())
         });
         if let Some(blocks) = blocks {
             self.wanted.set_blocks(&blocks);

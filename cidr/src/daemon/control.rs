@@ -259,11 +259,13 @@ async fn add_lines_of_root(service: Arc<Service>, args: Value) -> Result<Value, 
 }
 
 async fn rules(service: Arc<Service>) -> Result<Value, Failure> {
-    let settings = service.settings();
-    Ok(json!(Rules {
-        document: settings.document.clone(),
-        never: settings.never.iter().map(Block::to_string).collect()
-    }))
+    blocking_command(move || {
+        let settings = service.settings();
+        let interfaces = service.with_alarms(|alarms, _| alarms.interfaces());
+        let never = settings.protected().blocks().iter().chain(interfaces.blocks()).map(Block::to_string).collect();
+        Ok(json!(Rules { document: settings.document.clone(), never }))
+    })
+    .await
 }
 
 async fn block(service: Arc<Service>, args: Value) -> Result<Value, Failure> {

@@ -7,6 +7,7 @@ pub mod deliver;
 mod exchange;
 mod http;
 pub mod inputs;
+mod interfaces;
 mod line_clocks;
 mod line_order;
 pub mod logs;
@@ -137,6 +138,7 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
     shutdown.spawn(alarms::keep_firewall(service.clone(), stop.clone()));
     shutdown.spawn(alarms::report_findings(service.clone(), stop.clone()));
     shutdown.spawn(exchange::run(service.clone(), stop.clone()));
+    shutdown.spawn(interfaces::run(service.clone(), stop.clone()));
     shutdown.spawn(maintenance::run(service.clone(), stop.clone()));
     shutdown.spawn(saved::run(service.clone(), stop.clone()));
     shutdown.spawn(retries::run(service.clone(), options.daemon.conf.clone(), stop.clone()));

@@ -4,7 +4,8 @@
 //! does not matter who removed something, or when.
 //!
 //! Invariants:
-//! * The own table drops only packets of connections that an offender began, and nothing to the cluster's ports.
+//! * The own table drops only packets of connections that an offender began, and nothing to the cluster's ports on
+//!   this machine.
 //! * No set has a protected address.
 //! * In the user's table, only the two sets are touched, and their declaration stays as it is.
 
@@ -23,6 +24,7 @@ use cluster_documents::schema::cidr::Blocked;
 use self::kernel::KernelError;
 use self::ranges::Range;
 use self::sets::Set;
+use crate::block_set::BlockSet;
 use crate::settings::Settings;
 
 const TABLE: &str = Blocked::OWN_TABLE;
@@ -44,12 +46,14 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    pub fn configure(&mut self, settings: &Settings) {
+    pub fn configure(&mut self, settings: &Settings, interfaces: &BlockSet) {
         let blocked = &settings.cidr.blocked;
         self.rules = blocked.firewall.then(|| rules::script(blocked, &settings.cluster_ports));
         self.users_table.clone_from(&blocked.nftables);
-        let lists = settings.firewall_lists().filter(|_| blocked.firewall || blocked.nftables.is_some());
-        self.listed = ranges::of_lists(lists, &settings.never).into();
+        // Without a list of `never`, it is unknown which addresses must be spared.
+        let uses_lists = (blocked.firewall || blocked.nftables.is_some()) && settings.missing_lists().is_empty();
+        let lists = settings.firewall_lists().filter(|_| uses_lists);
+        self.listed = ranges::of_lists(lists, &[settings.protected().blocks(), interfaces.blocks()].concat()).into();
     }
 
     /// Sets the blocks with their ends. Follows every [`Wanted::configure`].

@@ -9,9 +9,9 @@ use cidr_engine::{Address, Block, Family, Timestamp};
 /// The end of what published lists have.
 pub const FOREVER: Timestamp = Timestamp::MAX - 1;
 
-/// Published lists name these because they do not belong on the Internet. Behind it, they are the own network.
-const PRIVATE: [&str; 7] =
-    ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "224.0.0.0/3", "fc00::/7", "ff00::/8"];
+/// Published lists name these and the private networks because they do not belong on the Internet. Behind it, they are
+/// the own network.
+const MULTICAST: [&str; 2] = ["224.0.0.0/3", "ff00::/8"];
 
 /// Addresses that are blocked until the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +53,7 @@ pub fn of_lists<'a>(lists: impl Iterator<Item = &'a List>, never: &[Block]) -> V
         is_hole,
     };
     let listed = lists.flat_map(|list| topmost(list.blocks().map(layer).collect()));
-    union(listed, &[never, &parse(&PRIVATE)].concat())
+    union(listed, &[never, &cidr_blocks::private_networks(), &parse(&MULTICAST)].concat())
 }
 
 struct Layer {

@@ -29,7 +29,8 @@ pub fn script(blocked: &Blocked, cluster_ports: &[u16]) -> String {
     let mut rules = vec!["input iifname \"lo\" accept".to_owned()];
     rules.extend(Hook::Input.rules(blocked, cluster_ports));
     if blocked.drop_forwarded {
-        rules.extend(Hook::Forward.rules(blocked, cluster_ports));
+        // A container that publishes one of the cluster's ports is not a program of the cluster.
+        rules.extend(Hook::Forward.rules(blocked, &[]));
     } else {
         script += &format!("delete chain inet {TABLE} forward\n");
     }
@@ -47,12 +48,14 @@ pub fn count(script: &str) -> usize {
 }
 
 impl Hook {
-    fn rules(self, blocked: &Blocked, cluster_ports: &[u16]) -> Vec<String> {
+    fn rules(self, blocked: &Blocked, exempt_ports: &[u16]) -> Vec<String> {
         let chain = if self == Self::Input { "input" } else { "forward" };
         let mut rules = Vec::new();
         for (protocol, new) in [("tcp", NEW_TCP), ("udp", NEW_UDP)] {
             let closed = self.destination(protocol, &blocked.ports);
-            rules.push(format!("{chain} {} accept", self.destination(protocol, cluster_ports)));
+            if !exempt_ports.is_empty() {
+                rules.push(format!("{chain} {} accept", self.destination(protocol, exempt_ports)));
+            }
             rules.push(format!("{chain} {closed} {new} jump offenders"));
             if blocked.drop_open {
                 rules.push(format!("{chain} {closed} {OPEN} jump offenders"));

@@ -24,6 +24,9 @@ use self::ready::{Forgeries, Form};
 use crate::counters::LineEvent;
 use crate::log_reports::Found;
 
+/// The lines of a series whose patterns capture no address count under this one, which is never blocked.
+pub const NO_ADDRESS: Address = Address::V4(0);
+
 /// Hosts and processes of which something is remembered. Beyond it, all are forgotten.
 const MAX_REMEMBERED: usize = 10_000;
 
@@ -42,6 +45,8 @@ pub struct Rule {
     pub log: String,
     /// The zone of times that name none.
     pub zone: Option<TimeZone>,
+    /// No pattern captures an address.
+    pub counts_lines: bool,
     ready: Vec<Form>,
     patterns: Vec<Regex>,
 }
@@ -55,6 +60,7 @@ impl Rule {
             series: series.into(),
             log: source.log.clone(),
             zone: source.timezone.as_deref().map(zone).transpose()?,
+            counts_lines: source.counts_lines(),
             ready: source.ready.map(ready::forms).unwrap_or_default(),
             patterns: source.patterns.iter().map(|pattern| pattern.regex().clone()).collect(),
         })
@@ -77,6 +83,9 @@ impl Rule {
         for (pattern, text) in self.patterns.iter().flat_map(|one| forms.iter().flatten().map(move |text| (one, text)))
         {
             let Some(captures) = captures(pattern, text) else { continue };
+            if self.counts_lines {
+                return Some(Ok(NO_ADDRESS));
+            }
             let captured = captures.name("ip").map(|group| group.as_str());
             if let Some(address) = captured.and_then(find_address) {
                 return Some(Ok(address));

@@ -91,6 +91,7 @@ impl Service {
             match outcome {
                 Outcome::Blocked => tracing::info!(block, reason, ?nodes, "an alarm blocks addresses"),
                 Outcome::Reported => tracing::info!(block, reason, ?nodes, "an alarm would block addresses"),
+                Outcome::Finding => tracing::info!(reason, "an alarm raises a finding"),
                 // The finding about the full list is logged.
                 Outcome::NoRoom => tracing::debug!(block, reason, "the list has no room for a block"),
             }
@@ -128,7 +129,7 @@ impl Service {
     /// The running blocks in ascending order. Of two entries of a block, that which ends later.
     fn running(&self) -> Vec<(Block, BlockInfo)> {
         let mut running: Vec<(Block, BlockedEntry)> =
-            self.with_alarms(|alarms, now| alarms.running(now).map(|(block, entry)| (block, entry.clone())).collect());
+            self.with_alarms(|alarms, now| alarms.in_force(now).map(|(block, entry)| (block, entry.clone())).collect());
         running.sort_by_key(|(block, entry)| (*block, -entry.until));
         running.dedup_by_key(|(block, _)| *block);
         running.iter().map(|(block, entry)| (*block, info(entry))).collect()

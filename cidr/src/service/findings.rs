@@ -1,14 +1,16 @@
-//! What may let an offender pass, for `cidr status`, the metrics and the log.
+//! What may let an offender pass or lock a client out, for `cidr status`, the metrics and the log.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use cluster_api::daemons::cidr::StatusFinding;
+use cluster_api::symptoms::Symptom;
 use cluster_api::sync::locked;
 
 use super::Service;
 use crate::alarms::Usage;
+use crate::block_set::BlockSet;
 use crate::log_reports::LogReport;
 use crate::settings::Settings;
 
@@ -16,7 +18,7 @@ use crate::settings::Settings;
 const OVERFLOW_S: i64 = 86_400;
 
 /// The kinds of findings.
-pub const CODES: [&str; 11] = [
+pub const CODES: [&str; 15] = [
     REFUSED,
     BLOCKS_FULL,
     WATCHED_FULL,
@@ -28,7 +30,15 @@ pub const CODES: [&str; 11] = [
     UNDELIVERED,
     BLOCKS_LOST,
     BLOCKS_UNDELIVERED,
+    ADDRESSES_UNPROTECTED,
+    PRIVATE_BLOCKED,
+    NEVER_LIST_MISSING,
+    LINES_MATCHED,
 ];
+pub(super) const ADDRESSES_UNPROTECTED: &str = "addresses-unprotected";
+const PRIVATE_BLOCKED: &str = "private-blocked";
+const NEVER_LIST_MISSING: &str = "never-list-missing";
+const LINES_MATCHED: &str = "lines-matched";
 pub(super) const BLOCKS_FULL: &str = "blocks-full";
 pub(super) const BLOCKS_LOST: &str = "blocks-lost";
 pub(super) const WATCHED_FULL: &str = "watched-full";
@@ -96,18 +106,51 @@ impl Service {
             let (lines, log) = (report.found.lines, report.log);
             add(NEVER_MATCHED, format!("{series} has matched none of {lines} lines of the log {log} since the start"));
         }
+        for Symptom { code, message, .. } in self.symptoms_of_alarms() {
+            add(&code, message);
+        }
         found
+    }
+
+    /// The findings that are the same in the status and in the diagnosis.
+    pub(super) fn symptoms_of_alarms(&self) -> Vec<Symptom> {
+        let settings = self.settings();
+        let mut found = Vec::from_iter(self.private_block());
+        for name in settings.missing_lists() {
+            let message = format!("alarms only report, because the list {name} of blocked.never is missing or empty");
+            found.push(Symptom::new(NEVER_LIST_MISSING, name, message));
+        }
+        for entry in self.with_alarms(|alarms, now| alarms.raised_rates(now)) {
+            let Some(rule) = settings.rules.iter().find(|rule| rule.series == entry.series) else { continue };
+            found.push(Symptom::new(LINES_MATCHED, &rule.series, format!("{} in the log {}", entry.reason, rule.log)));
+        }
+        found
+    }
+
+    /// A block made by hand is intended, and no finding.
+    fn private_block(&self) -> Option<Symptom> {
+        let private = BlockSet::from_iter(cidr_blocks::private_networks());
+        let alarms = locked(&self.alarms);
+        let mut blocks =
+            alarms.running(self.wall_clock()).filter(|(block, entry)| !entry.by_hand && private.covers(block));
+        let (first, _) = blocks.next()?;
+        let others = if blocks.next().is_some() { " and others" } else { "" };
+        let message =
+            format!("an alarm has blocked the private address {first}{others}; a proxy there loses all its clients");
+        Some(Symptom::new(PRIVATE_BLOCKED, "", message))
     }
 
     pub(super) fn was_list_full(&self, usage: &Usage) -> bool {
         usage.overflow.last.is_some_and(|last| self.wall_clock() - last < OVERFLOW_S)
     }
 
-    /// The series whose patterns have matched no line.
+    /// The series whose patterns have matched no line. For a series that counts lines, that is the normal state.
     pub(super) fn unmatched_series(&self) -> BTreeMap<String, LogReport> {
         let rules = &self.settings().rules;
         let mut reports = self.log_reports.all(rules.iter().map(|rule| (&rule.series, &rule.log)));
-        reports.retain(|series, report| report.found.matched == 0 && rules.iter().any(|rule| rule.series == *series));
+        reports.retain(|series, report| {
+            report.found.matched == 0 && rules.iter().any(|rule| rule.series == *series && !rule.counts_lines)
+        });
         reports
     }
 

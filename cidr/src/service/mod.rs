@@ -6,11 +6,13 @@
 pub mod blocks;
 pub mod default_retention;
 pub mod findings;
+pub mod interfaces;
 pub mod saved;
 pub mod store_dir;
 mod symptoms;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -28,6 +30,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use self::blocks::Published;
 use self::findings::{Problems, UNDELIVERED};
+use self::interfaces::Interfaces;
 use self::store_dir::StoreDirError;
 use crate::alarms::Alarms;
 use crate::arrivals::Arrivals;
@@ -104,6 +107,10 @@ pub struct Service {
     /// The alarms' blocks as a list.
     pub blocked: ArcSwap<Published>,
     pub problems: Problems,
+    /// This node's addresses, as the other nodes get them. `None` before the first configuration.
+    pub shared_interfaces: ArcSwapOption<Vec<IpAddr>>,
+    /// Locked before the alarms.
+    interfaces: Mutex<Interfaces>,
     /// Held while the blocks are published.
     publishing: Mutex<()>,
     counters: Mutex<Counters>,
@@ -112,7 +119,7 @@ pub struct Service {
     settings: ArcSwap<Settings>,
     /// `None` unless this node is a CIDR server.
     store: ArcSwapOption<Store>,
-    /// Held while the store is opened or moved.
+    /// Held while the settings change, and while the store is opened or moved.
     opening: Mutex<()>,
 }
 
@@ -201,6 +208,8 @@ impl Service {
             events_changed: watch::Sender::new(0),
             blocked: ArcSwap::from_pointee(Published::new(Vec::new())),
             problems: Problems::default(),
+            shared_interfaces: ArcSwapOption::empty(),
+            interfaces: Mutex::default(),
             publishing: Mutex::default(),
             counters: Mutex::new(counters),
             durable_epochs: AtomicU64::new(0),
@@ -257,16 +266,11 @@ impl Service {
             }
         }
         self.register_servers(&settings);
-        self.peers.set_addresses(&settings.peers);
+        self.peers.set_addresses(&settings);
         self.with_counters(|counters, now| {
             counters.configure(settings.interval_s(), settings.monitor_shapes(), now);
         });
-        self.with_alarms(|alarms, now| {
-            for block in alarms.running_with(&settings.never, now) {
-                tracing::warn!(%block, "a block ends, because it has an address that is now protected");
-            }
-            alarms.configure(settings.alarms(), settings.never.clone(), &settings.cidr.blocked, now);
-        });
+        self.configure_alarms(&settings);
         // Before the settings are in use, because the readers of logs begin where these have ended.
         if self.settings().version.is_empty() {
             saved::restore(self, &settings);
@@ -275,6 +279,17 @@ impl Service {
         self.settings.store(Arc::new(settings));
         self.reconfigured.notify_waiters();
         Ok(())
+    }
+
+    fn configure_alarms(&self, settings: &Settings) {
+        let protected = settings.protected();
+        self.configure_interfaces(settings, protected.clone());
+        self.with_alarms(|alarms, now| {
+            for block in alarms.running_with(&protected, now) {
+                tracing::warn!(%block, "a block ends, because it has an address that is now protected");
+            }
+            alarms.configure(settings.alarms(), protected.blocks().to_vec(), &settings.cidr.blocked, now);
+        });
     }
 
     /// The service of node `n1`, before its first configuration.
@@ -384,13 +399,13 @@ impl Service {
 
     /// Puts the new content of a list into use that was not accepted. Blocks on the disk.
     pub fn accept_list(&self, name: &str) -> bool {
-        let mut is_accepted = false;
-        // Repeated if a configuration is applied meanwhile, which would be undone otherwise.
-        self.settings.rcu(|settings| {
-            let mut settings = Settings::clone(settings);
-            is_accepted = settings.lists.accept(name, &self.data, self.wall_clock());
-            settings
-        });
+        let _exclusive = locked(&self.opening);
+        let mut settings = Settings::clone(&self.settings());
+        let is_accepted = settings.lists.accept(name, &self.data, self.wall_clock());
+        if is_accepted {
+            self.configure_alarms(&settings);
+            self.settings.store(Arc::new(settings));
+        }
         is_accepted
     }
 

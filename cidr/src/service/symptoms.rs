@@ -8,8 +8,8 @@ use cluster_api::sync::locked;
 
 use super::Service;
 use super::findings::{
-    BLOCKS_FULL, BLOCKS_LOST, BLOCKS_UNDELIVERED, FIREWALL, LINES_OLD, LOG_UNREADABLE, NODE_SILENT, REFUSED,
-    UNDELIVERED, WATCHED_FULL,
+    ADDRESSES_UNPROTECTED, BLOCKS_FULL, BLOCKS_LOST, BLOCKS_UNDELIVERED, FIREWALL, LINES_OLD, LOG_UNREADABLE,
+    NODE_SILENT, REFUSED, UNDELIVERED, WATCHED_FULL,
 };
 
 /// How long a reload of the firewall may take.
@@ -21,6 +21,10 @@ impl Service {
     pub fn symptoms(&self) -> Vec<Symptom> {
         let mut found = self.symptoms_of_limits();
         found.extend(self.symptoms_of_series());
+        found.extend(self.symptoms_of_alarms());
+        for (_, message) in self.problems.lasting(ADDRESSES_UNPROTECTED, Duration::ZERO) {
+            found.push(Symptom::new(ADDRESSES_UNPROTECTED, "", message));
+        }
         for (_, reason) in self.problems.lasting(REFUSED, Duration::ZERO) {
             found.push(Symptom::new(REFUSED, "cidr", format!("the configuration is refused: {reason}")));
         }

@@ -67,11 +67,12 @@ impl Comparison<'_> {
 
 /// The first controlled part of a plan that differs, or may differ. Nothing is rendered after the deadline.
 pub fn first_effect(comparison: Comparison<'_>, deadline: Instant) -> Result<Option<Effect>, FilesError> {
-    let rules: [Rule; 4] = [
+    let rules: [Rule; 5] = [
         by_effect::declarations_stay,
         by_effect::read_files_of_commands_stay,
         by_effect::installed_files_of_commands_stay,
         by_effect::controlled_keys_of_daemons_stay,
+        by_effect::protecting_lists_stay,
     ];
     comparison.first_objection(&rules, deadline)
 }

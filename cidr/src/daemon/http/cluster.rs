@@ -1,5 +1,6 @@
 //! Requests of other nodes. A node can deliver only its own windows: its certificate names it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Json;
@@ -97,6 +98,14 @@ pub(super) async fn events(
     }
     app.stop.run_until_cancelled(tokio::time::timeout(WAIT, changes.changed())).await;
     Ok(read(app.service.clone()).await.map_err(|error| unavailable(&error))?.1)
+}
+
+/// The addresses on this node's interfaces.
+pub(super) async fn interfaces(State(app): State<App>) -> Result<Json<Vec<IpAddr>>, HttpError> {
+    match app.service.shared_interfaces.load_full() {
+        Some(addresses) => Ok(Json(addresses.to_vec())),
+        None => Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, Failure::new("no configuration was applied yet"))),
+    }
 }
 
 /// What this node knows about the alarms' blocks.

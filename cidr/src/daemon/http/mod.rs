@@ -56,6 +56,7 @@ pub fn router(service: Arc<Service>, accounts: Option<Accounts>, stop: Cancellat
         .route("/cluster/windows", post(cluster::windows).layer(DefaultBodyLimit::max(MAX_DELIVERY_BYTES)))
         .route("/cluster/count", get(cluster::count))
         .route("/cluster/events", get(cluster::events))
+        .route("/cluster/interfaces", get(cluster::interfaces))
         .route("/cluster/remove", post(cluster::remove))
         .route(
             "/cluster/blocked",

@@ -10,10 +10,10 @@ use std::time::Instant;
 use cluster_api::spec::{DeclaredBy, DeclaredService};
 use cluster_documents::{DocumentKind, FilesError, secrets, services};
 
-use super::Verdict;
 use super::data::{DataNames, is_inert};
 use super::documents::controlled_effect;
 use super::working_copy::ReadPaths;
+use super::{Verdict, never_lists};
 use crate::change::declares_services;
 use crate::error::unless_mistake;
 use crate::gate::FIREWALL_LISTS;
@@ -27,11 +27,12 @@ use crate::{
 pub type Rule = fn(&Judge<'_>, &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError>;
 
 /// The first rule that objects decides.
-pub const RULES: [Rule; 5] = [
+pub const RULES: [Rule; 6] = [
     declarations_stay,
     read_files_of_commands_stay,
     installed_files_of_commands_stay,
     controlled_keys_of_daemons_stay,
+    protecting_lists_stay,
     files_with_secrets_stay,
 ];
 
@@ -143,6 +144,18 @@ pub fn controlled_keys_of_daemons_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -
     Ok(Verdict::Free)
 }
 
+/// The lists that cidr's `blocked.never` names must stay as they are.
+pub fn protecting_lists_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError> {
+    if !judge.may_change_lists {
+        return Ok(Verdict::Free);
+    }
+    Ok(match unless_mistake(never_lists::first_change(&judge.change, judge.comparison.changed, case.spec))? {
+        Some(None) => Verdict::Free,
+        Some(Some(path)) => case.differs("cidr", &path),
+        None => case.doubts("cidr", "default/cidr.toml", FAILS),
+    })
+}
+
 /// A file with a secret must stay as it is, whether or not its service can run commands. Otherwise an author could move
 /// the value to a place where the author can read it.
 pub fn files_with_secrets_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError> {
@@ -246,6 +259,7 @@ pub struct Judge<'a> {
     comparison: Comparison<'a>,
     change: Change<'a>,
     deadline: Instant,
+    may_change_lists: bool,
     data: DataNames<'a>,
     secrets: OnceCell<Option<SecretSearches>>,
     passed_readers: RefCell<HashSet<DeclaredService>>,
@@ -259,6 +273,7 @@ impl<'a> Judge<'a> {
             comparison,
             change,
             deadline,
+            may_change_lists: comparison.changed.iter().any(|path| never_lists::may_change_with(path)),
             data: DataNames::new(comparison.after),
             secrets: OnceCell::new(),
             passed_readers: RefCell::default(),

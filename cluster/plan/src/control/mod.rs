@@ -18,6 +18,7 @@ pub mod by_path;
 pub mod by_secret;
 pub(crate) mod data;
 pub mod documents;
+mod never_lists;
 pub(crate) mod working_copy;
 
 pub use self::data::is_inert;

@@ -10,7 +10,7 @@ use cluster_documents::Position;
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
 
 /// The directory of the lists in each directory of the search path.
-const LISTS: &str = "cidr/lists/";
+pub(crate) const LISTS: &str = "cidr/lists/";
 /// Findings per list: a web page instead of a list would have one on every line.
 const MAX_FINDINGS: usize = 5;
 
@@ -31,6 +31,12 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
         }
     }
     Ok(())
+}
+
+pub(super) fn any_changes(proposal: &Proposal<'_>) -> bool {
+    proposal.repos.iter().any(|(repo, proposed)| {
+        proposed.changes.iter().any(|change| is_list(repo, &String::from_utf8_lossy(&change.path)))
+    })
 }
 
 fn is_list(repo: &str, path: &str) -> bool {

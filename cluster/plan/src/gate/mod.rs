@@ -25,6 +25,7 @@ mod costly;
 mod density;
 mod duplicates;
 mod layers;
+pub(crate) mod never_lists;
 mod nodes;
 mod paths;
 mod plans;
@@ -42,6 +43,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::NodeSpec;
+pub(crate) use block_lists::LISTS;
 pub(crate) use cidr::FIREWALL_LISTS;
 use cluster_api::version::Reached;
 pub use cluster_documents::{Files, FilesError, Finding};

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::layers::{Digest, Parsed, View};
-use super::{ChangeKind, Collector, Files, FilesError, Finding, GLOBAL, Proposal, addresses, cidr, unread};
+use super::{
+    ChangeKind, Collector, Files, FilesError, Finding, GLOBAL, Proposal, addresses, block_lists, cidr, never_lists,
+    unread,
+};
 use cluster_api::version::Feature;
 use cluster_documents::conf::subcluster_mismatch;
 use cluster_documents::schema::cluster::Cluster;
@@ -17,7 +20,8 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
     let affected = check_layers(&view, collector)?;
     let links = links_at_root(proposal);
     let unread = unread::candidates(proposal);
-    if affected.is_empty() && links.is_empty() && unread.is_empty() {
+    let changes_lists = block_lists::any_changes(proposal);
+    if !changes_lists && affected.is_empty() && links.is_empty() && unread.is_empty() {
         return Ok(());
     }
     let Some(cluster) = read_cluster(&view, affected.cluster, collector)? else { return Ok(()) };
@@ -34,6 +38,10 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
             nodes.iter().map(|node| SearchPath::of_node(node, cluster.groups_of(node))).collect();
         paths.extend(nodes.is_empty().then(SearchPath::shared));
         let is_affected = |kind| paths.iter().any(|path| affected.includes(&subcluster, kind, path));
+        let changes_tree = is_changed(proposal, GLOBAL) || is_changed(proposal, &subcluster);
+        if changes_tree && (changes_lists || of_cidr || affected.cluster) {
+            never_lists::check(&view, &subcluster, &paths, collector)?;
+        }
         if is_affected(DocumentKind::Cidr) || is_affected(DocumentKind::Logd) {
             let cidr::Remarks { refused, per_node, unknown_logs } = cidr::check(&view, &subcluster, &paths)?;
             refused.into_iter().for_each(|finding| collector.add(in_repo(&subcluster, finding)));
@@ -44,6 +52,10 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
         }
     }
     Ok(())
+}
+
+fn is_changed(proposal: &Proposal<'_>, repo: &str) -> bool {
+    proposal.repos.get(repo).is_some_and(|proposed| !proposed.changes.is_empty())
 }
 
 /// Symbolic links at the root of subclusters' repositories, as pairs of repository and name.

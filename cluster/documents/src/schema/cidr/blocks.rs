@@ -6,6 +6,7 @@ use std::str::FromStr;
 use cidr_blocks::{Block, BlockError};
 use serde::{Deserialize, Serialize};
 
+use super::never::{PRIVATE, WrittenBlocked};
 use crate::location::KeyPath;
 use crate::schema::Checker;
 use crate::schema::values::{ValueError, invalid, string_value};
@@ -25,9 +26,12 @@ pub struct RawAlarm {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "WrittenBlocked", into = "WrittenBlocked")]
 pub struct RawBlocked {
+    /// The addresses and networks of the key `never`.
     pub never: Option<Vec<AddressBlock>>,
+    /// Its other elements: `private`, and the names of lists.
+    pub never_names: Vec<String>,
     pub max_blocks: Option<u32>,
     pub max_watched: Option<u32>,
     pub nftables: Option<String>,
@@ -70,6 +74,8 @@ string_value!(AddressBlock, "an address or a block such as \"192.0.2.0/24\"");
 pub struct Blocked {
     /// Never on the list, nor any block that contains one of them.
     pub never: Vec<AddressBlock>,
+    /// The names of the lists whose addresses are protected in the same way.
+    pub never_lists: Vec<String>,
     pub max_blocks: u32,
     /// The number of addresses and networks whose recent events alarms remember.
     pub max_watched: u32,
@@ -89,6 +95,7 @@ impl Default for Blocked {
     fn default() -> Self {
         Self {
             never: Vec::new(),
+            never_lists: Vec::new(),
             max_blocks: 10_000,
             max_watched: 100_000,
             nftables: None,
@@ -119,6 +126,8 @@ pub struct Alarm {
     pub max_block_for: Option<HumanDuration>,
     /// The alarm only reports what it would block.
     pub report_only: bool,
+    /// The patterns of its series capture no address. All lines count together, and raise a finding.
+    pub counts_lines: bool,
 }
 
 impl Default for Alarm {
@@ -132,6 +141,7 @@ impl Default for Alarm {
             block_for: HumanDuration::from_secs(3_600),
             max_block_for: None,
             report_only: false,
+            counts_lines: false,
         }
     }
 }
@@ -176,8 +186,18 @@ pub(super) fn resolve_blocked(raw: RawBlocked, check: &mut Checker<'_>) -> Block
             check.refuse_with_hint(&path.key(key), message, "set firewall = true");
         }
     }
+    let mut never = raw.never.unwrap_or_default();
+    let mut never_lists = Vec::new();
+    for name in raw.never_names {
+        if name == PRIVATE {
+            never.extend(cidr_blocks::private_networks().map(AddressBlock));
+        } else {
+            never_lists.push(name);
+        }
+    }
     Blocked {
-        never: raw.never.unwrap_or_default(),
+        never,
+        never_lists,
         max_blocks,
         max_watched,
         nftables: raw.nftables,
@@ -200,6 +220,7 @@ pub(super) fn resolve_alarm(raw: RawAlarm, across: Across, path: &KeyPath, check
         block_for: raw.block_for.unwrap_or(default.block_for),
         max_block_for: raw.max_block_for,
         report_only: raw.report_only.unwrap_or(default.report_only),
+        counts_lines: false,
     };
     if !(1..=10_000).contains(&alarm.count) {
         check.refuse(&path.key("count"), "count must be 1 to 10000");

@@ -1,6 +1,7 @@
 //! `cidr.toml`: series of counts per address, the servers that store them, and retention.
 
 mod blocks;
+mod never;
 mod source;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,10 @@ use crate::{Effective, Finding};
 pub use blocks::{Across, AddressBlock, Alarm, Blocked, RawAlarm, RawBlocked};
 use cluster_api::names;
 use cluster_api::units::HumanDuration;
+#[doc(hidden)]
+pub use never::never_lists;
+pub(super) use never::never_names;
+pub(super) use source::captures_address;
 pub use source::{LogSource, Ready};
 
 /// `cidr.toml` as written.
@@ -347,5 +352,7 @@ fn resolve_series(raw: RawSeries, path: &KeyPath, check: &mut Checker<'_>) -> Se
     let across = if is_ready { Across::Subcluster } else { Across::Node };
     let alarm = raw.alarm.or_else(|| is_ready.then(RawAlarm::default));
     let alarm = alarm.map(|alarm| blocks::resolve_alarm(alarm, across, &path.key("alarm"), check));
+    let counts_lines = source.as_ref().is_some_and(LogSource::counts_lines);
+    let alarm = alarm.map(|alarm| Alarm { counts_lines, ..alarm });
     Series { source, monitor: raw.monitor.unwrap_or_default(), persist: raw.persist.unwrap_or(false), alarm }
 }

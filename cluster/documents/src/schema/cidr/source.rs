@@ -10,7 +10,7 @@ use cluster_api::names;
 
 /// Every line of the log is tried with each of them.
 const MAX_PATTERNS: usize = 64;
-/// Has the group `ip`, like every pattern of a series, and matches no line.
+/// Has the group `ip`, and matches no line.
 const NO_LINE: &str = r"(?P<ip>\b\B)";
 
 /// A series made from a log. A line counts once, by the first pattern that matches it.
@@ -34,6 +34,11 @@ impl LogSource {
         };
         Self { log, pattern, ready, patterns, timezone }
     }
+
+    /// True if no pattern captures an address, so that all matching lines count together.
+    pub fn counts_lines(&self) -> bool {
+        self.ready.is_none() && !self.patterns.iter().any(captures_address)
+    }
 }
 
 /// The patterns that the daemon has for a program.
@@ -53,20 +58,19 @@ pub enum Ready {
     SshdKeys,
 }
 
+pub(in crate::schema) fn captures_address(pattern: &Pattern) -> bool {
+    pattern.regex().capture_names().flatten().any(|name| name == "ip")
+}
+
 pub(super) fn resolve(raw: &RawSeries, path: &KeyPath, check: &mut Checker<'_>) -> Option<LogSource> {
     if let Some(reason) = raw.log.as_deref().and_then(names::item_name_error) {
         check.refuse(&path.key("log"), reason);
-    }
-    if let Some(pattern) = &raw.pattern {
-        check_pattern(pattern, &path.key("pattern"), check);
     }
     let listed = raw.patterns.as_deref().unwrap_or_default();
     if listed.len() > MAX_PATTERNS {
         check.refuse(&path.key("patterns"), format!("a series has at most {MAX_PATTERNS} patterns"));
     }
-    for (index, pattern) in listed.iter().take(MAX_PATTERNS).enumerate() {
-        check_pattern(pattern, &path.key("patterns").index(index), check);
-    }
+    check_groups(raw, path, check);
     if raw.timezone.as_deref().is_some_and(|zone| !may_be_zone(zone)) {
         let hint = "such as \"Europe/Berlin\", \"UTC\" or \"+05:30\"";
         check.refuse_with_hint(&path.key("timezone"), "this is not the name of a time zone", hint);
@@ -84,9 +88,23 @@ pub(super) fn resolve(raw: &RawSeries, path: &KeyPath, check: &mut Checker<'_>) 
     None
 }
 
-fn check_pattern(pattern: &Pattern, path: &KeyPath, check: &mut Checker<'_>) {
-    if !pattern.regex().capture_names().flatten().any(|name| name == "ip") {
-        let hint = r"mark the address, for example (?P<ip>\S+)";
+/// Either all patterns of a series capture an address, or none does. The latter needs `report_only`, so that a forgotten
+/// group cannot switch blocking off.
+fn check_groups(raw: &RawSeries, path: &KeyPath, check: &mut Checker<'_>) {
+    let mut patterns = Vec::from_iter(raw.pattern.iter().map(|pattern| (path.key("pattern"), pattern)));
+    for (index, pattern) in raw.patterns.iter().flatten().take(MAX_PATTERNS).enumerate() {
+        patterns.push((path.key("patterns").index(index), pattern));
+    }
+    let has_addresses = raw.ready.is_some() || patterns.iter().any(|(_, pattern)| captures_address(pattern));
+    let only_reports = raw.alarm.as_ref().is_some_and(|alarm| alarm.report_only == Some(true));
+    let hint = match (has_addresses, only_reports) {
+        (false, true) => return,
+        (false, false) => {
+            r"mark the address, for example (?P<ip>\S+), or set alarm.report_only = true to get a finding"
+        }
+        (true, _) => r"mark the address, for example (?P<ip>\S+)",
+    };
+    for (path, _) in patterns.iter().filter(|(_, pattern)| !captures_address(pattern)) {
         check.refuse_with_hint(path, "the pattern has no group named \"ip\"", hint);
     }
 }

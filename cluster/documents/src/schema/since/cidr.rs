@@ -1,7 +1,9 @@
 //! What was added to `cidr.toml` after the first release.
 
-use super::{DocumentKind, NewKey, visit};
+use super::{DocumentKind, NewKey, too_new, visit};
 use crate::location::KeyPath;
+use crate::schema::cidr::{captures_address, never_names};
+use crate::schema::values::Pattern;
 use crate::tree::Value;
 use crate::{Document, Finding, Findings};
 use cluster_api::units::HumanDuration;
@@ -35,8 +37,39 @@ const DAYS: &[&[&str]] = &[
     &["maintain", "series", "*", "condense"],
 ];
 
+/// Refuses the values that programs of the cluster do not know, in keys that they do know.
+pub(super) fn check_values(document: &Document, reached: &Reached) -> Findings {
+    let mut findings = check_days(document, reached);
+    findings.extend(check_ready_patterns(document, reached));
+    if Feature::ProtectedAddresses.version() > reached.version {
+        for (name, location) in never_names(&document.root) {
+            let finding = too_new(name, Feature::ProtectedAddresses, reached, &location);
+            findings.push(finding.with_key(&KeyPath::keys(["blocked", "never"])));
+        }
+        findings.extend(patterns_without_address(document, reached));
+    }
+    findings
+}
+
+fn patterns_without_address(document: &Document, reached: &Reached) -> Findings {
+    let mut findings = Findings::new();
+    let needed = Feature::ProtectedAddresses.version();
+    let now = reached.version;
+    let message =
+        format!("a pattern without the group \"ip\" needs cluster version {needed}, and the cluster is at {now}");
+    for keys in [&["series", "*", "pattern"][..], &["series", "*", "patterns", "*"]] {
+        visit(&document.root, &KeyPath::ROOT, keys, &mut |path, location| {
+            let Some(Value::String(text)) = document.root.get(path).map(|item| &item.value) else { return };
+            if text.parse::<Pattern>().is_ok_and(|pattern| !captures_address(&pattern)) {
+                findings.push(Finding::at_location(location, message.clone()).with_key(path));
+            }
+        });
+    }
+    findings
+}
+
 /// Refuses numbers of days while programs of the cluster expect `"30d"`, and zero in any notation.
-pub(super) fn check_days(document: &Document, reached: &Reached) -> Findings {
+fn check_days(document: &Document, reached: &Reached) -> Findings {
     let mut findings = Findings::new();
     let (needed, now) = (Feature::CidrKeys.version(), reached.version);
     let is_zero = |value: &Value| match value {
@@ -62,7 +95,7 @@ pub(super) fn check_days(document: &Document, reached: &Reached) -> Findings {
 }
 
 /// Refuses the ready patterns that programs of the cluster do not know.
-pub(super) fn check_ready_patterns(document: &Document, reached: &Reached) -> Findings {
+fn check_ready_patterns(document: &Document, reached: &Reached) -> Findings {
     let mut findings = Findings::new();
     let needed = Feature::WiderBlocks.version();
     visit(&document.root, &KeyPath::ROOT, &["series", "*", "use"], &mut |path, location| {

@@ -28,14 +28,11 @@ const NEW_KEYS: &[NewKey] =
 /// Refuses the keys of one layer that programs of the cluster may not know yet.
 pub fn check(kind: DocumentKind, document: &Document, reached: &Reached) -> Findings {
     let mut findings = match kind {
-        DocumentKind::Cidr => cidr::check_days(document, reached),
+        DocumentKind::Cidr => cidr::check_values(document, reached),
         DocumentKind::Duravip => duravip::check_interfaces(document, reached),
         DocumentKind::Logd => logd::check_values(document, reached),
         _ => Findings::new(),
     };
-    if kind == DocumentKind::Cidr {
-        cidr::check_ready_patterns(document, reached).into_iter().for_each(|finding| findings.push(finding));
-    }
     let new_keys = NEW_KEYS.iter().chain(cidr::NEW_KEYS).chain(duravip::NEW_KEYS).chain(logd::NEW_KEYS);
     for new in new_keys.filter(|new| new.document == kind && new.feature.version() > reached.version) {
         visit(&document.root, &KeyPath::ROOT, new.path, &mut |path, location| {

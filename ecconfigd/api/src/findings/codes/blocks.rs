@@ -7,6 +7,22 @@ kinds! {
         "Blocks do not reach the firewall",
         "Mend what the message names on {NODE}. cidr then fills the firewall by itself.")
         .reported();
+    PRIVATE_BLOCKED = warn("private-blocked", topic::BLOCKS,
+        "An alarm has blocked a private address, which may be a proxy",
+        "Add `\"private\"` or the proxy's address to `blocked.never` in `cidr.toml`. That ends the block.")
+        .reported();
+    NEVER_LIST_MISSING = bad("never-list-missing", topic::BLOCKS,
+        "A list of protected addresses is missing, so alarms only report",
+        "Put the list `cidr/lists/{SUBJECT}` into a layer of {NODE}, or remove its name from `blocked.never`.")
+        .reported();
+    ADDRESSES_UNPROTECTED = warn("addresses-unprotected", topic::BLOCKS,
+        "A node has more addresses than the other nodes protect",
+        "Add the networks of {NODE} to `blocked.never` in `cidr.toml`.")
+        .reported();
+    LINES_MATCHED = warn("lines-matched", topic::BLOCKS,
+        "A log has lines that you have asked to be notified of",
+        "Read the log of the series {SUBJECT} on {NODE}. The finding ends by itself, after the alarm's `block_for`.")
+        .reported();
     BLOCKS_FULL = warn("blocks-full", topic::BLOCKS,
         "The list of blocks was full within the last day",
         "Raise `blocked.max_blocks` in `cidr.toml`, or shorten the blocks.")

@@ -1,0 +1,116 @@
+//! The addresses on the interfaces of all nodes, which are never blocked.
+//!
+//! Invariants:
+//! * Another node protects only single addresses, and at most [`MAX_PER_NODE`] of them.
+//! * A node's last answer holds while the node is in `cluster.toml`, also if it is unreachable or this daemon restarts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use cidr_engine::{Address, Block};
+use cluster_api::error::Chain;
+use cluster_api::sync::locked;
+use cluster_daemon::os::files;
+
+use super::Service;
+use super::findings::ADDRESSES_UNPROTECTED;
+use crate::block_set::BlockSet;
+use crate::settings::{self, Settings};
+
+/// Enough for a mail server with many source addresses. A node with more reports a finding.
+const MAX_PER_NODE: usize = 1_024;
+/// In the data directory: the addresses of the other nodes as JSON, by node.
+const FILE: &str = "interfaces.json";
+const MAX_FILE_BYTES: u64 = 256 << 20;
+
+#[derive(Default)]
+pub struct Interfaces {
+    own: BTreeSet<IpAddr>,
+    others: BTreeMap<String, Vec<IpAddr>>,
+    /// What the configuration protects anyway.
+    configured: BlockSet,
+}
+
+/// Returns the addresses of this machine, without loopback and link-local ones.
+pub fn own_addresses() -> nix::Result<BTreeSet<IpAddr>> {
+    let mut found = BTreeSet::new();
+    for address in nix::ifaddrs::getifaddrs()?.filter_map(|interface| interface.address) {
+        found.extend(address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip())));
+        found.extend(address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())));
+    }
+    let local = BlockSet::from_iter(settings::local());
+    found.retain(|address| !local.covers(&block_of(address)));
+    Ok(found)
+}
+
+pub fn block_of(address: &IpAddr) -> Block {
+    Address::from(*address).into()
+}
+
+/// All methods block.
+impl Service {
+    /// Follows the addresses of this machine. After an error, the former ones stay protected.
+    pub fn scan_interfaces(&self) {
+        let Ok(own) = own_addresses() else { return };
+        let mut interfaces = locked(&self.interfaces);
+        if interfaces.own != own {
+            interfaces.own = own;
+            self.share_own(&interfaces);
+            self.protect(&interfaces);
+        }
+    }
+
+    /// Replaces the addresses of another node.
+    pub fn set_interfaces_of(&self, node: &str, mut addresses: Vec<IpAddr>) {
+        addresses.truncate(MAX_PER_NODE);
+        let mut interfaces = locked(&self.interfaces);
+        if interfaces.others.get(node) == Some(&addresses) {
+            return;
+        }
+        interfaces.others.insert(node.to_owned(), addresses);
+        self.protect(&interfaces);
+        let bytes = serde_json::to_vec(&interfaces.others).expect("the keys are strings");
+        if let Err(error) = files::write_atomic(&self.data.join(FILE), &bytes, 0o644) {
+            tracing::warn!(error = %Chain(&error), "the addresses of the nodes could not be saved for the next start");
+        }
+    }
+
+    /// Forgets the nodes that have left. The first configuration also restores the saved addresses.
+    pub(super) fn configure_interfaces(&self, settings: &Settings, configured: BlockSet) {
+        let mut interfaces = locked(&self.interfaces);
+        if self.settings().version.is_empty() {
+            // The nodes replace a missing or damaged file with their next answers.
+            let saved = files::read_limited(&self.data.join(FILE), MAX_FILE_BYTES).ok().flatten();
+            interfaces.others = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+            interfaces.own = own_addresses().unwrap_or_default();
+        }
+        interfaces.others.retain(|node, _| settings.others.contains_key(node));
+        interfaces.configured = configured;
+        self.share_own(&interfaces);
+        self.protect(&interfaces);
+    }
+
+    /// Prepares the answer for other nodes. Addresses that the configuration protects come last: only other
+    /// subclusters can need them.
+    fn share_own(&self, interfaces: &Interfaces) {
+        let (configured, mut shared): (Vec<IpAddr>, Vec<IpAddr>) =
+            interfaces.own.iter().partition(|address| interfaces.configured.covers(&block_of(address)));
+        let problem = shared.get(MAX_PER_NODE).map(|first| {
+            format!(
+                "other nodes protect only {MAX_PER_NODE} addresses of this node, and may block those from {first} on"
+            )
+        });
+        self.problems.set(ADDRESSES_UNPROTECTED, "", problem);
+        shared.extend(configured);
+        shared.truncate(MAX_PER_NODE);
+        self.shared_interfaces.store(Some(Arc::new(shared)));
+    }
+
+    fn protect(&self, interfaces: &Interfaces) {
+        let all: BlockSet = interfaces.own.iter().chain(interfaces.others.values().flatten()).map(block_of).collect();
+        for block in self.with_alarms(|alarms, now| alarms.set_interfaces(all, now)) {
+            tracing::warn!(%block, "a block ends, because a node has this address");
+        }
+    }
+}
