@@ -7,7 +7,9 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use cluster_daemon::command_line::{self, Failure};
 use cluster_daemon::telemetry::{self, TelemetryOptions};
 
-use crate::commands::{Login, accept_loss, check_mount, consume, grep, logs, read, send, subscriber, trace};
+use crate::commands::{
+    Login, accept_loss, check_mount, consume, former_files, grep, logs, read, send, subscriber, trace,
+};
 use crate::daemon::Run;
 
 /// Durable logs: journals on every node, aggregated files on managers.
@@ -43,6 +45,7 @@ enum Command {
     Subscriber(subscriber::Subscriber),
     CheckMount(check_mount::CheckMount),
     AcceptLoss(accept_loss::AcceptLoss),
+    FormerFiles(former_files::FormerFiles),
     /// Print the daemon's metrics in the Prometheus format
     Metrics,
 }
@@ -104,6 +107,7 @@ fn dispatch(cli: Cli, login: Login) -> Result<(), Failure> {
         Command::Read(command) => runtime.block_on(command.run(json)),
         Command::Subscriber(command) => runtime.block_on(command.run(json)),
         Command::AcceptLoss(command) => runtime.block_on(command.run(json)),
+        Command::FormerFiles(command) => runtime.block_on(command.run(json)),
         Command::Metrics => runtime.block_on(logs::metrics()),
         Command::CheckMount(_) => Ok(()),
     };

@@ -330,6 +330,7 @@ impl Running {
             manager: self.manager.as_ref().map(|manager| manager.metrics().clone()),
             sources: self.manager.as_ref().map(Manager::sources),
             writer: self.manager.as_ref().map(Manager::writer),
+            survey: self.manager.as_ref().map(Manager::survey),
             sinks: self.sinks.metrics(),
             logd,
             cluster,

@@ -80,6 +80,38 @@ fn journald_entries_are_read_exactly_once() {
     check_exactly_once(&messages, &BTreeMap::from([("entry".into(), 200)]));
 }
 
+#[test]
+#[ignore = "system tier"]
+fn parts_of_containers_are_joined_across_crash() {
+    let conf = "[log.a]\ninput = \"journald\"\ncontainer = \"docker\"\norigin = true\nmultiline = \"auto\"\n\
+                [managers.n1]\nlogfile = \"{out}/%{l}\"\n";
+    let mut lab = Lab::new(&["n1"], conf);
+    let (_journald, root) = start_journald(&lab);
+    let socket = UnixDatagram::unbound().unwrap();
+    let log = |name: &str, fields: &[u8]| {
+        let entry = [format!("CONTAINER_ID={name}1\nCONTAINER_NAME={name}\nPRIORITY=6\n").as_bytes(), fields].concat();
+        socket.send_to(&entry, root.join("run/systemd/journal/socket")).unwrap();
+    };
+    let lines_of = |lab: &Lab, name: &str| {
+        eventually("a line arrives", || {
+            let printed = lab.run("n1", &["cat", "a", "--bare", "--origin", name]).stdout;
+            String::from_utf8(printed).ok().filter(|lines| !lines.is_empty())
+        })
+    };
+    let path = format!("{}:{}", lab.path("bin").display(), std::env::var("PATH").unwrap_or_default());
+    // The first part ends within a character.
+    log("web", b"CONTAINER_PARTIAL_MESSAGE=true\nMESSAGE=Gr\xc3\n");
+    log("db", b"MESSAGE=ready\n");
+    lab.start_with("n1", &[("PATH", &path)]);
+    assert_eq!(lines_of(&lab, "db"), "ready\n");
+    lab.kill("n1");
+    log("web", b"MESSAGE=\xbcn\n");
+    log("web", b"MESSAGE= at a.B\n");
+    lab.start_with("n1", &[("PATH", &path)]);
+    assert_eq!(lines_of(&lab, "web"), "Grün#012 at a.B\n");
+    assert_eq!(lines_of(&lab, "db"), "ready\n");
+}
+
 const JOURNAL_REMOTE: &str = "/usr/lib/systemd/systemd-journal-remote";
 
 /// A directory of journal files, which `journalctl` of the lab's `PATH` reads.

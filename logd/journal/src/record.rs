@@ -25,8 +25,10 @@ pub const HEADER_BYTES: usize = 24;
 pub const MAX_PAYLOAD_BYTES: usize = 32 << 20;
 /// The largest batch. It is written with one call and kept in memory until then.
 pub const MAX_BATCH_BYTES: usize = 64 << 20;
-/// The longest key or value of a metadata entry. Entries are positions, and all of them are kept in memory.
-pub const MAX_METADATA_BYTES: usize = 16 << 10;
+/// The longest key of a metadata entry.
+const MAX_KEY_BYTES: usize = 16 << 10;
+/// The longest value. A source may store an unfinished line in one.
+const MAX_VALUE_BYTES: usize = 4 << 20;
 /// The length of a mark with its header.
 pub(crate) const MARK_BYTES: usize = HEADER_BYTES + 8;
 
@@ -180,9 +182,11 @@ impl Batch {
     /// none. An empty value removes the key. A batch without records is allowed, and synced at once.
     pub fn set_metadata(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let too_large = |bytes, limit| JournalError::TooLarge { what: "a metadata entry", bytes, limit };
-        let longest = key.len().max(value.len());
-        if longest > MAX_METADATA_BYTES {
-            return Err(too_large(longest, MAX_METADATA_BYTES));
+        if key.len() > MAX_KEY_BYTES {
+            return Err(too_large(key.len(), MAX_KEY_BYTES));
+        }
+        if value.len() > MAX_VALUE_BYTES {
+            return Err(too_large(value.len(), MAX_VALUE_BYTES));
         }
         self.metadata.push((key.to_vec(), value.to_vec()));
         Ok(())

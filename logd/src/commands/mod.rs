@@ -3,6 +3,7 @@
 pub mod accept_loss;
 pub mod check_mount;
 pub mod consume;
+pub mod former_files;
 pub mod grep;
 pub mod logs;
 mod print_lines;

@@ -5,6 +5,7 @@ use std::io::{IsTerminal as _, Write as _};
 use clap::ValueEnum;
 use regex::bytes::Regex;
 
+use crate::origin::{self, Origin};
 use crate::path::rfc3339_local;
 use crate::read::Line;
 
@@ -31,6 +32,8 @@ pub(super) struct LineFormat {
     pub(super) file: bool,
     /// The log before each line.
     pub(super) log: bool,
+    /// Lines without their origin.
+    pub(super) bare: bool,
     color: bool,
     /// Control characters are made visible: a line must not be able to change what a terminal shows.
     visible: bool,
@@ -53,6 +56,7 @@ impl LineFormat {
             long: false,
             file: false,
             log: false,
+            bare: false,
             color: color && !json,
             visible: is_terminal,
             highlight: None,
@@ -62,12 +66,20 @@ impl LineFormat {
     /// Replaces the content of `out` by the line. `context`: it did not match by itself.
     pub(super) fn render(&self, line: Line<'_>, context: bool, out: &mut Vec<u8>) {
         out.clear();
+        let text = if self.bare { origin::bare(line.text) } else { line.text.into() };
         if self.json {
             let mut value = serde_json::json!({
                 "time": rfc3339_local(line.time_us),
                 "node": line.node,
-                "line": String::from_utf8_lossy(line.text),
+                "line": String::from_utf8_lossy(&text),
             });
+            if let Some(origin) = Origin::of(line.text) {
+                value["bare"] = String::from_utf8_lossy(&origin.bare_line()).into();
+                value["origin"] = String::from_utf8_lossy(&origin.name).into();
+                if let Some(container) = &origin.container {
+                    value["container"] = String::from_utf8_lossy(container).into();
+                }
+            }
             if self.file {
                 value["file"] = line.file.display().to_string().into();
             }
@@ -92,7 +104,7 @@ impl LineFormat {
                 self.colored(HEAD, |out| out.extend_from_slice(head.as_bytes()), out);
                 out.push(b' ');
             }
-            self.text(line.text, context, out);
+            self.text(&text, context, out);
         }
         out.push(b'\n');
     }
@@ -177,6 +189,7 @@ mod tests {
             long: true,
             file: true,
             log: false,
+            bare: false,
             color: false,
             visible: true,
             highlight: Regex::new("e+").ok(),

@@ -29,7 +29,7 @@ pub(super) struct Select {
     /// Only lines of this subcluster; repeatable
     #[arg(long, value_name = "NAME")]
     subcluster: Vec<String>,
-    /// Only lines of this followed file or unit, in a log with origin = true: a name, a path or a glob; repeatable
+    /// Only lines of this file, unit or container, in a log with origin = true: a name, a path or a glob; repeatable
     #[arg(long, value_name = "PATTERN")]
     pub(super) origin: Vec<FilePattern>,
     /// From this time on: 21:40, yesterday, "2026-12-18 21:40", "1 hour ago", 10m
@@ -44,6 +44,9 @@ pub(super) struct Select {
     /// Print the aggregated file that each line is in
     #[arg(long, short = 'H')]
     with_filename: bool,
+    /// Print lines without the origin that origin = true has added
+    #[arg(long)]
+    bare: bool,
     /// Colours, and on a terminal visible control characters
     #[arg(long, value_name = "WHEN", value_enum, default_value_t = Color::Auto)]
     color: Color,
@@ -178,6 +181,7 @@ impl Select {
     pub(super) fn format(&self, json: bool) -> LineFormat {
         let mut format = LineFormat::new(json, self.color);
         (format.long, format.file) = (self.long, self.with_filename);
+        format.bare = self.bare;
         format
     }
 }

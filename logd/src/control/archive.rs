@@ -1,18 +1,21 @@
-//! What a manager's archive lacks, and the operator's decision that it is lost.
+//! What a manager's archive lacks, and the operator's decisions about lost and unrecorded files.
 
 use cluster_api::sync::locked;
 use cluster_daemon::control::Failure;
 use serde_json::Value;
 
 use super::lines::on_disk;
-use super::messages::AcceptedLoss;
+use super::messages::{AcceptedLoss, FormerFile, FormerFilesAnswer};
 use super::{Control, Current, to_json};
+use crate::manager::survey::{Decision, Survey, SurveyError};
 use crate::manager::writer::{ARCHIVE, DISK};
 use crate::path::now_us;
 use crate::read::lacks::{Lacks, Source};
 
 /// Younger lines are on their way, as in every busy log.
 const BEHIND_AFTER_US: u64 = 3_000_000;
+/// The files in an answer, which has to fit into one message. The others are counted.
+const LISTED_FILES: usize = 2_000;
 
 impl Control {
     pub(super) fn lacks(&self, current: &Current) -> Lacks {
@@ -36,9 +39,7 @@ impl Control {
 
     /// Gives up the directories whose files are missing. The manager then goes on.
     pub(super) async fn accept_loss(&self) -> Result<Value, Failure> {
-        let writer = self.current().writer.clone();
-        let writer =
-            writer.ok_or_else(|| Failure::new(format!("{} is not a manager", self.node)).code("no-manager"))?;
+        let writer = self.current().writer.clone().ok_or_else(|| self.no_manager())?;
         let output = writer.output.borrow().clone();
         let lost = on_disk(move || writer.identity.accept_loss(&output)).await?.map_err(|error| Failure::of(&error))?;
         if lost.is_empty() {
@@ -47,4 +48,27 @@ impl Control {
         tracing::warn!(?lost, "the operator has accepted the loss of aggregated files");
         to_json(AcceptedLoss { lost })
     }
+
+    /// Applies a decision about unrecorded files, and lists those that remain.
+    pub(super) async fn former_files(&self, decision: Option<Decision>) -> Result<Value, Failure> {
+        let survey = self.current().survey.clone().ok_or_else(|| self.no_manager())?;
+        to_json(on_disk(move || decide_and_list(&survey, decision)).await?.map_err(|error| Failure::of(&error))?)
+    }
+
+    fn no_manager(&self) -> Failure {
+        Failure::new(format!("{} is not a manager", self.node)).code("no-manager")
+    }
+}
+
+fn decide_and_list(survey: &Survey, decision: Option<Decision>) -> Result<FormerFilesAnswer, SurveyError> {
+    let mut adopted = 0;
+    if let Some(decision) = decision {
+        adopted = survey.decide(&decision)?;
+        tracing::warn!(?decision, adopted, "the operator has decided about unrecorded files");
+    }
+    let found = survey.unrecorded()?;
+    let unrecorded = found.len();
+    let listed = found.into_iter().take(LISTED_FILES);
+    let files = listed.map(|found| FormerFile { path: found.file.path, known: found.is_known, kept: found.is_kept });
+    Ok(FormerFilesAnswer { adopted, unrecorded, files: files.collect() })
 }

@@ -44,6 +44,25 @@ pub struct AcceptedLoss {
     pub lost: BTreeSet<PathBuf>,
 }
 
+/// The files that fit a manager's `logfile` and are not recorded.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct FormerFilesAnswer {
+    /// The number of files that this command has recorded.
+    pub adopted: usize,
+    /// The number of the others, and the first of them.
+    pub unrecorded: usize,
+    pub files: Vec<FormerFile>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct FormerFile {
+    pub path: PathBuf,
+    /// Its name has a node and a log that the manager knows.
+    pub known: bool,
+    /// The operator has decided to keep it.
+    pub kept: bool,
+}
+
 /// A change of a subscriber.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SubscriberArgs {

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::manager::address_of;
+use crate::manager::survey::Survey;
 use crate::manager::writer::{ManagerMetrics, Sources, WriterHandle};
 use crate::node::Logs;
 use crate::notes::{CONFIGURATION, Notes};
@@ -52,6 +53,7 @@ pub struct Current {
     /// The logs that the manager has read.
     pub sources: Option<Sources>,
     pub writer: Option<WriterHandle>,
+    pub survey: Option<Survey>,
     pub sinks: AllSinkMetrics,
 }
 
@@ -149,7 +151,7 @@ impl Control {
     /// The commands on the control socket.
     pub fn router(&self) -> Router {
         let [logs, lag, subscriber, files, inputs, probe, metrics] = std::array::from_fn(|_| self.clone());
-        let [tail, grep, trace, accept_loss] = std::array::from_fn(|_| self.clone());
+        let [tail, grep, trace, accept_loss, former_files] = std::array::from_fn(|_| self.clone());
         let [hold, records, acknowledge] = std::array::from_fn(|_| self.subscriptions.clone());
         let symptoms = self.symptoms.clone();
         Router::new()
@@ -185,6 +187,10 @@ impl Control {
             .command("files", "where this node's manager writes", move |_, _| {
                 let control = files.clone();
                 async move { to_json(control.files()?) }
+            })
+            .command("former-files", "list unrecorded files, or decide about them", move |args, _| {
+                let control = former_files.clone();
+                async move { control.former_files(arguments(args)?).await }
             })
             .command("inputs", "the logs that this node takes lines for", move |_, _| {
                 let control = inputs.clone();

@@ -18,6 +18,7 @@ use super::{Control, Current};
 use crate::log::Log;
 use crate::log::problems::Kind;
 use crate::manager::losses::LOST_LINES;
+use crate::manager::survey::UNRECORDED;
 use crate::manager::writer::{ARCHIVE, DISK};
 use crate::notes::{CONFIGURATION, SUBSCRIBER};
 use crate::subscriptions::unread::{COUNTS, unread};
@@ -40,6 +41,7 @@ struct Code(&'static str, u64);
 const CONFIGURATION_REFUSED: Code = Code("configuration-refused", 0);
 const DISK_FULL: Code = Code("log-disk-full", 0);
 const ARCHIVE_MISSING: Code = Code("log-archive-missing", 0);
+const FILES_UNRECORDED: Code = Code("log-files-unrecorded", 0);
 const BLOCKED: Code = Code("log-blocked", 5);
 const LOSES_LINES: Code = Code("log-loses-lines", 0);
 const INPUT_FAILING: Code = Code("log-input-failing", 3);
@@ -141,6 +143,7 @@ impl Conditions {
             match about.as_str() {
                 CONFIGURATION => self.add(CONFIGURATION_REFUSED, PROGRAM, text),
                 ARCHIVE => self.add(ARCHIVE_MISSING, "", text),
+                UNRECORDED => self.add(FILES_UNRECORDED, "", text),
                 LOST_LINES => self.add(LOSES_LINES, "", text),
                 DISK => self.add(DISK_FULL, "", format!("aggregated files: {text}")),
                 // A program may read as this subscriber now and then. If none does, the subscriber becomes late.

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use cluster_documents::schema::logd::Multiline;
+use serde::{Deserialize, Serialize};
 
 use super::lines::{Counts, Encoding, Lines, mark_truncated};
 
@@ -20,11 +21,20 @@ pub struct Entries {
     join: Option<Join>,
 }
 
-/// The entry to which further lines may belong.
+/// Joins the lines of a stream.
 #[derive(Debug)]
 struct Join {
     rule: Multiline,
     max_bytes: usize,
+    open: OpenEntry,
+    /// All bytes up to the end of the last entry that was emitted, and of the last line.
+    emitted_bytes: u64,
+    line_end: u64,
+}
+
+/// The entry to which further lines may belong. That of a container is stored, with its fields in this order.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct OpenEntry {
     /// `None` before the first line.
     entry: Option<Vec<u8>>,
     dropped_bytes: u64,
@@ -34,9 +44,6 @@ struct Join {
     has_traceback: bool,
     /// The entry is a message, behind which its exception may follow.
     is_message: bool,
-    /// All bytes up to the end of the last entry that was emitted, and of the last line.
-    emitted_bytes: u64,
-    line_end: u64,
 }
 
 impl Entries {
@@ -49,11 +56,7 @@ impl Entries {
         let join = multiline.map(|rule| Join {
             rule: rule.clone(),
             max_bytes,
-            entry: None,
-            dropped_bytes: 0,
-            in_traceback: false,
-            has_traceback: false,
-            is_message: false,
+            open: OpenEntry::default(),
             emitted_bytes: 0,
             line_end: 0,
         });
@@ -89,7 +92,7 @@ impl Entries {
 
     /// True if complete lines wait for others of their entry.
     pub fn has_open_entry(&self) -> bool {
-        self.join.as_ref().is_some_and(|join| join.entry.is_some())
+        self.join.as_ref().is_some_and(|join| join.open.is_open())
     }
 
     /// The length of the incomplete line.
@@ -106,11 +109,30 @@ impl Entries {
 impl Join {
     /// Adds a line; emits the entry before, if the line begins a new one. True if that was truncated.
     fn add(&mut self, line: &[u8], entry: &mut impl FnMut(&[u8])) -> bool {
-        let continues = self.entry.is_some() && self.continues(line);
-        let truncated = !continues && self.emit(entry);
+        let truncated = !self.open.is_continued_by(&self.rule, line) && self.emit(entry);
+        self.open.add(line, self.max_bytes);
+        truncated
+    }
+
+    fn emit(&mut self, entry: &mut impl FnMut(&[u8])) -> bool {
+        if self.open.is_open() {
+            self.emitted_bytes = self.line_end;
+        }
+        self.open.emit(entry)
+    }
+}
+
+impl OpenEntry {
+    pub(super) fn is_open(&self) -> bool {
+        self.entry.is_some()
+    }
+
+    /// Adds the first line, or a further one.
+    pub(super) fn add(&mut self, line: &[u8], max_bytes: usize) {
+        let continues = self.is_open();
         let joined = self.entry.get_or_insert_default();
         let separator: &[u8] = if continues { b"#012" } else { b"" };
-        let free = self.max_bytes.saturating_sub(joined.len() + separator.len());
+        let free = max_bytes.saturating_sub(joined.len() + separator.len());
         if self.dropped_bytes > 0 || (continues && line.len() > free) {
             self.dropped_bytes += (separator.len() + line.len()) as u64;
         } else {
@@ -120,24 +142,26 @@ impl Join {
         self.in_traceback = line.starts_with(TRACEBACK) || (self.in_traceback && is_indented(line));
         self.has_traceback = self.in_traceback || (self.has_traceback && continues);
         self.is_message = !continues && !is_exception(line);
-        truncated
     }
 
-    fn emit(&mut self, entry: &mut impl FnMut(&[u8])) -> bool {
+    /// Emits the entry, if there is one. True if it was truncated.
+    pub(super) fn emit(&mut self, entry: impl FnOnce(&[u8])) -> bool {
         let Some(mut joined) = self.entry.take() else { return false };
         let dropped = std::mem::take(&mut self.dropped_bytes);
         if dropped > 0 {
             mark_truncated(&mut joined, dropped);
         }
-        self.emitted_bytes = self.line_end;
         self.in_traceback = false;
         entry(&joined);
         dropped > 0
     }
 
     /// True if the line belongs to the entry before it.
-    fn continues(&self, line: &[u8]) -> bool {
-        if let Multiline::Start(pattern) = &self.rule {
+    pub(super) fn is_continued_by(&self, rule: &Multiline, line: &[u8]) -> bool {
+        if !self.is_open() {
+            return false;
+        }
+        if let Multiline::Start(pattern) = rule {
             return !pattern.regex().is_match(&String::from_utf8_lossy(line));
         }
         is_indented(line)

@@ -21,6 +21,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 
 use super::Feed;
+use super::container::{Containers, Part};
 use super::lines::{Lines, one_line};
 use crate::log::{Closed, JOURNALD_KEY, SourcePosition};
 use crate::path::{now_us, rfc3339_local};
@@ -33,6 +34,8 @@ const READ_BYTES: usize = 64 << 10;
 const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// The delay before journalctl is started again.
 const RETRY: Duration = Duration::from_secs(2);
+/// The input has read all entries if the last one is younger than this, or if none comes for so long.
+const CAUGHT_UP: Duration = Duration::from_secs(1);
 /// What the problem of this input concerns.
 const PROBLEM: &str = "journald";
 /// The same for missing rights, which entries of logd's own user do not end.
@@ -185,7 +188,17 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
     let mut jumps = Jumps { newest: start.read.clone(), last: start.cursor.clone(), skipped: 0, before: None };
     let mut lines = Lines::new(MAX_ENTRY_BYTES);
     let mut buffer = vec![0; READ_BYTES];
-    while let Some(Ok(bytes)) = feed.stop.run_until_cancelled(output.read(&mut buffer)).await {
+    let mut containers = Containers::load(feed);
+    loop {
+        let bytes = tokio::select! {
+            biased;
+            () = feed.stop.cancelled() => break,
+            read = output.read(&mut buffer) => read.unwrap_or(0),
+            () = tokio::time::sleep(CAUGHT_UP), if containers.has_waiting() => {
+                finish_quiet(feed, &mut containers).await?;
+                continue;
+            }
+        };
         if bytes == 0 {
             has_ended = true;
             break;
@@ -201,16 +214,20 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
             if is_foreign || start.was_read(&entry.cursor) {
                 return;
             }
-            let truncated = one_line(entry.line.as_bytes(), feed.max_line_bytes, &mut line);
-            feed.count_truncated(truncated.into());
-            feed.push(&mut batch, entry.time_us, &line);
+            if let Some(output) = entry.output.filter(|_| feed.container.is_some()) {
+                containers.add(&output.source, &output.origin, &output.part, &mut batch);
+            } else {
+                let truncated = one_line(entry.line.as_bytes(), feed.max_line_bytes, &mut line);
+                feed.count_truncated(truncated.into());
+                feed.push(&mut batch, entry.time_us, &line);
+            }
             if let Some((name, number)) = sequence(&entry.cursor) {
                 series.insert(format!("{SERIES_KEY}{name}"), number);
             }
             jumps.add(&entry.cursor);
-            newest = Some(entry.cursor);
+            newest = Some((entry.cursor, entry.time_us));
         });
-        let Some(cursor) = newest else { continue };
+        let Some((cursor, time_us)) = newest else { continue };
         feed.log.problems.end(PROBLEM);
         if !lacks_rights.load(Ordering::Relaxed) {
             feed.log.problems.end(RIGHTS);
@@ -221,7 +238,11 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
         for (key, number) in series {
             let _ = batch.set_metadata(key.as_bytes(), &SourcePosition::now(number).encode(&[]));
         }
+        containers.store(&mut batch);
         feed.log.write(batch, false).await?.wait().await?;
+        if Duration::from_micros(now_us().saturating_sub(time_us)) < CAUGHT_UP {
+            finish_quiet(feed, &mut containers).await?;
+        }
     }
     let _ = child.kill().await;
     let last = match messages {
@@ -231,6 +252,17 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
     if has_ended {
         let reason = last.unwrap_or_else(|| "it ended".into());
         feed.log.problems.begin(PROBLEM, format!("the systemd journal cannot be read: {reason}; trying again"));
+    }
+    Ok(())
+}
+
+/// Emits the lines of containers that have waited long enough. The entries do not say whether a container runs.
+async fn finish_quiet(feed: &Feed, containers: &mut Containers) -> Result<(), Closed> {
+    let mut batch = Batch::new();
+    containers.finish_quiet(|_| false, &mut batch);
+    if containers.has_unstored() {
+        containers.store(&mut batch);
+        feed.log.write(batch, false).await?.wait().await?;
     }
     Ok(())
 }
@@ -260,6 +292,29 @@ struct Entry {
     time_us: u64,
     /// The machine that logged it.
     machine: Option<String>,
+    output: Option<ContainerOutput>,
+}
+
+/// What a container has written, in an entry of Docker or Podman.
+struct ContainerOutput {
+    source: String,
+    origin: String,
+    part: Part<'static>,
+}
+
+impl ContainerOutput {
+    fn of(entry: &Value, time_us: u64, origin: Option<String>) -> Option<Self> {
+        let id =
+            ["CONTAINER_ID_FULL", "CONTAINER_ID", "CONTAINER_NAME"].iter().find_map(|name| entry[name].as_str())?;
+        // Any user can write such fields, but must not add to the lines of another user's container.
+        let source = format!("{id:.64} {}", entry["_UID"].as_str().unwrap_or_default());
+        let mut text = bytes_of(&entry["MESSAGE"]).unwrap_or_default();
+        let ends_line = entry["CONTAINER_PARTIAL_MESSAGE"] != "true" || entry["CONTAINER_PARTIAL_LAST"] == "true";
+        // Podman keeps the line break, and Docker does not.
+        text.pop_if(|byte| ends_line && *byte == b'\n');
+        let part = Part { time_us, is_stderr: entry["PRIORITY"] == "3", text: text.into(), ends_line };
+        Some(Self { source, origin: origin.unwrap_or_default(), part })
+    }
 }
 
 fn parse(entry: &[u8], with_origin: bool) -> Option<Entry> {
@@ -280,24 +335,37 @@ fn parse(entry: &[u8], with_origin: bool) -> Option<Entry> {
     // What systemd says about a unit belongs to that unit.
     let about = || field("UNIT").filter(|_| field("_PID").as_deref() == Some("1"));
     let unit = with_origin.then(|| about().or_else(|| field("_SYSTEMD_UNIT"))).flatten();
-    let data = unit.map_or_else(|| "- ".to_owned(), |unit| crate::origin::of_unit(&unit));
+    let container = with_origin.then(|| field("CONTAINER_NAME")).flatten();
+    let has_origin = unit.is_some() || container.is_some();
+    let origin = has_origin.then(|| crate::origin::of_unit(&unit.unwrap_or_default(), container.as_deref()));
+    let data = origin.as_deref().unwrap_or("- ");
     let line = format!("<{priority}>1 {} {host} {app} {process} - {data}{message}", rfc3339_local(time_us));
-    Some(Entry { cursor, line, time_us, machine: field("_MACHINE_ID") })
+    Some(Entry {
+        cursor,
+        line,
+        time_us,
+        machine: field("_MACHINE_ID"),
+        output: ContainerOutput::of(&entry, time_us, origin),
+    })
 }
 
-/// The text of a field. Fields that are not UTF-8 are arrays of bytes, and those that occur several times are
-/// arrays of their values.
 fn text_of(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
+        other => Some(String::from_utf8_lossy(&bytes_of(other)?).into_owned()),
+    }
+}
+
+/// The content of a field. Fields that are not UTF-8 are arrays of bytes, and those that occur several times are
+/// arrays of their values.
+fn bytes_of(value: &Value) -> Option<Vec<u8>> {
+    match value {
+        Value::String(text) => Some(text.clone().into_bytes()),
         Value::Array(values) if values.iter().any(|value| !value.is_number()) => {
-            let texts: Vec<String> = values.iter().filter_map(text_of).collect();
-            Some(texts.join("\n"))
+            let texts: Vec<Vec<u8>> = values.iter().filter_map(bytes_of).collect();
+            Some(texts.join(&b'\n'))
         }
-        Value::Array(bytes) => {
-            let bytes: Vec<u8> = bytes.iter().filter_map(|byte| u8::try_from(byte.as_u64()?).ok()).collect();
-            Some(String::from_utf8_lossy(&bytes).into_owned())
-        }
+        Value::Array(bytes) => Some(bytes.iter().filter_map(|byte| u8::try_from(byte.as_u64()?).ok()).collect()),
         _ => None,
     }
 }

@@ -4,6 +4,7 @@
 //! `input` in `logd.toml` adds another source. What each source guarantees until a line is in the journal is
 //! in docs/reference/logs.md; from the journal on, every line is delivered exactly once.
 
+mod container;
 mod drops;
 pub mod entries;
 mod fifo;
@@ -15,13 +16,13 @@ mod syslog;
 mod syslog_net;
 pub mod unix;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_daemon::identity::ReloadingIdentity;
-use cluster_documents::schema::logd::{FilePattern, Input, Log as Settings, Multiline};
+use cluster_documents::schema::logd::{ContainerFormat, FilePattern, Input, Log as Settings, Multiline};
 use logd_journal::Batch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -70,6 +71,7 @@ pub(crate) struct Feed {
     pub(crate) original: bool,
     /// Add the followed file or the unit to lines.
     pub(crate) origin: bool,
+    pub(crate) container: Option<ContainerFormat>,
     /// How long the writer of a followed file is waited for.
     pub(crate) max_quiet: Duration,
     pub(crate) max_connections: usize,
@@ -82,7 +84,11 @@ pub fn same_inputs(old: &Settings, new: &Settings) -> bool {
     let of = |settings: &Settings| {
         (settings.input.clone(), settings.max_line, settings.original, settings.max_quiet, settings.max_connections)
     };
-    of(old) == of(new) && old.exclude == new.exclude && old.multiline == new.multiline && old.origin == new.origin
+    of(old) == of(new)
+        && old.exclude == new.exclude
+        && old.multiline == new.multiline
+        && old.origin == new.origin
+        && old.container == new.container
 }
 
 /// Starts the inputs of a log. An input that cannot start (a port in use) logs the error and retries.
@@ -96,6 +102,7 @@ pub fn start(log: &Arc<Log>, settings: &Settings, context: &Context) -> Running 
         exclude: settings.exclude.clone(),
         original: settings.original,
         origin: settings.origin,
+        container: settings.container,
         max_quiet: settings.max_quiet.get(),
         max_connections: usize::try_from(settings.max_connections).unwrap_or(usize::MAX),
         stop: stop.clone(),
@@ -132,13 +139,12 @@ impl Feed {
         }
     }
 
-    /// Returns a function that adds the lines of a followed file to a batch, with the present time.
-    pub(crate) fn lines_of<'a>(&'a self, path: &Path, batch: &'a mut Batch) -> impl FnMut(&[u8]) + use<'a> {
-        let time_us = now_us();
-        let origin = self.origin.then(|| crate::origin::of_file(path));
-        move |line| match &origin {
-            Some(origin) => self.push(batch, time_us, &[origin.as_bytes(), line].concat()),
-            None => self.push(batch, time_us, line),
+    /// The same behind an origin, which may be empty.
+    pub(crate) fn push_with_origin(&self, batch: &mut Batch, time_us: u64, origin: &str, line: &[u8]) {
+        if origin.is_empty() {
+            self.push(batch, time_us, line);
+        } else {
+            self.push(batch, time_us, &[origin.as_bytes(), line].concat());
         }
     }
 

@@ -47,6 +47,8 @@ const BLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_SOURCES: usize = 4096;
 /// The prefix of the keys of positions in files.
 pub const FILE_KEY: &[u8] = b"file:";
+/// The prefix of the keys of containers' unfinished lines.
+pub const PARTS_KEY: &[u8] = b"parts:";
 /// The key of the position in the systemd journal.
 pub const JOURNALD_KEY: &[u8] = b"journald";
 /// The age at which the position of an unused source is removed.
@@ -514,7 +516,7 @@ impl WriterThread {
             .journal
             .all_metadata()
             .into_iter()
-            .filter(|(key, _)| !key.starts_with(FILE_KEY) && key != JOURNALD_KEY)
+            .filter(|(key, _)| !key.starts_with(FILE_KEY) && !key.starts_with(PARTS_KEY) && key != JOURNALD_KEY)
             .map(|(key, value)| (SourcePosition::parse(&value).map_or(0, |position| position.last_used_s), key))
             .collect();
         sources.sort_unstable();

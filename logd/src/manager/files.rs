@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::catalog::{COMPRESSED_EXTENSIONS, LATE_EXTENSION, with_extension};
+use super::record;
 use super::state::{FileState, State};
 use super::time_index::TimeIndex;
 
@@ -189,6 +190,10 @@ impl Files {
         }
         let new = !path.exists();
         let open = || {
+            // An existing file may have the lines of another program, and so is not recorded here.
+            if new {
+                record::add(&path, options.file)?.sync_data()?;
+            }
             let file = OpenOptions::new().write(true).create(true).truncate(false).mode(options.file).open(&path)?;
             // Writes fail once this machine has lost its locks to the next manager.
             dir_lock::fence(&file);

@@ -1,8 +1,8 @@
 //! Compresses and indexes finished files, and removes expired ones.
 //!
-//! It processes only files whose names the pattern can produce. A file is finished when the pattern produces
+//! It processes only files that the [`record`] has. A file is finished when the pattern produces
 //! another name now and did so a grace period ago, and neither the writer nor another manager owns it. A kill
-//! leaves nothing that the next run does not repeat. The recorded files of a former pattern are all finished.
+//! leaves nothing that the next run does not repeat. The files of a former pattern are all finished.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -22,7 +22,7 @@ use super::identity::{Former, Identity};
 use super::index::timeline::Timeline;
 use super::index::{self, build};
 use super::ownership::{Ownership, Stem};
-use super::time_index;
+use super::{record, time_index};
 use crate::path::{as_regex, as_regex_of_log, has_time, now_us, render};
 
 /// The interval of runs. It is also the time that one run spends on missing indexes, so that an old archive
@@ -43,10 +43,18 @@ pub struct Rules {
     pub max_bytes: Option<u64>,
     /// The configured logs, each with its own retention if it has one.
     pub logs: BTreeMap<String, Option<Duration>>,
+    /// The nodes of the cluster, each with its subcluster.
+    pub nodes: BTreeMap<String, String>,
     pub file_mode: u32,
 }
 
 impl Rules {
+    /// True if any file is ever compressed or removed.
+    pub(super) fn changes_files(&self) -> bool {
+        let has_retention = self.retention.is_some() || self.logs.values().any(Option::is_some);
+        has_retention || self.max_bytes.is_some() || self.compress != Compression::None
+    }
+
     /// The rules at this time: without any retention after a leap of the clock. Blocks.
     fn in_force(self, data: &Path, now_us: u64) -> Self {
         let now_s = i64::try_from(now_us / 1_000_000).unwrap_or_default();
@@ -54,13 +62,14 @@ impl Rules {
     }
 }
 
-/// Runs periodically until `stop` is cancelled. `data` is the daemon's data directory.
+/// Runs periodically until `stop` is cancelled. `data` is the daemon's data directory. Each run begins with `survey`.
 pub async fn run(
     data: PathBuf,
     rules: tokio::sync::watch::Receiver<Rules>,
     claims: Claims,
     ownership: Ownership,
     identity: Identity,
+    survey: impl Fn() + Clone + Send + 'static,
     stop: CancellationToken,
 ) {
     let (mut pause, mut failed) = (FIRST_INDEXES, HashSet::new());
@@ -69,7 +78,9 @@ pub async fn run(
         let (ownership, is_first) = (ownership.clone(), std::mem::replace(&mut pause, INTERVAL) == FIRST_INDEXES);
         let identity = identity.clone();
         let data = data.clone();
+        let survey = survey.clone();
         let run = blocking(move || {
+            survey();
             // The rules hold only for this reading of the clock.
             let now_us = now_us();
             let rules = rules.in_force(&data, now_us);
@@ -104,16 +115,19 @@ fn run_on_former(
         let pattern = former.pattern().clone();
         // A file without a time in its name is written again if its pattern returns.
         let compress = if has_time(&pattern) { rules.compress } else { Compression::None };
-        let files = former_files(rules, former, ownership);
+        let files = recorded(&pattern, former_files(rules, former, ownership));
         process_all(&Rules { pattern, compress, ..rules.clone() }, files, claims, now_us, stop);
     }
 }
 
-/// Removes the oldest finished files while all files are larger than the limit.
+/// Removes the oldest finished files while all recorded files are larger than the limit.
 fn limit_size(rules: &Rules, former: &[Former], claims: &Claims, ownership: &Ownership, now_us: u64) {
     let Some(max_bytes) = rules.max_bytes else { return };
-    let mut removable: Vec<_> = former.iter().flat_map(|former| former_files(rules, former, ownership)).collect();
-    let present = maintained(&rules.pattern, find(&rules.pattern), ownership);
+    let mut removable = Vec::new();
+    for former in former {
+        removable.extend(recorded(former.pattern(), former_files(rules, former, ownership)));
+    }
+    let present = recorded(&rules.pattern, maintained(&rules.pattern, find(&rules.pattern), ownership));
     let mut total_bytes: u64 = present.iter().chain(&removable).map(size_of).sum();
     removable.extend(finished(rules, ownership, now_us));
     removable.sort_by_cached_key(|file| std::fs::metadata(&file.path).and_then(|found| found.modified()).ok());
@@ -176,17 +190,17 @@ fn add_indexes(rules: &Rules, ownership: &Ownership, failed: &mut HashSet<PathBu
     }
 }
 
-/// The finished files that this manager maintains.
+/// The finished and recorded files that this manager maintains.
 fn finished(rules: &Rules, ownership: &Ownership, now_us: u64) -> impl DoubleEndedIterator<Item = AggregatedFile> {
     let before_us = now_us.saturating_sub(u64::try_from(GRACE_PERIOD.as_micros()).unwrap_or(u64::MAX));
     let files = if has_time(&rules.pattern) { find(&rules.pattern) } else { Vec::new() };
-    maintained(&rules.pattern, files, ownership).into_iter().filter(move |found| {
+    recorded(&rules.pattern, maintained(&rules.pattern, files, ownership)).into_iter().filter(move |found| {
         [now_us, before_us].iter().all(|time_us| render(&rules.pattern, &found.names, *time_us) != found.plain)
     })
 }
 
 /// The files of a former pattern that this manager maintains, and that the present pattern does not cover.
-fn former_files(rules: &Rules, former: &Former, ownership: &Ownership) -> Vec<AggregatedFile> {
+pub(super) fn former_files(rules: &Rules, former: &Former, ownership: &Ownership) -> Vec<AggregatedFile> {
     let Some(present) = as_regex(&rules.pattern) else { return Vec::new() };
     let mut files = former.find_own();
     files.retain(|file| names_of(&present, &file.path).is_none());
@@ -194,13 +208,22 @@ fn former_files(rules: &Rules, former: &Former, ownership: &Ownership) -> Vec<Ag
 }
 
 /// Those of a pattern's files that no other manager maintains. Files behind links are never changed or removed.
-fn maintained(pattern: &PathPattern, mut files: Vec<AggregatedFile>, ownership: &Ownership) -> Vec<AggregatedFile> {
+pub(super) fn maintained(
+    pattern: &PathPattern,
+    mut files: Vec<AggregatedFile>,
+    ownership: &Ownership,
+) -> Vec<AggregatedFile> {
     files.retain(|file| !file.is_linked);
     // The files of all days have one stem.
     let mut by_stem: HashMap<Stem, bool> = HashMap::new();
     files.retain(|file| {
         *by_stem.entry(Stem::of(pattern, &file.names)).or_insert_with_key(|stem| ownership.maintains(stem))
     });
+    files
+}
+
+fn recorded(pattern: &PathPattern, mut files: Vec<AggregatedFile>) -> Vec<AggregatedFile> {
+    files.retain(|file| record::has(pattern, file));
     files
 }
 
@@ -218,7 +241,7 @@ fn size_of(file: &AggregatedFile) -> u64 {
 fn remove(file: &AggregatedFile, key: &str) -> io::Result<()> {
     std::fs::remove_file(&file.path)?;
     tracing::info!(path = %file.path.display(), "removed because of {key}");
-    for path in companions(file) {
+    for path in companions(file).into_iter().chain([record::entry_path(file.plain_name())]) {
         let _ = std::fs::remove_file(path);
     }
     Ok(())
@@ -290,14 +313,49 @@ mod tests {
 
     fn rules(dir: &Path, compress: Compression, retention: Option<Duration>) -> Rules {
         let pattern = format!("{}/%Y/%{{l}}.%{{n}}", dir.display()).parse().unwrap();
-        Rules { pattern, compress, retention, max_bytes: None, logs: BTreeMap::new(), file_mode: 0o640 }
+        Rules {
+            pattern,
+            compress,
+            retention,
+            max_bytes: None,
+            logs: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            file_mode: 0o640,
+        }
     }
 
     fn create(path: &Path, bytes: usize, age_days: u64) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, vec![b'\n'; bytes]).unwrap();
+        record::add(path, 0o640).unwrap();
         let modified = SystemTime::now() - Duration::from_secs(age_days * 86_400);
         File::options().write(true).open(path).unwrap().set_modified(modified).unwrap();
+    }
+
+    #[test]
+    fn only_recorded_files_change_in_moved_archive() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["1999/own.n1", "1999/access.log", "1998/own.n1"] {
+            create(&dir.path().join("old").join(name), 100, 9);
+        }
+        let root = dir.path().join("new");
+        std::fs::rename(dir.path().join("old"), &root).unwrap();
+        std::fs::remove_file(root.join("1999/.access.log.own")).unwrap();
+        std::fs::rename(root.join("1998"), root.join("court")).unwrap();
+        let files = ["1999/own.n1", "1999/access.log", "court/own.n1"].map(|name| root.join(name));
+        let ownership = Ownership::new("m1");
+
+        let limited = Rules { max_bytes: Some(100), ..rules(&root, Compression::None, None) };
+        limit_size(&limited, &[], &Claims::default(), &ownership, now_us());
+        assert_eq!(files.each_ref().map(|path| path.exists()), [true; 3]);
+
+        for retention in [None, Some(Duration::from_secs(3600))] {
+            let rules = rules(&root, Compression::Gzip, retention);
+            run_once(&rules, &Claims::default(), &ownership, now_us(), &CancellationToken::new());
+            assert_eq!(files.each_ref().map(|path| path.exists()), [false, true, true]);
+            assert_eq!(root.join("1999/own.n1.gz").exists(), retention.is_none());
+        }
+        assert_eq!(std::fs::read_dir(root.join("1999")).unwrap().count(), 1);
     }
 
     #[test]
@@ -361,8 +419,7 @@ mod tests {
         let files = [("debug.n1", false), ("debug.audit.n1", true), ("mail.n1", true), ("web.n1", true)];
         std::fs::create_dir(dir.path().join("1999")).unwrap();
         for (name, _) in files {
-            let file = File::create(dir.path().join("1999").join(name)).unwrap();
-            file.set_modified(SystemTime::now() - days(10)).unwrap();
+            create(&dir.path().join("1999").join(name), 0, 10);
         }
         let logs = [("debug", Some(days(1))), ("debug.audit", None), ("mail", Some(days(90)))];
         let logs = logs.map(|(log, own)| (log.to_owned(), own)).into();
@@ -386,6 +443,7 @@ mod tests {
         for name in ["1999/main.n1", "1999/main.n2", &current, "1999/other", "1999/main.n3.late"] {
             std::fs::create_dir_all(path(name).parent().unwrap()).unwrap();
             std::fs::write(path(name), "line\n").unwrap();
+            record::add(&path(name), 0o640).unwrap();
             let file = File::options().write(true).open(path(name)).unwrap();
             file.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
         }

@@ -17,9 +17,11 @@ pub mod janitor;
 pub(crate) mod losses;
 mod mounts;
 pub mod ownership;
+mod record;
 pub mod scope;
 pub mod source;
 pub mod state;
+pub mod survey;
 pub mod time_index;
 pub mod writer;
 
@@ -40,6 +42,7 @@ use files::{Claims, FileOptions};
 use janitor::Rules;
 use ownership::Ownership;
 use source::{MAX_BLOCKS, Node, Shared};
+use survey::Survey;
 use writer::{ManagerMetrics, Output, Sources, Writer, WriterError, WriterHandle};
 
 use crate::notes::Notes;
@@ -67,6 +70,7 @@ pub struct Manager {
     stop_writer: CancellationToken,
     thread: std::thread::JoinHandle<()>,
     ownership: Ownership,
+    survey: Survey,
     notes: Notes,
     /// The directory of the files that was checked last.
     checked: PathBuf,
@@ -93,7 +97,7 @@ impl Manager {
     /// Opens the state and starts the writer. Nodes are read from the first [`Manager::configure`] on.
     pub fn start(home: &Home, logd: &Logd, settings: &Settings, cluster: &Cluster) -> Result<Self, WriterError> {
         let (output, output_changes) = watch::channel(output_of(home, logd, settings, None));
-        let (rules, rules_changes) = watch::channel(rules_of(home, logd, settings));
+        let (rules, rules_changes) = watch::channel(rules_of(home, logd, settings, cluster));
         let ownership = Ownership::new(&home.node);
         ownership.configure(possible_managers(home, logd, cluster), settings.dir_mode.0);
         let claims = Claims::default();
@@ -110,7 +114,19 @@ impl Manager {
         let (writer, thread) = Writer::start(&dir, &home.node, context)?;
         let tasks = TaskTracker::new();
         let identity = writer.identity.clone();
-        tasks.spawn(janitor::run(home.data.clone(), rules_changes, claims, ownership.clone(), identity, stop.clone()));
+        let survey = Survey::open(writer.clone(), rules_changes.clone());
+        let surveyed = survey.clone();
+        let run_survey = move || surveyed.run();
+        let janitor = janitor::run(
+            home.data.clone(),
+            rules_changes,
+            claims,
+            ownership.clone(),
+            identity,
+            run_survey,
+            stop.clone(),
+        );
+        tasks.spawn(once_present(writer.present.clone(), stop.clone(), janitor));
         let blocks = Arc::new(Semaphore::new(MAX_BLOCKS));
         let begun_us = writer.positions.borrow().is_empty().then(path::now_us);
         let shared =
@@ -126,6 +142,7 @@ impl Manager {
             stop_writer,
             thread,
             ownership,
+            survey,
             notes: home.notes.clone(),
             checked: PathBuf::new(),
         })
@@ -136,7 +153,7 @@ impl Manager {
         let configured = nodes_of(home, settings, cluster);
         self.ownership.configure(possible_managers(home, logd, cluster), settings.dir_mode.0);
         self.output.send_replace(output_of(home, logd, settings, Some(configured.keys().cloned().collect())));
-        self.rules.send_replace(rules_of(home, logd, settings));
+        self.rules.send_replace(rules_of(home, logd, settings, cluster));
         let root = path::root(&self.output.borrow().pattern);
         self.check_directory(&root);
         self.note_unlisted(home, cluster);
@@ -198,6 +215,10 @@ impl Manager {
         self.shared.writer.clone()
     }
 
+    pub fn survey(&self) -> Survey {
+        self.survey.clone()
+    }
+
     /// The logs that were read, with the position in each.
     pub fn sources(&self) -> Sources {
         self.shared.writer.positions.clone()
@@ -214,9 +235,21 @@ impl Manager {
         self.tasks.wait().await;
         self.stop_writer.cancel();
         let _ = blocking(move || self.thread.join()).await;
-        [MOUNT, UNLISTED, writer::ARCHIVE, writer::DISK, losses::LOST_LINES]
+        [MOUNT, UNLISTED, writer::ARCHIVE, writer::DISK, losses::LOST_LINES, survey::UNRECORDED]
             .iter()
             .for_each(|about| self.notes.clear(about));
+    }
+}
+
+/// Runs a task once the writer has found its archive.
+async fn once_present(
+    mut present: watch::Receiver<Option<PathPattern>>,
+    stop: CancellationToken,
+    task: impl Future<Output = ()>,
+) {
+    let waiting = async { present.wait_for(Option::is_some).await.is_ok() };
+    if stop.run_until_cancelled(waiting).await == Some(true) {
+        task.await;
     }
 }
 
@@ -241,13 +274,15 @@ fn output_of(home: &Home, logd: &Logd, settings: &Settings, nodes: Option<BTreeS
     Output { pattern: settings.logfile.of_manager(&home.node), options, nodes, longest_retention }
 }
 
-fn rules_of(home: &Home, logd: &Logd, settings: &Settings) -> Rules {
+fn rules_of(home: &Home, logd: &Logd, settings: &Settings, cluster: &Cluster) -> Rules {
+    let nodes = cluster.nodes.values().map(|node| (node.name.clone(), node.subcluster.clone()));
     Rules {
         pattern: settings.logfile.of_manager(&home.node),
         compress: settings.compress,
         retention: settings.retention.map(|retention| retention.get()),
         max_bytes: settings.max_size.map(|size| size.bytes()),
         logs: logd.logs.iter().map(|(name, log)| (name.clone(), log.retention.map(|own| own.get()))).collect(),
+        nodes: nodes.chain([(home.node.clone(), home.subcluster.clone())]).collect(),
         file_mode: settings.file_mode.0,
     }
 }

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use cluster_api::daemons::logd::without_file_origin;
 use cluster_api::sync::blocking;
 use cluster_documents::schema::logd::{HttpUrl, Sink as Settings};
 use futures::FutureExt as _;
@@ -23,6 +24,7 @@ use super::otlp_messages::{
     Status, any_value,
 };
 use super::{Delivery, Message, Sent, SinkConnection, SinkError};
+use crate::origin::{Kind, Origin};
 use crate::path::Names;
 
 /// The path where receivers take logs, if the address has none.
@@ -154,23 +156,39 @@ fn request(names: &Names, messages: &[Message]) -> ExportRequest {
         ("host.name", &names.node),
         ("eccluster.subcluster", &names.subcluster),
     ];
-    let records = messages.iter().map(|message| {
-        let time_unix_nano = message.time_us.saturating_mul(1000);
-        let body = match std::str::from_utf8(&message.payload) {
-            Ok(text) => any_value::Value::Text(text.to_owned()),
-            Err(_) => any_value::Value::Bytes(message.payload.clone()),
-        };
-        LogRecord {
-            time_unix_nano,
-            severity_number: severity_of(&message.payload),
-            body: Some(AnyValue { value: Some(body) }),
-            attributes: vec![KeyValue::text("log.record.uid", &message.id)],
-            observed_time_unix_nano: time_unix_nano,
-        }
-    });
-    let scope = ScopeLogs { log_records: records.collect() };
+    let scope = ScopeLogs { log_records: messages.iter().map(record_of).collect() };
     let resource = Resource { attributes: resource.map(|(key, value)| KeyValue::text(key, value)).into() };
     ExportRequest { resource_logs: vec![ResourceLogs { resource: Some(resource), scope_logs: vec![scope] }] }
+}
+
+fn record_of(message: &Message) -> LogRecord {
+    let mut attributes = vec![KeyValue::text("log.record.uid", &message.id)];
+    let line = match Origin::of(&message.payload) {
+        Some(origin) => {
+            attributes.extend(attributes_of(&origin));
+            origin.bare_line().into_owned()
+        }
+        None => message.payload.clone(),
+    };
+    // The header of syslog precedes the origin of a unit, and follows that of a file.
+    let severity_number = severity_of(without_file_origin(&message.payload));
+    let body = match String::from_utf8(line) {
+        Ok(text) => any_value::Value::Text(text),
+        Err(error) => any_value::Value::Bytes(error.into_bytes()),
+    };
+    let time_unix_nano = message.time_us.saturating_mul(1000);
+    let body = Some(AnyValue { value: Some(body) });
+    LogRecord { time_unix_nano, severity_number, body, attributes, observed_time_unix_nano: time_unix_nano }
+}
+
+fn attributes_of(origin: &Origin<'_>) -> Vec<KeyValue> {
+    let key = match origin.kind {
+        Kind::File => "log.file.path",
+        Kind::Unit => "systemd.unit",
+    };
+    let names = [(key, &*origin.name), ("container.name", origin.container.as_deref().unwrap_or_default())];
+    let present = names.into_iter().filter(|(_, name)| !name.is_empty());
+    present.map(|(key, name)| KeyValue::text(key, &String::from_utf8_lossy(name))).collect()
 }
 
 /// The severity of a line from a syslog input, as OpenTelemetry maps it; 0 for others.
@@ -209,6 +227,15 @@ impl SinkConnection for Otlp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn origin_becomes_attributes() {
+        let payload = br#"[origin@32473 file="/%C3%A4.log" container="web"] {"a":1}"#.to_vec();
+        let record = record_of(&Message { id: "7".into(), sequence: 7, time_us: 1, payload });
+        assert_eq!(record.body, Some(AnyValue { value: Some(any_value::Value::Text(r#"{"a":1}"#.into())) }));
+        let expected = [("log.record.uid", "7"), ("log.file.path", "/ä.log"), ("container.name", "web")];
+        assert_eq!(record.attributes, expected.map(|(key, value)| KeyValue::text(key, value)));
+    }
 
     #[test]
     fn only_answers_of_otlp_confirm() {

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use super::path_pattern::PathPattern;
 use super::patterns;
 use super::values::{Pattern, ValueError, invalid, string_value};
@@ -35,10 +37,10 @@ impl Input {
     /// True if a key of the log applies to this kind of input.
     pub(super) fn takes(&self, key: &str) -> bool {
         match self {
-            Self::File(_) => matches!(key, "exclude" | "multiline" | "max_quiet" | "origin"),
+            Self::File(_) => matches!(key, "exclude" | "multiline" | "max_quiet" | "origin" | "container"),
             Self::Unix(_) | Self::Fifo(_) => key == "multiline",
             Self::SyslogUdp(_) | Self::SyslogTcp(_) | Self::SyslogTls(_) | Self::SyslogUnix(_) => key == "original",
-            Self::Journald => key == "origin",
+            Self::Journald => matches!(key, "origin" | "container"),
         }
     }
 
@@ -112,6 +114,17 @@ impl fmt::Display for Input {
 }
 
 string_value!(Input, "an input such as \"unix:/run/app.log\", \"file:/var/log/app/*.log\" or \"journald\"");
+
+/// The format in which a container runtime stores the output of containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ContainerFormat {
+    /// Docker's driver `json-file`.
+    Docker,
+    /// The files of containerd, CRI-O and Podman.
+    Cri,
+}
 
 /// Which lines belong to one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use crate::location::KeyPath;
 use cluster_api::names;
 use cluster_api::units::{HumanDuration, HumanSize};
 
-pub use super::log_input::{FilePattern, Input, Multiline};
+pub use super::log_input::{ContainerFormat, FilePattern, Input, Multiline};
 use super::log_sink::resolve_sinks;
 pub use super::log_sink::{HttpUrl, RawSink, Sink, SinkUrl, TooLarge};
 pub use super::path_pattern::{PathPattern, PathPiece};
@@ -35,6 +35,7 @@ pub struct RawLog {
     pub multiline: Option<Multiline>,
     pub original: Option<bool>,
     pub origin: Option<bool>,
+    pub container: Option<ContainerFormat>,
     pub text: Option<PathPattern>,
     pub subscribers: Option<Vec<String>>,
     pub max_backlog: Option<HumanSize>,
@@ -122,6 +123,8 @@ pub struct Log {
     pub original: bool,
     /// Lines name their followed file, or their unit of systemd.
     pub origin: bool,
+    /// The input has the output of containers, whose lines are unwrapped and joined.
+    pub container: Option<ContainerFormat>,
     /// The file of a plain text copy.
     pub text: Option<PathPattern>,
     /// The subscribers of the journal.
@@ -247,12 +250,15 @@ fn resolve_logs(raw: BTreeMap<String, RawLog>, check: &mut Checker<'_>) -> BTree
             check.refuse(&path.key("input"), format!("the log \"{other}\" has the same input"));
         }
         check_no_manager(&path, &raw, check);
+        // The lines of containers can be joined, whatever their input is.
+        let multiline = raw.multiline.as_ref().filter(|_| raw.container.is_none());
         for (key, input) in [
             ("exclude", raw.exclude.as_ref().map(|_| "file:…")),
             ("max_quiet", raw.max_quiet.map(|_| "file:…")),
-            ("multiline", raw.multiline.as_ref().map(|_| "file:…, fifo:… or unix:…")),
+            ("multiline", multiline.map(|_| "file:…, fifo:… or unix:…")),
             ("original", raw.original.map(|_| "syslog:…")),
             ("origin", raw.origin.map(|_| "file:… or journald")),
+            ("container", raw.container.map(|_| "file:… or journald")),
         ] {
             if let Some(input) = input.filter(|_| !raw.input.as_ref().is_some_and(|input| input.takes(key))) {
                 check.refuse(&path.key(key), format!("{key} has an effect only with input = \"{input}\""));
@@ -283,6 +289,7 @@ fn resolve_logs(raw: BTreeMap<String, RawLog>, check: &mut Checker<'_>) -> BTree
                 multiline: raw.multiline,
                 original: raw.original.unwrap_or_default(),
                 origin: raw.origin.unwrap_or_default(),
+                container: raw.container,
                 text: raw.text,
                 subscribers,
                 max_backlog,

@@ -27,7 +27,7 @@ impl Tailer {
         let rest = if is_start { self.begin_generation(path, encoding)? } else { Vec::new() };
         let mut is_rest_stored = !rest.is_empty();
         let mut batch = Batch::new();
-        entries.feed(&rest, self.feed.lines_of(path, &mut batch));
+        entries.feed(&rest, self.containers.lines_of(path, &mut batch));
         let mut base = text.position;
         // The bytes before the position, and those of incomplete entries.
         let (mut window, mut start) = (std::mem::take(&mut text.tail), text.position);
@@ -44,7 +44,7 @@ impl Tailer {
             });
             let skipped = if base == 0 { mark_bytes.min(read) } else { 0 };
             base += skipped as u64;
-            let counts = entries.feed(&buffer[skipped..read], self.feed.lines_of(path, &mut batch));
+            let counts = entries.feed(&buffer[skipped..read], self.containers.lines_of(path, &mut batch));
             self.feed.count_truncated(counts.truncated);
             window.extend_from_slice(&buffer[..read]);
             // The position behind so many bytes of `entries`, and its place in the window.
@@ -66,12 +66,12 @@ impl Tailer {
                     entries.finish(|_| {});
                     next_rest = waiting;
                 } else {
-                    self.feed.count_truncated(entries.finish(self.feed.lines_of(path, &mut batch)).truncated);
+                    self.feed.count_truncated(entries.finish(self.containers.lines_of(path, &mut batch)).truncated);
                 }
             }
 
             let (position, before) = locate(entries.emitted_bytes());
-            if !batch.is_empty() || !next_rest.is_empty() {
+            if self.has_news(&batch) || !next_rest.is_empty() {
                 if is_rest_stored {
                     store_rest(&mut batch, path, left(entries.emitted_bytes()));
                     is_rest_stored = !left(entries.emitted_bytes()).is_empty();

@@ -12,6 +12,7 @@ use super::Tailer;
 use super::position::Inode;
 use super::tailed::TailedFile;
 use super::writer::Writer;
+use crate::input::entries::ENTRY_QUIET;
 
 /// The interval at which the pattern is matched and every file checked without an event: network file systems
 /// report no events of other machines.
@@ -81,6 +82,7 @@ impl Tailer {
         };
         let timeout = match self.files.values().any(soon) {
             true => SHORT_WAIT,
+            false if self.containers.has_waiting() => self.check_interval().min(ENTRY_QUIET / 2),
             false => self.check_interval(),
         };
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::NONE);

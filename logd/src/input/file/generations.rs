@@ -20,13 +20,15 @@ use logd_journal::Batch;
 
 use super::position::{Inode, State};
 use super::rotated::{DATE_DIGITS, is_rotated_name};
+use super::writer::Writer;
 use super::{QUIET_PERIOD, TailedFile, Tailer};
+use crate::input::container::source_of;
 use crate::input::entries::ENTRY_QUIET;
 use crate::input::lines::Encoding;
 use crate::log::{Closed, SourcePosition};
 
 const REST_KEY: &[u8] = b"file:rest:";
-/// The longest rest: with its header, it has to fit into the journal's metadata. A longer one is emitted as it is.
+/// The longest rest: it is stored in the journal's metadata. A longer one is emitted as it is.
 pub(super) const MAX_REST_BYTES: usize = (16 << 10) - 16;
 
 /// The end of a generation, which waits for the next one.
@@ -64,6 +66,11 @@ impl TailedFile {
     pub(super) fn rank(&self) -> impl Ord + use<> {
         let time = if self.renamed.is_some() { self.born } else { self.modified };
         (self.is_new, self.renamed.is_none(), time, rank_by_name(&self.path))
+    }
+
+    /// True if a runtime writes the output of this source to it.
+    fn is_open_for(&self, source: &str) -> bool {
+        self.writer == Writer::Open && self.renamed.is_none() && source_of(&self.path) == source
     }
 
     /// True if a file of a later rank has to wait until this one is read.
@@ -138,9 +145,9 @@ impl Tailer {
         let rest = if is_cut || !file.has_incomplete_line() { file.give_rest() } else { None };
         match rest {
             Some(rest) => self.keep_rest(&mut batch, path, rest),
-            None => {
-                self.feed.count_truncated(file.finish(self.feed.lines_of(&file.original_path, &mut batch)).truncated)
-            }
+            None => self
+                .feed
+                .count_truncated(file.finish(self.containers.lines_of(&file.original_path, &mut batch)).truncated),
         }
         let positions = self.position_for(&mut batch, inode, State::Open);
         self.store(batch, positions.as_slice())
@@ -167,9 +174,16 @@ impl Tailer {
     fn emit_rest(&mut self, batch: &mut Batch, path: &Path) {
         let Some(rest) = self.rests.remove(path) else { return };
         let mut entries = self.splitting.from(Encoding::Utf8, b"");
-        entries.feed(&rest.bytes, self.feed.lines_of(path, batch));
-        entries.finish(self.feed.lines_of(path, batch));
+        entries.feed(&rest.bytes, self.containers.lines_of(path, batch));
+        entries.finish(self.containers.lines_of(path, batch));
         store_rest(batch, path, b"");
+    }
+
+    /// Emits the lines of containers that have waited long enough. A runtime closes a file when its container ends.
+    pub(super) fn finish_quiet_containers(&mut self) -> Result<(), Closed> {
+        let mut batch = Batch::new();
+        self.containers.finish_quiet(|source| self.files.values().any(|file| file.is_open_for(source)), &mut batch);
+        self.store(batch, &[])
     }
 
     /// Emits what has waited long enough for its end, and closes renamed files to which nothing more is written.
@@ -196,7 +210,7 @@ impl Tailer {
             }
             let mut batch = Batch::new();
             let is_over = file.is_over;
-            let counts = file.finish(self.feed.lines_of(&file.original_path, &mut batch));
+            let counts = file.finish(self.containers.lines_of(&file.original_path, &mut batch));
             self.feed.count_truncated(counts.truncated);
             self.send(batch, inode, if is_over { State::Finished } else { State::Open })?;
             if is_over {

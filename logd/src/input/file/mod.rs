@@ -41,6 +41,7 @@ use cluster_documents::schema::logd::PathPattern;
 use logd_journal::Batch;
 
 use super::Feed;
+use super::container::{Containers, max_wrapper_bytes};
 use super::lines::Encoding;
 use crate::log::problems::Kind;
 use crate::log::{Closed, Receipt};
@@ -99,6 +100,7 @@ struct Tailer {
     pattern: Pattern,
     dates: Dates,
     splitting: Splitting,
+    containers: Containers,
     files: BTreeMap<Inode, TailedFile>,
     lookup: Lookup,
     /// Compressed files that match the pattern. With another name, the inode may be that of a new log.
@@ -125,10 +127,15 @@ struct Tailer {
 
 impl Tailer {
     fn new(feed: Feed, dates: Dates, stopped: UnixStream) -> Self {
-        let splitting = Splitting { max_line_bytes: feed.max_line_bytes, multiline: feed.multiline.clone() };
+        let splitting = match feed.container {
+            // `max_line` and `multiline` apply to the unwrapped lines.
+            Some(_) => Splitting { max_line_bytes: max_wrapper_bytes(feed.max_line_bytes), multiline: None },
+            None => Splitting { max_line_bytes: feed.max_line_bytes, multiline: feed.multiline.clone() },
+        };
         Self {
             pattern: dates.files(feed.exclude.clone()),
             dates,
+            containers: Containers::load(&feed),
             feed,
             splitting,
             files: BTreeMap::new(),
@@ -161,6 +168,7 @@ impl Tailer {
         while !self.feed.stop.is_cancelled() {
             if !self.read_all()? {
                 self.finish_quiet()?;
+                self.finish_quiet_containers()?;
                 self.wait();
             }
             names_changed |= self.notice_events();
@@ -431,10 +439,10 @@ impl Tailer {
             Look::Data(range) => {
                 // Lines of the usual 200 bytes grow by an eighth as records.
                 batch.reserve(range.len() + range.len() / 8);
-                file.take(rest, &self.buffer[range], self.feed.lines_of(&file.original_path, &mut batch))
+                file.take(rest, &self.buffer[range], self.containers.lines_of(&file.original_path, &mut batch))
             }
             Look::Blank(end) => {
-                let counts = file.finish(self.feed.lines_of(&file.original_path, &mut batch));
+                let counts = file.finish(self.containers.lines_of(&file.original_path, &mut batch));
                 file.skip_to(end);
                 counts
             }
@@ -447,7 +455,7 @@ impl Tailer {
 
     /// Writes entries of a file with the position behind them.
     fn send(&mut self, mut batch: Batch, inode: Inode, state: State) -> Result<(), Closed> {
-        if batch.is_empty() && state == State::Open {
+        if !self.has_news(&batch) && state == State::Open {
             return Ok(());
         }
         let position = self.position_for(&mut batch, inode, state);
@@ -464,11 +472,17 @@ impl Tailer {
         Some((inode, file.position(state)))
     }
 
+    /// True if lines were taken since the last write. Those of a container may still wait for their end.
+    fn has_news(&self, batch: &Batch) -> bool {
+        !batch.is_empty() || self.containers.has_unstored()
+    }
+
     /// Writes entries and positions atomically.
     fn store(&mut self, mut batch: Batch, positions: &[(Inode, Position)]) -> Result<(), Closed> {
-        if batch.is_empty() && positions.is_empty() {
+        if !self.has_news(&batch) && positions.is_empty() {
             return Ok(());
         }
+        self.containers.store(&mut batch);
         for (inode, position) in positions {
             if let Err(error) = batch.set_metadata(&key_of(*inode), &position.encode()) {
                 tracing::warn!(log = self.feed.log.name(), path = %position.path.display(), %error, "its position cannot be stored: a crash may duplicate its lines");

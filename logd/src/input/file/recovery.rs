@@ -167,7 +167,7 @@ impl Tailer {
         let (path, log, mut batch) = (file.path.clone(), &self.feed.log, Batch::new());
         if !copy.as_ref().is_some_and(|found| found.has_rest) {
             // What is known of its last line.
-            file.finish(self.feed.lines_of(&file.original_path, &mut batch));
+            file.finish(self.containers.lines_of(&file.original_path, &mut batch));
             if began_with_rest {
                 self.rests.remove(&lost.path);
                 store_rest(&mut batch, &lost.path, b"");

@@ -137,20 +137,22 @@ pub struct Remainder {
     pub lacks: Vec<String>,
 }
 
-/// How a line of a followed file begins with `origin = true`. The file's path and [`ORIGIN_END`] follow.
+/// How a line of a followed file begins with `origin = true`. The file's path, perhaps the name of a container, and
+/// [`ORIGIN_END`] follow.
 #[doc(hidden)]
 pub const FILE_ORIGIN: &str = "[origin@32473 file=\"";
 /// The same for the structured data of an entry of journald, with its unit.
 #[doc(hidden)]
 pub const UNIT_ORIGIN: &str = "[origin@32473 unit=\"";
-/// A name has no quotation mark, so the first one ends it.
+/// A name has no closing bracket, so the first one ends the origin.
 #[doc(hidden)]
 pub const ORIGIN_END: &str = "\"] ";
 
-/// Returns a stored line as it was in its followed file.
+/// Returns a stored line as it was in its followed file, or as its container wrote it.
 #[doc(hidden)]
 pub fn without_file_origin(line: &[u8]) -> &[u8] {
-    let Some(rest) = line.strip_prefix(FILE_ORIGIN.as_bytes()) else { return line };
-    let name_bytes = rest.iter().take_while(|byte| **byte != b'"').count();
-    rest[name_bytes..].strip_prefix(ORIGIN_END.as_bytes()).unwrap_or(line)
+    let rest = line.strip_prefix(FILE_ORIGIN.as_bytes()).or_else(|| line.strip_prefix(UNIT_ORIGIN.as_bytes()));
+    let Some(rest) = rest else { return line };
+    let bracket = rest.iter().take_while(|byte| **byte != b']').count();
+    rest[bracket.saturating_sub(1)..].strip_prefix(ORIGIN_END.as_bytes()).unwrap_or(line)
 }

@@ -19,6 +19,7 @@ pub(super) const NEW_KEYS: &[NewKey] = &[
     NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "max_aside"], feature: Feature::LogRetention },
     NewKey { document: DocumentKind::Logd, path: &["log", "*", "origin"], feature: Feature::LogStorage },
     NewKey { document: DocumentKind::Logd, path: &["managers", "*", "max_size"], feature: Feature::LogStorage },
+    NewKey { document: DocumentKind::Logd, path: &["log", "*", "container"], feature: Feature::ContainerLogs },
 ];
 
 /// New texts in the values of older keys of `logd.toml`.

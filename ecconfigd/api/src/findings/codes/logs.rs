@@ -12,6 +12,10 @@ kinds! {
         "Mount their file system for writing on {NODE}. The manager then continues by itself. If the files are lost \
          for good, run `logd accept-loss` on {NODE}.")
         .reported();
+    LOG_FILES_UNRECORDED = warn("log-files-unrecorded", topic::LOGS,
+        "A log manager keeps files that it may not have written",
+        "Run `logd former-files` on {NODE}, which lists them. Then decide with its options `--adopt` and `--keep`.")
+        .reported();
     LOG_BLOCKED = bad("log-blocked", topic::LOGS,
         "A log takes no more lines, because its backlog is full",
         "Start the reader that is behind, which `logd logs` on {NODE} shows, or raise `max_backlog`.")
