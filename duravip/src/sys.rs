@@ -24,12 +24,21 @@ pub fn now() -> Time {
 }
 
 /// Gives the calling thread a real-time priority, if permitted.
+pub fn set_realtime_priority() -> io::Result<()> {
+    set_fifo_priority(REALTIME_PRIORITY)
+}
+
+/// The same for the thread that renews the lease in the kernel. It preempts the event loop, which may be planning.
+pub fn set_lease_priority() -> io::Result<()> {
+    set_fifo_priority(REALTIME_PRIORITY + 1).or_else(|_| set_realtime_priority())
+}
+
 #[allow(
     unsafe_code,
     reason = "no safe wrapper here; the call reads one struct and changes this thread's scheduling only"
 )]
-pub fn set_realtime_priority() -> io::Result<()> {
-    let parameter = libc::sched_param { sched_priority: REALTIME_PRIORITY };
+fn set_fifo_priority(sched_priority: i32) -> io::Result<()> {
+    let parameter = libc::sched_param { sched_priority };
     match unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const parameter) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),

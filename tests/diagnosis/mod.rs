@@ -129,15 +129,18 @@ fn a_commit_that_darkens_is_not_healthy() {
         };
         let is_healthy = |said: &str| said.contains("is healthy on") && !said.contains("status 1");
 
-        for (right, wrong) in [("eth0", "eht0"), ("'test'", "'tset'")] {
+        let unserved = "warning: the virtual address 192.0.2.100 is not served now";
+        for (right, wrong, failure, is_dark) in
+            [("eth0", "eht0", "192.0.2.100  unowned", true), ("'test'", "'tset'", "web  fails the check", false)]
+        {
             wait_until_safe();
             let said = commit(&format!("sed -i \"s/{right}/{wrong}/\" default/duravip.toml"));
-            assert!(said.contains("192.0.2.100  unowned") && said.contains("status 1"), "{said}");
+            assert!(said.contains(failure) && said.contains("status 1"), "{said}");
             assert!(!said.contains("is healthy on"), "{said}");
             let said = fleet.sh("eccfg wait 2>&1 || echo status $?");
-            assert!(said.contains("192.0.2.100  unowned") && said.contains("status 1"), "{said}");
+            assert!(said.contains(failure) && said.contains("status 1"), "{said}");
             let said = commit("echo >> default/duravip.toml");
-            assert!(said.contains("warning: the virtual address 192.0.2.100 is not served now"), "{said}");
+            assert_eq!(said.contains(unserved), is_dark, "{said}");
             assert!(is_healthy(&said), "this commit has taken nothing: {said}");
             commit(&format!("sed -i \"s/{wrong}/{right}/\" default/duravip.toml"));
         }

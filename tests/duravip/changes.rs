@@ -31,10 +31,13 @@ fn new_and_edited_checks_release_nothing() {
 
     lab.configure(&format!("{PATIENT}{WWW}checks = ['app']\n{}", gated_check("app", "new")));
     wait_for_file(&lab, "run/new");
-    wait_for_text(&lab, "n1", "explain www", "n2: has not run the check app yet");
+    wait_for_text(&lab, "n2", "show --json", "undecided_checks");
+    wait_for_text(&lab, "n1", "explain www", "n2: candidate\n");
     wait_for_state(&lab, "n1", "safe");
     lab.names().iter().for_each(|name| fs::write(lab.file(name, "run/go-new"), "").unwrap());
-    wait_for_text(&lab, "n1", "explain www", "n2: candidate\n");
+    for name in lab.names() {
+        eventually("a pass", || (lab.json(&name, "show")?["checks"]["app"] == true).then_some(()));
+    }
 
     let renamed = WWW.replace("www", "shop");
     lab.configure(&format!("{PATIENT}{renamed}checks = ['app']\n{}", gated_check("app", "edited")));
@@ -43,10 +46,6 @@ fn new_and_edited_checks_release_nothing() {
     wait_for_text(&lab, "n1", "explain shop", "n2: candidate\n");
     lab.wait_settled();
     assert_eq!(lab.metric("n1", "duravip_released_total"), released);
-
-    // The edited check counts once it has a result.
-    lab.configure(&format!("{PATIENT}{renamed}checks = ['app']\n[check.app]\nexec = ['false']\ninterval = '50ms'\n"));
-    wait_for_text(&lab, "n1", "show", "unowned");
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod many_addresses;
 mod minimal_changes;
 mod network_faults;
 mod network_restarts;
+mod no_harm;
 mod own_addresses;
 mod prober;
 mod ranking_checks;

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::check_record::CheckResult;
 use crate::config::{Config, Timing};
 use crate::electorate::Electorate;
 use crate::hook_spec::HookAction;
 use crate::ids::{Incarnation, MemberId, Term, Version};
-use crate::message::{AdminCommand, AdminReply, Impairment, Message, Unservable};
+use crate::message::{Access, AdminCommand, AdminReply, Impairment, Message, Unservable};
 use crate::table::AdminState;
 use crate::time::Time;
 
@@ -40,9 +41,11 @@ pub enum Event {
     Unservable(BTreeMap<IpAddr, Unservable>),
     /// The complete set of addresses whose clients this node may not reach, with the reason.
     Impaired(BTreeMap<IpAddr, Impairment>),
+    /// For all addresses with ports: whether other members got through to them on this node.
+    Access(Arc<BTreeMap<IpAddr, Access>>),
     /// Whether a check passes here. Sent after every run, since the result of a check that the configuration lacks may
     /// be dropped.
-    Checked(String, bool),
+    Checked(String, CheckResult),
     /// Whether a check of the owner has passed since this node got its address.
     CheckProven(String, bool),
     /// Another member addresses a later incarnation of this one. The clock was ahead then, and the disk with
@@ -112,6 +115,8 @@ pub enum Notice {
     TwoLeaders(Term),
     /// An operator wants this member tried again: what has failed while it was an owner no longer counts.
     Retrying,
+    /// The same for ports that were blocked here.
+    RetryingPorts,
     /// A recovery has replaced the voters, and this member is one of the new ones.
     NewGeneration,
     /// A recovery has replaced the voters without this member.

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use crate::assign::{self, ClusterState, Eligibility, Liveness, Reason, Unit};
 use crate::ids::MemberId;
-use crate::message::{Difference, HookStage, Impairment, Report};
+use crate::message::{Difference, HookStage, Impairment};
 use crate::table::Entry;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,7 +48,7 @@ pub enum Problem {
     Unsafe,
     /// Members' configurations differ in its name: not assigned.
     Broken,
-    /// The required hooks of its owner have not finished yet, or a check of the owner has not passed yet.
+    /// The required hooks of its owner have not finished yet, or a check of the owner or the test of its ports has not.
     Pending,
     /// A required hook or a check of the owner fails.
     Failing,
@@ -81,7 +81,8 @@ fn problem(state: &ClusterState<'_>, address: IpAddr) -> Option<Problem> {
             let checks = state.spec.vips.get(&address).map(|vip| &vip.checks);
             let has_steps = reports.any(|report| {
                 report.hooks.required.contains_key(&address)
-                    || checks.is_some_and(|checks| !checks.is_disjoint(&report.unproven_checks))
+                    || checks.is_some_and(|checks| report.is_unproven(checks, address))
+                    || report.access.contains_key(&address)
             });
             state.members.iter().all(cannot).then_some(Problem::Unowned).or(has_steps.then_some(Problem::Pending))
         }
@@ -109,11 +110,13 @@ fn problem_of_owner(state: &ClusterState<'_>, owner: &assign::MemberStatus<'_>, 
         HookStage::Failing => return Some(Problem::Failing),
         _ => return Some(Problem::Pending),
     }
-    if impairment.is_some_and(|impairment| *impairment != Impairment::Returned) {
+    let is_cut_off = impairment.is_some_and(|impairment| *impairment != Impairment::Returned);
+    if is_cut_off || report.blocked_port(address).is_some() {
         return Some(Problem::Unreachable);
     }
-    let is_proven = state.spec.vips.get(&address)?.checks.is_disjoint(&report.unproven_checks);
-    (!is_proven).then_some(Problem::Pending)
+    let awaits_check = report.is_unproven(&state.spec.vips.get(&address)?.checks, address);
+    let awaits_ports = report.access.get(&address).is_some_and(|access| !access.is_tested);
+    (awaits_check || awaits_ports).then_some(Problem::Pending)
 }
 
 /// Whether an owner's required hooks have neither succeeded nor used all their attempts.
@@ -125,7 +128,7 @@ fn awaits_hooks(state: &ClusterState<'_>, member: &assign::MemberStatus<'_>) -> 
 
 pub fn problems(state: &ClusterState<'_>) -> BTreeMap<IpAddr, Problem> {
     let reports = state.members.iter().filter_map(|member| member.report);
-    let has_conditions = reports.clone().any(Report::has_conditions);
+    let has_conditions = reports.clone().any(|report| report.has_conditions() || !report.access.is_empty());
     let reported: BTreeSet<&IpAddr> =
         reports.flat_map(|report| report.differences.keys().chain(report.impaired.keys())).collect();
     let troubled = |(address, entry): &(&IpAddr, &Entry)| {

@@ -21,6 +21,7 @@
 mod action;
 mod ascending;
 pub mod assign;
+mod check_record;
 mod config;
 mod electorate;
 pub mod envelope;
@@ -38,6 +39,7 @@ mod table;
 mod time;
 
 pub use action::{Action, Event, HardState, Notice, RecoveryRefusal};
+pub use check_record::{CheckId, CheckRecord, CheckResult, CheckVersion, Vouchers};
 pub use config::{
     CheckRank, Config, ConfigError, MAX_MEMBERS, MemberSpec, NoQuorum, Placement, Rebalance, Spec, Timing, TimingError,
     VipSpec, number_members,
@@ -50,10 +52,10 @@ pub use hook_spec::{
 pub use ids::{ConfigId, FencingNumber, Incarnation, MemberId, Term, Version};
 pub use member::{KnownVersions, Member, Startup};
 pub use message::{
-    Ack, AdminCommand, AdminReply, Candidacy, Difference, GroupId, GroupMessage, Heartbeat, HookMessage, HookReport,
-    HookStage, HookStatus, Impairment, Message, Progress, Report, Setback, Unservable, VoteRejection,
+    Access, Ack, AdminCommand, AdminReply, Candidacy, Difference, GroupId, GroupMessage, Heartbeat, HookMessage,
+    HookReport, HookStage, HookStatus, Impairment, Message, Progress, Report, Setback, Unservable, VoteRejection,
 };
-pub use table::{AdminState, Entry, Header, MemberView, Table, TableUpdate};
+pub use table::{AdminState, Entry, Header, LastOwners, MemberView, Table, TableUpdate};
 pub use time::Time;
 
 #[cfg(test)]

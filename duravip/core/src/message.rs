@@ -59,6 +59,8 @@ pub enum HookMessage {
     Repeats(u64, Vec<IpAddr>),
     /// From the leader, after an operator's command: forget what has failed.
     Retry,
+    /// The same for blocked ports. Sent only to a member that reports some.
+    RetryPorts,
 }
 
 /// The messages of a group: Raft's elections with a pre-vote phase, heartbeats that grant leases, and table
@@ -219,6 +221,22 @@ pub struct Report {
     /// The differences are those between two configurations, and not between the layers of one.
     #[serde(deserialize_with = "or_default")]
     pub has_other_config: bool,
+    /// The checks above that decide only about some addresses. From here on unknown to the fourth release.
+    #[serde(deserialize_with = "or_default")]
+    pub check_scopes: BTreeMap<String, Arc<BTreeSet<IpAddr>>>,
+    /// Every address that has ports, whether the member holds it or not.
+    #[serde(deserialize_with = "or_default")]
+    pub access: Arc<BTreeMap<IpAddr, Access>>,
+}
+
+/// Whether other members got through to the ports of an address when this member last owned it.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct Access {
+    pub reached: BTreeSet<u16>,
+    /// A port to which no member got through.
+    pub blocked: Option<u16>,
+    /// The member holds the address, and the test of this tenure has ended.
+    pub is_tested: bool,
 }
 
 /// The last tenure in which a member has given an address up. Unlike [`HookStatus::gave_up`], time does not end it.
@@ -232,6 +250,24 @@ pub struct Setback {
 }
 
 impl Report {
+    /// Whether a check that an address names decides about that address.
+    pub fn check_counts(&self, check: &str, address: IpAddr) -> bool {
+        self.check_scopes.get(check).is_none_or(|scope| scope.contains(&address))
+    }
+
+    /// Whether a check of the owner has yet to pass for an address with these checks.
+    pub fn is_unproven(&self, checks: &BTreeSet<String>, address: IpAddr) -> bool {
+        checks.intersection(&self.unproven_checks).any(|check| self.check_counts(check, address))
+    }
+
+    pub(crate) fn blocked_port(&self, address: IpAddr) -> Option<u16> {
+        self.access.get(&address)?.blocked
+    }
+
+    pub(crate) fn has_blocked_ports(&self) -> bool {
+        self.access.values().any(|access| access.blocked.is_some())
+    }
+
     /// Whether it says anything about hooks, or about checks that do not exclude.
     pub(crate) fn has_conditions(&self) -> bool {
         !self.ranking_checks.is_empty() || !self.unproven_checks.is_empty() || *self.hooks != HookReport::default()
@@ -249,9 +285,11 @@ impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let first = (self.number, self.config, &self.unservable, &self.failed_checks, &self.differences);
         let third = (first, &self.impaired, &self.ranking_checks, &self.hooks, &self.unproven_checks);
-        if self.has_changes() {
-            (third, &self.untested_checks, &self.soft_weights, &self.setbacks, self.has_other_config)
-                .serialize(serializer)
+        let fourth = (third, &self.untested_checks, &self.soft_weights, &self.setbacks, self.has_other_config);
+        if !self.check_scopes.is_empty() || !self.access.is_empty() {
+            (fourth, &self.check_scopes, &self.access).serialize(serializer)
+        } else if self.has_changes() {
+            fourth.serialize(serializer)
         } else if self.has_conditions() {
             third.serialize(serializer)
         } else if !self.impaired.is_empty() {

@@ -71,6 +71,8 @@ pub(crate) enum Rule {
     RestAtLastSuccess,
     /// A new check takes no address from its owner before it has a result there.
     KeepUntilTested,
+    /// A check that is new to an address is ignored until it has passed.
+    IgnoreUntilPassed,
     /// A result counts only while the member's configuration has the check, and says what its failure means.
     ResultsFollowConfig,
     /// Soft checks move an address only by results and weights that both members have.

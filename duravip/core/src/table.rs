@@ -146,6 +146,29 @@ impl Table {
     }
 }
 
+/// The last owner of each address, in the order of the addresses.
+#[derive(Debug, Default)]
+pub struct LastOwners(Vec<(IpAddr, MemberId)>);
+
+impl LastOwners {
+    /// Returns the addresses that have moved since the last call, by their former and their new owner. It takes one pass
+    /// without lookups, because the event loop calls it for each new table.
+    pub fn follow(&mut self, table: &Table) -> BTreeMap<(MemberId, MemberId), Vec<IpAddr>> {
+        let mut moved: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
+        let mut known = std::mem::take(&mut self.0).into_iter().peekable();
+        for (address, entry) in &table.entries {
+            while known.next_if(|(deleted, _)| deleted < address).is_some() {}
+            let last = known.next_if(|(same, _)| same == address).map(|(_, owner)| owner);
+            if let Some(owners) = last.zip(entry.owner).filter(|(from, to)| from != to) {
+                moved.entry(owners).or_default().push(*address);
+            }
+            // Without an owner it may be in transit.
+            self.0.extend(entry.owner.or(last).map(|owner| (*address, owner)));
+        }
+        moved
+    }
+}
+
 /// A full table, or the difference to an older version.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct TableUpdate {
@@ -253,6 +276,20 @@ mod tests {
             prop_assert!(member.apply(&update));
             prop_assert_eq!(member, table);
         }
+    }
+
+    #[test]
+    fn a_move_is_seen_across_its_transit() {
+        let address = |last| IpAddr::from([10, 0, 0, last]);
+        let owned = |member| Entry { owner: Some(MemberId(member)), ..Entry::default() };
+        let mut table = Table { entries: [1, 2, 3].map(|last| (address(last), owned(1))).into(), ..Table::empty() };
+        let mut owners = LastOwners::default();
+        assert!(owners.follow(&table).is_empty());
+        table.entries.remove(&address(1));
+        table.entries.insert(address(2), Entry::default());
+        assert!(owners.follow(&table).is_empty());
+        table.entries.extend([(address(1), owned(2)), (address(2), owned(2))]);
+        assert_eq!(owners.follow(&table), BTreeMap::from([((MemberId(1), MemberId(2)), vec![address(2)])]));
     }
 
     #[test]

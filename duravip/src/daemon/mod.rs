@@ -73,6 +73,7 @@ use self::addresses::watcher::{Watcher, WatcherInput};
 use self::engine::{Engine, Pending, StableSince, Workers};
 use self::health::checks::Checks;
 use self::health::owner_checks::Holdings;
+use self::health::ports::Ports;
 use self::health::reach::Reach;
 use self::inbox::{Inbox, Input, inbox};
 use self::node_config::{NodeConfig, NodeConfigError};
@@ -169,6 +170,7 @@ pub async fn run(
     }
     running.leave(shutdown).await;
     let _ = shutdown.drain(Duration::from_secs(5)).await;
+    Checks::save(&running.checks, &running.control_service.troubles);
     running.control_service.history.flush(Duration::from_secs(1));
     drop(lock);
     Ok(())
@@ -307,8 +309,7 @@ async fn start(
     let since = Arc::new(Mutex::new(StableSince { view: now, config: now, owners: now }));
     let ended = CancellationToken::new();
     let debug = Arc::new(AtomicBool::new(false));
-    let checks = Arc::new(Mutex::new(Checks::new(holdings.clone())));
-    checks.lock().unwrap_or_else(PoisonError::into_inner).configure(&config, &inbox);
+    let checks = Checks::start(config.clone(), data, holdings.clone(), inbox.clone());
     let (configs, config_receiver) = watch::channel(config.clone());
     let control_service = ControlService {
         node: node.into(),
@@ -357,6 +358,9 @@ async fn start(
     }
     if !witness {
         tokio::spawn(shutdown.token().run_until_cancelled_owned(hold::Hold::open(control_service.clone()).run()));
+        let ports = Ports::open(control_service.clone(), holdings.clone());
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(ports.run()));
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(health::vouchers::exchange(control_service.clone())));
     }
     let engine = Engine {
         member,
@@ -517,7 +521,7 @@ impl Running {
     }
 
     fn apply(&mut self, config: Arc<NodeConfig>) {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner).configure(&config, &self.inbox);
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner).configure(config.clone());
         self.config.send_replace(config.clone());
         if self.witness {
             self.inbox.send(Input::Config(config));

@@ -58,6 +58,8 @@ pub struct NodeConfig {
     pub broadcast: bool,
     /// Health checks by name; only those that an address requires.
     pub checks: BTreeMap<String, schema::Check>,
+    /// The addresses that have `ports`.
+    pub ports: BTreeMap<IpAddr, BTreeSet<u16>>,
     pub hook: schema::Hook,
 }
 
@@ -169,6 +171,7 @@ fn external_witness_config(own: &Node, nodes: &[&Node]) -> Result<NodeConfig, No
         chooses_mode: false,
         broadcast: true,
         checks: BTreeMap::new(),
+        ports: BTreeMap::new(),
         hook: schema::Hook::default(),
     })
 }
@@ -259,6 +262,7 @@ fn member_config(
     let timing = Timing::new(duravip.dead_after.get(), duravip.heartbeat.get(), REMOVAL_BUDGET)?;
     let attachments = if own.witness { BTreeMap::new() } else { attachments(&duravip) };
     let used: BTreeSet<&String> = duravip.vips.values().flat_map(|vip| &vip.checks).collect();
+    let with_ports = duravip.vips.values().filter(|vip| !vip.ports.is_empty());
     let checks = if own.witness { BTreeMap::new() } else { duravip.checks.clone() };
     Ok(NodeConfig {
         core: Arc::new(Config {
@@ -277,11 +281,12 @@ fn member_config(
         attachments,
         broadcast: duravip.arp_all_hosts,
         checks: checks.into_iter().filter(|(name, _)| used.contains(name)).collect(),
+        ports: with_ports.map(|vip| (vip.address, vip.ports.clone())).collect(),
         hook: duravip.hook.clone(),
     })
 }
 
-fn rank(check: &schema::Check) -> Option<CheckRank> {
+pub(super) fn rank(check: &schema::Check) -> Option<CheckRank> {
     check.soft_weight.map(CheckRank::Soft).or(check.owner_grace.map(|_| CheckRank::Owner))
 }
 

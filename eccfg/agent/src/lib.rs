@@ -176,6 +176,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         reporter: reporter.clone(),
         turns: Turns::default(),
         stop: Stop::new(&shutdown),
+        versions: Default::default(),
     };
     let mut watcher = Watcher::new(environment);
     // A managed node knows its services once it has opened the working copy.
@@ -224,7 +225,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         subcluster: subcluster.clone(),
     };
     let (commands, reverts) = revert::add_commands(commands.router(), Arc::clone(&installer));
-    let (commands, trials) = trial::add_command(commands);
+    let (commands, trials) = trial::add_command(watcher.prober().add_command(commands));
     let (watched, expectations) = watch::channel(None);
     let commands = control::maintenance::add_commands(commands, &data, expectations.clone(), watcher.prober());
     let discrepancies = Arc::default();

@@ -48,6 +48,8 @@ struct Answer {
     is_needed: bool,
     /// New or edited checks without a verdict.
     undecided_checks: Vec<String>,
+    /// Those that fail and are ignored, with their versions.
+    unpassed_checks: BTreeMap<String, String>,
 }
 
 /// The answers by node.
@@ -69,6 +71,7 @@ enum Verdict {
     Well,
     Undecided(Vec<String>),
     Lost(Vec<String>),
+    Unpassed(Vec<String>),
     Refused(Vec<String>),
 }
 
@@ -106,8 +109,8 @@ impl ServedAddresses {
         }
     }
 
-    /// Fails if the commit has taken the service of an address, or if a member refuses it. The failure of a node takes
-    /// precedence.
+    /// Fails if the commit has taken the service of an address, if its checks do not pass, or if a member refuses it.
+    /// The failure of a node takes precedence.
     pub(super) async fn verify(
         &self,
         rollouts: &[Rollout],
@@ -151,6 +154,10 @@ impl ServedAddresses {
                     let hint = "`duravip explain ADDRESS` on a member says why; `eccfg revert` undoes the commit";
                     return Err(failure("virtual addresses are not served", lines, hint));
                 }
+                Verdict::Unpassed(lines) if is_late || since.elapsed() >= LOST_FOR => {
+                    let hint = "`duravip show` on a member says why; correct the check, or run `eccfg revert`";
+                    return Err(failure("duravip ignores a check that has not passed", lines, hint));
+                }
                 // A refusal that is not new may be that of the former files.
                 Verdict::Refused(lines) if !is_strict || is_late || since.elapsed() >= LOST_FOR => {
                     let hint = "do what the message says, or undo the commit with `eccfg revert`";
@@ -184,9 +191,16 @@ impl ServedAddresses {
         let mut refused = Vec::new();
         let mut undecided = Vec::new();
         let mut lost = Vec::new();
+        let mut unpassed = Vec::new();
         let members = || answers.iter().filter(|(_, answer)| !answer.is_deleted);
         for (node, answer) in members() {
-            let former = self.before.get(node).filter(|_| !is_strict).and_then(|before| before.refusal.as_ref());
+            let before = self.before.get(node).filter(|_| !is_strict);
+            for (check, version) in &answer.unpassed_checks {
+                if before.and_then(|before| before.unpassed_checks.get(check)) != Some(version) {
+                    unpassed.push(format!("{node}  fails the check {check}"));
+                }
+            }
+            let former = before.and_then(|before| before.refusal.as_ref());
             if let Some(refusal) = answer.refusal.as_ref().filter(|refusal| Some(*refusal) != former) {
                 refused.push(format!("{node}  {refusal}"));
             }
@@ -209,6 +223,8 @@ impl ServedAddresses {
             Verdict::Lost(lost)
         } else if !undecided.is_empty() {
             Verdict::Undecided(undecided)
+        } else if !unpassed.is_empty() {
+            Verdict::Unpassed(unpassed)
         } else {
             Verdict::Well
         }
@@ -310,5 +326,24 @@ async fn collect(client: &ConfigClient, request: &CommandRequest, answers: &mut 
         {
             answers.insert(node, answer);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_unpassed(version: &str) -> Answers {
+        let unpassed_checks = [("web".to_owned(), version.to_owned())].into();
+        [("n1".to_owned(), Answer { unpassed_checks, ..Answer::default() })].into()
+    }
+
+    #[test]
+    fn only_a_commits_own_unpassed_check_fails_it() {
+        let served = ServedAddresses { before: with_unpassed("a"), ..ServedAddresses::default() };
+        let failure = Verdict::Unpassed(vec!["n1  fails the check web".to_owned()]);
+        assert_eq!(served.judge(&with_unpassed("a"), false), Verdict::Well);
+        assert_eq!(served.judge(&with_unpassed("b"), false), failure);
+        assert_eq!(served.judge(&with_unpassed("a"), true), failure);
     }
 }

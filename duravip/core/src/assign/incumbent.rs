@@ -24,7 +24,7 @@ impl ClusterState<'_> {
         vip: &VipSpec,
     ) -> Option<&'r String> {
         let excludes = |check: &&String| vip.checks.contains(*check) && !report.soft_weights.contains_key(*check);
-        let check = report.untested_checks.iter().find(excludes)?;
+        let check = report.untested_checks.iter().filter(excludes).find(|check| report.check_counts(check, address))?;
         let is_exempt = self.is_incumbent(member, address, vip) && enforced(Rule::KeepUntilTested);
         (!is_exempt).then_some(check)
     }

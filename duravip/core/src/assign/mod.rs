@@ -9,6 +9,7 @@
 //!
 //! Ties are broken by id and address, never by the order of the input.
 
+mod blocked;
 mod incumbent;
 mod outage;
 
@@ -68,6 +69,8 @@ pub enum Eligibility {
     FailedOwnerCheck(String),
     /// The same for a required hook.
     FailedHook,
+    /// The same for a port to which no other member got through.
+    Blocked(u16),
 }
 
 impl fmt::Display for Eligibility {
@@ -98,6 +101,7 @@ impl Eligibility {
             Self::FailedSoftCheck(check) => format!("fails the soft check {check}"),
             Self::FailedOwnerCheck(check) => format!("failed the check {check} as the owner"),
             Self::FailedHook => "a required hook has failed".into(),
+            Self::Blocked(port) => format!("no other member got through to port {port}"),
         }
     }
 
@@ -107,6 +111,7 @@ impl Eligibility {
             Self::Eligible | Self::Impaired(Impairment::Filtered | Impairment::Shared) => Some(0),
             Self::Impaired(impairment) => Some(2 + *impairment as u8),
             Self::FailedSoftCheck(_) => Some(Rank::SOFT),
+            Self::Blocked(_) => Some(Rank::BLOCKED),
             Self::FailedOwnerCheck(_) | Self::FailedHook => Some(u8::MAX),
             _ => None,
         }
@@ -138,6 +143,12 @@ struct Candidate<'a> {
 impl Rank {
     /// The class of members that fail nothing but soft checks.
     const SOFT: u8 = 1;
+    /// The class of members with a blocked port.
+    const BLOCKED: u8 = u8::MAX - 1;
+
+    fn is_blocked(self) -> bool {
+        self.class == Self::BLOCKED
+    }
 
     fn has_failed_as_owner(self) -> bool {
         self.class == u8::MAX
@@ -221,6 +232,8 @@ pub enum Reason {
     OwnerSuspect,
     /// Required hooks have failed since they last succeeded on this member.
     LastSuccess,
+    /// Its ports are blocked on some member, and none is known to do better than this one.
+    BlockedPorts,
     /// The member with the lowest load relative to its weight.
     Balance,
     /// No member is eligible.
@@ -372,7 +385,8 @@ fn fit_without_hooks(member: &MemberSpec, report: &Report, vip: &VipSpec, addres
         return Eligibility::MissingLabel(label.clone());
     }
     if !report.failed_checks.is_empty()
-        && let Some(check) = vip.checks.iter().find(|check| report.failed_checks.contains(*check))
+        && let Some(check) =
+            vip.checks.intersection(&report.failed_checks).find(|check| report.check_counts(check, address))
     {
         return Eligibility::FailedCheck(check.clone());
     }
@@ -380,10 +394,12 @@ fn fit_without_hooks(member: &MemberSpec, report: &Report, vip: &VipSpec, addres
         return Eligibility::Unservable(*reason);
     }
     let reach = report.impaired.get(&address).map_or(Eligibility::Eligible, |why| Eligibility::Impaired(*why));
+    let reach = report.blocked_port(address).map_or(reach, Eligibility::Blocked);
     if report.ranking_checks.is_empty() {
         return reach;
     }
-    match ranking_checks(report, vip).max_by_key(|(_, rank)| *rank == CheckRank::Owner) {
+    let failed = ranking_checks(report, vip).filter(|(name, _)| report.check_counts(name, address));
+    match failed.max_by_key(|(_, rank)| *rank == CheckRank::Owner) {
         Some((name, CheckRank::Owner)) => Eligibility::FailedOwnerCheck(name.clone()),
         Some((name, _)) if reach.rank() == Some(0) => Eligibility::FailedSoftCheck(name.clone()),
         _ => reach,
@@ -406,6 +422,7 @@ struct Balancer<'a> {
     /// The same members, with their indices.
     able_members: Vec<(usize, Candidate<'a>)>,
     has_setbacks: bool,
+    has_blocked_ports: bool,
 }
 
 struct UnitState<'a> {
@@ -423,6 +440,8 @@ struct UnitState<'a> {
     excluded: Option<Reason>,
     /// It rests with this member, because its required hooks fail.
     resting_place: Option<usize>,
+    /// The same because its ports are blocked.
+    refuge: Option<usize>,
     pin: Option<usize>,
     preference: Option<usize>,
 }
@@ -463,6 +482,7 @@ impl<'a> Balancer<'a> {
             able: bits(&|index| able(&cluster.members[index])),
             able_members: able_members.filter_map(|(index, member)| Some((index, candidate(member)?))).collect(),
             has_setbacks: cluster.has_setbacks(),
+            has_blocked_ports: cluster.has_blocked_ports(),
         };
         let (mut entries, mut vips) = (Ascending::new(cluster.entries), Ascending::new(&cluster.spec.vips));
         for unit in units {
@@ -518,6 +538,9 @@ impl<'a> Balancer<'a> {
         let pin_has_turn = pin.is_some_and(|pin| has(best, pin)) && !rank.is_some_and(Rank::has_failed_as_owner);
         let may_rest = self.has_setbacks && !pin_has_turn;
         let resting_place = may_rest.then(|| cluster.resting_place(unit, owner, rank)).flatten();
+        let has_open_pin = pin_has_turn && !rank.is_some_and(Rank::is_blocked);
+        let refuge = current.filter(|_| self.has_blocked_ports && !has_open_pin);
+        let refuge = refuge.and_then(|current| cluster.refuge(unit, &cluster.members[current], rank));
         UnitState {
             unit,
             size: unit.addresses.len() as u64,
@@ -528,6 +551,7 @@ impl<'a> Balancer<'a> {
             disputed: difference == Some(Difference::Preference),
             excluded,
             resting_place: resting_place.and_then(|member| index.get(&member).copied()),
+            refuge: refuge.and_then(|member| index.get(&member).copied()),
             pin,
             preference,
         }
@@ -611,6 +635,9 @@ impl<'a> Balancer<'a> {
         }
         if let Some(place) = state.resting_place {
             return Some(Assignment { owner: id(place), reason: Reason::LastSuccess });
+        }
+        if let Some(refuge) = state.refuge {
+            return Some(Assignment { owner: id(refuge), reason: Reason::BlockedPorts });
         }
         let eligible = |index: &Option<usize>| index.filter(|index| has(state.eligible, *index));
         if let Some(pin) = eligible(&state.pin) {

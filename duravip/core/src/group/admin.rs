@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use thiserror::Error;
 
@@ -13,6 +14,9 @@ use crate::ids::{MemberId, Version};
 use crate::message::{AdminCommand, AdminReply, HookMessage, Report};
 use crate::table::{AdminState, Table};
 use crate::time::Time;
+
+/// How long a member may take to report that it has forgotten its blocked ports.
+const RETRY_PORTS_TIME: Duration = Duration::from_secs(4);
 
 /// Why the leader rejects a command.
 #[derive(Debug, Error)]
@@ -41,10 +45,18 @@ impl Group {
         let Role::Leader(leader) = &mut self.role else { return None };
         let was_drained = self.table.header.admin.drained.clone();
         let result = execute(now, self.me, leader, &self.table, command);
+        let mut retries_ports = false;
         for member in cluster_state(now, self.me, leader, &self.table).members {
             if result.is_ok() && invites(command, member.id, &was_drained) && member.report.is_some_and(has_failures) {
                 effects.push(Effect::Hook(member.id, HookMessage::Retry));
             }
+            if *command == AdminCommand::Rebalance && member.report.is_some_and(Report::has_blocked_ports) {
+                effects.push(Effect::Hook(member.id, HookMessage::RetryPorts));
+                retries_ports = true;
+            }
+        }
+        if retries_ports {
+            leader.rebalance_until = now + RETRY_PORTS_TIME;
         }
         leader.plan_due = true;
         let next = Version { term: leader.term, step: self.table.version.step + 1 };

@@ -29,17 +29,13 @@ const REPORT_ATTEMPTS: u32 = 4;
 /// How long a leader whose first table reached no quorum votes for candidates with an older one.
 const YIELD_TIME: Duration = Duration::from_secs(10);
 
-/// The pause between a decision and the next plan, plus an amount per address that was decided upon. The
-/// replies that the decision triggers are handled before that plan, whose duration grows with the number of
-/// addresses.
+/// The pause before a plan in which the leader's last messages are sent.
 const PLAN_DELAY: Duration = Duration::from_micros(20);
-const PLAN_DELAY_PER_ADDRESS: Duration = Duration::from_nanos(500);
-/// After a decision about more addresses, the next plan waits until it is committed, or for a heartbeat, and
-/// then until the first of them are installed: the new owners of thousands of addresses must not wait for a
-/// plan that changes nothing.
-///
-/// If the table has more addresses than this, the leader plans only at a tick.
-pub(super) const MANY_ADDRESSES: usize = 1024;
+/// For each address of a decision: how long the next plan waits for its commit, up to a heartbeat. A plan takes longer
+/// with more addresses, and new owners must not wait for one that changes nothing.
+const COMMIT_TIME_PER_ADDRESS: Duration = Duration::from_micros(10);
+/// The same after the commit, until the first addresses are installed.
+const INSTALL_TIME_PER_ADDRESS: Duration = Duration::from_nanos(500);
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Leader {
@@ -56,7 +52,7 @@ pub(crate) struct Leader {
     heartbeat: u64,
     // Bounded by HEARTBEATS_REMEMBERED: the oldest entry is dropped.
     sent_heartbeats: VecDeque<(u64, Time)>,
-    next_heartbeat: Time,
+    pub(super) next_heartbeat: Time,
     heartbeat_due: bool,
     pub(super) plan_due: bool,
     pub(super) plan_at: Time,
@@ -80,6 +76,8 @@ pub(crate) struct Leader {
     pub(super) units: Arc<Vec<Unit>>,
     pub(super) departed_at: BTreeMap<MemberId, Time>,
     pub(super) rebalance_requested: bool,
+    /// That request lasts at least until then.
+    pub(super) rebalance_until: Time,
     /// The units whose move an operator has ordered, until they have arrived or the member is gone.
     pub(super) ordered_moves: BTreeSet<IpAddr>,
     /// When the table last got other addresses or members, or else the time of the election.
@@ -171,6 +169,7 @@ impl Leader {
             units: Arc::new(crate::assign::units(&table.spec)),
             departed_at: BTreeMap::new(),
             rebalance_requested: false,
+            rebalance_until: Time::ZERO,
             ordered_moves: BTreeSet::new(),
             spec_since: now,
             new_addresses_wait_until: Time::ZERO,
@@ -523,18 +522,15 @@ impl Group {
     /// plan takes milliseconds, for which new owners would have to wait.
     pub(super) fn delay_plans(&mut self, now: Time, decided: usize) {
         if let Role::Leader(leader) = &mut self.role {
-            let delay = match decided > MANY_ADDRESSES {
-                true => leader.lease_timing.heartbeat(),
-                false => PLAN_DELAY + PLAN_DELAY_PER_ADDRESS * decided as u32,
-            };
-            leader.plan_not_before = now + delay;
+            let delay = PLAN_DELAY + COMMIT_TIME_PER_ADDRESS * decided as u32;
+            leader.plan_not_before = now + delay.min(leader.lease_timing.heartbeat());
         }
     }
 
     fn delay_plans_after_commit(&mut self, now: Time) {
         if let Role::Leader(leader) = &mut self.role {
-            let decided = Some(std::mem::take(&mut leader.decided)).filter(|decided| *decided > MANY_ADDRESSES);
-            leader.plan_not_before = now + PLAN_DELAY + PLAN_DELAY_PER_ADDRESS * decided.unwrap_or(0) as u32;
+            let decided = std::mem::take(&mut leader.decided);
+            leader.plan_not_before = now + PLAN_DELAY + INSTALL_TIME_PER_ADDRESS * decided as u32;
         }
     }
 

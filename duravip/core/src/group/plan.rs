@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::leader::{Leader, MANY_ADDRESSES};
+use super::leader::Leader;
 use super::peer::Peer;
 use super::{Effect, Group, LocalState, Role};
 use crate::ascending::Ascending;
@@ -120,10 +120,14 @@ impl Group {
         }
         // The tick follows the events that are waiting. With a long plan after each of them, the acknowledgements among
         // them would be read too late to extend the leadership.
-        if !local.is_tick && self.table.entries.len() > MANY_ADDRESSES {
+        if !local.is_tick {
             // Makes the tick due now rather than in the past, which the metrics would count as lateness.
             leader.plan_not_before = now;
             return;
+        }
+        // A heartbeat leaves only when its event has been handled, so it gets a tick of its own.
+        if now >= leader.next_heartbeat {
+            return self.delay_plans(now, 0);
         }
         self.plan(now, local, effects);
     }
@@ -560,7 +564,7 @@ impl Planner<'_> {
         // These followers get no owner, because the owner of their unit cannot serve them.
         let stranded = stranded(&state, &units, &assignments);
         let new_addresses_wait = self.new_addresses_wait(&state);
-        if moves.as_ref().is_some_and(Vec::is_empty) {
+        if moves.as_ref().is_some_and(Vec::is_empty) && self.now >= self.leader.rebalance_until {
             self.leader.rebalance_requested = false;
         }
         for moved in moves.into_iter().flatten() {
@@ -755,6 +759,7 @@ impl Planner<'_> {
         times.push(self.leader.elected_at + mature(self.now, self.me, self.leader, self.table));
         times.push(self.leader.elected_at + self.leader.lease_timing.lease());
         times.extend([self.leader.new_addresses_wait_until, self.leader.spec_since + CHANGE_WAIT]);
+        times.push(self.leader.rebalance_until);
         times.extend(self.leader.retry_at.values().copied());
         let has_hooks = |peer: &&Peer| peer.report.as_ref().is_some_and(|report| !report.hooks.required.is_empty());
         times.extend(self.leader.peers.values().filter(has_hooks).map(|peer| self.leader.report_expires_at(peer)));

@@ -247,6 +247,7 @@ impl Hooks {
                     self.touch(address);
                 }
             }
+            HookMessage::RetryPorts => {}
             HookMessage::Retry => {
                 let has_failed = |lane: &Lane| lane.failure.is_some() || lane.outcome.failed.is_some();
                 for (key, lane) in self.lanes.iter_mut().filter(|(_, lane)| has_failed(lane)) {

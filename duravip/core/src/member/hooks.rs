@@ -64,8 +64,10 @@ impl Member {
     }
 
     pub(super) fn on_hook_message(&mut self, now: Time, from: MemberId, message: HookMessage, out: &mut Vec<Action>) {
-        if message == HookMessage::Retry {
-            out.push(Action::Notice(Notice::Retrying));
+        match message {
+            HookMessage::Retry => out.push(Action::Notice(Notice::Retrying)),
+            HookMessage::RetryPorts => out.push(Action::Notice(Notice::RetryingPorts)),
+            _ => {}
         }
         let (hooks, situation) = self.hooks_at(now);
         hooks.receive(from, message, &situation, out);

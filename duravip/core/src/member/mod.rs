@@ -30,7 +30,7 @@ use crate::hook_spec::{BindingKey, Outcome, Tenure};
 use crate::hooks::Hooks;
 use crate::ids::{ConfigId, Incarnation, MemberId, Version};
 use crate::message::{
-    AdminCommand, AdminReply, GroupId, HookReport, Impairment, Message, Progress, Report, Setback, Unservable,
+    Access, AdminCommand, AdminReply, GroupId, HookReport, Impairment, Message, Progress, Report, Setback, Unservable,
 };
 use crate::partition::PartitionState;
 use crate::rules::{Rule, enforced};
@@ -105,6 +105,7 @@ pub struct Member {
     /// The later incarnation by which others know this member, until its own number is higher.
     known_as: Option<Incarnation>,
     checks: Checks,
+    access: Arc<BTreeMap<IpAddr, Access>>,
     proven_checks: BTreeSet<String>,
     report: Arc<Report>,
     /// The table that the report refers to, and that table's configuration.
@@ -204,6 +205,7 @@ impl Member {
             shared: BTreeSet::new(),
             reprobe_at: Time::NEVER,
             known_as: None,
+            access: Arc::default(),
             proven_checks: BTreeSet::new(),
             report: Arc::new(Report::default()),
             report_basis: (Version::ZERO, GroupId::Cluster, ConfigId::NONE),
@@ -286,7 +288,11 @@ impl Member {
             }
             Event::KnownAs(incarnation) if incarnation > self.incarnation => self.known_as = Some(incarnation),
             Event::KnownAs(_) => {}
-            Event::Checked(name, passes) => self.report_stale |= self.checks.record(name, passes),
+            Event::Access(access) => {
+                self.access = access;
+                self.report_stale = true;
+            }
+            Event::Checked(name, result) => self.report_stale |= self.checks.record(name, result),
             Event::CheckProven(name, true) => self.report_stale |= self.proven_checks.insert(name),
             Event::CheckProven(name, false) => self.report_stale |= self.proven_checks.remove(&name),
             Event::NetworkAlive => self.partition.record_network_alive(now),

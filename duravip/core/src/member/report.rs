@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Member;
-use crate::config::CheckRank;
 use crate::message::{Difference, Impairment, Report, Unservable};
 use crate::rules::{Rule, enforced};
 
@@ -68,8 +67,8 @@ impl Member {
         }
         let (mut failed_checks, mut ranking_checks) = (BTreeSet::new(), BTreeMap::new());
         for name in self.checks.failing() {
-            match self.config.ranking_checks.get(name) {
-                Some(rank) => drop(ranking_checks.insert(name.clone(), *rank)),
+            match self.checks.rank(name, &self.config) {
+                Some(rank) => drop(ranking_checks.insert(name.clone(), rank)),
                 None => drop(failed_checks.insert(name.clone())),
             }
         }
@@ -88,7 +87,12 @@ impl Member {
             untested_checks: self.checks.untested().clone(),
             soft_weights: self.checks.soft_weights(&self.config),
             setbacks: self.setbacks.clone(),
+            check_scopes: BTreeMap::new(),
+            access: self.access.clone(),
         };
+        for name in self.checks.failing().chain(&report.untested_checks).chain(&report.unproven_checks) {
+            report.check_scopes.extend(self.checks.scope(name).map(|scope| (name.clone(), scope.clone())));
+        }
         if number == 0 || report != *self.report {
             report.number += 1;
             self.report = Arc::new(report);
@@ -98,7 +102,6 @@ impl Member {
     }
 
     fn unproven_checks(&self) -> BTreeSet<String> {
-        let of_owner = self.config.ranking_checks.iter().filter(|(_, rank)| **rank == CheckRank::Owner);
-        of_owner.map(|(name, _)| name).filter(|name| !self.proven_checks.contains(*name)).cloned().collect()
+        self.checks.of_owner(&self.config).filter(|name| !self.proven_checks.contains(*name)).cloned().collect()
     }
 }

@@ -115,6 +115,19 @@ fn waiting_events_share_one_plan() {
 }
 
 #[test]
+fn due_heartbeat_waits_for_no_plan() {
+    let mut cluster = settled(3, NoQuorum::Stop);
+    let leader = cluster.members[0].as_mut().unwrap();
+    let before = leader.table().version;
+    leader.handle(cluster.now, Event::Unservable([(address(0), Unservable::Unknown)].into()));
+    let actions = leader.handle(cluster.now + Duration::from_millis(40), Event::Tick);
+    assert!(matches!(actions[0], Action::Send(_, Message::Group(_, GroupMessage::Heartbeat(_)))), "{actions:?}");
+    assert_eq!(leader.table().version, before);
+    leader.handle(leader.wake_at(), Event::Tick);
+    assert_eq!(leader.table().version.step, before.step + 1);
+}
+
+#[test]
 fn leader_of_a_partition_hands_thousands_over() {
     let mut cluster = settled(4, NoQuorum::Serve);
     cluster.members[2] = None;

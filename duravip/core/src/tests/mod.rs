@@ -4,13 +4,16 @@
 //! (`many_addresses`), mutation tests of the rules (`mutants`), scenarios as golden scripts (`golden`), and an
 //! exhaustive search of a small state space (`exhaustive`). `hooks` adds slow and failing hooks that call a `provider`.
 //! `hardware` adds slow disks and lines, and asserts progress. `changes` plays an operator's edits in a healthy
-//! cluster, and `recovery` the loss of a majority.
+//! cluster, and `recovery` the loss of a majority. `check_edits` changes checks and the `health` of services, and
+//! `blocked_ports` adds firewalls.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod assignment;
+mod blocked_ports;
 mod changes;
 mod chaos;
+mod check_edits;
 mod envelope;
 mod exhaustive;
 mod golden;

@@ -460,7 +460,8 @@ impl World {
 
     fn report_check(&mut self, node: usize, check: String) {
         let passes = !self.hosts[node].failing.contains(&check);
-        self.event(node, Event::Checked(check, passes));
+        let rank = self.hosts[node].config.ranking_checks.get(&check).copied();
+        self.event(node, Event::Checked(check, CheckResult { passes: Some(passes), rank, scope: None }));
     }
 
     /// Fills the disk with the daemon's state, or frees space there.

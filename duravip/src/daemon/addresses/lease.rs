@@ -102,7 +102,7 @@ impl Lease {
     }
 
     fn renew(&self, mut fence: Fence) {
-        let _ = sys::set_realtime_priority();
+        let _ = sys::set_lease_priority();
         loop {
             let idle = |state: &mut State| state.pending.is_none() && !state.ended;
             let state = self.shared.changed.wait_while(self.state(), idle);

@@ -42,6 +42,8 @@ use crate::sys;
 
 /// Number of datagrams and inputs that are handled before timers are checked again.
 const BATCH: usize = 64;
+/// A batch of inputs also ends after this time.
+const INPUT_TIME: Duration = Duration::from_millis(2);
 /// Interval of maintenance work without a deadline.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
 /// Queries and commands without a reply are dropped after this time.
@@ -135,8 +137,8 @@ impl Engine {
         let pulse = Pulse::new();
         while !self.pending.left && !self.pending.stop {
             pulse.beat();
-            let drained = self.handle_inputs();
             self.handle_datagrams();
+            let drained = self.handle_inputs();
             let now = sys::now();
             let wake_at = self.member.wake_at();
             if wake_at <= now && ticked_at < now {
@@ -145,6 +147,7 @@ impl Engine {
                     self.metrics.lateness.observe(now.since(wake_at).as_secs_f64());
                 }
                 self.handle(Event::Tick);
+                self.handle_datagrams();
             }
             self.run_maintenance();
             self.sleep(drained);
@@ -155,10 +158,18 @@ impl Engine {
 
     /// Handles a batch of inputs. Returns whether the queue is empty; if it is not, the loop must not sleep,
     /// since remaining inputs do not wake it again.
+    ///
+    /// An input may cost a pass over all addresses. So the datagrams, which renew the lease, are read after each, and
+    /// the batch ends in time for the next heartbeat.
     fn handle_inputs(&mut self) -> bool {
+        let until = sys::now() + INPUT_TIME;
         for _ in 0..BATCH {
             let Some(input) = self.inputs.take() else { return true };
             self.handle_input(input);
+            self.handle_datagrams();
+            if sys::now() >= until {
+                break;
+            }
         }
         false
     }
@@ -422,6 +433,7 @@ impl Engine {
                 self.history.record("recover", "the others have gone on without this node; everything is released");
             }
             Notice::Retrying => self.holdings.retry(),
+            Notice::RetryingPorts => self.holdings.retry_ports(),
             Notice::Rejoined => self.history.record("rejoined", "back with the majority"),
             Notice::TwoLeaders(term) => {
                 tracing::error!(term = term.number, "two leaders of one term: a majority has lost its disks");

@@ -3,7 +3,14 @@
 
 pub mod check_tls;
 pub mod checks;
+pub mod connect;
+mod definition;
 pub mod fault;
 pub mod owner_checks;
+pub mod ports;
+mod probes;
 pub mod reach;
+mod record_file;
 pub mod source_check;
+pub mod vouchers;
+mod watch;

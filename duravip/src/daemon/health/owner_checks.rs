@@ -18,6 +18,8 @@ struct State {
     since: BTreeMap<IpAddr, Instant>,
     /// How often an operator has asked for another attempt.
     retries: u64,
+    /// An operator has asked for blocked ports to be tried again.
+    retries_ports: bool,
 }
 
 impl Holdings {
@@ -40,6 +42,18 @@ impl Holdings {
     /// Has past failures forgotten.
     pub fn retry(&self) {
         self.state().retries += 1;
+    }
+
+    pub fn retry_ports(&self) {
+        self.state().retries_ports = true;
+    }
+
+    pub(super) fn take_ports_retry(&self) -> bool {
+        std::mem::take(&mut self.state().retries_ports)
+    }
+
+    pub(super) fn since(&self, address: IpAddr) -> Option<Instant> {
+        self.state().since.get(&address).copied()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

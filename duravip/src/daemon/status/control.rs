@@ -1,7 +1,7 @@
 //! The control socket: answers the commands, with the leader's help where only the leader knows the answer.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,6 +11,7 @@ use cluster_api::daemons::duravip::{
     self as answers, Configuration, Debugging, Done, Explanation, Host, Membership, Neighbours, Overview, Ownership,
     Simulation, Stability, Status, Vip,
 };
+use cluster_api::sync::locked;
 use cluster_daemon::control::{Failure, Router};
 use cluster_daemon::delegation::programs::{METRICS, duravip as declared};
 use cluster_daemon::subscription::Reporter;
@@ -21,6 +22,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 
 use super::claimants::{claimants, name_claimant};
 use super::history::History;
@@ -34,6 +36,7 @@ use crate::daemon::addresses::lease::Lease;
 use crate::daemon::addresses::watcher::mac_text;
 use crate::daemon::engine::{self, StableSince};
 use crate::daemon::health::checks::Checks;
+use crate::daemon::health::connect;
 use crate::daemon::inbox::{Inbox, Input, Snapshot};
 use crate::daemon::node_config::NodeConfig;
 use crate::daemon::peers::roster::Roster;
@@ -50,6 +53,9 @@ const MAX_REPLY_BYTES: usize = 64 << 20;
 
 /// Number of addresses in conflict for which `show` finds out the other host.
 const MAX_CLAIMANTS: usize = 64;
+
+/// Queries for which this member connects concurrently, each with dozens of sockets. Further ones get no result.
+const MAX_CONNECTING: usize = 4;
 
 /// The state that the commands use.
 #[derive(Debug, Clone)]
@@ -72,7 +78,8 @@ pub struct ControlService {
     pub roster: Roster,
 }
 
-/// The answer to `show`, with how far this member has got with its newest configuration. `eccfg commit --wait` reads it.
+/// The answer to `show`, with how far this member has got with its newest configuration. `eccfg commit --wait` and
+/// `eccfg node maintain` read it.
 #[derive(Debug, Serialize)]
 struct Shown {
     #[serde(flatten)]
@@ -86,6 +93,14 @@ struct Shown {
     is_needed: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     undecided_checks: Vec<String>,
+    /// The new and changed checks that have not passed, with their versions.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unpassed_checks: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_ports: bool,
+    /// Describes the ports at which no other member got through to this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    blocked: Option<String>,
 }
 
 pub(super) fn stopping() -> Failure {
@@ -151,10 +166,18 @@ async fn answer_symptoms(readiness: Readiness) -> Result<Value, Failure> {
 impl ControlService {
     /// Answers the queries of other daemons until the event loop ends.
     pub async fn answer_queries(self, mut queries: mpsc::Receiver<engine::PeerQuery>) {
+        let mut connecting = JoinSet::new();
         while let Some((from, number, query)) = queries.recv().await {
+            while connecting.try_join_next().is_some() {}
             let Ok(query) = postcard::from_bytes::<StatusQuery>(&query) else { continue };
             let reply = match query {
                 StatusQuery::Endpoints => self.config.borrow().endpoints(),
+                StatusQuery::Vouchers => json!(locked(&self.checks).vouchers()),
+                StatusQuery::Connect(_) if connecting.len() >= MAX_CONNECTING => Value::Null,
+                StatusQuery::Connect(endpoints) => {
+                    connecting.spawn(self.clone().connect_for(from, number, endpoints));
+                    continue;
+                }
                 StatusQuery::Survivor => {
                     let Ok(snapshot) = self.snapshot().await else { return };
                     json!(self.as_survivor(&snapshot))
@@ -165,18 +188,27 @@ impl ControlService {
                     if status::leads(&member) { blocking(evaluate) } else { Value::Null }
                 }
             };
-            // Compressed here: a reply about 10,240 addresses has megabytes, which would delay the event
-            // loop's heartbeats.
-            let compressed = blocking(|| lz4_flex::block::compress_prepend_size(reply.to_string().as_bytes()));
-            self.inbox.send(Input::Reply(from, number, compressed));
+            self.reply(from, number, &reply);
         }
+    }
+
+    async fn connect_for(self, owner: MemberId, number: u64, endpoints: Vec<SocketAddr>) {
+        let config = self.config.borrow().clone();
+        let connections = connect::try_all(endpoints, &config).await;
+        self.reply(owner, number, &json!(connections));
+    }
+
+    /// Compresses here: a reply about 10,240 addresses has megabytes, which would delay the event loop's heartbeats.
+    fn reply(&self, to: MemberId, number: u64, reply: &Value) {
+        let compressed = blocking(|| lz4_flex::block::compress_prepend_size(reply.to_string().as_bytes()));
+        self.inbox.send(Input::Reply(to, number, compressed));
     }
 
     async fn owned(&self, _: Value) -> Result<Value, Failure> {
         Ok(json!(self.snapshot().await?.member.held().count()))
     }
 
-    pub(super) async fn snapshot(&self) -> Result<Snapshot, Failure> {
+    pub(in crate::daemon) async fn snapshot(&self) -> Result<Snapshot, Failure> {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Snapshot(sender));
         receiver.await.map_err(|_| stopping())
@@ -224,12 +256,18 @@ impl ControlService {
         Ok(blocking(|| {
             let ownership = of_leader.unwrap_or_else(|| status::show(member, sys::now()));
             let is_deleted = self.config.borrow().core.successors.is_some();
+            let has_ports = !self.config.borrow().ports.is_empty();
+            let undecided_checks = locked(&self.checks).undecided();
+            let unpassed_checks = locked(&self.checks).unpassed();
             json!(Shown {
                 overview: self.overview(&snapshot, ownership),
                 refusal: self.subscription.problem(),
                 is_deleted,
                 is_needed: is_deleted && member.voters().contains(&member.id()),
-                undecided_checks: self.checks.lock().unwrap_or_else(PoisonError::into_inner).undecided(),
+                undecided_checks,
+                unpassed_checks,
+                has_ports,
+                blocked: self.troubles.get(symptoms::BLOCKED),
             })
         }))
     }
@@ -431,17 +469,18 @@ impl ControlService {
         if let AdminCommand::Drain(member) = order {
             let unowned = self.addresses_only_on(&before, member).await;
             let done = self.send_order(order).await?;
-            self.follow_drain(&before, member).await?;
+            self.follow_drain(&before, member, &unowned).await?;
             return Ok(json!(Drained { done, unowned }));
         }
-        let done = self.send_order(order.clone()).await?;
-        match order {
-            AdminCommand::Move(address, to) => Ok(json!(self.follow_move(&before, address, to, done).await?)),
-            _ => Ok(json!(done)),
+        if let AdminCommand::Move(address, to) = order {
+            // A task of its own removes the pin of a failed move even if the client has gone.
+            let moving = tokio::spawn(self.clone().move_address(before, address, to));
+            return Ok(json!(moving.await.map_err(|_| stopping())??));
         }
+        Ok(json!(self.send_order(order).await?))
     }
 
-    async fn send_order(&self, order: AdminCommand) -> Result<Done, Failure> {
+    pub(super) async fn send_order(&self, order: AdminCommand) -> Result<Done, Failure> {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Command(order, sender));
         match tokio::time::timeout(REPLY_TIMEOUT, receiver).await {

@@ -1,5 +1,6 @@
 //! What the commands `move` and `drain` have moved. Where hooks are required, an address has moved only once they have
-//! succeeded, so the commands wait for that, and fail otherwise.
+//! succeeded, so the commands wait for that, and fail otherwise. The same holds for the test of its ports. A move that
+//! fails leaves no pin, which would repeat the outage after every `retry_after`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use cluster_api::daemons::duravip::{AddressState, Done, Move, Ownership, Simulation, Vip};
 use cluster_daemon::control::Failure;
 use duravip_core::assign::Reason;
-use duravip_core::{Member, MemberId, Placement};
+use duravip_core::{AdminCommand, Member, MemberId, Placement};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -61,7 +62,7 @@ impl Goal {
             Self::On(target) => vip.owner.as_ref() == Some(target),
             Self::Off(drained) => vip.owner.as_ref().is_some_and(|owner| owner != drained),
         };
-        is_placed && !matches!(vip.state, AddressState::Pending | AddressState::Failing)
+        is_placed && !matches!(vip.state, AddressState::Pending | AddressState::Failing | AddressState::Unreachable)
     }
 
     /// Whether an address that has not reached the goal is not on its way there either.
@@ -70,7 +71,9 @@ impl Goal {
         let has_turned_back = match (self, &vip.owner) {
             (_, None) => false,
             (Self::On(target), Some(owner)) => owner != target && !has_reason(Reason::Pinned),
-            (Self::Off(drained), Some(owner)) => owner == drained && has_reason(Reason::LastSuccess),
+            (Self::Off(drained), Some(owner)) => {
+                owner == drained && (has_reason(Reason::LastSuccess) || has_reason(Reason::BlockedPorts))
+            }
         };
         has_turned_back || ownership.at_rest == Some(true) && vip.state != AddressState::Pending
     }
@@ -85,9 +88,7 @@ impl Goal {
         let (what, hint) = match self {
             Self::On(target) => (
                 format!("{address} has not moved to {target}"),
-                format!(
-                    "it stays pinned: repeat the command once the cause is mended, or run `duravip unpin {address}`"
-                ),
+                format!("it is not pinned there; `duravip explain {address}` says what has failed"),
             ),
             Self::Off(drained) => (
                 format!("no other node has taken {address} from {drained}"),
@@ -102,28 +103,53 @@ impl Goal {
 }
 
 impl ControlService {
-    /// Waits for a move that the leader has accepted. `before` is this member before the command.
-    pub(super) async fn follow_move(
-        &self,
-        before: &Member,
+    /// Moves and pins an address. `before` is this member before the command.
+    pub(super) async fn move_address(
+        self,
+        before: Box<Member>,
         address: IpAddr,
         to: MemberId,
-        done: Done,
     ) -> Result<Moved, Failure> {
-        let table = before.table();
-        let primary_of = |address: IpAddr| match table.spec.vips.get(&address).map(|vip| vip.placement) {
-            Some(Placement::Follows(primary)) => primary,
-            _ => address,
+        let done = self.send_order(AdminCommand::Move(address, to)).await?;
+        let failure = match self.follow_move(&before, address, to, done).await {
+            Ok(moved) => return Ok(moved),
+            Err(failure) => failure,
         };
+        Err(match self.restore_pin(&before, primary_of(&before, address), to).await {
+            Ok(()) => failure,
+            Err(why) => failure.hint(format!("it may still be pinned ({why}): run `duravip unpin {address}`")),
+        })
+    }
+
+    /// Removes the pin of a failed move. If the address is back where it was pinned before, it is pinned there again.
+    async fn restore_pin(&self, before: &Member, primary: IpAddr, failed: MemberId) -> Result<(), Failure> {
+        let now = self.snapshot().await?.member;
+        // A later command may have replaced the pin.
+        if now.table().header.admin.pins.get(&primary) != Some(&failed) {
+            return Ok(());
+        }
+        if let Some(former) = before.table().header.admin.pins.get(&primary).copied()
+            && former != failed
+            && now.table().owner(primary) == Some(former)
+            && self.send_order(AdminCommand::Move(primary, former)).await.is_ok()
+        {
+            return Ok(());
+        }
+        self.send_order(AdminCommand::Unpin(primary)).await.map(drop)
+    }
+
+    /// Waits for a move that the leader has accepted.
+    async fn follow_move(&self, before: &Member, address: IpAddr, to: MemberId, done: Done) -> Result<Moved, Failure> {
+        let table = before.table();
         let describe = |address: &IpAddr| Move {
             address: address.to_string(),
             from: table.owner(*address).map(|owner| name(before, owner)),
             to: Some(name(before, to)),
             why: reason_text(Reason::Pinned).into(),
         };
-        let unit = table.spec.vips.keys().filter(|other| primary_of(**other) == primary_of(address));
+        let unit = table.spec.vips.keys().filter(|other| primary_of(before, **other) == primary_of(before, address));
         let moves: Vec<Move> = unit.map(describe).collect();
-        if self.may_have_required_hooks() {
+        if self.may_have_required_hooks() || self.has_ports() || self.owner_check_interval().is_some() {
             // A follower that no member can serve together with the others stays without an owner.
             let served = moves.iter().filter(|one| one.from.is_some()).map(|one| one.address.clone());
             self.wait_for(&Goal::On(name(before, to)), served.chain([address.to_string()]).collect()).await?;
@@ -148,12 +174,33 @@ impl ControlService {
     }
 
     /// Waits for a drain that the leader has accepted. `before` is this member before the command.
-    pub(super) async fn follow_drain(&self, before: &Member, drained: MemberId) -> Result<(), Failure> {
-        if !self.may_have_required_hooks() {
+    pub(super) async fn follow_drain(
+        &self,
+        before: &Member,
+        drained: MemberId,
+        unowned: &[String],
+    ) -> Result<(), Failure> {
+        let has_hooks = self.may_have_required_hooks();
+        if !has_hooks && !self.has_ports() {
             return Ok(());
         }
         let addresses = before.table().owned_by(drained).map(|(address, _)| address.to_string());
-        self.wait_for(&Goal::Off(name(before, drained)), addresses.collect()).await
+        let mut addresses: BTreeSet<String> = addresses.collect();
+        // Without required hooks, an address that no other member may own is only a warning.
+        for address in unowned.iter().filter(|_| !has_hooks) {
+            addresses.remove(address);
+        }
+        self.wait_for(&Goal::Off(name(before, drained)), addresses).await
+    }
+
+    fn has_ports(&self) -> bool {
+        !self.config.borrow().ports.is_empty()
+    }
+
+    /// The longest interval of the checks with `owner_only`, which forget a failure only at their next turn.
+    fn owner_check_interval(&self) -> Option<Duration> {
+        let config = self.config.borrow();
+        config.checks.values().filter(|check| check.owner_grace.is_some()).map(|check| check.interval.get()).max()
     }
 
     /// A witness does not know the hooks of the other members.
@@ -165,13 +212,14 @@ impl ControlService {
 
     async fn wait_for(&self, goal: &Goal, addresses: BTreeSet<String>) -> Result<(), Failure> {
         let started = Instant::now();
+        let report_delay = REPORT_DELAY + self.owner_check_interval().unwrap_or_default();
         loop {
             let ownership = self.ownership().await?;
             let wanted = ownership.vips.iter().filter(|vip| addresses.contains(&vip.address));
             let open: Vec<&Vip> = wanted.filter(|vip| !goal.is_reached(vip)).collect();
             let Some(first) = open.first() else { return Ok(()) };
             let is_missed = open.iter().all(|vip| goal.is_missed(vip, &ownership));
-            if is_missed && started.elapsed() >= REPORT_DELAY || started.elapsed() >= HOOK_PATIENCE {
+            if is_missed && started.elapsed() >= report_delay || started.elapsed() >= HOOK_PATIENCE {
                 return Err(goal.failure(first, &ownership));
             }
             sleep(HOOK_POLL_INTERVAL).await;
@@ -191,5 +239,12 @@ impl ControlService {
         Err(Failure::new("the leader has accepted the command, and no longer answers")
             .hint("`duravip show` shows whether the command took effect")
             .code("timeout"))
+    }
+}
+
+fn primary_of(member: &Member, address: IpAddr) -> IpAddr {
+    match member.table().spec.vips.get(&address).map(|vip| vip.placement) {
+        Some(Placement::Follows(primary)) => primary,
+        _ => address,
     }
 }

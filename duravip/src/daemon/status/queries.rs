@@ -2,7 +2,7 @@
 //! texts are part of the `--json` output.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use cluster_api::daemons::duravip::{self as answers, AddressState, Move, Ownership, Simulation, Vip};
 use duravip_core::assign::{Eligibility, Reason};
@@ -26,6 +26,16 @@ pub enum StatusQuery {
     Endpoints,
     /// Which members a survivor has configured, and which it hears. Any member answers, from the fourth release on.
     Survivor,
+    /// Which checks have passed. Any member answers, from the fifth release on.
+    Vouchers,
+    /// Whether the member gets through to these ports of virtual addresses. From the fifth release on.
+    Connect(Vec<SocketAddr>),
+}
+
+/// The other members that the leader hears.
+pub fn present_peers(member: &Member) -> Vec<MemberId> {
+    let view = member.table().header.view.iter();
+    view.filter(|(id, seen)| seen.present && **id != member.id()).map(|(id, _)| *id).collect()
 }
 
 /// A member's name, or its id if the name is unknown.
@@ -41,7 +51,7 @@ pub fn evaluate(member: &Member, now: Time, query: &StatusQuery) -> Value {
         StatusQuery::Explain(address) => json!(explain(member, now, *address)),
         StatusQuery::Without(lost) => json!(simulate(member, now, lost)),
         // The core does not know them.
-        StatusQuery::Endpoints | StatusQuery::Survivor => Value::Null,
+        StatusQuery::Endpoints | StatusQuery::Survivor | StatusQuery::Vouchers | StatusQuery::Connect(_) => Value::Null,
     }
 }
 
@@ -226,6 +236,7 @@ pub fn reason_text(reason: Reason) -> &'static str {
         Reason::Unchanged => "the address stays with its current owner",
         Reason::OwnerSuspect => "its owner is silent and may still have it",
         Reason::LastSuccess => "its required hook last succeeded there, and has failed since",
+        Reason::BlockedPorts => "one of its ports is blocked on a member, and no other is known to do better",
         Reason::Balance => "that member had the fewest addresses for its weight",
         Reason::NoCandidate => "no member may have it",
         Reason::Conflict => "a host outside the cluster answers for it",

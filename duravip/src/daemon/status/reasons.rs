@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use duravip_core::assign::Eligibility;
-use duravip_core::{Impairment, Member, MemberId, Placement, Problem, Time};
+use duravip_core::{Impairment, LastOwners, Member, MemberId, Placement, Problem, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::daemon::addresses::watcher::list;
@@ -40,6 +40,7 @@ fn own_obstacle(member: &Member, address: IpAddr) -> Option<String> {
         let check = vip
             .checks
             .iter()
+            .filter(|check| report.check_counts(check, address))
             .find(|check| report.failed_checks.contains(*check) || report.ranking_checks.contains_key(*check))?;
         Some(format!("the check {check} fails"))
     };
@@ -51,14 +52,14 @@ fn own_obstacle(member: &Member, address: IpAddr) -> Option<String> {
     };
     let drained = || table.header.admin.drained.contains(&member.id()).then(|| "this node is drained".to_owned());
     let hook = || report.hooks.required.get(&address)?.gave_up.then(|| "a required hook has failed".to_owned());
-    unservable.or_else(hook).or_else(failed).or_else(impaired).or_else(drained).or_else(pinned)
+    let blocked = || Some(Eligibility::Blocked(report.access.get(&address)?.blocked?).reason());
+    unservable.or_else(hook).or_else(failed).or_else(blocked).or_else(impaired).or_else(drained).or_else(pinned)
 }
 
 /// The moves between other members, in words for the history.
 #[derive(Debug, Default)]
 pub struct Moves {
-    /// The last owner of each address.
-    owners: BTreeMap<IpAddr, MemberId>,
+    owners: LastOwners,
     /// What this member can say about a change, until the leader's description arrives or is overdue.
     waiting: Vec<(Time, Description)>,
     /// The leader's descriptions of changes that this member has not seen yet. Bounded by EARLY.
@@ -77,18 +78,8 @@ pub struct Description {
 impl Moves {
     /// Describes the changes since the last call. Addresses that moved for the same reason share a line.
     pub fn describe(&mut self, member: &Member, now: Time) -> Vec<String> {
-        let table = member.table();
-        let mut moved: BTreeMap<(MemberId, MemberId), Vec<IpAddr>> = BTreeMap::new();
-        for (address, entry) in &table.entries {
-            // Without an owner it is in transit, or its state says why.
-            let Some(to) = entry.owner else { continue };
-            if let Some(from) = self.owners.insert(*address, to).filter(|from| *from != to) {
-                moved.entry((from, to)).or_default().push(*address);
-            }
-        }
-        self.owners.retain(|address, _| table.entries.contains_key(address));
         let mut lines = Vec::new();
-        for ((from, to), addresses) in moved {
+        for ((from, to), addresses) in self.owners.follow(member.table()) {
             for (reason, addresses) in by_reason(&addresses, |address| reason(member, now, address, from, to)) {
                 lines.push(format!(
                     "{}: from {} to {}{reason}",

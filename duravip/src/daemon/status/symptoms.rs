@@ -18,6 +18,10 @@ const PATIENCE: Duration = Duration::from_secs(3);
 pub const REFUSED: &str = "configuration-refused";
 /// The key of the warning that this member has drained itself.
 pub const HELD: &str = "addresses-held";
+/// The key of the warning that other members did not get through to this one.
+pub const BLOCKED: &str = "address-blocked";
+/// Followed by its name, the key of the warning about a check that fails its trial.
+pub const ON_TRIAL: &str = "trial-";
 
 /// Since when each symptom has been seen, by its code and subject.
 #[derive(Debug, Default)]
@@ -42,6 +46,10 @@ pub fn current(member: &Member, warnings: Vec<Warning>, awaited: &str, now: Time
     if member.leadership().is_none() || member.partition().is_some() {
         symptoms.push(Symptom::new("duravip-no-leader", "", format!("duravip has no leader: {awaited}")));
     }
+    let is_held = symptoms.iter().any(|symptom| symptom.code == HELD);
+    if member.table().header.admin.drained.contains(&member.id()) && !is_held {
+        symptoms.push(Symptom::new("node-drained", "", "this node is drained, so it takes over no virtual address"));
+    }
     if leads(member) {
         for gone in members(member).into_iter().filter(|member| !member.present) {
             let message = format!("the leader of duravip hears nothing from {}", gone.name);
@@ -65,9 +73,12 @@ pub fn current(member: &Member, warnings: Vec<Warning>, awaited: &str, now: Time
 }
 
 pub fn of_warning((key, message): Warning) -> Symptom {
+    if let Some(check) = key.strip_prefix(ON_TRIAL) {
+        return Symptom::new("check-never-passed", check, message);
+    }
     match key.as_str() {
         PRIORITY => Symptom::new("duravip-no-priority", "", message),
-        REFUSED | HELD => Symptom::new(&key, "", message),
+        REFUSED | HELD | BLOCKED => Symptom::new(&key, "", message),
         _ => Symptom::new("duravip-warning", key, message),
     }
 }

@@ -25,6 +25,10 @@ impl Troubles {
         }
     }
 
+    pub fn get(&self, key: &str) -> Option<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+    }
+
     pub fn all(&self) -> Vec<Warning> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone().into_iter().collect()
     }

@@ -5,6 +5,8 @@
 //!
 //! Non-goals: repairs. No file changes, and nothing is restarted.
 
+mod versions;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -55,6 +57,7 @@ pub(crate) struct Environment {
     pub(crate) reporter: Reporter,
     pub(crate) turns: Turns,
     pub(crate) stop: Stop,
+    pub(crate) versions: versions::Versions,
 }
 
 /// The tasks that watch. Dropping it ends them, and their commands.
@@ -177,6 +180,7 @@ impl Probe {
         let Environment { reporter, turns, stop, .. } = &environment;
         let (turn, mut streak) = (turns.of(&service), Streak::default());
         let mut unanswered = Duration::ZERO;
+        environment.versions.begin(&service, &self.watch);
         while !stop.is_requested() {
             let by_update = stop.child();
             let guard = turn.for_probe(&by_update).await;
@@ -201,6 +205,9 @@ impl Probe {
                 }
                 let (reporter, service, found) = (reporter.clone(), service.clone(), found.clone());
                 drop(blocking(move || reporter.change_states(|states| states.set(&service, found))).await);
+            }
+            if counts {
+                environment.confirm(&service, &self.watch, found.state).await;
             }
             if counts && reporter.states().probations.contains_key(&service) {
                 let (reporter, service) = (reporter.clone(), service.clone());

@@ -12,6 +12,9 @@ use crate::schema::values::{Address, Host, Network};
 use crate::schema::{Checker, Context};
 use cluster_api::names;
 
+/// Every member connects to each port of an address.
+const MAX_PORTS: usize = 16;
+
 /// What addresses refer to in the rest of their document.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct References {
@@ -84,6 +87,7 @@ pub(super) fn resolve(
                 checks: written.checks.iter().flatten().cloned().collect(),
                 labels: written.labels.iter().flatten().cloned().collect(),
                 hooks: written.hooks.iter().flatten().cloned().collect(),
+                ports: written.ports.iter().flatten().copied().collect(),
             },
         );
     }
@@ -108,6 +112,16 @@ fn check_lists(raw: &RawVip, references: &References, path: &KeyPath, check: &mu
     }
     check_names(raw.checks.as_deref(), "check", &references.checks, &path.key("checks"), check);
     check_names(raw.hooks.as_deref(), "hooks", &references.hooks, &path.key("hooks"), check);
+    check_ports(raw.ports.as_deref().unwrap_or_default(), &path.key("ports"), check);
+}
+
+fn check_ports(ports: &[u16], path: &KeyPath, check: &mut Checker<'_>) {
+    if let Some(index) = ports.iter().position(|port| *port == 0) {
+        check.refuse(&path.index(index), "a port must be between 1 and 65535");
+    }
+    if ports.len() > MAX_PORTS {
+        check.refuse(path, format!("{} ports are more than the limit of {MAX_PORTS}", ports.len()));
+    }
 }
 
 /// Refuses the names that `table` does not have.

@@ -79,6 +79,8 @@ pub struct Vip {
     pub labels: BTreeSet<String>,
     /// Its entries of `hooks`.
     pub hooks: BTreeSet<String>,
+    /// The TCP ports at which the other members connect to it.
+    pub ports: BTreeSet<u16>,
 }
 
 /// How the owner of an address is chosen.

@@ -88,6 +88,7 @@ pub struct RawVip {
     pub checks: Option<Vec<String>>,
     pub labels: Option<Vec<String>>,
     pub hooks: Option<Vec<String>>,
+    pub ports: Option<Vec<u16>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

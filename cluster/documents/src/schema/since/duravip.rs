@@ -21,6 +21,7 @@ pub(super) const NEW_KEYS: &[NewKey] = &[
     takeover(&["check", "*", "weight"]),
     takeover(&["check", "*", "owner_only"]),
     takeover(&["check", "*", "grace"]),
+    NewKey { document: DocumentKind::Duravip, path: &["vip", "*", "ports"], feature: Feature::AddressEvidence },
 ];
 
 const fn takeover(path: &'static [&'static str]) -> NewKey {

@@ -5,6 +5,7 @@ mod committed;
 mod covered;
 mod exclusive;
 mod minimal_moves;
+mod never_dark;
 mod one_table;
 mod undisturbed;
 

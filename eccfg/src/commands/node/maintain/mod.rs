@@ -6,6 +6,7 @@
 mod ask;
 mod lock;
 mod outage;
+mod ports;
 mod turn;
 
 use std::collections::BTreeSet;

@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::ask::{Setback, ask, within};
 use super::lock::Lock;
 use super::outage::{Voter, lost_address, lost_majority};
+use super::ports::Shown;
 use crate::client::{ConfigClient, random_key};
 use crate::commands::served_addresses::served_in;
 use crate::error::CommandError;
@@ -223,7 +224,7 @@ impl Turn<'_> {
         within(self.timeout, has_booted).await
     }
 
-    async fn recover(&self) -> Result<(), Setback> {
+    async fn recover(&mut self) -> Result<(), Setback> {
         let stays_well = || async {
             self.is_well().await?;
             tokio::time::sleep(STEADY).await;
@@ -233,8 +234,25 @@ impl Turn<'_> {
         if self.node.undrains {
             let order = format!("duravip undrain {}", self.node.name);
             within(self.timeout, || self.ask::<Value>(&order)).await?;
+            self.node.undrains = false;
         }
-        Ok(())
+        within(self.timeout, || self.is_reached()).await
+    }
+
+    async fn is_reached(&self) -> Result<(), Setback> {
+        if !self.needs_duravip().await? {
+            return Ok(());
+        }
+        match self.ask::<Shown>(" duravip show").await {
+            Ok(shown) => shown.is_reached(),
+            // Its DuraVIP may not have run before the turn either.
+            Err(_) if self.accepts_outage => Ok(()),
+            Err(setback) => Err(setback),
+        }
+    }
+
+    async fn needs_duravip(&self) -> Result<bool, Setback> {
+        Ok(self.client.node(&self.node.name).await?.needs.iter().any(|daemon| daemon == "duravip"))
     }
 
     /// Returns the addresses, if the node runs DuraVIP and that answers.
@@ -312,7 +330,7 @@ impl Turn<'_> {
     }
 
     async fn ownership(&self) -> Result<Option<Ownership>, Setback> {
-        if !self.client.node(&self.node.name).await?.needs.iter().any(|daemon| daemon == "duravip") {
+        if !self.needs_duravip().await? {
             return Ok(None);
         }
         let ownership = self.ask::<Overview>(" duravip show").await?.ownership;

@@ -14,6 +14,15 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     }
 }
 
+/// The drain of a node is no finding while a maintenance is going to end it.
+pub(super) fn excuse_drain(lock: &MaintenanceLock, verdicts: &mut Verdicts) {
+    let nodes = lock.maintenance.iter().flat_map(|maintenance| &maintenance.nodes);
+    for node in nodes.filter(|node| node.undrains) {
+        let excused = Found::new(&codes::NODE_DRAINED, "").on(&node.name).id();
+        verdicts.found.retain(|found| found.id() != excused);
+    }
+}
+
 fn stopped(lock: &MaintenanceLock) -> Option<Found> {
     let maintenance = lock.maintenance.as_ref()?;
     let failure = maintenance.failure.as_ref()?;
@@ -79,5 +88,15 @@ mod tests {
         assert!(with_versions([1, 1, 1, 2]).is_empty());
         let expected = "no command drives the maintenance by ann: web1 is at the step rebooting, and stays drained";
         assert_eq!(with_versions([1, 2, 2, 2]), [expected]);
+    }
+
+    #[test]
+    fn drain_is_a_finding_after_the_abort() {
+        for (lock, expected) in [(lock(1, Some("web1 has stopped")), 0), (MaintenanceLock::default(), 1)] {
+            let mut verdicts = Verdicts::default();
+            verdicts.add(Found::new(&codes::NODE_DRAINED, "drained").on("web1"));
+            excuse_drain(&lock, &mut verdicts);
+            assert_eq!(verdicts.found.len(), expected);
+        }
     }
 }

@@ -36,6 +36,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     maintenance::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
     daemons::judge(facts, &mut verdicts);
+    maintenance::excuse_drain(&facts.maintenance, &mut verdicts);
     clocks::correct_remedies(facts, &mut verdicts);
     if !servers::is_current(facts) {
         verdicts.passed.truncate(of_servers);

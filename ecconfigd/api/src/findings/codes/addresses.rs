@@ -14,8 +14,22 @@ kinds! {
         .reported_by(Reporter::Group);
     ADDRESS_UNREACHABLE = bad("address-unreachable", topic::ADDRESSES,
         "The owner of a virtual address does not reach the clients",
-        "Mend the owner's link to the clients' network. `duravip explain {SUBJECT}` has the details.")
+        "Repair the owner's link to the clients' network, or its firewall. `duravip explain {SUBJECT}` has the details.")
         .reported_by(Reporter::Group);
+    ADDRESS_BLOCKED = warn("address-blocked", topic::ADDRESSES,
+        "No other member got through to a port of a virtual address on a node",
+        "Open the port in the firewall of {NODE}, and make the service listen on the address. Then run \
+         `duravip rebalance`.")
+        .reported();
+    CHECK_NEVER_PASSED = warn("check-never-passed", topic::ADDRESSES,
+        "A new or changed check of a virtual address has not passed, and is ignored",
+        "Correct the check {SUBJECT} in `duravip.toml`, or the `health` of its service. `duravip show` on a member \
+         says why it fails.")
+        .reported_by(Reporter::Group);
+    NODE_DRAINED = warn("node-drained", topic::ADDRESSES,
+        "A node is drained, and no maintenance will undrain it",
+        "When {NODE} can serve again, run `duravip undrain {NODE}` on a member.")
+        .reported().shown_after(10);
     ADDRESS_DISPUTED = warn("address-disputed", topic::ADDRESSES,
         "The nodes have different settings for a virtual address",
         "Give {SUBJECT} the same settings in all layers of `duravip.toml`.")
