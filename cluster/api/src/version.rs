@@ -116,7 +116,7 @@ pub enum Feature {
     Quadlets,
     /// The key `ports` of an address, and the record of the checks that have passed.
     AddressEvidence,
-    /// `private` and lists in `never`, the exchange of the nodes' addresses, and alarms on lines without an address.
+    /// `private` and lists in `never`, and alarms on lines without an address.
     ProtectedAddresses,
     /// The key `container` of a log, and a manager's record of its files.
     ContainerLogs,
