@@ -69,6 +69,8 @@ pub struct Settings {
     pub never: Vec<Block>,
     /// The addresses of all other nodes, also in other subclusters.
     pub others: BTreeMap<String, HostPort>,
+    /// The other nodes for which `cluster.toml` has no address.
+    pub without_address: Vec<String>,
     /// Where other nodes reach this one.
     pub own_address: Option<HostPort>,
     /// `as_logger.base_dir` as written: the first release did not expand it.
@@ -100,8 +102,12 @@ impl Settings {
         let servers = if cidr.servers.is_empty() { vec![node.to_owned()] } else { cidr.servers.clone() };
         let mut others = BTreeMap::new();
         let mut peers = BTreeMap::new();
+        let mut without_address = Vec::new();
         for other in conf.cluster().nodes.values().filter(|other| other.name != node) {
-            let Some(host) = other.address.clone() else { continue };
+            let Some(host) = other.address.clone() else {
+                without_address.push(other.name.clone());
+                continue;
+            };
             let address = HostPort { host, port: other.ports.cidr };
             if other.subcluster == conf.subcluster() || servers.contains(&other.name) {
                 peers.insert(other.name.clone(), address.clone());
@@ -140,6 +146,7 @@ impl Settings {
             lists,
             never,
             others,
+            without_address,
             own_address,
             literal_base_dir,
             has_default_retention,
@@ -199,6 +206,7 @@ impl Settings {
             lists: BlockLists::default(),
             never: Vec::new(),
             others: BTreeMap::new(),
+            without_address: Vec::new(),
             own_address: None,
             literal_base_dir: None,
             has_default_retention: false,

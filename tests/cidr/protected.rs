@@ -39,11 +39,12 @@ fn later_addresses_of_other_nodes_are_protected() {
         let top = tempfile::tempdir().unwrap();
         std::fs::write(top.path().join("key"), "5a".repeat(32)).unwrap();
         let alone = "[node.n1]\naddress = '198.18.0.1'\n";
-        let both = format!("{alone}[node.n2]\naddress = '198.18.0.2'\nsubcluster = 'edge'\n");
+        let both = format!("{alone}[node.n2]\naddress = '198.18.0.2'\nsubcluster = 'edge'\n[node.n3]\n");
         let settings = "[series.fail.alarm]\n[blocked]\nfirewall = true\n";
         let conf = write_conf(&top, &[("n1/cidr.toml", settings), ("global/cluster.toml", &both)]);
         let network = Client::new(9, "198.18.0.2");
         let mut node = Node::start(top.path(), &conf, "n1");
+        assert_eq!(node.status()["unprotected_nodes"], serde_json::json!(["n2", "n3"]));
         let mut balancer = Node::new(top.path(), &conf, "n2");
         balancer.listen = Some("198.18.0.2:9000".into());
         within(&network.0, || balancer.spawn());
@@ -57,6 +58,7 @@ fn later_addresses_of_other_nodes_are_protected() {
         }
         node.wait_for_blocks(&["10.0.0.3/32", "203.0.113.0/32", "203.0.113.2/31"]);
         wait_for_rules("the firewall follows", |rules| rules.contains("203.0.113.2") && !rules.contains("10.0.0.2"));
+        assert_eq!(node.status()["unprotected_nodes"], serde_json::json!(["n3"]));
 
         let many: String =
             (1..=1_100).map(|n| format!("address add 198.19.{}.{} dev eth0\n", n / 256, n % 256)).collect();

@@ -12,7 +12,7 @@ use cidr_engine::{Block, Timestamp};
 use cluster_daemon::clock_leaps::LEAP_S;
 use serde::{Deserialize, Serialize};
 
-use crate::block_set::BlockSet;
+use super::NodeAddresses;
 
 /// How long a block is remembered at least after its end, so that other nodes learn of a removal.
 pub(super) const MEMORY_S: i64 = 86_400;
@@ -114,9 +114,10 @@ impl BlockList {
         while self.len() > max_blocks && self.displace(now) {}
     }
 
-    /// Forgets the blocks of these addresses. The version always grows, because networks may have other gaps now.
-    pub fn exempt(&mut self, addresses: &BlockSet) {
-        self.forget(|(block, _), _| addresses.covers(block));
+    /// Forgets the alarms' blocks that these addresses exempt. Blocks made by hand stay, because no alarm would repeat
+    /// them. The version always grows, because networks may have other gaps now.
+    pub fn exempt(&mut self, addresses: &NodeAddresses) {
+        self.forget(|(block, _), entry| !entry.by_hand && addresses.exempts(block));
         self.version += 1;
     }
 

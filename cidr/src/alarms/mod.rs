@@ -6,8 +6,10 @@
 //! because anyone else could have others blocked.
 //!
 //! Invariants:
-//! * No protected address is blocked. Beside one, addresses count and are blocked singly.
-//! * An address on a node's interface exempts only itself: the block of a network around it stays in force.
+//! * No protected address is blocked. Beside one of the configuration or of this machine, addresses count and are
+//!   blocked singly.
+//! * An address that another node reports exempts only itself: the network around it counts and is blocked as usual.
+//! * An address on an interface suspends a block made by hand, and never erases it.
 //! * An event leads to one block at most: those up to the last change of a block are spent, on every node.
 //! * A line counts once, also after a crash: blocks, recent events and positions in logs are saved as one
 //!   state.
@@ -15,6 +17,7 @@
 mod blocks;
 #[cfg(test)]
 mod model;
+mod node_addresses;
 mod rates;
 mod tally;
 #[cfg(test)]
@@ -30,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use self::blocks::{BlockList, MEMORY_S};
 pub use self::blocks::{BlockedEntry, Overflow};
+pub use self::node_addresses::NodeAddresses;
 use self::rates::Rates;
 pub use self::tally::{Cursor, Page};
 use self::tally::{Key, Reached, Row, Tally};
@@ -91,7 +95,7 @@ pub struct Alarms {
     /// Blocks that are never listed, nor any that contains one of them.
     never: BlockSet,
     /// The addresses on the interfaces of all nodes.
-    interfaces: Arc<BlockSet>,
+    interfaces: NodeAddresses,
     rates: Rates,
     tally: Tally,
     blocked: BlockList,
@@ -148,31 +152,37 @@ impl Alarms {
         }
     }
 
-    /// Protects the addresses on the nodes' interfaces, in place of the former ones. Returns the blocks that end.
-    pub fn set_interfaces(&mut self, interfaces: BlockSet, now: Timestamp) -> Vec<Block> {
-        if *self.interfaces == interfaces {
+    /// Protects the addresses on the nodes' interfaces, in place of the former ones. Returns the blocks that end or
+    /// are suspended.
+    pub fn set_interfaces(&mut self, interfaces: NodeAddresses, now: Timestamp) -> Vec<Block> {
+        if self.interfaces == interfaces {
             return Vec::new();
         }
-        let ended = self.running(now).map(|(block, _)| block).filter(|block| interfaces.covers(block)).collect();
+        let running = self.running(now).map(|(block, _)| block);
+        let ended = running.filter(|block| interfaces.exempts(block) && !self.interfaces.exempts(block)).collect();
         self.blocked.exempt(&interfaces);
         self.reported.exempt(&interfaces);
-        self.interfaces = Arc::new(interfaces);
+        self.interfaces = interfaces;
         ended
     }
 
     pub fn interfaces(&self) -> Arc<BlockSet> {
-        self.interfaces.clone()
+        self.interfaces.all.clone()
     }
 
-    /// The first protected block that has an address in common with a block.
+    /// The first protected block that forbids a new block.
     fn protected_in(&self, block: &Block) -> Option<Block> {
-        self.never.overlap(block).or_else(|| self.interfaces.overlap(block))
+        self.never.overlap(block).or_else(|| self.interfaces.exempting(block))
     }
 
     /// The block in which the events of an address count together; `None` if the address is protected.
     fn counted_block(&self, rule: &Alarm, address: Address) -> Option<Block> {
         if rule.counts_lines {
             return Some(NO_ADDRESS.into());
+        }
+        // A node's events must not get the network around it blocked.
+        if self.interfaces.exempts(&Block::from(address)) {
+            return None;
         }
         let prefix = if is_translated(address) { 128 } else { prefix_of(rule, address.family()) };
         let network = Block::new(address.family(), address.number(), prefix);
@@ -514,6 +524,11 @@ fn seconds(duration: HumanDuration) -> i64 {
     (duration.as_millis() / 1_000) as i64
 }
 
-fn allowed_block(entry: &BlockedEntry, never: &BlockSet, interfaces: &BlockSet) -> Option<Block> {
-    entry.block.parse().ok().filter(|block| never.overlap(block).is_none() && !interfaces.covers(block))
+fn allowed_block(entry: &BlockedEntry, never: &BlockSet, interfaces: &NodeAddresses) -> Option<Block> {
+    let block: Block = entry.block.parse().ok()?;
+    if never.overlap(&block).is_some() {
+        return None;
+    }
+    // A suspended block stays on the list, so its removal has to arrive too.
+    (entry.by_hand || entry.is_removal() || !interfaces.exempts(&block)).then_some(block)
 }

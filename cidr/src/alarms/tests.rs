@@ -209,3 +209,53 @@ fn blocks_keep_their_time_when_the_clock_returns() {
     alarms.unblock(&"10.0.0.3".parse().unwrap(), 2_001);
     assert_eq!(running(&alarms, 2_601), ["10.0.0.1/32"]);
 }
+
+fn addresses(own: &[&str], others: &[&str]) -> NodeAddresses {
+    let all: BlockSet = own.iter().chain(others).map(|address| address.parse::<Block>().unwrap()).collect();
+    NodeAddresses { own: own.iter().map(|address| address.parse::<Block>().unwrap()).collect(), all: Arc::new(all) }
+}
+
+fn in_force(alarms: &Alarms, now: Timestamp) -> Vec<String> {
+    alarms.in_force(now).map(|(block, _)| block.to_string()).collect()
+}
+
+#[test]
+fn reported_address_exempts_only_itself() {
+    let mut alarms = alarms(30, 100);
+    alarms.set_interfaces(addresses(&[], &["10.1.0.1"]), 1_000);
+    assert_eq!(count(&mut alarms, "10.1.0.1", 9, 1_000), None);
+    assert_eq!(count(&mut alarms, "10.1.0.2", 3, 1_000), None);
+    assert_eq!(count(&mut alarms, "10.1.0.3", 2, 1_000).as_deref(), Some("10.1.0.0/30"));
+    assert_eq!(in_force(&alarms, 1_000), ["10.1.0.0/32", "10.1.0.2/31"]);
+    by_hand(&mut alarms, "10.1.0.0/24", 600, 1_000).unwrap();
+    by_hand(&mut alarms, "10.1.0.1", 600, 1_000).unwrap_err();
+}
+
+#[test]
+fn reported_address_suspends_block_made_by_hand() {
+    let mut first = alarms(32, 100);
+    let mut second = alarms(32, 100);
+    let entry = by_hand(&mut first, "10.1.0.1", 600, 1_000).unwrap();
+    first.set_interfaces(addresses(&[], &["10.1.0.1"]), 1_001);
+    second.set_interfaces(addresses(&[], &["10.1.0.1"]), 1_001);
+    assert!(second.merge(&entry, 1_001));
+    assert!(in_force(&first, 1_001).is_empty());
+
+    first.set_interfaces(NodeAddresses::default(), 1_002);
+    assert_eq!(in_force(&first, 1_002), ["10.1.0.1/32"]);
+
+    let removed = first.unblock(&"10.1.0.1".parse().unwrap(), 1_003);
+    assert!(second.merge(&removed[0], 1_003));
+    assert!(running(&second, 1_003).is_empty(), "a suspended block can be removed");
+}
+
+#[test]
+fn node_never_drops_its_own_network() {
+    let mut alarms = alarms(24, 100);
+    alarms.set_interfaces(addresses(&["10.1.0.1"], &[]), 1_000);
+    let entry = BlockedEntry { block: "10.1.0.0/24".into(), until: 9_000, changed: 1_000, ..Default::default() };
+    assert!(!alarms.merge(&entry, 1_000));
+    assert!(alarms.merge(&BlockedEntry { by_hand: true, ..entry }, 1_000));
+    assert!(in_force(&alarms, 1_000).is_empty());
+    assert_eq!(count(&mut alarms, "10.1.0.2", 5, 1_000).as_deref(), Some("10.1.0.2/32"));
+}

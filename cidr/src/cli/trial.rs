@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cidr_engine::language::nearest;
 use cidr_engine::lists::List;
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::client::{ClientOptions, local_socket};
 use super::commands::print_json;
-use crate::alarms::{Alarms, Outcome};
+use crate::alarms::{Alarms, NodeAddresses, Outcome};
 use crate::block_set::BlockSet;
 use crate::clock::Clock;
 use crate::daemon::control::Rules;
@@ -134,14 +135,13 @@ impl Test {
             None => ask_daemon().await,
         };
         let ready = load(&format!("[series.ready]\nlog = \"log\"\nuse = {}", Value::from(self.series.as_str())));
-        let (cidr, mut never) = match (configured, &ready) {
+        let (cidr, never, interfaces) = match (configured, &ready) {
             // Ready patterns can be tried without a daemon.
             (Err(_), Ok(ready)) if self.conf.is_none() => {
-                (ready.clone(), protected(ready, std::iter::empty(), std::iter::empty::<&[u8]>()))
+                (ready.clone(), protected(ready, std::iter::empty(), std::iter::empty::<&[u8]>()), BlockSet::default())
             }
             (configured, _) => configured?,
         };
-        never.extend(own_addresses().unwrap_or_default().iter().map(block_of));
         let series = cidr.series.get(&self.series).or_else(|| ready.as_ref().ok()?.series.get("ready"));
         let Some(Series { source, alarm, .. }) = series else {
             let hint = match nearest(&self.series, cidr.series.keys().map(String::as_str)) {
@@ -154,16 +154,20 @@ impl Test {
         let rule = Rule::new(&self.series, source).map_err(|error| Failure::of(&error))?;
         let (mut alarms, now) = (Alarms::new(""), Clock::start().now().wall);
         alarms.configure(BTreeMap::from_iter(alarm.map(|alarm| (self.series.clone(), alarm))), never, &cidr.blocked, 0);
+        let own: BlockSet = own_addresses().unwrap_or_default().iter().map(block_of).collect();
+        alarms.set_interfaces(NodeAddresses { own, all: Arc::new(interfaces) }, 0);
         let zone = rule.zone.clone().unwrap_or_else(TimeZone::system);
         Ok(Trial { matcher: Matcher::new(vec![rule]), alarms, zone, now, last: None, blocks: 0, untimed: 0 })
     }
 }
 
-/// The settings, and the protected addresses.
-async fn ask_daemon() -> Result<(Cidr, Vec<Block>), Failure> {
+/// The settings, the addresses that they protect, and the addresses on the nodes' interfaces.
+async fn ask_daemon() -> Result<(Cidr, Vec<Block>, BlockSet), Failure> {
     let rules = control::call(local_socket(), "rules", Value::Null).await?;
-    let Rules { document, never } = serde_json::from_value(rules).map_err(|error| Failure::of(&error))?;
-    Ok((load(&document)?, never.iter().filter_map(|block| block.parse().ok()).collect()))
+    let Rules { document, never, interfaces } = serde_json::from_value(rules).map_err(|error| Failure::of(&error))?;
+    let never = never.iter().filter_map(|block| block.parse::<Block>().ok()).collect();
+    let interfaces = interfaces.iter().filter_map(|block| block.parse::<Block>().ok()).collect();
+    Ok((load(&document)?, never, interfaces))
 }
 
 fn load(document: &str) -> Result<Cidr, Failure> {
@@ -171,7 +175,7 @@ fn load(document: &str) -> Result<Cidr, Failure> {
     NodeConf::read(&files, "default", None).and_then(|conf| conf.load()).map_err(|error| Failure::of(&error))
 }
 
-fn read_working_copy(dir: &Path, node: Option<&str>) -> Result<(Cidr, Vec<Block>), Failure> {
+fn read_working_copy(dir: &Path, node: Option<&str>) -> Result<(Cidr, Vec<Block>, BlockSet), Failure> {
     let files = DirFiles::new(dir);
     let conf = NodeConf::read(&files, node.unwrap_or("default"), None).map_err(|error| Failure::of(&error))?;
     let cidr: Cidr = conf.load().map_err(|error| Failure::of(&error))?;
@@ -184,7 +188,7 @@ fn read_working_copy(dir: &Path, node: Option<&str>) -> Result<(Cidr, Vec<Block>
             content.ok_or_else(|| Failure::new(format!("blocked.never names {LISTS}{name}, which no layer has")))?;
         never.extend_from_slice(BlockSet::of_list(&List::parse(&content).list).blocks());
     }
-    Ok((cidr, never))
+    Ok((cidr, never, BlockSet::default()))
 }
 
 /// Plays lines at the times that they name.

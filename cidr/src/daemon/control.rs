@@ -82,8 +82,11 @@ fn default_block_time() -> HumanDuration {
 pub struct Rules {
     /// The effective `cidr.toml`.
     pub document: String,
-    /// The protected addresses.
+    /// The addresses that the configuration protects.
     pub never: Vec<String>,
+    /// The addresses on the interfaces of all nodes.
+    #[serde(default)]
+    pub interfaces: Vec<String>,
 }
 
 /// The arguments of `export`.
@@ -262,8 +265,9 @@ async fn rules(service: Arc<Service>) -> Result<Value, Failure> {
     blocking_command(move || {
         let settings = service.settings();
         let interfaces = service.with_alarms(|alarms, _| alarms.interfaces());
-        let never = settings.protected().blocks().iter().chain(interfaces.blocks()).map(Block::to_string).collect();
-        Ok(json!(Rules { document: settings.document.clone(), never }))
+        let never = settings.protected().blocks().iter().map(Block::to_string).collect();
+        let interfaces = interfaces.blocks().iter().map(Block::to_string).collect();
+        Ok(json!(Rules { document: settings.document.clone(), never, interfaces }))
     })
     .await
 }
@@ -418,6 +422,8 @@ fn status(service: &Service) -> Value {
         "clock_jumped": service.clock.has_jumped(),
         "nftables_problem": service.problems.get(FIREWALL, ""),
         "blocks": service.blocked.load().list.len(),
+        "unprotected_nodes": service.unprotected_nodes(&settings),
+        "unshared_addresses": service.unshared_addresses(),
         "findings": service.findings(),
     })
 }

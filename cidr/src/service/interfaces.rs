@@ -15,6 +15,7 @@ use cluster_daemon::os::files;
 
 use super::Service;
 use super::findings::ADDRESSES_UNPROTECTED;
+use crate::alarms::NodeAddresses;
 use crate::block_set::BlockSet;
 use crate::settings::{self, Settings};
 
@@ -76,6 +77,20 @@ impl Service {
         }
     }
 
+    /// Returns the nodes that have never reported their addresses, in ascending order.
+    pub fn unprotected_nodes(&self, settings: &Settings) -> Vec<String> {
+        let interfaces = locked(&self.interfaces);
+        let mut nodes = settings.without_address.clone();
+        nodes.extend(settings.others.keys().filter(|node| !interfaces.others.contains_key(*node)).cloned());
+        nodes.sort_unstable();
+        nodes
+    }
+
+    /// Returns how many addresses of this machine the other nodes do not get, including virtual ones.
+    pub fn unshared_addresses(&self) -> usize {
+        locked(&self.interfaces).own.len().saturating_sub(MAX_PER_NODE)
+    }
+
     /// Forgets the nodes that have left. The first configuration also restores the saved addresses.
     pub(super) fn configure_interfaces(&self, settings: &Settings, configured: BlockSet) {
         let mut interfaces = locked(&self.interfaces);
@@ -109,8 +124,23 @@ impl Service {
 
     fn protect(&self, interfaces: &Interfaces) {
         let all: BlockSet = interfaces.own.iter().chain(interfaces.others.values().flatten()).map(block_of).collect();
-        for block in self.with_alarms(|alarms, now| alarms.set_interfaces(all, now)) {
-            tracing::warn!(%block, "a block ends, because a node has this address");
+        let addresses = NodeAddresses { own: interfaces.own.iter().map(block_of).collect(), all: Arc::new(all) };
+        for block in self.with_alarms(|alarms, now| alarms.set_interfaces(addresses, now)) {
+            tracing::warn!(%block, "a block is out of force, because it has an address of a node");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn addresses_beyond_the_limit_are_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        let service = Service::for_test(dir.path());
+        locked(&service.interfaces).own = (0..1_030_u32).map(|number| IpAddr::from(number.to_be_bytes())).collect();
+        assert_eq!(service.unshared_addresses(), 6);
     }
 }
