@@ -114,7 +114,7 @@ pub enum Feature {
     ServiceVerdicts,
     /// The recipe `quadlet`.
     Quadlets,
-    /// The key `ports` of an address, and the record of the checks that have passed.
+    /// The key `ports` of an address.
     AddressEvidence,
     /// `private` and lists in `never`, and alarms on lines without an address.
     ProtectedAddresses,
