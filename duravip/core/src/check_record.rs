@@ -2,6 +2,7 @@
 //!
 //! A check that has never passed says nothing about a service: it may be mistyped. So a new or changed check is *on
 //! trial* until it has passed. Meanwhile a new check is ignored, and the former version of a changed one decides.
+//! A check that replaces another one counts as a change of that one.
 //!
 //! A trial ends when the check passes on this member, or when another member *vouches* for it. A member vouches for an
 //! address only if it could own it under the new checks.
@@ -97,9 +98,13 @@ impl<D: Clone> CheckRecord<D> {
         }
 
         let mut former = std::mem::take(&mut self.checks);
+        let unnamed = former.iter().filter(|(name, _)| !named_by.contains_key(name));
+        let removed: Vec<Standing<D>> = unnamed.map(|(_, standing)| standing.clone()).collect();
         for (name, version) in versions {
-            let mut standing = former.remove(&name).unwrap_or_else(|| Standing::new(version.clone()));
-            standing.configure(version, named_by.remove(&name).unwrap_or_default(), &established);
+            let addresses = named_by.remove(&name).unwrap_or_default();
+            let inherited = former.remove(&name).or_else(|| predecessor(&removed, version.id, &addresses).cloned());
+            let mut standing = inherited.unwrap_or_else(|| Standing::new(version.clone()));
+            standing.configure(version, addresses, &established);
             self.checks.insert(name, standing);
         }
     }
@@ -190,7 +195,7 @@ impl<D: Clone> Standing<D> {
     fn configure(&mut self, version: CheckVersion<D>, named_by: BTreeSet<IpAddr>, established: &BTreeSet<IpAddr>) {
         self.configured = version;
         let has_former = !self.is_awaited() && !self.scope.is_disjoint(&named_by);
-        if !has_former || self.configured.id == self.deciding.id {
+        if !has_former || self.configured.id == self.deciding.id || self.is_weakened() {
             self.adopt_configured();
         }
         let scope = named_by.iter().filter(|address| self.scope.contains(address) || !established.contains(address));
@@ -201,6 +206,11 @@ impl<D: Clone> Standing<D> {
 
     fn is_on_trial(&self) -> bool {
         self.deciding.id != self.configured.id || self.scope.len() < self.named_by.len()
+    }
+
+    /// Whether the configured version no longer excludes a member. That takes no trial, so it rescues a dark address.
+    fn is_weakened(&self) -> bool {
+        self.deciding.rank.is_none() && self.configured.rank.is_some()
     }
 
     /// Whether the check has always excluded this member from the addresses in its scope.
@@ -233,4 +243,14 @@ impl<D: Clone> Standing<D> {
         }
         is_news
     }
+}
+
+/// Returns the removed check that a new one replaces for these addresses, preferably one with the same version.
+fn predecessor<'a, D>(
+    removed: &'a [Standing<D>],
+    id: CheckId,
+    addresses: &BTreeSet<IpAddr>,
+) -> Option<&'a Standing<D>> {
+    let excluding = removed.iter().filter(|old| old.has_passed && old.deciding.rank.is_none());
+    excluding.filter(|old| !old.scope.is_disjoint(addresses)).min_by_key(|old| old.deciding.id != id)
 }

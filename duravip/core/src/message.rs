@@ -260,6 +260,17 @@ impl Report {
         checks.intersection(&self.unproven_checks).any(|check| self.check_counts(check, address))
     }
 
+    /// Whether the member lacks the network of an address, or has another fault with it.
+    pub fn is_cut_off(&self, address: IpAddr) -> bool {
+        matches!(self.impaired.get(&address), Some(Impairment::Silent | Impairment::NoRoute))
+            || self.unservable.get(&address).is_some_and(|why| *why != Unservable::Unknown)
+    }
+
+    /// Whether the member's agent stops a service of the address, or its interface has only just returned.
+    pub fn gives_way(&self, address: IpAddr) -> bool {
+        self.impaired.get(&address) == Some(&Impairment::Returned)
+    }
+
     pub(crate) fn blocked_port(&self, address: IpAddr) -> Option<u16> {
         self.access.get(&address)?.blocked
     }

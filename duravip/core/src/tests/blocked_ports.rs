@@ -23,6 +23,10 @@ fn reached(port: u16) -> Access {
     Access { reached: [port].into(), ..Access::default() }
 }
 
+fn silent() -> Event {
+    Event::Impaired([(address(1), Impairment::Silent)].into())
+}
+
 /// Returns the owners afterwards.
 fn report(world: &mut World, node: usize, access: Access) -> Vec<usize> {
     owners_after(world, node, Event::Access(Arc::new([(address(1), access)].into())))
@@ -60,4 +64,16 @@ fn only_rebalance_retries_blocked_ports() {
         owners_after(&mut world, 1, Event::AdminCommand(1, command));
         assert_eq!(world.notices.iter().filter(|(.., notice)| *notice == Notice::RetryingPorts).count(), retries);
     }
+}
+
+#[test]
+fn cut_off_member_gets_nothing_back() {
+    let mut world = start();
+    owners_after(&mut world, 1, silent());
+    assert_eq!(report(&mut world, 1, reached(80)), [0]);
+}
+
+#[test]
+fn blocked_owner_fails_over_when_cut_off() {
+    assert_eq!(owners_after(&mut start(), 0, silent()), [1]);
 }

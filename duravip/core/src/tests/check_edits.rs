@@ -224,3 +224,31 @@ fn only_a_new_address_waits_for_its_check() {
     site.roll_out().unwrap();
     assert_eq!(site.served(), [1, 2, 3, 4].map(address));
 }
+
+#[test]
+fn renamed_check_still_excludes_broken_members() {
+    let mut site = Site::start(1, false);
+    site.nodes[0].is_broken = true;
+    site.nodes[1].is_broken = true;
+    site.settle();
+    site.commands.insert("mail".into(), 0);
+    site.toggle(1, "web");
+    site.toggle(1, "mail");
+    site.roll_out().unwrap();
+    site.settle();
+    assert_eq!(site.world.owners(address(1)), [2]);
+}
+
+#[test]
+fn making_a_check_soft_rescues_its_address() {
+    let mut site = Site::start(1, false);
+    for node in &mut site.nodes {
+        node.is_broken = true;
+    }
+    site.settle();
+    assert_eq!(site.served(), [2, 3].map(address));
+    site.config.ranking_checks.insert("web".into(), CheckRank::Soft(1));
+    site.roll_out().unwrap();
+    site.settle();
+    assert_eq!(site.served(), [1, 2, 3].map(address));
+}

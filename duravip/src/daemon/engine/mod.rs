@@ -133,6 +133,11 @@ impl Engine {
             self.troubles.set(troubles::PRIORITY, Some(warning.into()));
         }
         self.execute(first);
+        // The core starts as eligible. No datagram or tick may cause a report before the inputs of the start are in it.
+        let queued: Vec<Input> = std::iter::from_fn(|| self.inputs.take()).collect();
+        for input in queued {
+            self.handle_input(input);
+        }
         let mut ticked_at = Time::ZERO;
         let pulse = Pulse::new();
         while !self.pending.left && !self.pending.stop {

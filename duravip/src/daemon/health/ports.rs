@@ -31,6 +31,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Failures in a row that block a port. They outlast a service's restart, and the `fall` of a usual check.
 const FALL: u32 = 5;
+/// The key of the warning that no member can try the ports.
+const UNTESTED: &str = "ports-untested";
 
 pub struct Ports {
     service: ControlService,
@@ -53,7 +55,7 @@ struct Address {
     failures: u32,
     /// Tests in a row that no member has made.
     misses: u32,
-    /// The blocked port had worked in that tenure, and then refused connections, as when its service stops.
+    /// The blocked port had worked on this node before, so its service may only have stopped.
     has_closed: bool,
 }
 
@@ -77,6 +79,7 @@ impl Ports {
             self.report();
             self.test_due().await;
             self.report();
+            self.service.troubles.set(UNTESTED, describe_untested(&self.addresses));
             self.is_saved = self.is_saved || self.file.save(&self.reported, &self.service.troubles);
             if self.addresses.is_empty() && self.service.config.changed().await.is_err() {
                 return;
@@ -129,6 +132,10 @@ impl Ports {
         // An address that has left meanwhile may have answered from its next owner.
         for (ip, address) in self.addresses.iter_mut().filter(|(ip, _)| due.contains(ip)) {
             if address.held_since == self.holdings.since(*ip) {
+                // Failures do not add up while the agent restarts the service.
+                if snapshot.member.report().gives_way(*ip) {
+                    address.failures = 0;
+                }
                 address.count(*ip, &connections, begun);
                 address.access.is_tested |= is_alone;
             }
@@ -212,11 +219,12 @@ impl Address {
                 self.access = Access { reached: self.ports.clone(), blocked: None, is_tested: true };
                 self.due_at = Some(begun + INTERVAL);
             }
-            Some((Some(failure), port)) => {
+            Some((Some(_), port)) => {
+                self.misses = 0;
                 self.failures = self.failures.saturating_add(1);
                 if self.failures == FALL {
-                    let has_worked = self.access.reached.remove(&port) && self.access.is_tested;
-                    self.has_closed = has_worked && failure == Connection::Refused;
+                    let was_closed = self.has_closed && self.access.blocked == Some(port);
+                    self.has_closed = self.access.reached.remove(&port) || was_closed;
                     self.access.blocked = Some(port);
                     self.access.is_tested = true;
                 }
@@ -251,4 +259,42 @@ fn describe_blocked(all: &BTreeMap<IpAddr, Access>) -> Option<String> {
     let parts: Vec<String> =
         by_port.iter().map(|(port, addresses)| format!("port {port} of {}", list(addresses))).collect();
     (!parts.is_empty()).then(|| format!("no other member got through to this node at {}", parts.join(", and at ")))
+}
+
+fn describe_untested(all: &BTreeMap<IpAddr, Address>) -> Option<String> {
+    let untested: Vec<IpAddr> = all.iter().filter(|(_, address)| address.misses >= FALL).map(|(ip, _)| *ip).collect();
+    (!untested.is_empty()).then(|| format!("no other member can test the ports of {}", list(&untested)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+
+    /// An address that was reached in an earlier tenure, after `FALL` tests with these results.
+    fn tested(connections: &Connections) -> Address {
+        let access = Access { reached: [80].into(), ..Access::default() };
+        let mut address = Address { ports: [80].into(), access, ..Address::default() };
+        for _ in 0..FALL {
+            address.count(IP, connections, Instant::now());
+        }
+        address
+    }
+
+    #[test]
+    fn port_reached_in_earlier_tenure_has_closed() {
+        let address = tested(&Connections::from([(SocketAddr::new(IP, 80), Connection::Unanswered)]));
+        assert_eq!(address.access.blocked, Some(80));
+        assert!(address.has_closed);
+        assert_eq!(describe_untested(&BTreeMap::from([(IP, address)])), None);
+    }
+
+    #[test]
+    fn ports_that_no_member_tries_are_reported() {
+        let warning = describe_untested(&BTreeMap::from([(IP, tested(&Connections::new()))]));
+        assert_eq!(warning.as_deref(), Some("no other member can test the ports of 192.0.2.1"));
+    }
 }

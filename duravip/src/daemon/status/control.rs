@@ -194,7 +194,13 @@ impl ControlService {
 
     async fn connect_for(self, owner: MemberId, number: u64, endpoints: Vec<SocketAddr>) {
         let config = self.config.borrow().clone();
-        let connections = connect::try_all(endpoints, &config).await;
+        let mut connections = connect::try_all(endpoints, &config).await;
+        // The failure of a member that is cut off says nothing about the owner.
+        if connections.values().any(|result| *result != connect::Connection::Accepted) {
+            let Ok(snapshot) = self.snapshot().await else { return };
+            let report = snapshot.member.report();
+            connections.retain(|to, result| *result == connect::Connection::Accepted || !report.is_cut_off(to.ip()));
+        }
         self.reply(owner, number, &json!(connections));
     }
 

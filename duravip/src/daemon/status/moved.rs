@@ -1,6 +1,6 @@
 //! What the commands `move` and `drain` have moved. Where hooks are required, an address has moved only once they have
 //! succeeded, so the commands wait for that, and fail otherwise. The same holds for the test of its ports. A move that
-//! fails leaves no pin, which would repeat the outage after every `retry_after`.
+//! fails leaves no new pin, which would repeat the outage after every `retry_after`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -102,6 +102,15 @@ impl Goal {
     }
 }
 
+/// What a failed move has done to the pin from before.
+enum FormerPin {
+    /// There was none, it is restored, or a later command has replaced it.
+    Settled,
+    /// It names the target of the move, and stays.
+    OnTarget,
+    Lost(MemberId),
+}
+
 impl ControlService {
     /// Moves and pins an address. `before` is this member before the command.
     pub(super) async fn move_address(
@@ -116,26 +125,37 @@ impl ControlService {
             Err(failure) => failure,
         };
         Err(match self.restore_pin(&before, primary_of(&before, address), to).await {
-            Ok(()) => failure,
+            Ok(FormerPin::Settled) => failure,
+            Ok(FormerPin::OnTarget) => {
+                failure.hint(format!("its earlier pin stays; `duravip explain {address}` says what has failed"))
+            }
+            Ok(FormerPin::Lost(former)) => {
+                let node = name(&before, former);
+                failure.hint(format!("it is no longer pinned to {node}: run `duravip move {address} to {node}`"))
+            }
             Err(why) => failure.hint(format!("it may still be pinned ({why}): run `duravip unpin {address}`")),
         })
     }
 
     /// Removes the pin of a failed move. If the address is back where it was pinned before, it is pinned there again.
-    async fn restore_pin(&self, before: &Member, primary: IpAddr, failed: MemberId) -> Result<(), Failure> {
+    async fn restore_pin(&self, before: &Member, primary: IpAddr, failed: MemberId) -> Result<FormerPin, Failure> {
         let now = self.snapshot().await?.member;
         // A later command may have replaced the pin.
         if now.table().header.admin.pins.get(&primary) != Some(&failed) {
-            return Ok(());
+            return Ok(FormerPin::Settled);
         }
-        if let Some(former) = before.table().header.admin.pins.get(&primary).copied()
-            && former != failed
+        let former = before.table().header.admin.pins.get(&primary).copied();
+        if former == Some(failed) {
+            return Ok(FormerPin::OnTarget);
+        }
+        if let Some(former) = former
             && now.table().owner(primary) == Some(former)
             && self.send_order(AdminCommand::Move(primary, former)).await.is_ok()
         {
-            return Ok(());
+            return Ok(FormerPin::Settled);
         }
-        self.send_order(AdminCommand::Unpin(primary)).await.map(drop)
+        self.send_order(AdminCommand::Unpin(primary)).await?;
+        Ok(former.map_or(FormerPin::Settled, FormerPin::Lost))
     }
 
     /// Waits for a move that the leader has accepted.

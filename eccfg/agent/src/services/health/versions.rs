@@ -65,6 +65,11 @@ impl Version {
         Self { health: watch.health.clone(), timeout: watch.timeout }
     }
 
+    /// Returns the stored version only if it has this id. DuraVIP may ask for one that has passed only on other nodes.
+    fn from_json(json: &[u8], id: &str) -> Option<Self> {
+        serde_json::from_slice::<Self>(json).ok().filter(|version| version.id() == id)
+    }
+
     fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings are valid JSON")
     }
@@ -117,7 +122,7 @@ impl Environment {
 
     /// Blocks.
     fn store(&self, service: &str, version: Version) {
-        if self.load(service).as_ref() != Some(&version)
+        if self.load(service, &version.id()).is_none()
             && let Err(error) = files::write_atomic(&self.passed_file(service), &version.to_json(), 0o600)
         {
             tracing::warn!(service, error = %Chain(&error), "it is not recorded that its `health` has passed");
@@ -126,13 +131,13 @@ impl Environment {
         self.versions.with(service, |known| known.stored = Some(version));
     }
 
-    fn load(&self, service: &str) -> Option<Version> {
-        serde_json::from_slice(&std::fs::read(self.passed_file(service)).ok()?).ok()
+    fn load(&self, service: &str, id: &str) -> Option<Version> {
+        Version::from_json(&std::fs::read(self.passed_file(service)).ok()?, id)
     }
 
-    /// Returns the state by the last version that has passed, and starts its next probe if that is due.
-    fn former_state(&self, service: &str, mut probe: Probe) -> Option<ServiceHealth> {
-        let Some(version) = self.load(service) else { return Some(ServiceHealth::Unknown) };
+    /// Returns the state by the stored version with this id, and starts its next probe if that is due.
+    fn former_state(&self, service: &str, id: &str, mut probe: Probe) -> Option<ServiceHealth> {
+        let Some(version) = self.load(service, id) else { return Some(ServiceHealth::Unknown) };
         probe.watch.health = version.health;
         probe.watch.timeout = version.timeout;
         self.versions.with(service, |Known { former, .. }| {
@@ -177,13 +182,30 @@ impl Prober {
             return json!({ "state": ServiceHealth::Unknown });
         };
         let current = Version::of(&probe.watch);
-        let state = if version.is_some_and(|version| version != current.id()) {
-            self.environment.former_state(&service, probe)
+        let state = if let Some(id) = version.filter(|id| *id != current.id()) {
+            self.environment.former_state(&service, &id, probe)
         } else if self.environment.versions.with(&service, |known| known.confirmed.as_ref() == Some(&current)) {
             self.environment.state_of(&service)
         } else {
             None
         };
         json!({ "version": current.id(), "state": state })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn version(command: &str) -> Version {
+        serde_json::from_value(json!({ "health": [command], "timeout": "5s" })).expect("a version")
+    }
+
+    #[test]
+    fn stored_version_answers_only_for_its_id() {
+        let stored = version("first").to_json();
+        assert!(Version::from_json(&stored, &version("first").id()).is_some());
+        assert!(Version::from_json(&stored, &version("second").id()).is_none());
+        assert!(Version::from_json(b"{", &version("first").id()).is_none());
     }
 }

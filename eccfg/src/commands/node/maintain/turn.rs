@@ -149,6 +149,13 @@ impl Turn<'_> {
         }
         let ownership = within(self.patience, || self.can_leave()).await?;
         self.node.failing = within(self.patience, || self.failing()).await?.into_keys().collect();
+        if ownership.is_some() {
+            let shown = within(self.patience, || self.ask::<Shown>(" duravip show")).await?;
+            if !self.accepts_outage {
+                shown.is_unblocked()?;
+            }
+            self.node.failing.extend(shown.failing_checks());
+        }
         self.node.undrains = self.is_undrained(ownership.as_ref());
         Ok(())
     }
@@ -244,7 +251,7 @@ impl Turn<'_> {
             return Ok(());
         }
         match self.ask::<Shown>(" duravip show").await {
-            Ok(shown) => shown.is_reached(),
+            Ok(shown) => shown.is_reached(&self.node.failing),
             // Its DuraVIP may not have run before the turn either.
             Err(_) if self.accepts_outage => Ok(()),
             Err(setback) => Err(setback),
