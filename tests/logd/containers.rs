@@ -34,13 +34,36 @@ fn expect(lab: &Lab, lines: &[&str]) {
 
 #[test]
 fn podman_lines_are_joined_within_their_stream() {
-    let mut lab = Lab::new(&["n1"], &conf("container = \"cri\"\nmax_quiet = \"5s\""));
-    append(&lab.path("c-web.log"), OF_CONMON);
+    let mut lab = Lab::new(&["n1"], &conf("container = \"cri\""));
+    append(&lab.path("c-web.log"), &OF_CONMON.replace("P last", "F last"));
     lab.start("n1");
     expect(&lab, &[r#"{"level":"error","msg":"Grüße"}"#, "", "warning", "working... done", "tty", "last"]);
 }
 
 #[test]
+#[ignore = "system tier"]
+fn unfinished_line_arrives_after_max_quiet() {
+    let mut lab = Lab::new(&["n1"], &conf("container = \"docker\"\nmax_quiet = \"5s\""));
+    append(&lab.path("c-json.log"), &docker("stdout", "last"));
+    lab.start("n1");
+    expect(&lab, &["last"]);
+}
+
+#[test]
+fn parts_are_joined_across_crash() {
+    let mut lab = Lab::new(&["n1"], &conf("container = \"docker\""));
+    let file = lab.path("c-json.log");
+    append(&file, &(docker("stdout", "be") + &docker("stderr", "one\n")));
+    lab.start("n1");
+    lab.wait_committed("n1", 1);
+    lab.kill("n1");
+    append(&file, &docker("stdout", "gun\n"));
+    lab.start("n1");
+    expect(&lab, &["one", "begun"]);
+}
+
+#[test]
+#[ignore = "system tier"]
 fn long_line_survives_crash_and_rotations() {
     let mut lab = Lab::new(&["n1"], &conf("container = \"docker\""));
     let file = lab.path("c-json.log");

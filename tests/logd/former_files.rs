@@ -59,7 +59,15 @@ fn new_manager_adopts_no_other_systems_files() {
     create(&lab, OWN);
     lab.start("n1");
     lab.wait_for_symptoms("n1", &[FINDING]);
-    assert_eq!(former_files(&lab, &["--keep"]), format!("Files left alone: 1\nkept     {OWN}\n"));
+    assert_eq!(former_files(&lab, &["--adopt"]), format!("Files adopted: 0\nFiles left alone: 1\nunknown  {OWN}\n"));
+    lab.wait_for_symptoms("n1", &[]);
+}
+
+#[test]
+fn kept_files_are_not_adopted() {
+    let lab = upgraded(&[OWN, "gone/mail-in-20200913"]);
+    lab.wait_for_symptoms("n1", &[FINDING]);
+    assert!(former_files(&lab, &["--keep"]).ends_with(&format!("kept     {OWN}\n")));
     lab.wait_for_symptoms("n1", &[]);
     assert!(former_files(&lab, &["--adopt"]).starts_with("Files adopted: 0\n"));
 }

@@ -14,7 +14,8 @@ use crate::manager::survey::Decision;
 /// List the files that fit `logfile` and that this manager has not recorded, or decide about them
 ///
 /// A manager compresses and deletes only recorded files. A file is "known" if its name has a node and a log that the
-/// manager knows. An "unknown" file may belong to another program.
+/// manager knows. A manager that has always had a record also requires that logd began the file. An "unknown" file
+/// may belong to another program.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   logd former-files

@@ -15,6 +15,7 @@ use cluster_documents::schema::logd::PathPattern;
 use globset::Glob;
 use regex::Regex;
 
+use super::record;
 use super::scope::{Layout, Scope};
 use crate::path::{Names, as_glob, as_regex, as_regex_of_log, root};
 
@@ -242,7 +243,7 @@ impl<'a> Walk<'a> {
             }
             if kind.is_dir() {
                 let is_too_deep = depth >= MAX_DEPTH || (is_linked && path.iter().count() >= self.components);
-                if !is_too_deep && (self.may_have)(&path) {
+                if !is_too_deep && !path.ends_with(record::DIRECTORY) && (self.may_have)(&path) {
                     self.list(&path, depth + 1, is_linked, each)?;
                 }
             } else if kind.is_file() && !is_hidden(&entry.file_name()) {

@@ -132,13 +132,13 @@ impl Files {
         Self { open: HashMap::new(), claims, dirty: Vec::new() }
     }
 
-    /// Opens a file, unless it is open. After an error the call can be repeated.
-    pub fn open(&mut self, path: &Path, state: &State, options: FileOptions) -> Result<(), FileError> {
+    /// Opens a file of the archive at `root`, unless it is open. After an error the call can be repeated.
+    pub fn open(&mut self, root: &Path, path: &Path, state: &State, options: FileOptions) -> Result<(), FileError> {
         if self.open.get(path).is_some_and(|open| open.pending.is_empty() && open.is_deleted()) {
             self.open.remove(path);
         }
         if !self.open.contains_key(path) {
-            let file = self.open_one(path, state, options)?;
+            let file = self.open_one(root, path, state, options)?;
             if file.path != path {
                 tracing::warn!(path = %file.path.display(), "lines came after their file was compressed");
             }
@@ -170,7 +170,7 @@ impl Files {
         late.map(|file| file.lines).sum()
     }
 
-    fn open_one(&self, wanted: &Path, state: &State, options: FileOptions) -> Result<OpenFile, FileError> {
+    fn open_one(&self, root: &Path, wanted: &Path, state: &State, options: FileOptions) -> Result<OpenFile, FileError> {
         let compressed =
             |path: &Path| COMPRESSED_EXTENSIONS.iter().any(|extension| with_extension(path, extension).exists());
         let late = compressed(wanted) || !self.claims.claim_for_writer(wanted);
@@ -192,7 +192,7 @@ impl Files {
         let open = || {
             // An existing file may have the lines of another program, and so is not recorded here.
             if new {
-                record::add(&path, options.file)?.sync_data()?;
+                record::add_synced(root, &path, record::Modes { file: options.file, dir: options.dir })?;
             }
             let file = OpenOptions::new().write(true).create(true).truncate(false).mode(options.file).open(&path)?;
             // Writes fail once this machine has lost its locks to the next manager.
@@ -418,7 +418,7 @@ mod tests {
         let options = FileOptions { file: 0o640, dir: 0o750, max_open: 100, max_idle: Duration::from_secs(60) };
         for number in 0..MAX_FILE_SYNCS {
             let path = dir.path().join(number.to_string());
-            files.open(&path, &state, options).unwrap();
+            files.open(dir.path(), &path, &state, options).unwrap();
             files.add(&path, [(1, &b"line"[..])].into_iter());
         }
         #[allow(unsafe_code)] // nix has it behind a feature for one call.
@@ -438,9 +438,9 @@ mod tests {
         let mut files = Files::new(Claims::default());
         let options = FileOptions { file: 0o640, dir: 0o750, max_open: 10, max_idle: Duration::from_secs(60) };
         let path = dir.path().join("a");
-        files.open(&path, &state, options).unwrap();
+        files.open(dir.path(), &path, &state, options).unwrap();
         std::fs::remove_file(&path).unwrap();
-        files.open(&path, &state, options).unwrap();
+        files.open(dir.path(), &path, &state, options).unwrap();
         files.add(&path, [(1, &b"line"[..])].into_iter());
         files.write().unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"line\n");
@@ -462,11 +462,11 @@ mod tests {
         assert!(claims.claim_for_janitor(&late));
         let mut files = Files::new(claims.clone());
         let options = FileOptions { file: 0o640, dir: 0o750, max_open: 10, max_idle: Duration::from_secs(60) };
-        files.open(&first, &state, options).unwrap();
-        assert!(files.open(&second, &state, options).unwrap_err().is_full());
+        files.open(dir.path(), &first, &state, options).unwrap();
+        assert!(files.open(dir.path(), &second, &state, options).unwrap_err().is_full());
         claims.release_janitor(&late);
         for path in [&first, &second] {
-            files.open(path, &state, options).unwrap();
+            files.open(dir.path(), path, &state, options).unwrap();
             files.add(path, [(1, &b"line"[..])].into_iter());
         }
         let unknown = files.unrecorded(&state);

@@ -4,7 +4,7 @@
 //! another name now and did so a grace period ago, and neither the writer nor another manager owns it. A kill
 //! leaves nothing that the next run does not repeat. The files of a former pattern are all finished.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
@@ -16,14 +16,16 @@ use logd_journal::Space;
 use regex::Regex;
 use tokio_util::sync::CancellationToken;
 
-use super::catalog::{AggregatedFile, find, names_of};
+use super::catalog::AggregatedFile;
 use super::files::Claims;
-use super::identity::{Former, Identity};
+use super::identity::Identity;
 use super::index::timeline::Timeline;
 use super::index::{self, build};
-use super::ownership::{Ownership, Stem};
+use super::inventory::Inventory;
+use super::ownership::Ownership;
+use super::survey::Survey;
 use super::{record, time_index};
-use crate::path::{as_regex, as_regex_of_log, has_time, now_us, render};
+use crate::path::{as_regex_of_log, has_time, now_us, render, root};
 
 /// The interval of runs. It is also the time that one run spends on missing indexes, so that an old archive
 /// delays no compression, and takes half of a core at most.
@@ -46,6 +48,7 @@ pub struct Rules {
     /// The nodes of the cluster, each with its subcluster.
     pub nodes: BTreeMap<String, String>,
     pub file_mode: u32,
+    pub dir_mode: u32,
 }
 
 impl Rules {
@@ -53,6 +56,15 @@ impl Rules {
     pub(super) fn changes_files(&self) -> bool {
         let has_retention = self.retention.is_some() || self.logs.values().any(Option::is_some);
         has_retention || self.max_bytes.is_some() || self.compress != Compression::None
+    }
+
+    /// The extension that compression adds.
+    pub(super) fn extension(&self) -> Option<&'static str> {
+        match self.compress {
+            Compression::None => None,
+            Compression::Gzip => Some(".gz"),
+            Compression::Zstd => Some(".zst"),
+        }
     }
 
     /// The rules at this time: without any retention after a leap of the clock. Blocks.
@@ -69,7 +81,7 @@ pub async fn run(
     claims: Claims,
     ownership: Ownership,
     identity: Identity,
-    survey: impl Fn() + Clone + Send + 'static,
+    survey: Survey,
     stop: CancellationToken,
 ) {
     let (mut pause, mut failed) = (FIRST_INDEXES, HashSet::new());
@@ -80,17 +92,16 @@ pub async fn run(
         let data = data.clone();
         let survey = survey.clone();
         let run = blocking(move || {
-            survey();
+            survey.run_first();
+            let mut inventory = Inventory::list(&rules, &identity.remaining_former(), &ownership);
+            survey.update_note(&inventory);
             // The rules hold only for this reading of the clock.
             let now_us = now_us();
             let rules = rules.in_force(&data, now_us);
             if !is_first {
-                let former = identity.remaining_former();
-                run_once(&rules, &claims, &ownership, now_us, &stop);
-                run_on_former(&rules, &former, &claims, &ownership, now_us, &stop);
-                limit_size(&rules, &former, &claims, &ownership, now_us);
+                clean_up(&rules, &mut inventory, &claims, now_us, &stop);
             }
-            add_indexes(&rules, &ownership, &mut failed, &stop);
+            add_indexes(&rules, &inventory, &mut failed, &stop);
             failed
         });
         failed = run.await.unwrap_or_default();
@@ -98,48 +109,39 @@ pub async fn run(
 }
 
 /// Compresses and removes files. `now_us` is a parameter for tests.
-pub fn run_once(rules: &Rules, claims: &Claims, ownership: &Ownership, now_us: u64, stop: &CancellationToken) {
-    process_all(rules, finished(rules, ownership, now_us).collect(), claims, now_us, stop);
-}
-
-/// The same for the files of former patterns.
-fn run_on_former(
-    rules: &Rules,
-    former: &[Former],
-    claims: &Claims,
-    ownership: &Ownership,
-    now_us: u64,
-    stop: &CancellationToken,
-) {
-    for former in former {
-        let pattern = former.pattern().clone();
+fn clean_up(rules: &Rules, inventory: &mut Inventory, claims: &Claims, now_us: u64, stop: &CancellationToken) {
+    inventory.prune_record(SystemTime::UNIX_EPOCH + Duration::from_micros(now_us).saturating_sub(GRACE_PERIOD));
+    process_all(rules, &finished(inventory, now_us), claims, now_us, stop);
+    for former in &inventory.former {
+        let pattern = former.pattern.clone();
         // A file without a time in its name is written again if its pattern returns.
         let compress = if has_time(&pattern) { rules.compress } else { Compression::None };
-        let files = recorded(&pattern, former_files(rules, former, ownership));
-        process_all(&Rules { pattern, compress, ..rules.clone() }, files, claims, now_us, stop);
+        process_all(&Rules { pattern, compress, ..rules.clone() }, &former.recorded, claims, now_us, stop);
     }
+    inventory.refresh(rules);
+    limit_size(rules, inventory, claims, now_us);
 }
 
 /// Removes the oldest finished files while all recorded files are larger than the limit.
-fn limit_size(rules: &Rules, former: &[Former], claims: &Claims, ownership: &Ownership, now_us: u64) {
+fn limit_size(rules: &Rules, inventory: &Inventory, claims: &Claims, now_us: u64) {
     let Some(max_bytes) = rules.max_bytes else { return };
-    let mut removable = Vec::new();
-    for former in former {
-        removable.extend(recorded(former.pattern(), former_files(rules, former, ownership)));
+    let mut total_bytes: u64 = inventory.listings().flat_map(|listing| &listing.recorded).map(size_of).sum();
+    let finished = finished(inventory, now_us);
+    let mut removable: Vec<(&PathPattern, &AggregatedFile)> = Vec::new();
+    for former in &inventory.former {
+        removable.extend(former.recorded.iter().map(|file| (&former.pattern, file)));
     }
-    let present = recorded(&rules.pattern, maintained(&rules.pattern, find(&rules.pattern), ownership));
-    let mut total_bytes: u64 = present.iter().chain(&removable).map(size_of).sum();
-    removable.extend(finished(rules, ownership, now_us));
-    removable.sort_by_cached_key(|file| std::fs::metadata(&file.path).and_then(|found| found.modified()).ok());
-    for file in removable {
+    removable.extend(finished.iter().map(|file| (&rules.pattern, file)));
+    removable.sort_by_cached_key(|(_, file)| std::fs::metadata(&file.path).and_then(|found| found.modified()).ok());
+    for (pattern, file) in removable {
         if total_bytes <= max_bytes {
             return;
         }
         if !claims.claim_for_janitor(&file.path) {
             continue;
         }
-        let bytes = size_of(&file);
-        match remove(&file, "max_size") {
+        let bytes = size_of(file);
+        match remove(pattern, file, "max_size") {
             Ok(()) => total_bytes = total_bytes.saturating_sub(bytes),
             Err(error) => tracing::error!(path = %file.path.display(), %error, "a file cannot be removed"),
         }
@@ -147,13 +149,13 @@ fn limit_size(rules: &Rules, former: &[Former], claims: &Claims, ownership: &Own
     }
 }
 
-fn process_all(rules: &Rules, files: Vec<AggregatedFile>, claims: &Claims, now_us: u64, stop: &CancellationToken) {
+fn process_all(rules: &Rules, files: &[AggregatedFile], claims: &Claims, now_us: u64, stop: &CancellationToken) {
     let retentions = Retentions::new(rules);
-    for found in files.into_iter().take_while(|_| !stop.is_cancelled()) {
+    for found in files.iter().take_while(|_| !stop.is_cancelled()) {
         if !claims.claim_for_janitor(&found.path) {
             continue;
         }
-        let result = process(rules, &found, retentions.of(&found), now_us, stop);
+        let result = process(rules, found, retentions.of(found), now_us, stop);
         claims.release_janitor(&found.path);
         if let Some(error) = result.err().filter(|_| !stop.is_cancelled()) {
             tracing::error!(path = %found.path.display(), %error, "a finished file");
@@ -163,9 +165,9 @@ fn process_all(rules: &Rules, files: Vec<AggregatedFile>, claims: &Claims, now_u
 
 /// Indexes the finished files that have no index for their present state, the newest first. That needs no claim: a
 /// late line only makes the index outdated. Files that have `failed` for their content are not tried again.
-fn add_indexes(rules: &Rules, ownership: &Ownership, failed: &mut HashSet<PathBuf>, stop: &CancellationToken) {
+fn add_indexes(rules: &Rules, inventory: &Inventory, failed: &mut HashSet<PathBuf>, stop: &CancellationToken) {
     let (started, now_us) = (Instant::now(), now_us());
-    for found in finished(rules, ownership, now_us).rev() {
+    for found in finished(inventory, now_us).into_iter().rev() {
         let Ok(metadata) = std::fs::metadata(&found.path) else { continue };
         let is_to_be_compressed = rules.compress != Compression::None && found.path == found.plain;
         let is_settled = metadata.modified().is_ok_and(|modified| age_of(modified, now_us) >= GRACE_PERIOD);
@@ -190,40 +192,14 @@ fn add_indexes(rules: &Rules, ownership: &Ownership, failed: &mut HashSet<PathBu
     }
 }
 
-/// The finished and recorded files that this manager maintains.
-fn finished(rules: &Rules, ownership: &Ownership, now_us: u64) -> impl DoubleEndedIterator<Item = AggregatedFile> {
+/// The finished and recorded files of the present pattern.
+fn finished(inventory: &Inventory, now_us: u64) -> Vec<AggregatedFile> {
+    let pattern = &inventory.present.pattern;
     let before_us = now_us.saturating_sub(u64::try_from(GRACE_PERIOD.as_micros()).unwrap_or(u64::MAX));
-    let files = if has_time(&rules.pattern) { find(&rules.pattern) } else { Vec::new() };
-    recorded(&rules.pattern, maintained(&rules.pattern, files, ownership)).into_iter().filter(move |found| {
-        [now_us, before_us].iter().all(|time_us| render(&rules.pattern, &found.names, *time_us) != found.plain)
-    })
-}
-
-/// The files of a former pattern that this manager maintains, and that the present pattern does not cover.
-pub(super) fn former_files(rules: &Rules, former: &Former, ownership: &Ownership) -> Vec<AggregatedFile> {
-    let Some(present) = as_regex(&rules.pattern) else { return Vec::new() };
-    let mut files = former.find_own();
-    files.retain(|file| names_of(&present, &file.path).is_none());
-    maintained(former.pattern(), files, ownership)
-}
-
-/// Those of a pattern's files that no other manager maintains. Files behind links are never changed or removed.
-pub(super) fn maintained(
-    pattern: &PathPattern,
-    mut files: Vec<AggregatedFile>,
-    ownership: &Ownership,
-) -> Vec<AggregatedFile> {
-    files.retain(|file| !file.is_linked);
-    // The files of all days have one stem.
-    let mut by_stem: HashMap<Stem, bool> = HashMap::new();
-    files.retain(|file| {
-        *by_stem.entry(Stem::of(pattern, &file.names)).or_insert_with_key(|stem| ownership.maintains(stem))
+    let mut files = if has_time(pattern) { inventory.present.recorded.clone() } else { Vec::new() };
+    files.retain(|found| {
+        [now_us, before_us].iter().all(|time_us| render(pattern, &found.names, *time_us) != found.plain)
     });
-    files
-}
-
-fn recorded(pattern: &PathPattern, mut files: Vec<AggregatedFile>) -> Vec<AggregatedFile> {
-    files.retain(|file| record::has(pattern, file));
     files
 }
 
@@ -238,10 +214,11 @@ fn size_of(file: &AggregatedFile) -> u64 {
 }
 
 /// Removes a file because of a key of `logd.toml`.
-fn remove(file: &AggregatedFile, key: &str) -> io::Result<()> {
+fn remove(pattern: &PathPattern, file: &AggregatedFile, key: &str) -> io::Result<()> {
     std::fs::remove_file(&file.path)?;
     tracing::info!(path = %file.path.display(), "removed because of {key}");
-    for path in companions(file).into_iter().chain([record::entry_path(file.plain_name())]) {
+    record::remove(&root(pattern), file.plain_name());
+    for path in companions(file) {
         let _ = std::fs::remove_file(path);
     }
     Ok(())
@@ -286,13 +263,9 @@ fn process(
     let metadata = std::fs::metadata(&found.path)?;
     let age = age_of(metadata.modified()?, now_us);
     if retention.is_some_and(|retention| age >= retention) {
-        return remove(found, "retention");
+        return remove(&rules.pattern, found, "retention");
     }
-    let extension = match rules.compress {
-        Compression::None => return Ok(()),
-        Compression::Gzip => ".gz",
-        Compression::Zstd => ".zst",
-    };
+    let Some(extension) = rules.extension() else { return Ok(()) };
     // Late files are small, and may get more lines.
     if found.compressed.is_some() || found.path != found.plain || age < GRACE_PERIOD {
         return Ok(());
@@ -311,6 +284,16 @@ mod tests {
 
     use super::*;
 
+    const MODES: record::Modes = record::Modes { file: 0o640, dir: 0o755 };
+
+    fn run_once(rules: &Rules, claims: &Claims, ownership: &Ownership, now_us: u64, stop: &CancellationToken) {
+        clean_up(rules, &mut Inventory::list(rules, &[], ownership), claims, now_us, stop);
+    }
+
+    fn run_at(rules: &Rules, now_us: u64) {
+        run_once(rules, &Claims::default(), &Ownership::new("m1"), now_us, &CancellationToken::new());
+    }
+
     fn rules(dir: &Path, compress: Compression, retention: Option<Duration>) -> Rules {
         let pattern = format!("{}/%Y/%{{l}}.%{{n}}", dir.display()).parse().unwrap();
         Rules {
@@ -321,13 +304,14 @@ mod tests {
             logs: BTreeMap::new(),
             nodes: BTreeMap::new(),
             file_mode: 0o640,
+            dir_mode: 0o755,
         }
     }
 
-    fn create(path: &Path, bytes: usize, age_days: u64) {
+    fn create(root: &Path, path: &Path, bytes: usize, age_days: u64) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, vec![b'\n'; bytes]).unwrap();
-        record::add(path, 0o640).unwrap();
+        record::add(root, path, MODES).unwrap();
         let modified = SystemTime::now() - Duration::from_secs(age_days * 86_400);
         File::options().write(true).open(path).unwrap().set_modified(modified).unwrap();
     }
@@ -336,17 +320,17 @@ mod tests {
     fn only_recorded_files_change_in_moved_archive() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["1999/own.n1", "1999/access.log", "1998/own.n1"] {
-            create(&dir.path().join("old").join(name), 100, 9);
+            create(&dir.path().join("old"), &dir.path().join("old").join(name), 100, 9);
         }
         let root = dir.path().join("new");
         std::fs::rename(dir.path().join("old"), &root).unwrap();
-        std::fs::remove_file(root.join("1999/.access.log.own")).unwrap();
+        std::fs::remove_file(root.join(".own/1999/.access.log.own")).unwrap();
         std::fs::rename(root.join("1998"), root.join("court")).unwrap();
         let files = ["1999/own.n1", "1999/access.log", "court/own.n1"].map(|name| root.join(name));
         let ownership = Ownership::new("m1");
 
         let limited = Rules { max_bytes: Some(100), ..rules(&root, Compression::None, None) };
-        limit_size(&limited, &[], &Claims::default(), &ownership, now_us());
+        run_at(&limited, now_us());
         assert_eq!(files.each_ref().map(|path| path.exists()), [true; 3]);
 
         for retention in [None, Some(Duration::from_secs(3600))] {
@@ -359,16 +343,44 @@ mod tests {
     }
 
     #[test]
+    fn entry_ends_with_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("1999/a.n1");
+        let entry = dir.path().join(".own/1999/.a.n1.own");
+        let rules = rules(dir.path(), Compression::None, None);
+        create(dir.path(), &file, 1, 9);
+        std::fs::remove_file(&file).unwrap();
+        assert_eq!(std::fs::read_dir(dir.path().join("1999")).unwrap().count(), 0);
+        run_at(&rules, now_us());
+        assert!(entry.exists(), "the writer may be about to create the file");
+        run_at(&rules, now_us() + 3_600_000_000);
+        assert!(!entry.exists());
+    }
+
+    #[test]
+    fn compressed_copy_outlives_its_original() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["1999/a.n1", "1999/a.n1.zst", "1999/a.n1.gz"].map(|name| dir.path().join(name));
+        create(dir.path(), &files[0], 100, 9);
+        std::fs::write(&files[2], "copy").unwrap();
+        let rules = Rules { max_bytes: Some(1), ..rules(dir.path(), Compression::Zstd, None) };
+        for _ in 0..2 {
+            run_at(&rules, now_us());
+            assert_eq!(files.each_ref().map(|path| path.exists()), [false, false, true]);
+        }
+    }
+
+    #[test]
     fn oldest_finished_files_go_at_max_size() {
         let dir = tempfile::tempdir().unwrap();
         let mut rules = rules(dir.path(), Compression::None, None);
         let names = crate::path::Names { log: "a".into(), node: "n1".into(), subcluster: String::new() };
         let files =
             [dir.path().join("1999/b.n1"), dir.path().join("2000/a.n1"), render(&rules.pattern, &names, now_us())];
-        files.iter().zip([9, 8, 0]).for_each(|(path, age_days)| create(path, 100, age_days));
+        files.iter().zip([9, 8, 0]).for_each(|(path, age_days)| create(dir.path(), path, 100, age_days));
         for (max_bytes, left) in [(300, [true, true, true]), (299, [false, true, true]), (1, [false, false, true])] {
             rules.max_bytes = Some(max_bytes);
-            limit_size(&rules, &[], &Claims::default(), &Ownership::new("m1"), now_us());
+            run_at(&rules, now_us());
             assert_eq!(files.each_ref().map(|path| path.exists()), left, "{max_bytes}");
         }
     }
@@ -377,12 +389,13 @@ mod tests {
     fn only_recorded_files_of_former_patterns_expire() {
         let dir = tempfile::tempdir().unwrap();
         let files = ["recorded", "young", "later"].map(|name| dir.path().join("old").join(name));
-        files.iter().zip([9, 1, 9]).for_each(|(path, age_days)| create(path, 1, age_days));
+        files.iter().zip([9, 1, 9]).for_each(|(path, age_days)| create(&dir.path().join("old"), path, 1, age_days));
         let location = serde_json::json!({ "pattern": format!("{}/old/%{{l}}", dir.path().display()) });
         let former = serde_json::json!({ "location": location, "files": ["recorded", "young"] });
         let former = [serde_json::from_value(former).unwrap()];
         let rules = rules(&dir.path().join("new"), Compression::None, Some(Duration::from_secs(5 * 86_400)));
-        run_on_former(&rules, &former, &Claims::default(), &Ownership::new("m1"), now_us(), &CancellationToken::new());
+        let mut inventory = Inventory::list(&rules, &former, &Ownership::new("m1"));
+        clean_up(&rules, &mut inventory, &Claims::default(), now_us(), &CancellationToken::new());
         assert_eq!(files.map(|path| path.exists()), [false, true, true]);
     }
 
@@ -390,7 +403,7 @@ mod tests {
     fn clock_years_ahead_removes_no_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("1999/a.n1");
-        create(&file, 1, 9);
+        create(dir.path(), &file, 1, 9);
         let month = Some(Duration::from_secs(30 * 86_400));
         let rules = Rules { logs: [("a".to_owned(), month)].into(), ..rules(dir.path(), Compression::None, month) };
         for (ahead_days, is_kept) in [(0, true), (1_826, true), (1, true), (22, false)] {
@@ -405,7 +418,8 @@ mod tests {
     fn files_behind_links_never_expire() {
         let dir = tempfile::tempdir().unwrap();
         let files = ["archive/1998/a.n1", "moved/a.n1"].map(|name| dir.path().join(name));
-        files.iter().for_each(|path| create(path, 1, 9));
+        files.iter().for_each(|path| create(&dir.path().join("archive"), path, 1, 9));
+        record::add(&dir.path().join("archive"), &dir.path().join("archive/1999/a.n1"), MODES).unwrap();
         std::os::unix::fs::symlink(dir.path().join("moved"), dir.path().join("archive/1999")).unwrap();
         let rules = rules(&dir.path().join("archive"), Compression::None, Some(Duration::from_secs(86_400)));
         run_once(&rules, &Claims::default(), &Ownership::new("m1"), now_us(), &CancellationToken::new());
@@ -419,7 +433,7 @@ mod tests {
         let files = [("debug.n1", false), ("debug.audit.n1", true), ("mail.n1", true), ("web.n1", true)];
         std::fs::create_dir(dir.path().join("1999")).unwrap();
         for (name, _) in files {
-            create(&dir.path().join("1999").join(name), 0, 10);
+            create(dir.path(), &dir.path().join("1999").join(name), 0, 10);
         }
         let logs = [("debug", Some(days(1))), ("debug.audit", None), ("mail", Some(days(90)))];
         let logs = logs.map(|(log, own)| (log.to_owned(), own)).into();
@@ -443,7 +457,7 @@ mod tests {
         for name in ["1999/main.n1", "1999/main.n2", &current, "1999/other", "1999/main.n3.late"] {
             std::fs::create_dir_all(path(name).parent().unwrap()).unwrap();
             std::fs::write(path(name), "line\n").unwrap();
-            record::add(&path(name), 0o640).unwrap();
+            record::add(dir.path(), &path(name), MODES).unwrap();
             let file = File::options().write(true).open(path(name)).unwrap();
             file.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
         }

@@ -13,6 +13,7 @@ mod floods;
 mod generation;
 pub mod identity;
 pub mod index;
+mod inventory;
 pub mod janitor;
 pub(crate) mod losses;
 mod mounts;
@@ -115,15 +116,13 @@ impl Manager {
         let tasks = TaskTracker::new();
         let identity = writer.identity.clone();
         let survey = Survey::open(writer.clone(), rules_changes.clone());
-        let surveyed = survey.clone();
-        let run_survey = move || surveyed.run();
         let janitor = janitor::run(
             home.data.clone(),
             rules_changes,
             claims,
             ownership.clone(),
             identity,
-            run_survey,
+            survey.clone(),
             stop.clone(),
         );
         tasks.spawn(once_present(writer.present.clone(), stop.clone(), janitor));
@@ -284,6 +283,7 @@ fn rules_of(home: &Home, logd: &Logd, settings: &Settings, cluster: &Cluster) ->
         logs: logd.logs.iter().map(|(name, log)| (name.clone(), log.retention.map(|own| own.get()))).collect(),
         nodes: nodes.chain([(home.node.clone(), home.subcluster.clone())]).collect(),
         file_mode: settings.file_mode.0,
+        dir_mode: settings.dir_mode.0,
     }
 }
 

@@ -2,7 +2,7 @@
 //! other programs.
 //!
 //! ```text
-//! STATE/survey.json    the `Stage`
+//! STATE/survey.json    a `Stored`
 //! ```
 //! Invariant: only a manager's first survey records files without the operator, and it records all or none.
 //!
@@ -15,18 +15,18 @@ use std::sync::{Arc, Mutex};
 use cluster_api::error::Chain;
 use cluster_api::sync::locked;
 use cluster_daemon::os::files;
-use cluster_documents::schema::logd::PathPattern;
 use globset::{GlobBuilder, GlobSet};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::catalog::{AggregatedFile, find};
+use super::catalog::AggregatedFile;
 use super::files::FileError;
-use super::janitor::{Rules, former_files, maintained};
+use super::inventory::{Inventory, Listing};
+use super::janitor::Rules;
 use super::record::{self, Status};
 use super::time_index;
 use super::writer::WriterHandle;
-use crate::path::{Names, as_glob};
+use crate::path::{Names, as_glob, root};
 
 /// What the note about unrecorded files is about.
 pub(crate) const UNRECORDED: &str = "unrecorded files";
@@ -40,6 +40,7 @@ pub struct Survey {
     writer: WriterHandle,
     rules: watch::Receiver<Rules>,
     stage: Arc<Mutex<Stage>>,
+    began_new: bool,
 }
 
 /// What the operator wants for unrecorded files.
@@ -57,9 +58,10 @@ pub enum Decision {
 #[derive(Debug)]
 pub struct Unrecorded {
     pub file: AggregatedFile,
-    /// The pattern produces its name for a node and a log that the manager knows.
+    /// The pattern produces its name for a node and a log that the manager knows. See also `Stored::began_new`.
     pub is_known: bool,
     pub is_kept: bool,
+    root: PathBuf,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -87,16 +89,25 @@ enum Stage {
     Decided,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    stage: Stage,
+    /// Such a manager may have replaced another log system with the same names. So a file is known only if logd has
+    /// written the times of its lines.
+    began_new: bool,
+}
+
 impl Survey {
     /// To be called before the manager reads its first node.
     pub(super) fn open(writer: WriterHandle, rules: watch::Receiver<Rules>) -> Self {
-        let stage = match std::fs::read(writer.identity.dir().join(STAGE_FILE)) {
-            Ok(json) => serde_json::from_slice(&json).unwrap_or(Stage::Undecided),
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Stage::Undecided,
-            Err(_) if writer.positions.borrow().is_empty() => Stage::New,
-            Err(_) => Stage::Upgraded,
+        let unreadable = Stored { stage: Stage::Undecided, began_new: true };
+        let Stored { stage, began_new } = match std::fs::read(writer.identity.dir().join(STAGE_FILE)) {
+            Ok(json) => serde_json::from_slice(&json).unwrap_or(unreadable),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => unreadable,
+            Err(_) if writer.positions.borrow().is_empty() => Stored { stage: Stage::New, began_new: true },
+            Err(_) => Stored { stage: Stage::Upgraded, began_new: false },
         };
-        let survey = Self { writer, rules, stage: Arc::new(Mutex::new(stage)) };
+        let survey = Self { writer, rules, stage: Arc::new(Mutex::new(stage)), began_new };
         // Otherwise a restart before the first survey would look like an upgrade.
         if stage == Stage::New
             && let Err(error) = survey.store(stage)
@@ -106,31 +117,45 @@ impl Survey {
         survey
     }
 
-    /// Makes the first survey if that is due, and updates the note.
-    pub(super) fn run(&self) {
+    /// Makes the first survey if that is due.
+    pub(super) fn run_first(&self) {
         let mut stage = locked(&self.stage);
         if matches!(*stage, Stage::New | Stage::Upgraded) {
-            match self.survey_first(*stage) {
+            match self.survey_first() {
                 Ok(next) => *stage = next,
-                Err(SurveyError::NoArchive) => return,
+                Err(SurveyError::NoArchive) => {}
                 Err(error) => tracing::error!(error = %Chain(&error), "former files cannot be recorded"),
             }
         }
-        self.report(*stage);
+    }
+
+    pub(super) fn update_note(&self, inventory: &Inventory) {
+        let stage = locked(&self.stage);
+        self.report(*stage, inventory);
     }
 
     /// The unrecorded files, those with unknown names first.
     pub fn unrecorded(&self) -> Result<Vec<Unrecorded>, SurveyError> {
+        self.unrecorded_in(&self.list())
+    }
+
+    fn list(&self) -> Inventory {
         let rules = self.rules.borrow().clone();
-        if self.writer.present.borrow().as_ref() != Some(&rules.pattern) {
+        Inventory::list(&rules, &self.writer.identity.remaining_former(), &self.writer.ownership)
+    }
+
+    fn unrecorded_in(&self, inventory: &Inventory) -> Result<Vec<Unrecorded>, SurveyError> {
+        if self.writer.present.borrow().as_ref() != Some(&inventory.present.pattern) {
             return Err(SurveyError::NoArchive);
         }
-        let ownership = &self.writer.ownership;
+        let rules = self.rules.borrow().clone();
         let names = self.known_names(&rules);
-        let mut found =
-            unrecorded_of(&rules.pattern, maintained(&rules.pattern, find(&rules.pattern), ownership), &names);
-        for former in self.writer.identity.remaining_former() {
-            found.extend(unrecorded_of(former.pattern(), former_files(&rules, &former, ownership), &names));
+        let mut found: Vec<Unrecorded> =
+            inventory.listings().flat_map(|listing| unrecorded_of(listing, &names)).collect();
+        if self.began_new {
+            for found in &mut found {
+                found.is_known &= time_index::covers_start(found.file.plain_name());
+            }
         }
         found.sort_by_key(|found| found.is_known);
         Ok(found)
@@ -139,7 +164,8 @@ impl Survey {
     /// Returns the number of files that were recorded.
     pub fn decide(&self, decision: &Decision) -> Result<usize, SurveyError> {
         let mut stage = locked(&self.stage);
-        let mut chosen = self.unrecorded()?;
+        let inventory = self.list();
+        let mut chosen = self.unrecorded_in(&inventory)?;
         if let Decision::Adopt(paths) = decision {
             if let Some(path) = paths.iter().find(|path| !chosen.iter().any(|found| found.is_below(path))) {
                 return Err(SurveyError::NoFile { path: path.clone() });
@@ -147,19 +173,19 @@ impl Survey {
             chosen.retain(|found| paths.iter().any(|path| found.is_below(path)));
             self.enter(&chosen, decision)?;
         } else {
-            // Nothing is written beside the files of other programs.
+            // The files of other programs get no entries.
             chosen.retain(|found| found.is_known && !found.is_kept);
             self.enter(&chosen, decision)?;
             *stage = self.store(Stage::Decided)?;
         }
-        self.report(*stage);
+        self.report(*stage, &inventory);
         Ok(if matches!(decision, Decision::Keep) { 0 } else { chosen.len() })
     }
 
-    fn survey_first(&self, stage: Stage) -> Result<Stage, SurveyError> {
+    fn survey_first(&self) -> Result<Stage, SurveyError> {
         let mut found = self.unrecorded()?;
         found.retain(|found| !found.is_kept);
-        if !found.iter().all(|found| found.is_of_manager(stage)) {
+        if !found.iter().all(|found| found.is_known) {
             return self.store(Stage::Undecided);
         }
         self.enter(&found, &Decision::AdoptKnown)?;
@@ -167,11 +193,12 @@ impl Survey {
     }
 
     fn enter(&self, chosen: &[Unrecorded], decision: &Decision) -> Result<(), FileError> {
-        let mode = self.rules.borrow().file_mode;
-        for Unrecorded { file, .. } in chosen {
+        let rules = self.rules.borrow().clone();
+        let modes = record::Modes { file: rules.file_mode, dir: rules.dir_mode };
+        for Unrecorded { file, root, .. } in chosen {
             let entered = match decision {
-                Decision::Keep => record::keep(file.plain_name(), mode),
-                Decision::AdoptKnown | Decision::Adopt(_) => record::add(file.plain_name(), mode),
+                Decision::Keep => record::keep(root, file.plain_name(), modes),
+                Decision::AdoptKnown | Decision::Adopt(_) => record::add(root, file.plain_name(), modes),
             };
             entered.map_err(|source| FileError { action: "record", path: file.path.clone(), source })?;
         }
@@ -179,16 +206,16 @@ impl Survey {
     }
 
     fn store(&self, stage: Stage) -> Result<Stage, SurveyError> {
-        let json = serde_json::to_vec(&stage).expect("a stage is a word");
+        let json = serde_json::to_vec(&Stored { stage, began_new: self.began_new }).expect("it is a word and a flag");
         files::write_atomic(&self.writer.identity.dir().join(STAGE_FILE), &json, 0o644)?;
         Ok(stage)
     }
 
-    fn report(&self, stage: Stage) {
+    fn report(&self, stage: Stage, inventory: &Inventory) {
         if !self.rules.borrow().changes_files() {
             return self.writer.notes.clear(UNRECORDED);
         }
-        let Ok(mut found) = self.unrecorded() else { return };
+        let Ok(mut found) = self.unrecorded_in(inventory) else { return };
         found.retain(|found| !found.is_kept && (found.is_known || stage != Stage::Decided));
         if found.is_empty() {
             return self.writer.notes.clear(UNRECORDED);
@@ -219,23 +246,24 @@ impl Unrecorded {
     fn is_below(&self, path: &Path) -> bool {
         self.file.path.starts_with(path)
     }
-
-    /// A new manager may replace another log system with the same names. Only logd writes times beside a file.
-    fn is_of_manager(&self, stage: Stage) -> bool {
-        self.is_known && (stage == Stage::Upgraded || time_index::index_path(self.file.plain_name()).exists())
-    }
 }
 
-fn unrecorded_of(pattern: &PathPattern, files: Vec<AggregatedFile>, known: &Names) -> Vec<Unrecorded> {
+fn unrecorded_of(listing: &Listing, known: &Names) -> Vec<Unrecorded> {
+    let pattern = &listing.pattern;
     // Unlike the catalog, a glob is strict about times: it does not match `mail-20261218.bak`.
     let glob = GlobBuilder::new(&as_glob(pattern, known).to_string_lossy()).literal_separator(true).build();
     let known = glob.and_then(|glob| GlobSet::builder().add(glob).build()).unwrap_or_default();
     let mut found = Vec::new();
-    for file in files {
-        let status = record::status(pattern, &file);
-        // The janitor may have removed the file meanwhile.
+    for file in &listing.unrecorded {
+        let status = record::status(pattern, file);
+        // The file may have been adopted or removed since it was listed.
         if status != Status::Recorded && file.path.exists() {
-            found.push(Unrecorded { is_known: known.is_match(&file.plain), is_kept: status == Status::Kept, file });
+            found.push(Unrecorded {
+                is_known: known.is_match(&file.plain),
+                is_kept: status == Status::Kept,
+                file: file.clone(),
+                root: root(pattern),
+            });
         }
     }
     found

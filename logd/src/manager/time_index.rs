@@ -94,10 +94,29 @@ pub fn read(path: &Path) -> Vec<(u64, u64)> {
     bytes.chunks_exact(ENTRY_BYTES as usize).map(parse).collect()
 }
 
+/// True if the first line of a file has a time. It has none if logd only appended to the file of another program.
+pub(super) fn covers_start(path: &Path) -> bool {
+    let mut entry = [0; ENTRY_BYTES as usize];
+    let read = File::open(index_path(path)).and_then(|file| file.read_exact_at(&mut entry, 0));
+    read.is_ok() && parse(&entry).0 == 0
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn appended_file_has_no_time_at_start() {
+        let dir = tempfile::tempdir().unwrap();
+        for length in [0_u64, 7] {
+            let path = dir.path().join(length.to_string());
+            let mut times = TimeIndex::open(&path, length, 0o640).unwrap();
+            times.add(length, 1_000_000);
+            times.flush(length + 5).unwrap();
+            assert_eq!(covers_start(&path), length == 0);
+        }
+    }
 
     #[test]
     fn entries_of_truncated_lines_are_removed() {

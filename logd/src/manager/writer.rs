@@ -537,10 +537,11 @@ impl Writer {
         if paths.any(|path| self.is_unmounted(path) || is_shortened(&self.state, path)) {
             return false;
         }
-        let opened = runs.iter().try_for_each(|(path, _)| self.files.open(path, &self.state, output.options));
+        let root = root(&output.pattern);
+        let opened = runs.iter().try_for_each(|(path, _)| self.files.open(&root, path, &self.state, output.options));
         match &opened {
             Ok(()) => self.notes.clear(&about_files(source)),
-            Err(error) if error.is_full() => self.report_full(&root(&output.pattern)),
+            Err(error) if error.is_full() => self.report_full(&root),
             Err(error) => {
                 self.notes.set(&about_files(source), &format!("lines wait at their nodes: {}", error.obstacle()));
             }

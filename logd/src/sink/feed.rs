@@ -199,7 +199,7 @@ impl Feed {
 
     async fn open(&self) -> Result<Box<dyn SinkConnection>, SinkError> {
         let names = Names { log: self.log.name().into(), ..self.context.names.clone() };
-        open(&self.sink, &self.settings, &names, &self.context, &self.learned).await
+        open(&self.sink, &self.settings, &names, &self.log, &self.context, &self.learned).await
     }
 
     /// Has the sink confirm what was sent. An object that it does not take is offered again at once, with a backoff.

@@ -305,6 +305,7 @@ async fn open(
     sink: &str,
     settings: &Settings,
     names: &Names,
+    log: &Arc<Log>,
     context: &Context,
     learned: &Learned,
 ) -> Result<Box<dyn SinkConnection>, SinkError> {
@@ -321,7 +322,7 @@ async fn open(
             let limits = learned.object_limits.clone();
             Ok(Box::new(s3::ObjectStore::open(url, &connector, settings, names, limits).await?))
         }
-        SinkUrl::Otlp(url) => Ok(Box::new(otlp::Otlp::open(url, &connector, settings, names).await?)),
+        SinkUrl::Otlp(url) => Ok(Box::new(otlp::Otlp::open(url, &connector, settings, names, Arc::clone(log)).await?)),
     }
 }
 

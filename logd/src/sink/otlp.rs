@@ -5,6 +5,7 @@
 //! of that request are saved aside. Other errors, such as a wrong key, say nothing about the records, which wait.
 //! The attribute `log.record.uid` of a record is its id, by which duplicates can be recognised.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::daemons::logd::without_file_origin;
@@ -24,6 +25,7 @@ use super::otlp_messages::{
     Status, any_value,
 };
 use super::{Delivery, Message, Sent, SinkConnection, SinkError};
+use crate::log::Log;
 use crate::origin::{Kind, Origin};
 use crate::path::Names;
 
@@ -37,6 +39,7 @@ pub(super) struct Otlp {
     url: String,
     headers: HeaderMap,
     names: Names,
+    log: Arc<Log>,
     timeout: Duration,
     /// The records of a request: halved when one was too long, and doubled again after a success.
     max_records: usize,
@@ -48,12 +51,13 @@ impl Otlp {
         connector: &Connector<'_>,
         settings: &Settings,
         names: &Names,
+        log: Arc<Log>,
     ) -> Result<Self, SinkError> {
         let path = if url.path.is_empty() { PATH } else { &url.path };
         let address = HttpUrl { path: path.into(), ..url.clone() }.to_string();
         let headers = parse_headers(&connector.credentials().await?.unwrap_or_default())?;
         let (http, timeout) = (requests::client(url, connector).await?, settings.timeout.get());
-        Ok(Self { http, url: address, headers, names: names.clone(), timeout, max_records: usize::MAX })
+        Ok(Self { http, url: address, headers, names: names.clone(), log, timeout, max_records: usize::MAX })
     }
 
     /// Sends as many of the records as the receiver takes in one request.
@@ -85,7 +89,8 @@ impl Otlp {
 
     async fn post(&self, messages: &[Message]) -> Result<Answer, SinkError> {
         let (names, messages) = (self.names.clone(), messages.to_vec());
-        let body = blocking(move || requests::gzip(&request(&names, &messages).encode_to_vec())).await??;
+        let has_origin = self.log.settings().is_some_and(|settings| settings.origin);
+        let body = blocking(move || requests::gzip(&request(&names, &messages, has_origin).encode_to_vec())).await??;
         let request = self.http.post(&self.url).headers(self.headers.clone());
         let request = request.header(CONTENT_TYPE, "application/x-protobuf").header("content-encoding", "gzip");
         requests::send(request, body.into(), self.timeout).await
@@ -148,7 +153,7 @@ fn parse_headers(text: &str) -> Result<HeaderMap, SinkError> {
     Ok(headers)
 }
 
-fn request(names: &Names, messages: &[Message]) -> ExportRequest {
+fn request(names: &Names, messages: &[Message], has_origin: bool) -> ExportRequest {
     // Receivers such as Loki keep one stream per instance, and refuse lines that are far behind its newest one.
     let resource = [
         ("service.name", &names.log),
@@ -156,14 +161,15 @@ fn request(names: &Names, messages: &[Message]) -> ExportRequest {
         ("host.name", &names.node),
         ("eccluster.subcluster", &names.subcluster),
     ];
-    let scope = ScopeLogs { log_records: messages.iter().map(record_of).collect() };
+    let scope = ScopeLogs { log_records: messages.iter().map(|message| record_of(message, has_origin)).collect() };
     let resource = Resource { attributes: resource.map(|(key, value)| KeyValue::text(key, value)).into() };
     ExportRequest { resource_logs: vec![ResourceLogs { resource: Some(resource), scope_logs: vec![scope] }] }
 }
 
-fn record_of(message: &Message) -> LogRecord {
+/// In a log without `origin`, text that looks like an origin is the sender's own.
+fn record_of(message: &Message, has_origin: bool) -> LogRecord {
     let mut attributes = vec![KeyValue::text("log.record.uid", &message.id)];
-    let line = match Origin::of(&message.payload) {
+    let line = match Origin::of(&message.payload).filter(|_| has_origin) {
         Some(origin) => {
             attributes.extend(attributes_of(&origin));
             origin.bare_line().into_owned()
@@ -231,7 +237,13 @@ mod tests {
     #[test]
     fn origin_becomes_attributes() {
         let payload = br#"[origin@32473 file="/%C3%A4.log" container="web"] {"a":1}"#.to_vec();
-        let record = record_of(&Message { id: "7".into(), sequence: 7, time_us: 1, payload });
+        let whole = any_value::Value::Text(String::from_utf8_lossy(&payload).into_owned());
+        let message = Message { id: "7".into(), sequence: 7, time_us: 1, payload };
+        let unchanged = record_of(&message, false);
+        assert_eq!(unchanged.body, Some(AnyValue { value: Some(whole) }));
+        assert_eq!(unchanged.attributes.len(), 1);
+
+        let record = record_of(&message, true);
         assert_eq!(record.body, Some(AnyValue { value: Some(any_value::Value::Text(r#"{"a":1}"#.into())) }));
         let expected = [("log.record.uid", "7"), ("log.file.path", "/ä.log"), ("container.name", "web")];
         assert_eq!(record.attributes, expected.map(|(key, value)| KeyValue::text(key, value)));

@@ -34,6 +34,8 @@ use stream::Stream;
 /// What may wait in all containers together, since each segment of the journal repeats it. Beyond it, the text of a
 /// container is emitted as it is.
 const MAX_WAITING_BYTES: usize = 4 << 20;
+/// Up to this size, what waits of a container may be stored any number of times.
+const CHEAP_REWRITE_BYTES: usize = 1 << 10;
 /// The number of names that are cached. Beyond it, all are looked up again.
 const MAX_NAMES: usize = 4096;
 /// What the warning about a line in another format concerns, and how long it lasts at most.
@@ -145,6 +147,9 @@ impl Containers {
         let mut total_bytes: usize = self.waiting.values().map(|container| container.stored_bytes).sum();
         for (source, container) in self.waiting.iter_mut().filter(|(_, container)| container.is_changed) {
             total_bytes -= container.stored_bytes;
+            if container.stored_bytes > CHEAP_REWRITE_BYTES {
+                container.streams.iter_mut().for_each(|stream| stream.limit_rewrites(&self.feed, batch));
+            }
             let mut value = container.encode();
             if total_bytes + value.len() > MAX_WAITING_BYTES {
                 tracing::warn!(log = self.feed.log.name(), source, "too much text waits: an unfinished line is split");

@@ -12,6 +12,10 @@ use crate::input::lines::{mark_truncated, one_line};
 
 /// How long an unfinished line waits for its next part, unless its container is known to run.
 const PARTS_QUIET: Duration = Duration::from_secs(10);
+/// How often a line that hardly grows, such as a progress bar, is stored again. Then it is emitted as it is.
+const MAX_REWRITES: u32 = 32;
+/// Growth that is worth a rewrite. Runtimes split a long line into larger parts.
+const LARGE_GROWTH_BYTES: usize = 4 << 10;
 
 /// What waits of a container's standard output or standard error. The order of the fields is the format on disk.
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,12 +31,39 @@ pub(super) struct Stream {
     grown: Instant,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct OpenLine {
     /// The time of its first part.
     time_us: u64,
     text: Vec<u8>,
     dropped_bytes: u64,
+    /// The line was cut and emitted. Its remaining parts are skipped.
+    is_emitted: bool,
+    /// What `text` has gained since the last rewrite; `None` without a new part.
+    #[serde(skip)]
+    growth_bytes: Option<usize>,
+    #[serde(skip)]
+    rewrites: u32,
+}
+
+impl OpenLine {
+    fn add(&mut self, text: &[u8], max_bytes: usize) {
+        if self.is_emitted {
+            return;
+        }
+        let kept_bytes = max_bytes.saturating_sub(self.text.len()).min(text.len());
+        self.text.extend_from_slice(&text[..kept_bytes]);
+        self.dropped_bytes += (text.len() - kept_bytes) as u64;
+        self.growth_bytes = Some(self.growth_bytes.unwrap_or(0) + kept_bytes);
+    }
+
+    /// Counts a rewrite. False if the line has caused too many.
+    fn allow_rewrite(&mut self) -> bool {
+        if self.growth_bytes.take().is_some_and(|bytes| bytes < LARGE_GROWTH_BYTES) {
+            self.rewrites += 1;
+        }
+        self.rewrites <= MAX_REWRITES
+    }
 }
 
 impl Default for Stream {
@@ -47,12 +78,23 @@ impl Stream {
         origin.clone_into(&mut self.origin);
         self.newest_us = part.time_us;
         self.grown = Instant::now();
-        let line = self.line.get_or_insert(OpenLine { time_us: part.time_us, text: Vec::new(), dropped_bytes: 0 });
-        let kept_bytes = feed.max_line_bytes.saturating_sub(line.text.len()).min(part.text.len());
-        line.text.extend_from_slice(&part.text[..kept_bytes]);
-        line.dropped_bytes += (part.text.len() - kept_bytes) as u64;
+        let line = self.line.get_or_insert_with(|| OpenLine { time_us: part.time_us, ..OpenLine::default() });
+        line.add(&part.text, feed.max_line_bytes);
         if part.ends_line {
             self.end_line(feed, batch);
+        }
+    }
+
+    /// Emits a line that would otherwise fill the journal with copies of itself. To be called before a rewrite.
+    pub(super) fn limit_rewrites(&mut self, feed: &Feed, batch: &mut Batch) {
+        let Some(line) = &mut self.line else { return };
+        if line.allow_rewrite() {
+            return;
+        }
+        let is_cut = line.dropped_bytes > 0;
+        self.finish(feed, batch);
+        if is_cut {
+            self.line = Some(OpenLine { is_emitted: true, ..OpenLine::default() });
         }
     }
 
@@ -92,7 +134,9 @@ impl Stream {
     }
 
     fn end_line(&mut self, feed: &Feed, batch: &mut Batch) {
-        let Some(OpenLine { time_us, mut text, dropped_bytes }) = self.line.take() else { return };
+        let Some(OpenLine { time_us, mut text, dropped_bytes, is_emitted: false, .. }) = self.line.take() else {
+            return;
+        };
         if dropped_bytes > 0 {
             mark_truncated(&mut text, dropped_bytes);
             feed.count_truncated(1);
@@ -112,5 +156,26 @@ impl Stream {
     fn end_entry(&mut self, feed: &Feed, batch: &mut Batch) {
         let is_truncated = self.entry.emit(|entry| feed.push_with_origin(batch, self.entry_us, &self.origin, entry));
         feed.count_truncated(is_truncated.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused_rewrite(part_bytes: usize, max_bytes: usize) -> Option<u32> {
+        let mut line = OpenLine::default();
+        let part = vec![b'x'; part_bytes];
+        (1..100).find(|_| {
+            line.add(&part, max_bytes);
+            !line.allow_rewrite()
+        })
+    }
+
+    #[test]
+    fn only_lines_that_hardly_grow_end_early() {
+        assert_eq!(refused_rewrite(80, 64 << 10), Some(33));
+        assert_eq!(refused_rewrite(16 << 10, 64 << 10), Some(37));
+        assert_eq!(refused_rewrite(8 << 10, 1 << 20), None);
     }
 }
