@@ -5,7 +5,8 @@
 //! A check that replaces another one counts as a change of that one.
 //!
 //! A trial ends when the check passes on this member, or when another member *vouches* for it. A member vouches for an
-//! address only if it could own it under the new checks.
+//! address only if it could own it under the new checks. A voucher for all addresses of a check lasts, and is passed on.
+//! One for only some of them holds just for the moment, or a later change could give it an effect when it is outdated.
 //!
 //! Invariants:
 //! * No change of a check alone leaves an address without a candidate.
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::config::{CheckRank, Config};
+use crate::ids::MemberId;
 
 /// One version of a check. `D` is what the caller needs to run it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -55,7 +57,7 @@ pub type Vouchers = BTreeMap<String, (CheckId, BTreeSet<IpAddr>)>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CheckRecord<D> {
-    /// This member's addresses in its last configuration.
+    /// The addresses that its last configuration allowed this member to own.
     addresses: BTreeSet<IpAddr>,
     checks: BTreeMap<String, Standing<D>>,
 }
@@ -82,7 +84,7 @@ impl<D> Default for CheckRecord<D> {
 
 impl<D: Clone> CheckRecord<D> {
     /// Applies a configuration, whose checks have these versions.
-    pub fn configure(&mut self, config: &Config, versions: BTreeMap<String, CheckVersion<D>>) {
+    pub fn configure(&mut self, me: MemberId, config: &Config, versions: BTreeMap<String, CheckVersion<D>>) {
         // An address that still waits for a check stays new, even if that check is renamed.
         let mut established = std::mem::take(&mut self.addresses);
         for standing in self.checks.values().filter(|standing| standing.is_awaited()) {
@@ -90,7 +92,7 @@ impl<D: Clone> CheckRecord<D> {
         }
 
         let mut named_by: BTreeMap<&String, BTreeSet<IpAddr>> = BTreeMap::new();
-        for (address, vip) in config.spec.vips.iter().filter(|(address, _)| config.has_address(**address)) {
+        for (address, vip) in config.spec.vips.iter().filter(|(address, _)| config.allows(me, **address)) {
             self.addresses.insert(*address);
             for name in &vip.checks {
                 named_by.entry(name).or_default().insert(*address);
@@ -128,13 +130,18 @@ impl<D: Clone> CheckRecord<D> {
         let mut ownable: BTreeSet<IpAddr> =
             self.addresses.iter().copied().filter(|address| may_own(*address)).collect();
         for (name, standing) in &self.checks {
-            if standing.configured.rank.is_none() && !passing.contains(name) {
+            let excludes = standing.configured.rank.is_none() || standing.deciding.rank.is_none();
+            if excludes && !passing.contains(name) {
                 ownable.retain(|address| !standing.named_by.contains(address));
             }
         }
         let mut has_changed = false;
-        for (_, standing) in self.checks.iter_mut().filter(|(name, _)| passing.contains(*name)) {
-            has_changed |= standing.accept(&ownable);
+        for (name, standing) in self.checks.iter_mut().filter(|(_, standing)| !standing.is_settled()) {
+            standing.vouched.clear();
+            if passing.contains(name) && !standing.is_on_trial() {
+                standing.vouched = &ownable & &standing.named_by;
+                has_changed |= standing.is_settled();
+            }
         }
         has_changed
     }
@@ -157,7 +164,7 @@ impl<D: Clone> CheckRecord<D> {
 
     /// Whether there is nothing left to vouch for or to learn.
     pub fn is_settled(&self) -> bool {
-        self.checks.values().all(|standing| !standing.is_on_trial() && standing.vouched.len() == standing.scope.len())
+        self.checks.values().all(Standing::is_settled)
     }
 
     pub fn is_on_trial(&self, name: &str) -> bool {
@@ -204,6 +211,10 @@ impl<D: Clone> Standing<D> {
         self.named_by = named_by;
     }
 
+    fn is_settled(&self) -> bool {
+        !self.is_on_trial() && self.vouched.len() == self.named_by.len()
+    }
+
     fn is_on_trial(&self) -> bool {
         self.deciding.id != self.configured.id || self.scope.len() < self.named_by.len()
     }
@@ -229,8 +240,9 @@ impl<D: Clone> Standing<D> {
     /// Accepts a voucher for the configured version. Returns whether that is news.
     fn accept(&mut self, addresses: &BTreeSet<IpAddr>) -> bool {
         let addresses = addresses & &self.named_by;
+        let is_complete = addresses.len() == self.named_by.len();
         let is_news = if self.deciding.id == self.configured.id {
-            !addresses.is_subset(&self.vouched)
+            !addresses.is_subset(&self.scope) || is_complete && !self.is_settled()
         } else {
             // One version decides about the whole scope.
             self.scope.is_subset(&addresses)
@@ -239,7 +251,9 @@ impl<D: Clone> Standing<D> {
             self.adopt_configured();
             self.has_passed = true;
             Arc::make_mut(&mut self.scope).extend(&addresses);
-            self.vouched.extend(addresses);
+            if is_complete {
+                self.vouched = addresses;
+            }
         }
         is_news
     }

@@ -279,6 +279,12 @@ impl Config {
         self.spec.vips.contains_key(&address) && !self.remote_vips.contains(&address)
     }
 
+    /// Whether this member's own layers have the address, and it has the address's labels.
+    pub(crate) fn allows(&self, me: MemberId, address: IpAddr) -> bool {
+        let both = self.spec.members.get(&me).zip(self.spec.vips.get(&address));
+        self.has_address(address) && both.is_some_and(|(member, vip)| vip.labels.is_subset(&member.labels))
+    }
+
     /// The checks that this member's own addresses name.
     pub(crate) fn used_checks(&self) -> BTreeSet<String> {
         let own = self.spec.vips.iter().filter(|(address, _)| !self.remote_vips.contains(address));

@@ -26,6 +26,8 @@ pub(crate) enum Rule {
     ReleaseBeforeAcquire,
     /// A voter grants no vote to another candidate while its promise runs.
     KeepPromise,
+    /// A heartbeat extends the leadership only by the promise that it has asked for, even if leases have grown since.
+    LeadWithinPromise,
     /// A voter that voted in a term follows no leader of an earlier one. Otherwise its acknowledgement
     /// extends a leadership that its vote for another candidate has ended. It reports its higher term
     /// instead, and the leader is elected again in a still higher one.

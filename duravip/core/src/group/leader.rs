@@ -51,7 +51,7 @@ pub(crate) struct Leader {
     pub(super) lease_timing_since: Time,
     heartbeat: u64,
     // Bounded by HEARTBEATS_REMEMBERED: the oldest entry is dropped.
-    sent_heartbeats: VecDeque<(u64, Time)>,
+    sent_heartbeats: VecDeque<SentHeartbeat>,
     pub(super) next_heartbeat: Time,
     heartbeat_due: bool,
     pub(super) plan_due: bool,
@@ -93,6 +93,14 @@ pub(crate) struct Leader {
     pub(super) retry_at: BTreeMap<IpAddr, Time>,
     /// Addresses in conflict that an operator wants assigned nevertheless.
     pub(super) forced: BTreeSet<IpAddr>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct SentHeartbeat {
+    number: u64,
+    at: Time,
+    /// The promise that it has asked for.
+    promise: Duration,
 }
 
 impl Leader {
@@ -233,11 +241,13 @@ impl Leader {
             None => 0,
         };
         let Some(agreed) = table.header.electorate.quorum_value(heartbeat_of) else { return };
-        while self.sent_heartbeats.front().is_some_and(|(number, _)| *number < agreed) {
+        while self.sent_heartbeats.front().is_some_and(|sent| sent.number < agreed) {
             self.sent_heartbeats.pop_front();
         }
-        if let Some((_, at)) = self.sent_heartbeats.front().filter(|(number, _)| *number == agreed) {
-            self.until = self.until.max(*at + self.lease_timing.promise());
+        if let Some(sent) = self.sent_heartbeats.front().filter(|sent| sent.number == agreed) {
+            let current = self.lease_timing.promise();
+            let promise = if enforced(Rule::LeadWithinPromise) { current.min(sent.promise) } else { current };
+            self.until = self.until.max(sent.at + promise);
         }
     }
 
@@ -545,7 +555,8 @@ impl Group {
         if leader.sent_heartbeats.len() == HEARTBEATS_REMEMBERED {
             leader.sent_heartbeats.pop_front();
         }
-        leader.sent_heartbeats.push_back((leader.heartbeat, now));
+        let promise = leader.lease_timing.promise();
+        leader.sent_heartbeats.push_back(SentHeartbeat { number: leader.heartbeat, at: now, promise });
         // A single member acknowledges itself.
         leader.extend_leadership(self.me, &self.table);
         let granted = if self.commit.term == leader.term { leader.lease(now) } else { Duration::ZERO };
@@ -558,7 +569,7 @@ impl Group {
                 commit: self.commit,
                 last_ack: peer.last_ack,
                 lease: if enforced(Rule::LeaseWithinBound) { lease.min(peer.max_lease) } else { lease },
-                promise: leader.lease_timing.promise(),
+                promise,
                 report: peer.report.as_ref().map_or(0, |report| report.number),
             };
             let heartbeat = Effect::Send(*member, GroupMessage::Heartbeat(heartbeat));

@@ -113,10 +113,9 @@ impl Member {
 
     /// Whether nothing but a check could exclude this member from the address.
     pub fn may_own(&self, address: IpAddr) -> bool {
-        let Some(member) = self.config.spec.members.get(&self.me) else { return false };
-        let has_labels = self.config.spec.vips.get(&address).is_some_and(|vip| vip.labels.is_subset(&member.labels));
         let is_draining = self.leaving || self.table().header.admin.drained.contains(&self.me);
-        has_labels && !is_draining && self.lease().is_some() && !self.report.unservable.contains_key(&address)
+        let is_servable = self.config.allows(self.me, address) && !self.report.unservable.contains_key(&address);
+        is_servable && !is_draining && self.lease().is_some()
     }
 
     /// The current report, sent or not.

@@ -456,3 +456,23 @@ fn any_member_may_remain_alone() {
         assert_eq!(site.verdict(), Ok(()), "n{}", last + 1);
     }
 }
+
+/// Cuts the leader off this long after all members have got a longer lease.
+fn cut_while_leases_grow(delay_us: u64) -> Result<(), String> {
+    let mut world = World::steady(3, Arc::new(config(1, 3, 0, 3, timing(80, 10))));
+    (0..3).for_each(|node| world.start(node));
+    world.run_ms(500);
+    let leader = world.hosts[0].core.as_ref().unwrap().leadership().unwrap().leader.0 as usize - 1;
+    (0..3).for_each(|node| world.configure(node, Arc::new(config(2, 3, 0, 3, timing(600, 60)))));
+    world.run_us(delay_us);
+    world.net.cut.extend((0..3).flat_map(|other| [(leader, other), (other, leader)]));
+    world.run_ms(1_000);
+    world.verdict()
+}
+
+#[test]
+fn longer_lease_extends_no_former_promise() {
+    let outcome = || (0..500).step_by(20).try_for_each(cut_while_leases_grow);
+    assert_eq!(outcome(), Ok(()));
+    assert!(broken::with(Some(Rule::LeadWithinPromise), outcome).unwrap_err().contains("two owners"));
+}

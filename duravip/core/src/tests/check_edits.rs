@@ -59,7 +59,7 @@ impl Site {
             let id = CheckId::of(&[definition, rank.is_some().into()]);
             versions.insert(name, CheckVersion { id, rank, definition });
         }
-        self.nodes[node].record.configure(&self.config, versions);
+        self.nodes[node].record.configure(self.world.hosts[node].id, &self.config, versions);
         self.report(node, |_| None);
         // A changed `health` comes from the agent, without a configuration.
         if *self.world.hosts[node].config != self.config {

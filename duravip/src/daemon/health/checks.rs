@@ -182,7 +182,7 @@ impl Checks {
             let health = service_of(check).and_then(|service| self.healths.get(service)).cloned();
             versions.insert(name.clone(), Definition { check: check.clone(), health }.into_version());
         }
-        self.record.configure(&self.config.core, versions);
+        self.record.configure(self.config.me, &self.config.core, versions);
         self.follow_record(initial);
     }
 
