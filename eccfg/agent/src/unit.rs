@@ -27,6 +27,14 @@ impl Unit {
         self.get("Type") == "oneshot" && self.get("RemainAfterExit") != "yes"
     }
 
+    /// True for a target, and for a service that runs no program of its own.
+    pub(crate) fn is_active_wrapper(&self) -> bool {
+        let runs_true =
+            self.get("ExecStart").split(';').next().is_some_and(|path| path.trim_end().ends_with("/bin/true"));
+        let does_nothing = self.get("Type") == "oneshot" && (runs_true || self.get("ExecStart").is_empty());
+        self.get("ActiveState") == "active" && (does_nothing || self.get("Id").ends_with(".target"))
+    }
+
     /// True if it has ended with an error, and not because it was stopped.
     pub(crate) fn has_failed(&self) -> bool {
         self.get("ActiveState") == "failed" && !self.ended_by_stop()

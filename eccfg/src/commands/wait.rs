@@ -151,6 +151,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let mut rollout = until_done(&client, &repo, &revision, until, cx).await?;
     if let Some(earlier) = underway.first()
+        && rollout.nodes.values().all(|node| matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual))
         && let Some(paused) = earlier.paused(&client, &done_despite_pause(&rollout)).await?
     {
         rollout = until_done(&client, &repo, &RevisionSpec::Number(paused), until, cx).await?;

@@ -57,3 +57,4 @@ runs_with good
 not grep warning ~/printed
 echo MODE=bad > gentle/gentle.env; refuse 'gentle.* has failed'
 eventually runs_with good
+printf 'MODE=good\nexport LEVEL=3\n' > gentle/gentle.env; warns 'gentle.env:2: systemd ignores this line'

@@ -119,3 +119,9 @@ not as alice sudo --non-interactive true; finds '/etc/sudoers does not include'
 
 useradd --create-home --shell /bin/bash zoe; install -d -m 700 ~zoe/.ssh
 person zoe false > logins/zoe.toml; warns 'zoe cannot write to /home/zoe/.ssh'
+
+# A new person has no key in the machine's central files.
+mkdir -p /etc/ssh/keys; cp ~/key.pub /etc/ssh/keys/alice
+sshd_has 'AuthorizedKeysFile /etc/ssh/keys/%u'
+rm logins/*; person yves true > logins/yves.toml; refuse 'listed keys of yves'
+as alice true

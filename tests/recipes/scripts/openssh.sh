@@ -70,6 +70,7 @@ echo 'DenyUsers bob' > $own; warns 'own.conf:1 shuts bob out'
 useradd --create-home --password '*' alice
 echo 'AuthenticationMethods publickey,password' > $own; refuse 'can log in: .*demands a password'
 echo 'AuthorizedKeysFile /etc/ssh/keys/%u' > $own; refuse 'can log in: AuthorizedKeysFile'
+echo 'ForceCommand internal-sftp' > $own; refuse 'can log in: ForceCommand'
 # Certificates may still work.
 printf '%s\n' 'AuthorizedKeysFile /etc/ssh/keys/%u' 'TrustedUserCAKeys /root/other.pub' 'AllowUsers alice' > $own
 warns 'reading the listed keys of alice'

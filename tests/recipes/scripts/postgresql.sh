@@ -59,7 +59,7 @@ eventually prints 'postgresql.auto.conf:3 overrides it' eccfg doctor
 sql 'alter system reset all'; rm "/etc/$main/conf.d/z.conf"
 eventually not prints 'overrides it' eccfg doctor
 
-echo 'default_table_access_method = heep' >> "$main/conf.d/size.conf"; refuse default_table_access_method
+echo 'default_table_access_method = heep' >> "$main/conf.d/size.conf"; warns default_table_access_method
 
 # An operator's pending changes restart nothing.
 sql 'alter system set port = 7009'; sql 'alter system set max_connections = 50'
@@ -96,6 +96,13 @@ rm "$main/extra.conf" "$main/conf.d/extra.conf"; accept_quietly
 not prints auto_explain sql 'show shared_preload_libraries'
 
 echo "listen_addresses = 'localhost, 192.0.2.99'" > "$other/listen.conf"; warns 'does not listen on 192.0.2.99'
+
+# A drop-in for the wrapping unit reaches no cluster, and restarts none.
+printf '[[service]]\nuse = "systemd"\nwatch = false\n' >> /etc/eccluster/agent.toml
+start=$(start_of "$cluster")
+mkdir -p systemd/postgresql.service.d; printf '[Service]\nLimitNOFILE=4321\n' > systemd/postgresql.service.d/limit.conf
+warns 'do not get LimitNOFILE; set it for postgresql@'
+[ "$(start_of "$cluster")" = "$start" ]
 
 # A failed cluster keeps no change from another one.
 systemctl kill --signal KILL "postgresql@$version-other"

@@ -253,7 +253,7 @@ mod tests {
             (&"https://127.0.0.2:1/".to_owned(), Some(&authority), "127.0.0.2:1"),
         ] {
             let error = get(url, ca.map(|path| path.as_path()), &mut None).await.unwrap_err();
-            let message = Chain(&error).to_string();
+            let message = cluster_api::error::Chain(&error).to_string();
             assert!(message.contains(words), "{url} {ca:?}: {message}");
         }
     }

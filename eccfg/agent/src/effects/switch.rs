@@ -61,6 +61,9 @@ impl Effects {
             }
             FileWork::ProtectEdits => self.with_installer(Installer::forget_discarded).await?,
             FileWork::HasSecrets(entries) => return Ok(Event::Answer(locked(&self.installer).has_secrets(&entries))),
+            FileWork::HasFormerUnits(entries) => {
+                return Ok(Event::Answer(locked(&self.installer).has_former_units(&entries)));
+            }
             FileWork::RemoveUnusedSecrets => self.with_installer(Installer::remove_unused_secrets).await??,
         }
         Ok(Event::Done)

@@ -144,12 +144,13 @@ impl<'a> Decision<'a> {
             return Ok(());
         }
         let undone = self.facts.undone;
-        match self.returning(path).filter(|_| undone.covers(path) && !undone.keeps_away(&entry.service, path)) {
+        let restores = undone.covers(path) && !undone.keeps_away(&entry.service, path);
+        match self.returning(path).filter(|_| restores) {
             Some(former) => self.restore(entry, path, there, former, is_edited),
             None => self.change(entry, path, there, None, is_edited),
         }
         let facts = self.facts;
-        if !facts.undone.covers(path) {
+        if !restores {
             let emptied = above(path).chain([path]).filter(|path| !facts.is_needed_otherwise(path));
             emptied.for_each(|path| self.set_deleted(path, true));
         }

@@ -199,6 +199,13 @@ impl Installer {
         paths.any(|path| self.inventory.files.get(path).is_some_and(|file| !file.secrets.is_empty()))
     }
 
+    /// Whether an installed file of these entries has taken the place of a unit of the machine.
+    pub(crate) fn has_former_units(&self, entries: &[InstallEntry]) -> bool {
+        let is_unit = |path: &&MachinePath| [".service", ".socket", ".timer"].iter().any(|end| path.ends_with(end));
+        let paths = entries.iter().flat_map(|entry| self.inventory.paths_of(entry));
+        paths.filter(is_unit).any(|path| self.inventory.former.contains_key(path))
+    }
+
     pub(crate) fn was_left_unbegun(&self) -> bool {
         self.was_left_unbegun
     }

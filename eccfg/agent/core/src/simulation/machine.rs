@@ -161,7 +161,9 @@ impl Machine {
                 return Event::Remarks(Vec::new());
             }
             FileWork::KeepJournals(numbers) => self.kept.retain(|number, _| numbers.contains(number)),
-            FileWork::DropEdits(_) | FileWork::HasSecrets(_) => return Event::Answer(false),
+            FileWork::DropEdits(_) | FileWork::HasSecrets(_) | FileWork::HasFormerUnits(_) => {
+                return Event::Answer(false);
+            }
             FileWork::AwaitExchange | FileWork::ProtectEdits | FileWork::RemoveUnusedSecrets => {}
         }
         Event::Done

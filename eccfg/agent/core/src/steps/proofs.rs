@@ -26,6 +26,11 @@ pub(super) fn take_baselines(cx: &mut Context<'_>) -> Vec<Step> {
         if let Some(proof) = of_recipe(&service) {
             let step = command(cx, &service, CommandKind::Prove { proof, is_loaded: false });
             steps.push(step.found(move |cx, ran: Ran| {
+                if undoes(cx, &service).is_some() || !new_refusals(&ran.discrepancies, &[]).is_empty() {
+                    cx.ledger.footprint.excused.insert(service.name.clone());
+                } else {
+                    cx.ledger.footprint.excused.remove(&service.name);
+                }
                 cx.memory.baselines.insert(service.name.clone(), ran.discrepancies);
             }));
         }
@@ -81,8 +86,12 @@ pub(super) fn prove_recipe(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<
     let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
     let service = Arc::clone(service);
     vec![step.found(move |cx, ran: Ran| {
-        // After a restart of the agent, it is unknown what the update has caused.
-        let baseline = cx.memory.baselines.get(&service.name).unwrap_or(&ran.discrepancies);
+        let baseline = match cx.memory.baselines.get(&service.name) {
+            Some(baseline) => baseline.as_slice(),
+            // The agent was restarted. A baseline may have secrets, so it is not stored.
+            None if cx.ledger.footprint.excused.contains(&service.name) => &ran.discrepancies,
+            None => &[],
+        };
         let refusals = new_refusals(&ran.discrepancies, baseline);
         if refusals.is_empty() || undoes(cx, &service).is_some() {
             warn(cx, &service, &ran);

@@ -11,6 +11,7 @@ use crate::footprint::ClaimedUnit;
 use crate::plan::is_same_unit;
 use crate::refusal::warning_step;
 use crate::transition::Course;
+use crate::work::files::FileWork;
 use crate::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb, is_firewall};
 use crate::{Event, Service};
 
@@ -82,15 +83,8 @@ pub(super) fn stop_leaving(cx: &mut Context<'_>) -> Vec<Step> {
 
     // A retired service ends even if it ran before the agent came.
     let mut retired = BTreeMap::new();
-    for service in plan.services() {
-        if !is_retired(cx, &service.name) {
-            continue;
-        }
-        let units = cx.ledger.footprint.units_of(service);
-        if units.is_empty() {
-            note_unstopped(cx, service);
-        }
-        retired.extend(units.into_iter().map(|unit| (unit, service.name.clone())));
+    for service in plan.services().iter().filter(|service| is_retired(cx, &service.name)) {
+        retired.extend(cx.ledger.footprint.units_of(service).into_iter().map(|unit| (unit, service.name.clone())));
     }
     if retired.is_empty() {
         return take_back(cx, leaving);
@@ -107,14 +101,33 @@ pub(super) fn stop_leaving(cx: &mut Context<'_>) -> Vec<Step> {
     })]
 }
 
-/// A service without commands has only files, and a recipe takes back by itself what it has set up.
-fn note_unstopped(cx: &mut Context<'_>, service: &Service) {
-    let has_program = !service.reload.is_empty() || !service.verify.is_empty() || service.health().is_some();
-    if has_program && service.reloading_recipe.is_none() {
-        cx.ledger.footprint.unstopped.insert(service.name.clone());
-        let warning = "it is retired and may still run, because it has no `units`".to_owned();
-        cx.run.reports.push(warning_step(&service.name, "retire", &[warning]));
+/// Records the retired services that have a program, and no unit for the agent to stop.
+pub(super) fn find_unstopped(cx: &mut Context<'_>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for service in cx.run.from.services() {
+        if !is_retired(cx, &service.name) || !cx.ledger.footprint.units_of(service).is_empty() {
+            continue;
+        }
+        let name = service.name.clone();
+        if service.reloading_recipe.is_some() {
+            // A recipe stops what it has set up. A unit that the machine had before runs on with its former file.
+            let step = Step::of(&service.name, FileWork::HasFormerUnits(service.install.clone()));
+            steps.push(step.found(move |cx, has_former: bool| {
+                if has_former {
+                    note_unstopped(cx, name);
+                }
+            }));
+        } else if !service.reload.is_empty() || !service.verify.is_empty() || service.health().is_some() {
+            steps.push(Step::deciding(&service.name, move |cx| note_unstopped(cx, name)));
+        }
     }
+    steps
+}
+
+fn note_unstopped(cx: &mut Context<'_>, service: String) {
+    let warning = "it is retired and may still run, because it has no `units`".to_owned();
+    cx.run.reports.push(warning_step(&service, "retire", &[warning]));
+    cx.ledger.footprint.unstopped.insert(service);
 }
 
 /// False for a service that was idle: the units that it names are still the machine's own.

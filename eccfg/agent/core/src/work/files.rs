@@ -44,6 +44,8 @@ pub enum FileWork {
     ProtectEdits,
     /// Answer: whether an installed file of these entries has a secret.
     HasSecrets(Vec<InstallEntry>),
+    /// Answer: whether an installed file of these entries has taken the place of a unit of the machine.
+    HasFormerUnits(Vec<InstallEntry>),
     /// Removes the values that no installed file has.
     RemoveUnusedSecrets,
 }

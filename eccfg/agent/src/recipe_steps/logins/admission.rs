@@ -9,6 +9,7 @@ use super::key::Key;
 use super::list::Person;
 use super::pam;
 use crate::recipe_steps::error::Result;
+use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::program::{run, run_with_input};
 use crate::recipe_steps::openssh::{Settings, Sshd, restart_command};
 
@@ -51,7 +52,18 @@ impl<'a> Admission<'a> {
         if person.keys.is_empty() {
             return None;
         }
-        self.refusal(person).or_else(|| self.missing_password()).or_else(|| self.missing_central_keys(person))
+        let before_login = self.refusal(person).or_else(|| self.missing_password());
+        before_login.or_else(|| self.missing_central_keys(person)).or_else(|| self.jail(person))
+    }
+
+    /// Returns a barrier if a person with sudo gets no shell on the machine.
+    fn jail(&self, person: &Person) -> Option<Barrier> {
+        let rules = [
+            ("ForceCommand", self.lists("ForceCommand", |command| command.starts_with("internal-sftp"))),
+            ("ChrootDirectory", self.lists("ChrootDirectory", |path| !matches!(path, "none" | "/"))),
+        ];
+        let keyword = self.first_broken(&rules).filter(|_| person.sudo)?;
+        Some(self.barrier(keyword, &format!("keeps {} from sudo", self.name), "move it into a Match block"))
     }
 
     pub(super) fn refused_key(&self, line: &str) -> Option<Barrier> {
@@ -74,6 +86,10 @@ impl<'a> Admission<'a> {
         }
         let present: String = paths.iter().map(|path| account.read(path)).collect();
         let lacks_key = person.keys.iter().any(|key| !present.contains(Key::parse(key).base64));
+        self.key_file_barrier(lacks_key)
+    }
+
+    fn key_file_barrier(&self, lacks_key: bool) -> Option<Barrier> {
         let keyword = self.first_broken(&[("AuthorizedKeysFile", lacks_key)])?;
         let effect = format!("keeps sshd from reading the listed keys of {}", self.name);
         let remedy = format!("add .ssh/authorized_keys to {keyword}, and run {}", restart_command());
@@ -82,21 +98,29 @@ impl<'a> Admission<'a> {
 
     /// Returns a barrier if sshd reads keys only from files outside the home, and those have no listed key.
     fn missing_central_keys(&self, person: &Person) -> Option<Barrier> {
-        let account = self.account.as_ref()?;
-        let paths = self.key_files(account);
-        if paths.iter().any(|path| path.starts_with(account.expand("%h"))) {
-            return None;
-        }
         let other_sources = ["TrustedUserCAKeys", "AuthorizedKeysCommand"];
         if other_sources.iter().any(|keyword| self.is_set(keyword) || self.may_vary(keyword)) {
             return None;
         }
-        let present: String = paths.iter().map(|path| account.read(path)).collect();
+        let present = self.central_keys()?;
         if present.contains("cert-authority") || person.keys.iter().any(|key| present.contains(Key::parse(key).base64))
         {
             return None;
         }
-        self.unread_keys(person)
+        self.key_file_barrier(!person.keys.is_empty())
+    }
+
+    /// Returns the text of the key files. `None` if one of them may be in the home.
+    fn central_keys(&self) -> Option<String> {
+        if let Some(account) = &self.account {
+            let paths = self.key_files(account);
+            let is_central = !paths.iter().any(|path| path.starts_with(account.expand("%h")));
+            return is_central.then(|| paths.iter().map(|path| account.read(path)).collect());
+        }
+        // The home and the id of a new account are not known yet.
+        let patterns = self.settings.value("AuthorizedKeysFile").replace("%u", self.name);
+        let is_known = |path: &str| path.starts_with("/etc/") && !path.contains('%') && !files::is_pattern(path);
+        patterns.split(' ').all(is_known).then(|| patterns.split(' ').map(files::text).collect())
     }
 
     fn key_files(&self, account: &Account) -> Vec<PathBuf> {

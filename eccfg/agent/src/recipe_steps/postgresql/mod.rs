@@ -10,6 +10,7 @@ mod tls;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use eccfg_agent_core::Discrepancy;
 
@@ -24,6 +25,8 @@ use settings::Settings;
 /// The note with the service's files, which only a proof is given. A changed `include` can bring an unchanged file into
 /// force, and the reload has to know that its settings are committed.
 const INSTALLED: &str = "installed";
+/// How long a reload waits for a server that accepts no connection yet: half of the recipe's `timeout`.
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 pub(super) fn check(step: &Step) -> Result {
     for path in step.listed().filter(|path| path.exists()) {
@@ -118,9 +121,14 @@ fn load(cluster: &Cluster, step: &Step) -> Result {
     cluster.data_directory()?;
     // A server that does not answer may be recovering, which a restart would only delay.
     let Some(server) = cluster.server()? else { return restart(cluster, step) };
+    let has_locked_out = cluster.lockout(step).read() == Some(server.process.id);
+    let begun = Instant::now();
+    while !has_locked_out && cluster.ready_server().is_err() && begun.elapsed() < RECOVERY_TIME {
+        std::thread::sleep(Duration::from_secs(1));
+    }
     cluster.reload(step)?;
     let settings = match Settings::of(&server) {
-        Err(_) if cluster.lockout(step).read() == Some(server.process.id) => return restart(cluster, step),
+        Err(_) if has_locked_out => return restart(cluster, step),
         settings => settings?,
     };
     cluster.lockout(step).remove();

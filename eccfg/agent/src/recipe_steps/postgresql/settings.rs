@@ -200,8 +200,9 @@ impl Settings {
             problem = format!("{}:{} overrides it", last.file.display(), last.number);
             remedy = format!("{}, and run `systemctl {verb} {}`", last.removal(), cluster.unit);
         } else {
-            // `check` cannot test the settings of extensions, nor those that need the catalog.
-            cause = Cause::Refused;
+            // `check` cannot test the settings of extensions, nor those that need the catalog. The latter may be valid in
+            // another database than `postgres`.
+            cause = if name.contains('.') { Cause::Refused } else { Cause::NotLoaded };
             problem = line.error.clone().filter(|_| !needs_restart)?;
             remedy = "correct that line".to_owned();
         }

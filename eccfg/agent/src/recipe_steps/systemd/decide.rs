@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use eccfg_agent_core::work::units::is_firewall;
+
 use super::change::{Change, is_drop_in_of, template_of, type_of};
 use super::start_files::StartFiles;
 use crate::unit::Unit;
@@ -115,7 +117,16 @@ fn is_new(changes: &[Change<'_>], unit: &Unit, units: &[Unit]) -> bool {
 
 pub(super) fn is_spared(unit: &Unit, units: &[Unit]) -> bool {
     let refuses = unit.get("RefuseManualStop") == "yes" || unit.get("RefuseManualStart") == "yes";
-    ends_by_itself(unit, units) || refuses || SPARED.iter().any(|start| unit.get("Id").starts_with(start))
+    // Its stop would remove the rules of all programs.
+    let is_loaded_firewall = is_firewall(unit.get("Id")) && exists(unit) && unit.get("ActiveState") == "active";
+    let is_harmful = is_loaded_firewall || is_wrapper_of_package(unit);
+    ends_by_itself(unit, units) || refuses || is_harmful || SPARED.iter().any(|start| unit.get("Id").starts_with(start))
+}
+
+/// True for a unit such as Debian's `postgresql`. Its restart would restart its members, which get none of its settings.
+pub(super) fn is_wrapper_of_package(unit: &Unit) -> bool {
+    let is_of_package = exists(unit) && !unit.get("FragmentPath").starts_with(super::change::DIRECTORY);
+    is_of_package && unit.is_active_wrapper() && !unit.get("ConsistsOf").is_empty()
 }
 
 /// True for a running job, and for an instance that serves one connection.
@@ -162,6 +173,8 @@ mod tests {
         "Id=each.socket ActiveState=active Accept=yes",
         "Id=each@0.service ActiveState=active",
         "Id=dbus.service ActiveState=active",
+        "Id=nftables.service ActiveState=active Type=oneshot RemainAfterExit=yes",
+        "Id=db.service ActiveState=active Type=oneshot RemainAfterExit=yes ConsistsOf=db@a.service",
         "Id=srv.mount ActiveState=active",
     ];
 
@@ -186,6 +199,8 @@ mod tests {
             ("stopped.service", "|||"),
             ("each@.service", "|||"),
             ("dbus.service.d/a.conf", "|||"),
+            ("nftables.service.d/a.conf", "|||"),
+            ("db.service.d/a.conf", "|||"),
             ("srv.mount", "|||"),
         ] {
             let path = Path::new("/etc/systemd/system").join(file);

@@ -6,6 +6,7 @@
 pub(super) mod change;
 mod check;
 pub(super) mod decide;
+mod ignored;
 mod overrides;
 mod proof;
 mod settings;
@@ -28,7 +29,7 @@ const PROPERTIES: &str = "--property=Id,Names,Type,RemainAfterExit,LoadState,Act
     DropInPaths,EnvironmentFiles,Accept,Triggers,WantedBy,RequiredBy,RefuseManualStart,RefuseManualStop,Result,\
     ReloadResult,InvocationID,SourcePath,ExecMainStatus,RuntimeMaxUSec,InactiveExitTimestampMonotonic,\
     InactiveExitTimestamp,ExecMainStartTimestamp,ActiveExitTimestampMonotonic,\
-    ConsistsOf,ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
+    ExecStart,ConsistsOf,ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
 const PATTERNS: [&str; 5] = ["*.service", "*.socket", "*.timer", "*.path", "*.target"];
 
 pub(super) fn reload(step: &Step) -> Result {

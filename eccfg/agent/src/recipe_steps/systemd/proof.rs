@@ -14,9 +14,9 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::change::type_of;
-use super::decide::{ends_by_itself, is_inactive, is_spared};
+use super::decide::{ends_by_itself, is_inactive, is_spared, is_wrapper_of_package};
 use super::start_files::StartFiles;
-use super::{is_failing, overrides, settings, with_instances};
+use super::{ignored, is_failing, overrides, settings, with_instances};
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::note::Note;
@@ -55,6 +55,11 @@ pub(in crate::recipe_steps) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     for unit in units.iter().filter(|unit| unit.get("LoadState") == "loaded") {
         let id = unit.get("Id");
         found.extend(overrides::find(id, &settings::of_unit(unit), &step.installed));
+        found.extend(ignored::exports(unit, &step.installed));
+        if is_wrapper_of_package(unit) {
+            found.extend(ignored::settings_of_wrapper(unit, &step.installed));
+            continue;
+        }
         // The next start has the files. Restarting the firewall would remove the rules of all programs.
         let can_be_outdated = matches!(type_of(id), "service" | "socket") && !is_firewall(id);
         if !can_be_outdated || is_inactive(unit) || unit.is_oneshot() || ends_by_itself(unit, &units) {

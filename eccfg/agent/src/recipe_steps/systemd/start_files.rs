@@ -22,10 +22,14 @@ pub(super) struct StartFiles(Vec<String>);
 impl StartFiles {
     pub(super) fn of(unit: &Unit) -> Self {
         let mut paths = credentials(unit.get("Id"), &settings::of_unit(unit));
-        // Each entry is `PATH (ignore_errors=no)`.
-        let environment = unit.get("EnvironmentFiles").split_whitespace();
-        paths.extend(environment.filter(|word| word.starts_with('/')).map(str::to_owned));
+        paths.extend(Self::environment_of(unit).0);
         Self(paths)
+    }
+
+    pub(super) fn environment_of(unit: &Unit) -> Self {
+        // Each entry is `PATH (ignore_errors=no)`.
+        let words = unit.get("EnvironmentFiles").split_whitespace();
+        Self(words.filter(|word| word.starts_with('/')).map(str::to_owned).collect())
     }
 
     /// The file need not exist.

@@ -16,7 +16,7 @@ impl UnitCommand {
     pub(super) async fn unwrap_unit(&self, unit: &mut Unit) {
         let wanted = services_in(unit, &["Wants", "Requires"]);
         let names = services_in(unit, &["Wants", "Requires", "ConsistsOf"]);
-        if !is_active_wrapper(unit) || names.is_empty() {
+        if !unit.is_active_wrapper() || names.is_empty() {
             return;
         }
         let members = UnitCommand { units: names, ..self.clone() }.show_own().await.unwrap_or_default();
@@ -28,12 +28,6 @@ impl UnitCommand {
         worst.0.extend(has_running.then(|| (HAS_RUNNING.to_owned(), String::new())));
         *unit = worst;
     }
-}
-
-fn is_active_wrapper(unit: &Unit) -> bool {
-    let runs_true = unit.get("ExecStart").split(';').next().is_some_and(|path| path.trim_end().ends_with("/bin/true"));
-    let does_nothing = unit.get("Type") == "oneshot" && (runs_true || unit.get("ExecStart").is_empty());
-    unit.get("ActiveState") == "active" && (does_nothing || unit.get("Id").ends_with(".target"))
 }
 
 fn services_in(unit: &Unit, properties: &[&str]) -> Vec<String> {
