@@ -30,7 +30,7 @@ async fn commit(client: &ApiClient, number: u64) -> Result<MultiCommitResponse, 
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn no_acknowledged_commit_is_lost() {
     let seed = lab::setting("ECCLUSTER_TEST_SEED").unwrap_or(1);
     eprintln!("ECCLUSTER_TEST_SEED={seed}");

@@ -46,7 +46,7 @@ fn series(name: &str, ready: &str, log: &str, count: u32) -> String {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn logins_spread_over_three_nodes_are_blocked_everywhere() {
     let (names, machines) = (["n1", "n2", "n3"], Machines::boot(&["n1", "n2", "n3", "client"], PACKAGES));
     let logd = "[log.system]\ninput = \"journald\"\n[log.mail]\ninput = \"file:/var/log/mail.log\"\n";
