@@ -216,7 +216,9 @@ impl Inner {
         let mut settled = Settled::default();
         let mut live: Option<Vec<Manifest>> = None;
         for (i, mount) in tree.mounts.iter().enumerate() {
-            let (now, diffs) = mount.rescan_diffs(&manifests[i], touched.map(|t| &t[i]), &|_| false)?;
+            // Only its content shows that the racy copy of an added file is no late edit.
+            let was_hashed = |path: &[u8]| manifests[i].get(path).and_then(|entry| entry.on_disk?.oid).is_some();
+            let (now, diffs) = mount.rescan_diffs(&manifests[i], touched.map(|t| &t[i]), &was_hashed)?;
             let late: Vec<_> = diffs
                 .iter()
                 .filter(|path| !ignore(i, path) && now.get(path).is_some_and(|e| e.on_disk.is_some()))

@@ -331,6 +331,18 @@ proptest! {
     }
 }
 
+#[test]
+#[ignore = "system tier"]
+fn added_file_stays_deleted() {
+    let mut model = Model::new();
+    let steps =
+        [Step::Local(9, Some((Mode::File, 0))), Step::GitAdd(9), Step::Prepare, Step::Local(9, None), Step::Maintain];
+    for step in &steps {
+        model.step(step);
+    }
+    assert!(!model.fixture.file(NAMES[9]).exists());
+}
+
 /// Editors write, rename and append while updates run. The last text that an editor wrote to each file is in
 /// the live tree or among the saved edits at the end.
 #[test]
