@@ -1,7 +1,7 @@
 //! The command line of `ecconfigd`.
 
-mod init;
-mod join;
+pub mod init;
+pub mod join;
 mod new_server;
 mod restore;
 mod run;

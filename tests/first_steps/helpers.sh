@@ -22,6 +22,9 @@ same() {
     }'
 }
 
+# on_terminal SCRIPT: runs it with a terminal as its output.
+on_terminal() { script --quiet --return --command "$1" /dev/null < /dev/null | tr -d '\r'; }
+
 # fails COMMAND…: it must fail, and says why on standard output.
 fails() {
   if "$@" 2>&1; then echo "should have failed: $*"; return 1; fi
@@ -76,6 +79,9 @@ shown() {
   output=$(cut -c 4- <&4)
   files=$(mktemp --directory)
   if [[ $command = *'# fails' ]]; then must_fail=yes; fi
+  if [[ $command = 'eccfg node token'* && $output = *'eccluster join'* ]]; then command="on_terminal ${command@Q}"; fi
+  # The reader types the revision that the commit before has printed.
+  if [[ $command =~ ^(eccfg revert --commit )r[0-9]+(.*) ]]; then command=${BASH_REMATCH[1]}$(revision)${BASH_REMATCH[2]}; fi
   while true; do
     failed=no
     eval "$command" < /dev/null > "$files/out" 2> "$files/err" || failed=yes

@@ -11,6 +11,7 @@ use std::time::Duration;
 use cluster_api::ServerUrl;
 use cluster_api::symptoms::Symptom;
 use futures::future::join_all;
+use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 use tokio::net::{UdpSocket, lookup_host};
 
@@ -36,15 +37,56 @@ pub async fn towards(servers: &[ServerUrl]) -> String {
     sources.join(",")
 }
 
-async fn resolve(server: &ServerUrl) -> Vec<SocketAddr> {
+/// Returns the address at which others most likely reach this machine: the first one of the interface with the default
+/// route, or else of any interface that works. IPv4 is preferred.
+pub fn primary() -> Option<IpAddr> {
+    let routed = default_interface();
+    let mut candidates = Vec::new();
+    for interface in nix::ifaddrs::getifaddrs().ok()? {
+        let Some(ip) = interface.address.as_ref().and_then(ip_of).filter(is_for_others) else { continue };
+        if interface.flags.contains(InterfaceFlags::IFF_RUNNING) {
+            let lacks_route = routed.as_ref() != Some(&interface.interface_name);
+            let is_on_loopback = interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
+            let rank = (lacks_route, is_on_loopback, ip.is_ipv6());
+            candidates.push((rank, ip));
+        }
+    }
+    candidates.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, ip)| ip)
+}
+
+/// The kernel lists the route with the lowest metric first.
+fn default_interface() -> Option<String> {
+    let tables = ["/proc/net/route", "/proc/net/ipv6_route"].map(std::fs::read_to_string);
+    for route in tables.iter().flatten().flat_map(|table| table.lines()) {
+        match route.split_whitespace().collect::<Vec<_>>()[..] {
+            // IPv4 has the mask in the eighth column.
+            [interface, _, _, _, _, _, _, "00000000", _, _, _] => return Some(interface.to_owned()),
+            // IPv6 has the prefix length in the second column. Its default route on `lo` rejects all packets.
+            [_, "00", .., interface] if interface != "lo" => return Some(interface.to_owned()),
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Whether other machines can use this address.
+pub(crate) fn is_for_others(address: &IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
+        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+    }
+}
+
+/// Returns no address if the lookup fails or times out.
+pub async fn resolve(server: &ServerUrl) -> Vec<SocketAddr> {
     match tokio::time::timeout(LOOKUP_TIMEOUT, lookup_host(server.authority())).await {
         Ok(Ok(found)) => found.collect(),
         _ => Vec::new(),
     }
 }
 
-/// Connecting a datagram socket only has the kernel choose a route.
-async fn source_for(destination: SocketAddr) -> Option<IpAddr> {
+/// Returns the address from which this machine would connect. Connecting a datagram socket only chooses a route.
+pub async fn source_for(destination: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await.ok()?;
     socket.connect(destination).await.ok()?;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_api::report::HeldService;
 use cluster_api::{NodeReport, ServiceState, Target};
 use cluster_daemon::control::{self, ControlError};
 use serde::de::DeserializeOwned;
@@ -17,6 +18,11 @@ use serde::{Deserialize, Serialize};
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the agent's control socket.
 const PROGRAM: &str = "agent";
+
+/// The reason of a service whose first probes have not decided its state yet.
+pub const NOT_PROBED: &str = "it was not probed yet";
+/// The reason of a service that does not start before the repository has its files.
+pub const NO_FILES: &str = "the layers have no file for it";
 
 /// What a running agent reports about itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -31,6 +37,9 @@ pub struct AgentStatus {
     /// The services by name.
     #[serde(default)]
     pub health: BTreeMap<String, ServiceState>,
+    /// The services that do not run the revisions of the others.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub held: BTreeMap<String, HeldService>,
     /// Why `agent.toml` or `boot.toml` is not used as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_error: Option<String>,
@@ -40,11 +49,14 @@ pub struct AgentStatus {
 }
 
 /// What became of installed files that were edited by hand.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RevertedFiles {
     pub reverted: Vec<String>,
     /// Those that are still as they were edited.
     pub left: Vec<String>,
+    /// The machine's own files that the present target leaves alone. A later one may replace them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub given_up: Vec<String>,
 }
 
 /// Restores installed files, or all below directories. Returns when their services have loaded them, which
@@ -62,6 +74,12 @@ pub async fn revert(paths: Vec<String>) -> Result<RevertedFiles, ControlError> {
 pub async fn edited() -> Vec<String> {
     let answer = control::call(PROGRAM, "edited", ()).await.ok();
     answer.and_then(|paths| serde_json::from_value(paths).ok()).unwrap_or_default()
+}
+
+/// The services that wait for files of the machine; none if no agent runs.
+pub async fn waiting() -> Vec<String> {
+    let answer = control::call(PROGRAM, "waiting", ()).await.ok();
+    answer.and_then(|names| serde_json::from_value(names).ok()).unwrap_or_default()
 }
 
 /// What the agent has installed below these directories; `None` if no agent says so.

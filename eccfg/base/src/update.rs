@@ -125,6 +125,8 @@ fn target_of(repo: &str, head: &Head) -> Result<Target, UpdateError> {
 /// The mounts of a working copy, the outer one first: `global` below a directory of its name, the other
 /// repository at the root. Their remotes are on `server`.
 pub fn mounts<'a>(repos: impl IntoIterator<Item = &'a str>, server: &str) -> Vec<Mount> {
+    // git does not know the node's name that may follow an address.
+    let server = server.split_once('#').map_or(server, |(url, _)| url);
     let mount = |name: &str| Mount {
         name: name.to_owned(),
         at: if name == GLOBAL { GLOBAL.to_owned() } else { String::new() },

@@ -67,7 +67,8 @@ pub(super) async fn run(options: Init) -> Result<(), Failure> {
     Ok(())
 }
 
-fn failure(error: InitError) -> Failure {
+/// Returns the message, the hint and the exit status.
+pub fn failure(error: InitError) -> Failure {
     let message = Chain(&error).to_string();
     match error {
         InitError::Done { data } => already_done(message, &data, "second"),

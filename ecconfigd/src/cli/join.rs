@@ -97,7 +97,8 @@ fn join_token(options: &Join) -> Result<JoinToken, Failure> {
     token.map_err(|error: IdentityError| Failure::new(format!("{}: {}", path.display(), Chain(&error))).usage())
 }
 
-fn failure(error: JoinError) -> Failure {
+/// Returns the message, the hint and the exit status.
+pub fn failure(error: JoinError) -> Failure {
     let message = Chain(&error).to_string();
     match error {
         JoinError::Done { data } => already_done(message, &data, "second"),
@@ -107,8 +108,8 @@ fn failure(error: JoinError) -> Failure {
         JoinError::Request(ClientError::Api(error)) if error.status < 500 => Failure::new(message)
             .hint("eccfg node token creates a new token, eccfg node replace one for a name that is in use"),
         JoinError::Request(error) if error.had_no_effect() => {
-            let firewall = error.firewall_hint().map(|hint| format!("; {hint}")).unwrap_or_default();
-            Failure::new(message).hint(format!("nothing was created, and the token is still good{firewall}"))
+            let remedy = error.enrolment_hint().map(|hint| format!("; {hint}")).unwrap_or_default();
+            Failure::new(message).hint(format!("nothing was created, and the token is still good{remedy}"))
         }
         _ => Failure::new(message)
             .hint("repeat the command with the same token when the cause is fixed; it continues where it stopped"),

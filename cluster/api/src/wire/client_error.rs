@@ -78,6 +78,12 @@ fn refuses_dates(error: &reqwest::Error) -> bool {
     )
 }
 
+/// Whether this machine has refused the server's certificate because it lacks the host of the URL.
+fn refuses_name(error: &reqwest::Error) -> bool {
+    use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
+    matches!(tls_cause(error), Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })))
+}
+
 fn list(attempts: &[Attempt]) -> String {
     attempts.iter().map(|attempt| attempt.error.to_string()).collect::<Vec<_>>().join("; ")
 }
@@ -171,6 +177,19 @@ impl ClientError {
             Self::Connect { server, cause } if looks_filtered(cause) => Some(how_to_open(server.port())),
             Self::Unreachable { attempts } => attempts.iter().find_map(|attempt| attempt.error.firewall_hint()),
             _ => None,
+        }
+    }
+
+    /// Returns what to do if a new machine cannot connect because of a firewall or of the name in a certificate.
+    #[doc(hidden)]
+    pub fn enrolment_hint(&self) -> Option<String> {
+        match self {
+            Self::Connect { server, cause } if refuses_name(cause) => Some(format!(
+                "the server's certificate lacks this address; add the server's node name, as in `--server {}#NODE`",
+                server.without_node()
+            )),
+            Self::Unreachable { attempts } => attempts.iter().find_map(|attempt| attempt.error.enrolment_hint()),
+            _ => self.firewall_hint(),
         }
     }
 

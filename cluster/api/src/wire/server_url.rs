@@ -11,8 +11,10 @@ use super::ClientError;
 /// ecconfigd's default port.
 pub const DEFAULT_PORT: u16 = 2027;
 
-/// `https://host:port` without user, password, query or fragment. Also parses `host` and `host:port`; without
+/// `https://host:port` without user, password or query. Also parses `host` and `host:port`; without
 /// scheme and port, the port is 2027.
+///
+/// With `#NODE` at its end, the server's certificate has to be that of this node, and need not contain the host.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ServerUrl(Url);
@@ -25,7 +27,26 @@ impl ServerUrl {
         if !path.starts_with('/') || path.starts_with("//") {
             return Err(bad());
         }
-        Url::parse(&format!("{}{path}", self.as_str())).map_err(|_| bad())
+        Url::parse(&format!("{}{path}", self.without_node())).map_err(|_| bad())
+    }
+
+    /// The node that has to answer at this address.
+    #[doc(hidden)]
+    pub fn node(&self) -> Option<&str> {
+        self.0.fragment()
+    }
+
+    /// The URL for programs that check the host's name, such as git.
+    #[doc(hidden)]
+    pub fn without_node(&self) -> &str {
+        let text = self.as_str();
+        text.split_once('#').map_or(text, |(url, _)| url).trim_end_matches('/')
+    }
+
+    /// The same address, at which this node has to answer.
+    #[doc(hidden)]
+    pub fn with_node(&self, node: &str) -> Result<Self, ClientError> {
+        format!("{}#{node}", self.without_node()).parse()
     }
 
     /// The URL without a trailing slash.
@@ -66,14 +87,20 @@ impl FromStr for ServerUrl {
         if url.scheme() != "https" {
             return Err(bad(format!("{text:?} must begin with https://")));
         }
-        if url.query().is_some() || url.fragment().is_some() || url.host_str().is_none() {
+        if url.query().is_some() || url.host_str().is_none() {
             return Err(bad(format!("{text:?} must be https://host:port")));
+        }
+        if url.fragment().and_then(crate::names::node_name_error).is_some() {
+            return Err(bad(format!("{text:?} must have the name of a node after #")));
         }
         Ok(Self(url))
     }
 }
 
 fn with_scheme(text: &str) -> String {
+    if let Some((address, node)) = text.split_once('#') {
+        return format!("{}#{node}", with_scheme(address));
+    }
     let after_host = text.rsplit_once(']').map_or(text, |(_, rest)| rest);
     if after_host.contains(':') { format!("https://{text}") } else { format!("https://{text}:{DEFAULT_PORT}") }
 }
@@ -116,6 +143,7 @@ mod tests {
             ("https://n1:2027/", "https://n1:2027"),
             ("n1", "https://n1:2027"),
             ("10.0.0.1:99", "https://10.0.0.1:99"),
+            ("10.0.0.1#n1", "https://10.0.0.1:2027/#n1"),
             ("[::1]", "https://[::1]:2027"),
             ("[::1]:5", "https://[::1]:5"),
             ("https://example.org", "https://example.org"),

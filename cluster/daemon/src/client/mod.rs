@@ -16,19 +16,21 @@ pub mod accounts;
 mod body;
 mod call;
 mod learned;
+mod named_node;
 pub mod node_connection;
 pub mod silence;
 mod sse;
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, RETRY_AFTER};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use rustls::client::danger::ServerCertVerifier;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
@@ -45,10 +47,11 @@ pub use cluster_api::backoff::Backoff;
 pub use cluster_api::{ApiError, Attempt, ClientError, ServerUrl};
 
 use self::learned::Learned;
+use self::named_node::NamedNode;
 use self::silence::Activity;
 use crate::identity::tls::{self, PinnedCa};
-use crate::identity::{Fingerprint, Identity, IdentityError, ReloadingIdentity};
-use cluster_api::sync::blocking;
+use crate::identity::{Admission, Fingerprint, Identity, IdentityError, ReloadingIdentity};
+use cluster_api::sync::{blocking, locked};
 use cluster_api::text::printable_with;
 use cluster_api::{Problem, X_REQUEST_ID, X_SERVERS};
 
@@ -89,8 +92,12 @@ pub enum Credentials {
 impl Credentials {
     /// The client certificate and the trusted CAs for new connections.
     fn identity(&self) -> Option<Arc<Identity>> {
+        self.reloading_identity().map(|identity| identity.current())
+    }
+
+    fn reloading_identity(&self) -> Option<&Arc<ReloadingIdentity>> {
         match self {
-            Self::Identity(identity) => Some(identity.current()),
+            Self::Identity(identity) => Some(identity),
             _ => None,
         }
     }
@@ -153,7 +160,7 @@ pub struct ApiClient {
 
 struct Inner {
     connections: ArcSwap<Connections>,
-    tls: rustls::ClientConfig,
+    verifier: Arc<dyn ServerCertVerifier>,
     servers: ArcSwap<Vec<ServerUrl>>,
     learned: OnceLock<Learned>,
     /// The server that answered last, which is tried first.
@@ -173,52 +180,44 @@ struct Revoked {
 
 /// Connection pools for one identity.
 struct Connections {
-    prompt: Pools,
-    /// For uploads, and for a second attempt to connect.
-    patient: Pools,
+    /// Each is made when a request first needs it.
+    pools: Mutex<HashMap<PoolKind, reqwest::Client>>,
     identity: Option<Arc<Identity>>,
 }
 
 impl Connections {
+    fn new(identity: Option<Arc<Identity>>) -> Self {
+        Self { pools: Mutex::default(), identity }
+    }
+
     /// The client certificate of these connections.
     fn certificate(&self) -> Option<Fingerprint> {
         self.identity.as_ref().map(|identity| identity.peer().fingerprint)
     }
 }
 
-struct Pools {
-    http: reqwest::Client,
+#[derive(PartialEq, Eq, Hash)]
+struct PoolKind {
+    /// The node whose certificate the server has to present. `None`: any certificate with the host of the URL.
+    node: Option<String>,
+    /// For uploads, and for a second attempt to connect.
+    is_patient: bool,
     /// Over HTTP/1.1, for event streams: each has a connection of its own, which needs almost no memory in the
     /// server while no events arrive. And for requests that close theirs.
-    streams: reqwest::Client,
+    is_for_streams: bool,
 }
 
 impl ApiClient {
     /// A client that trusts only the CA in `ca_pem`, and of its certificates only those of servers.
     pub fn new(servers: Vec<ServerUrl>, ca_pem: &str, credentials: Credentials) -> Result<Self, ClientError> {
-        Self::trusting(tls::config_for_servers, servers, ca_pem, credentials)
+        let verifier = tls::verifier_of_servers(ca_pem, credentials.reloading_identity());
+        Self::trusting(verifier.map_err(tls_error)?, servers, credentials)
     }
 
     /// A client of a daemon's HTTP port, which may be on any node.
     pub fn of_daemon(daemon: ServerUrl, ca_pem: &str, credentials: Credentials) -> Result<Self, ClientError> {
-        Self::trusting(tls::client_config, vec![daemon], ca_pem, credentials)
-    }
-
-    fn trusting(
-        configure: impl FnOnce(&str, Option<Arc<ReloadingIdentity>>) -> Result<rustls::ClientConfig, IdentityError>,
-        servers: Vec<ServerUrl>,
-        ca_pem: &str,
-        credentials: Credentials,
-    ) -> Result<Self, ClientError> {
-        let identity = match &credentials {
-            Credentials::Identity(identity) => Some(identity.clone()),
-            _ => None,
-        };
-        let tls = configure(ca_pem, identity).map_err(|error| ClientError::Setup {
-            what: ClientError::TLS_SETUP,
-            why: cluster_api::error::Chain(&error).to_string(),
-        })?;
-        Self::with_tls(servers, tls, credentials)
+        let verifier = tls::verifier_of(ca_pem, credentials.reloading_identity(), Admission::Present);
+        Self::trusting(verifier.map_err(tls_error)?, vec![daemon], credentials)
     }
 
     /// A client that authenticates as a node and trusts the CA of its identity.
@@ -230,41 +229,53 @@ impl ApiClient {
     /// A client that trusts the CA with this fingerprint, for programs that do not have the CA's certificate
     /// yet. It has no credentials; the program logs in with another client once it has the certificate.
     pub fn pinned(servers: Vec<ServerUrl>, ca: Fingerprint) -> Result<(Self, Arc<PinnedCa>), ClientError> {
-        let (tls, pinned) = tls::pinned_by_fingerprint(ca).map_err(|error| ClientError::Setup {
-            what: ClientError::TLS_SETUP,
-            why: cluster_api::error::Chain(&error).to_string(),
-        })?;
-        Ok((Self::with_tls(servers, tls, Credentials::None)?, pinned))
+        let (verifier, pinned) = tls::pinned_verifier(ca);
+        Ok((Self::trusting(verifier, servers, Credentials::None)?, pinned))
     }
 
-    fn with_tls(
+    fn trusting(
+        verifier: Arc<dyn ServerCertVerifier>,
         servers: Vec<ServerUrl>,
-        tls: rustls::ClientConfig,
         credentials: Credentials,
     ) -> Result<Self, ClientError> {
         if servers.is_empty() {
             return Err(no_server());
         }
-        let connections = ArcSwap::from_pointee(connections(&tls, credentials.identity())?);
+        let connections = ArcSwap::from_pointee(Connections::new(credentials.identity()));
         let authorization = credentials.header()?;
         let servers = ArcSwap::from_pointee(servers);
         let (learned, preferred) = (OnceLock::new(), ArcSwapOption::empty());
         let revoked = ArcSwapOption::empty();
-        let inner = Inner { connections, tls, servers, learned, preferred, credentials, authorization, revoked };
+        let inner = Inner { connections, verifier, servers, learned, preferred, credentials, authorization, revoked };
         Ok(Self { inner: Arc::new(inner) })
     }
 
     /// The connections for the current identity. They are replaced with it: a server may stop trusting the old
     /// certificate at any time, and the CA of a server's certificate may have ended. Streams on old connections continue.
-    fn connections(&self) -> Result<Arc<Connections>, ClientError> {
+    fn connections(&self) -> Arc<Connections> {
         let identity = self.inner.credentials.identity();
         let current = self.inner.connections.load_full();
         if current.identity.as_ref().map(Arc::as_ptr) == identity.as_ref().map(Arc::as_ptr) {
-            return Ok(current);
+            return current;
         }
-        let fresh = Arc::new(connections(&self.inner.tls, identity)?);
+        let fresh = Arc::new(Connections::new(identity));
         self.inner.connections.store(fresh.clone());
-        Ok(fresh)
+        fresh
+    }
+
+    fn pool(&self, connections: &Connections, kind: PoolKind) -> Result<reqwest::Client, ClientError> {
+        let mut pools = locked(&connections.pools);
+        if let Some(pool) = pools.get(&kind) {
+            return Ok(pool.clone());
+        }
+        let mut verifier = self.inner.verifier.clone();
+        if let Some(node) = kind.node.clone() {
+            verifier = Arc::new(NamedNode { node, verifier });
+        }
+        let tls = tls::client_with(verifier, self.inner.credentials.reloading_identity().cloned());
+        let pool = new_pool(tls.map_err(tls_error)?, &kind)?;
+        pools.insert(kind, pool.clone());
+        Ok(pool)
     }
 
     /// In the order of the configuration.
@@ -282,7 +293,10 @@ impl ApiClient {
     pub fn known_servers(&self) -> Vec<ServerUrl> {
         let configured = self.servers();
         let learned = self.inner.learned.get().map(|learned| learned.beyond(&configured));
-        configured.iter().cloned().chain(learned.unwrap_or_default()).collect()
+        let mut learned = learned.unwrap_or_default();
+        // An address that is configured with a node's name comes last. It helps only once another server has taken it over.
+        learned.sort_by_key(|server| configured.iter().any(|named| named.without_node() == server.as_str()));
+        configured.iter().cloned().chain(learned).collect()
     }
 
     /// The known servers, beginning with the one that answered last.
@@ -418,15 +432,16 @@ impl ApiClient {
         activity: &Activity,
         is_patient: bool,
     ) -> Result<Reply, ClientError> {
-        let connections = self.connections()?;
+        let connections = self.connections();
         if let Some(revoked) = self.inner.revoked.load().as_deref()
             && connections.certificate() == Some(revoked.certificate)
             && revoked.since.elapsed() < REVOKED_RETRY
         {
             return Err(ClientError::Api(Box::new(revoked.error.clone())));
         }
-        let pools = if is_patient { &connections.patient } else { &connections.prompt };
-        let http = if call.wants_own_connection() { &pools.streams } else { &pools.http };
+        let node = server.node().map(str::to_owned);
+        let kind = PoolKind { node, is_patient, is_for_streams: call.wants_own_connection() };
+        let http = self.pool(&connections, kind)?;
         let mut request = http.request(call.method.clone(), server.join(&call.path)?);
         request = request.headers(call.headers.clone());
         if let Some(authorization) = &self.inner.authorization {
@@ -484,34 +499,25 @@ fn no_server() -> ClientError {
     ClientError::Setup { what: "servers", why: "no server is configured".into() }
 }
 
-fn connections(tls: &rustls::ClientConfig, identity: Option<Arc<Identity>>) -> Result<Connections, ClientError> {
-    let mut http1 = tls.clone();
-    http1.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let pools = |connect, ping| -> Result<Pools, ClientError> {
-        let http = http_over(tls.clone(), connect, ping, LOST_AFTER)?;
-        Ok(Pools { http, streams: http_over(http1.clone(), connect, ping, STREAM_LOST_AFTER)? })
-    };
-    let prompt = pools(CONNECT_TIMEOUT, PING_TIMEOUT)?;
-    Ok(Connections { prompt, patient: pools(PATIENT_CONNECT_TIMEOUT, PATIENT_PING_TIMEOUT)?, identity })
+fn tls_error(error: IdentityError) -> ClientError {
+    ClientError::Setup { what: ClientError::TLS_SETUP, why: cluster_api::error::Chain(&error).to_string() }
 }
 
-fn http_over(
-    tls: rustls::ClientConfig,
-    connect: Duration,
-    ping: Duration,
-    lost_after: Duration,
-) -> Result<reqwest::Client, ClientError> {
+fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind) -> Result<reqwest::Client, ClientError> {
+    if kind.is_for_streams {
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    }
     reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .no_proxy()
         .https_only(true)
         .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(connect)
+        .connect_timeout(if kind.is_patient { PATIENT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT })
         .http2_keep_alive_interval(PING_INTERVAL)
-        .http2_keep_alive_timeout(ping)
+        .http2_keep_alive_timeout(if kind.is_patient { PATIENT_PING_TIMEOUT } else { PING_TIMEOUT })
         .tcp_keepalive(PROBE_INTERVAL)
         .tcp_keepalive_interval(PROBE_INTERVAL)
-        .tcp_user_timeout(lost_after)
+        .tcp_user_timeout(if kind.is_for_streams { STREAM_LOST_AFTER } else { LOST_AFTER })
         .tcp_nodelay(true)
         .user_agent(format!("eccluster/{}", cluster_api::version::of_program()))
         .build()

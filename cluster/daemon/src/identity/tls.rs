@@ -98,11 +98,18 @@ pub fn config_for_servers(
     ca_pem: &str,
     identity: Option<Arc<ReloadingIdentity>>,
 ) -> Result<ClientConfig, IdentityError> {
-    let verifier = verifier_of(ca_pem, identity.as_ref(), Admission::AlsoUnrecorded)?;
-    client_with(Arc::new(ServersOnly { verifier, names_of_cas: roots(ca_pem)?.subjects() }), identity)
+    client_with(verifier_of_servers(ca_pem, identity.as_ref())?, identity)
 }
 
-fn verifier_of(
+pub(crate) fn verifier_of_servers(
+    ca_pem: &str,
+    identity: Option<&Arc<ReloadingIdentity>>,
+) -> Result<Arc<dyn ServerCertVerifier>, IdentityError> {
+    let verifier = verifier_of(ca_pem, identity, Admission::AlsoUnrecorded)?;
+    Ok(Arc::new(ServersOnly { verifier, names_of_cas: roots(ca_pem)?.subjects() }))
+}
+
+pub(crate) fn verifier_of(
     ca_pem: &str,
     identity: Option<&Arc<ReloadingIdentity>>,
     admission: Admission,
@@ -125,12 +132,17 @@ fn has_only_cas_of(identity: &ReloadingIdentity, ca_pem: &str) -> bool {
 ///
 /// After a successful handshake, the returned [`PinnedCa`] has the CA's certificate.
 pub fn pinned_by_fingerprint(ca: Fingerprint) -> Result<(ClientConfig, Arc<PinnedCa>), IdentityError> {
-    let pinned = Arc::new(PinnedCa { fingerprint: ca, verified: OnceLock::new(), provider: provider() });
-    let verifier = ServersOnly { verifier: pinned.clone(), names_of_cas: Vec::new() };
-    Ok((client_with(Arc::new(verifier), None)?, pinned))
+    let (verifier, pinned) = pinned_verifier(ca);
+    Ok((client_with(verifier, None)?, pinned))
 }
 
-fn client_with(
+pub(crate) fn pinned_verifier(ca: Fingerprint) -> (Arc<dyn ServerCertVerifier>, Arc<PinnedCa>) {
+    let pinned = Arc::new(PinnedCa { fingerprint: ca, verified: OnceLock::new(), provider: provider() });
+    let verifier = ServersOnly { verifier: pinned.clone(), names_of_cas: Vec::new() };
+    (Arc::new(verifier), pinned)
+}
+
+pub(crate) fn client_with(
     verifier: Arc<dyn ServerCertVerifier>,
     identity: Option<Arc<ReloadingIdentity>>,
 ) -> Result<ClientConfig, IdentityError> {

@@ -6,11 +6,12 @@
 //!
 //! ```text
 //! offset  length  content
-//!      0       1  version, 1
+//!      0       1  version: 1, or 2 with an appendix
 //!      1       8  id, random
 //!      9      20  secret, random
 //!     29      32  SHA-256 of the CA certificate's DER
-//!     61       4  first bytes of the SHA-256 of all bytes before: detects truncated and mistyped tokens
+//!     61       n  the appendix of an invitation, in UTF-8; servers get the token without it
+//!   61+n       4  first bytes of the SHA-256 of all bytes before: detects truncated and mistyped tokens
 //! ```
 //! A server stores the id and the secret's SHA-256, never the secret. For a token that is bound to a node's name
 //! the hash includes the name. So the stored record is the same as for any other token, and a server of a
@@ -30,6 +31,7 @@ use super::{Fingerprint, IdentityError};
 
 const PREFIX: &str = "ecjoin_";
 const VERSION: u8 = 1;
+const VERSION_WITH_APPENDIX: u8 = 2;
 const BODY_BYTES: usize = 61;
 const CHECK_BYTES: usize = 4;
 
@@ -119,14 +121,38 @@ impl JoinToken {
 
     /// The text form, which includes the secret: to be shown once, to the user who requested the token.
     pub fn expose(&self) -> Zeroizing<String> {
-        let mut bytes = Zeroizing::new(Vec::with_capacity(BODY_BYTES + CHECK_BYTES));
-        bytes.push(VERSION);
+        self.expose_with_appendix("")
+    }
+
+    pub(crate) fn expose_with_appendix(&self, appendix: &str) -> Zeroizing<String> {
+        let mut bytes = Zeroizing::new(Vec::with_capacity(BODY_BYTES + appendix.len() + CHECK_BYTES));
+        bytes.push(if appendix.is_empty() { VERSION } else { VERSION_WITH_APPENDIX });
         bytes.extend_from_slice(&self.id);
         bytes.extend_from_slice(self.secret.0.as_slice());
         bytes.extend_from_slice(&self.ca.0);
+        bytes.extend_from_slice(appendix.as_bytes());
         let check = checksum(&bytes);
         bytes.extend_from_slice(&check);
         Zeroizing::new(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes.as_slice())))
+    }
+
+    pub(crate) fn parse_with_appendix(text: &str) -> Result<(Self, String), IdentityError> {
+        let body = text.trim().strip_prefix(PREFIX).ok_or(IdentityError::Token("it does not begin with ecjoin_"))?;
+        let damaged = || IdentityError::Token("it is truncated or mistyped");
+        let bytes = Zeroizing::new(URL_SAFE_NO_PAD.decode(body).map_err(|_| damaged())?);
+        let (bytes, check) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or_else(damaged)?;
+        if bytes.len() < BODY_BYTES || *check != checksum(bytes) {
+            return Err(damaged());
+        }
+        if !matches!(bytes[0], VERSION | VERSION_WITH_APPENDIX) {
+            return Err(IdentityError::Token("it was created by a newer version of eccluster"));
+        }
+        let (mut id, mut secret, mut ca) = ([0; 8], Zeroizing::new([0; 20]), [0; 32]);
+        id.copy_from_slice(&bytes[1..9]);
+        secret.copy_from_slice(&bytes[9..29]);
+        ca.copy_from_slice(&bytes[29..BODY_BYTES]);
+        let appendix = String::from_utf8(bytes[BODY_BYTES..].to_vec()).map_err(|_| damaged())?;
+        Ok((Self { id, secret: TokenSecret(secret), ca: Fingerprint(ca) }, appendix))
     }
 }
 
@@ -134,20 +160,7 @@ impl FromStr for JoinToken {
     type Err = IdentityError;
 
     fn from_str(text: &str) -> Result<Self, IdentityError> {
-        let body = text.trim().strip_prefix(PREFIX).ok_or(IdentityError::Token("it does not begin with ecjoin_"))?;
-        let damaged = || IdentityError::Token("it is truncated or mistyped");
-        let bytes = Zeroizing::new(URL_SAFE_NO_PAD.decode(body).map_err(|_| damaged())?);
-        if bytes.len() != BODY_BYTES + CHECK_BYTES || bytes[BODY_BYTES..] != checksum(&bytes[..BODY_BYTES]) {
-            return Err(damaged());
-        }
-        if bytes[0] != VERSION {
-            return Err(IdentityError::Token("it was created by a newer version of eccluster"));
-        }
-        let (mut id, mut secret, mut ca) = ([0; 8], Zeroizing::new([0; 20]), [0; 32]);
-        id.copy_from_slice(&bytes[1..9]);
-        secret.copy_from_slice(&bytes[9..29]);
-        ca.copy_from_slice(&bytes[29..BODY_BYTES]);
-        Ok(Self { id, secret: TokenSecret(secret), ca: Fingerprint(ca) })
+        Self::parse_with_appendix(text).map(|(token, _)| token)
     }
 }
 

@@ -193,7 +193,11 @@ impl Schema for Boot {
 #[doc(hidden)]
 pub fn check_servers(key: &str, servers: &[String], check: &mut Checker<'_>) {
     for (index, server) in servers.iter().enumerate() {
-        let host = server.strip_prefix("https://").map(|rest| rest.trim_end_matches('/'));
+        let url = match server.split_once('#') {
+            Some((url, node)) if cluster_api::names::node_name_error(node).is_none() => url,
+            _ => server,
+        };
+        let host = url.strip_prefix("https://").map(|rest| rest.trim_end_matches('/'));
         if host.is_none_or(|host| host.is_empty() || host.contains(['/', '@', ' ', '?', '#'])) {
             let path = KeyPath::keys([key]).index(index);
             let shown = crate::location::shortened(server);

@@ -18,6 +18,7 @@ use cluster_api::sync::{blocking, locked};
 use cluster_api::{ServiceHealth, ServiceState, StepReport};
 use cluster_documents::schema::agent::Watch;
 use eccfg_agent_core::Service;
+use eccfg_base::local_agent::{NO_FILES, NOT_PROBED};
 use tokio::task::JoinSet;
 
 use super::command::{CommandLine, Role, TERM_GRACE, why_failed};
@@ -117,10 +118,10 @@ impl Watcher {
         self.environment.reporter.change_states(|states| {
             let mut former = std::mem::take(&mut states.services);
             for Service { name, watch, is_idle, .. } in services.iter().map(Arc::as_ref) {
-                let known = former.remove(name).unwrap_or_else(|| unknown("it was not probed yet"));
+                let known = former.remove(name).unwrap_or_else(|| unknown(NOT_PROBED));
                 let state = match watch {
                     _ if probes.contains_key(name) => known,
-                    _ if *is_idle => unknown("the layers have no file for it"),
+                    _ if *is_idle => unknown(NO_FILES),
                     Some(_) => unknown("it has neither `health` nor a unit"),
                     None if known.state == ServiceHealth::Unknown && !known.skipped.is_empty() => known,
                     None => unknown("it has `watch = false`"),

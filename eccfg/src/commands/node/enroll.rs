@@ -70,19 +70,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if servers.is_empty() {
         return Err(CommandError::NoServer);
     }
-    let mut new = prepare(&dir, args.replace)?;
-    let (identity, note) = enroll_with_names(servers.clone(), &token, &args.node, args.names.clone())
-        .await
-        .map_err(|error| not_enrolled(&args.node, error))?;
-    // The link of a removed server leads into its data directory, which will be deleted some day.
-    let is_servers = |real: PathBuf| real.with_file_name("ecconfigd.toml").exists();
-    if dir.is_symlink() && std::fs::canonicalize(&dir).is_ok_and(is_servers) {
-        let _ = std::fs::remove_file(&dir);
-    }
-    identity
-        .store(&dir)
-        .map_err(|error| CommandError::caused_by("the identity cannot be kept; the token is used up", error))?;
-    new.keep();
+    let enrolment =
+        Enrolment { servers: &servers, token: &token, node: &args.node, names: &args.names, replace: args.replace };
+    let (identity, note) = enrolment.obtain_identity(&dir).await?;
     let mut next = write_boot(cx, &dir, &servers);
     let unmanaged = args.managed.then(|| node_files::set_managed(cx.environment.machine_config())).flatten();
     for note in note.into_iter().chain(unmanaged) {
@@ -121,9 +111,40 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     Ok(0)
 }
 
+/// The exchange of a token for an identity, which `eccluster join` uses too.
+pub struct Enrolment<'a> {
+    pub servers: &'a [ServerUrl],
+    pub token: &'a JoinToken,
+    pub node: &'a str,
+    /// Further names for the certificate.
+    pub names: &'a [String],
+    /// An existing identity may be replaced.
+    pub replace: bool,
+}
+
+impl Enrolment<'_> {
+    /// Stores the identity in `dir`. Returns it, and the server's note for the operator.
+    pub async fn obtain_identity(&self, dir: &Path) -> Result<(Identity, Option<String>), CommandError> {
+        let mut new = prepare(dir, self.replace)?;
+        let (identity, note) = enroll_with_names(self.servers.to_vec(), self.token, self.node, self.names.to_vec())
+            .await
+            .map_err(|error| not_enrolled(self.node, error))?;
+        // The link of a removed server leads into its data directory, which will be deleted some day.
+        let is_servers = |real: PathBuf| real.with_file_name("ecconfigd.toml").exists();
+        if dir.is_symlink() && std::fs::canonicalize(dir).is_ok_and(is_servers) {
+            let _ = std::fs::remove_file(dir);
+        }
+        identity
+            .store(dir)
+            .map_err(|error| CommandError::caused_by("the identity cannot be kept; the token is used up", error))?;
+        new.keep();
+        Ok((identity, note))
+    }
+}
+
 fn not_enrolled(node: &str, error: IdentityError) -> CommandError {
     let hint = match &error {
-        IdentityError::Request { source, .. } => source.firewall_hint(),
+        IdentityError::Request { source, .. } => source.enrolment_hint(),
         _ => None,
     };
     CommandError::Failed { message: format!("{node} is not enrolled"), hint, source: Some(error.into()) }

@@ -92,7 +92,7 @@ impl App {
             connections: ConnectionLimiter::new(&live),
             metrics: Metrics::new(registry),
             cluster: identity.current().cluster_name(),
-            console_addresses: config.console.iter().map(|server| server.as_str().to_owned()).collect(),
+            console_addresses: config.console.iter().map(|server| server.without_node().to_owned()).collect(),
             console_certificate: ConsoleCertificate::new(core.data_dir(), config.console_certificate.clone()),
             draining: CancellationToken::new(),
             core,

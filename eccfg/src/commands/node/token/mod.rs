@@ -7,6 +7,7 @@ use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
 use cluster_api::{ClientError, NodeTokenRequest, NodeTokenResponse};
 use cluster_daemon::identity::JoinToken;
+use cluster_daemon::invitation::Invitation;
 
 use crate::connect::Access;
 use crate::context::Context;
@@ -14,7 +15,8 @@ use crate::error::CommandError;
 
 /// Print a one-time token for a new node, or list and revoke such tokens
 ///
-/// Prints the token and nothing else. It is valid for one `ecconfigd join` or `eccfg node enroll`. It
+/// On a terminal, prints the command that adds the machine, whose token has the servers' addresses. Otherwise prints
+/// the token and nothing else. It is valid for one `eccluster join`, `ecconfigd join` or `eccfg node enroll`. It
 /// contains the fingerprint of the cluster's CA, so the new node needs no other secret. Without --client, its holder
 /// can join as a voting server, and gets the key of that CA.
 #[derive(clap::Args, Debug)]
@@ -34,7 +36,7 @@ pub struct Args {
     /// The only node that may use the token; needed to enrol a name again [default: any new node]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Only for `eccfg node enroll`: the token cannot admit a server
+    /// Only for a node without a server
     #[arg(long)]
     client: bool,
 }
@@ -68,14 +70,19 @@ async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let (subcluster, ttl) = (args.subcluster.clone(), args.ttl.map(|ttl| ttl.to_string()));
     let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: args.client };
     let answer = client.node_token(&request).await.map_err(|error| refused(args, error))?;
+    let token = answer.token.parse::<JoinToken>();
+    let token = token.map_err(|error| CommandError::caused_by("the server's token cannot be read", error))?;
     if cx.ui.json() {
-        let token = answer.token.parse::<JoinToken>();
-        let token = token.map_err(|error| CommandError::caused_by("the server's token cannot be read", error))?;
         cx.ui.json_document(&TokenJson {
             answer,
             ca_fingerprint: token.ca_fingerprint().to_string(),
             id: token.id(),
         })?;
+    } else if cx.ui.out_is_terminal() {
+        let invitation = Invitation::new(token, args.node.clone(), &client.cluster().await?.members).await;
+        let (what, option) = if args.client { ("machine", "") } else { ("server", " --as-server") };
+        cx.ui.progress(format!("To add a {what}, run there:"))?;
+        cx.ui.line(format!("    eccluster join {}{option}", *invitation.expose()))?;
     } else {
         cx.ui.line(&answer.token)?;
     }

@@ -1,0 +1,82 @@
+//! An invitation is a join token together with the servers that accept it, so that `eccluster join` needs nothing else.
+//!
+//! The client that has asked for the token appends them. So it works with servers of every release.
+//!
+//! ```text
+//! line 1          the node that the token is bound to, or nothing
+//! further lines   HOST:PORT#NODE, for each address of a server
+//! ```
+
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+
+use cluster_api::{ClusterMember, MAX_LISTED_SERVERS, ServerUrl};
+use cluster_documents::schema::values::{Host, HostPort};
+use futures::future::join_all;
+use zeroize::Zeroizing;
+
+use crate::identity::{IdentityError, JoinToken};
+use crate::own_address;
+
+#[derive(Debug, Clone)]
+pub struct Invitation {
+    pub token: JoinToken,
+    /// The only name that the token admits.
+    pub node: Option<String>,
+    /// Empty for a plain token.
+    pub servers: Vec<ServerUrl>,
+}
+
+impl Invitation {
+    pub async fn new(token: JoinToken, node: Option<String>, members: &[ClusterMember]) -> Self {
+        let urls = join_all(members.iter().take(MAX_LISTED_SERVERS).map(urls_of)).await;
+        Self { token, node, servers: urls.concat() }
+    }
+
+    /// Returns the text form, which includes the secret.
+    pub fn expose(&self) -> Zeroizing<String> {
+        let mut lines = vec![self.node.clone().unwrap_or_default()];
+        for server in &self.servers {
+            let node = server.node().map(|node| format!("#{node}")).unwrap_or_default();
+            lines.push(format!("{}{node}", server.authority()));
+        }
+        self.token.expose_with_appendix(&lines.join("\n"))
+    }
+}
+
+impl FromStr for Invitation {
+    type Err = IdentityError;
+
+    fn from_str(text: &str) -> Result<Self, IdentityError> {
+        let (token, appendix) = JoinToken::parse_with_appendix(text)?;
+        let mut lines = appendix.lines();
+        let node = lines.next().filter(|node| !node.is_empty()).map(str::to_owned);
+        let servers: Result<_, _> = lines.map(str::parse).collect();
+        let servers = servers.map_err(|_| IdentityError::Token("the address of a server in it is invalid"))?;
+        Ok(Self { token, node, servers })
+    }
+}
+
+/// Returns the address that a server advertises. A host name is followed by its IP address, because the new machine may
+/// not know the name.
+async fn urls_of(member: &ClusterMember) -> Vec<ServerUrl> {
+    let mut addresses = vec![member.address.clone()];
+    if let Ok(HostPort { host: Host::Name(name), port }) = member.address.parse()
+        && let Some(ip) = ip_of(&name).await
+    {
+        addresses.push(SocketAddr::new(ip, port).to_string());
+    }
+    addresses.iter().filter_map(|address| format!("{address}#{}", member.node).parse().ok()).collect()
+}
+
+/// A machine's own name often resolves to a loopback address, or not at all.
+async fn ip_of(host: &str) -> Option<IpAddr> {
+    let resolved = own_address::resolve(&host.parse().ok()?).await;
+    let usable = resolved.iter().map(SocketAddr::ip).filter(own_address::is_for_others);
+    if let Some(ip) = usable.min_by_key(IpAddr::is_ipv6) {
+        return Some(ip);
+    }
+    let is_own_name = nix::unistd::gethostname().is_ok_and(|own| own.eq_ignore_ascii_case(host));
+    let is_this_machine = is_own_name || (!resolved.is_empty() && host != "localhost");
+    if is_this_machine { own_address::primary() } else { None }
+}

@@ -1,0 +1,198 @@
+//! `eccluster join`: `eccfg node enroll --managed` or `ecconfigd join --managed`, with the servers that the token names.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use cluster_api::{ClientError, NodeRole, ServerUrl};
+use cluster_daemon::client::ApiClient;
+use cluster_daemon::command_line::Failure;
+use cluster_daemon::identity::JoinToken;
+use cluster_daemon::invitation::Invitation;
+use cluster_daemon::own_address;
+use eccfg::Enrolment;
+use eccfg::client::ConfigClient;
+use eccfg::error::CommandError;
+use ecconfigd::setup::join;
+use serde_json::json;
+
+use crate::new_node::first_update::FirstUpdate;
+use crate::new_node::server::{self, NewServer};
+use crate::new_node::settings::Settings;
+use crate::new_node::{self, NewNode, note, print_json};
+
+const NEW_TOKEN_HINT: &str = "`eccfg node token --client` on a terminal of a server prints the whole command";
+
+/// Make this machine a node of a cluster
+///
+/// Starts the agent, shows its first update, and lists the services that run and those that wait. The repository
+/// decides which packages and services this machine has. A service waits if it would change one of the machine's own
+/// files. The exit status is 0 then, and 1 if a service has failed.
+#[derive(clap::Args)]
+#[group(skip)]
+#[command(mut_group("new_server", |group| group.requires("as_server")))]
+#[command(after_help = "Examples:
+  eccluster join ecjoin_…
+  eccluster join --token-file token.txt --server n1.example.com")]
+pub(crate) struct Options {
+    /// The token of `eccluster init` or `eccfg node token`
+    #[arg(required_unless_present = "token_file")]
+    token: Option<String>,
+    /// A file whose first line is the token
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
+    /// The address of a server; repeatable [default: those in the token]
+    #[arg(long = "server", value_name = "URL")]
+    servers: Vec<ServerUrl>,
+    #[command(flatten)]
+    node: new_node::Options,
+    /// Also run a voting server; needs a token that was created without --client
+    #[arg(long)]
+    as_server: bool,
+    #[command(flatten)]
+    server: server::Options,
+}
+
+pub(crate) async fn run(options: Options) -> Result<(), Failure> {
+    let invitation = options.invitation()?;
+    let node = NewNode::check(&options.node, invitation.node.as_deref()).await?;
+    let mut servers = options.find_servers(&invitation).await?;
+    let server = if options.as_server {
+        check_names_resolve(&invitation).await?;
+        let server = NewServer::check(&options.server, own_ip_towards(&servers[0]).await)?;
+        join_as_server(&node, &server, &servers, &invitation.token).await?;
+        servers.push(server.local_url()?);
+        Some(server)
+    } else {
+        enrol(&node, &servers, &invitation.token).await?;
+        None
+    };
+
+    let update = FirstUpdate::new(&node, server.as_ref(), servers)?;
+    let (started, outcome) = update.run().await?;
+    node.say(&outcome.text(&node.name));
+    if options.as_server && has_two_voters(&update.client).await {
+        note("with two voting servers, the loss of either stops all commits; add a third");
+    }
+    if options.node.json {
+        print_json(
+            &json!({ "node": node.name, "subcluster": update.subcluster, "started": started, "services": outcome }),
+        )?;
+    }
+    outcome.verdict(&node.name)
+}
+
+impl Options {
+    fn invitation(&self) -> Result<Invitation, Failure> {
+        let parsed = match &self.token_file {
+            Some(file) => {
+                eccfg::settings::read_secret(file, "token").map_err(|error| Failure::of(&error))?.expose().parse()
+            }
+            None => self.token.as_deref().unwrap_or_default().parse::<Invitation>(),
+        };
+        parsed.map_err(|error| Failure::of(&error).hint(NEW_TOKEN_HINT).usage())
+    }
+
+    /// Returns the servers for `boot.toml`. The first has just proved that it belongs to the token's cluster.
+    async fn find_servers(&self, invitation: &Invitation) -> Result<Vec<ServerUrl>, Failure> {
+        let candidates = match self.servers.as_slice() {
+            [] => invitation.servers.clone(),
+            given => given.iter().flat_map(|server| with_node_names(server, invitation)).collect(),
+        };
+        if candidates.is_empty() {
+            let hint = format!("add --server ADDRESS; {NEW_TOKEN_HINT}");
+            return Err(Failure::new("this token does not have the address of a server").hint(hint).usage());
+        }
+        let (client, _) =
+            ApiClient::pinned(candidates.clone(), invitation.token.ca_fingerprint()).map_err(not_reached)?;
+        client.get_bytes("/healthz", 1 << 16).await.map_err(not_reached)?;
+        let first = client.preferred_server();
+        let mut servers = vec![first.clone()];
+        servers.extend(candidates.into_iter().filter(|server| *server != first));
+        Ok(servers)
+    }
+}
+
+/// Any server of the invitation may answer at an address of `--server`, such as that of a load balancer.
+fn with_node_names(server: &ServerUrl, invitation: &Invitation) -> Vec<ServerUrl> {
+    if server.node().is_some() || invitation.servers.is_empty() {
+        return vec![server.clone()];
+    }
+    let nodes = invitation.servers.iter().filter_map(ServerUrl::node);
+    let mut named: Vec<ServerUrl> = nodes.filter_map(|node| server.with_node(node).ok()).collect();
+    named.dedup();
+    named
+}
+
+fn not_reached(error: ClientError) -> Failure {
+    let mut hints = vec!["the token was not used".to_owned()];
+    hints.extend(error.enrolment_hint());
+    if !error.is_about_certificate() {
+        hints.push("if this machine reaches a server at another address, add --server ADDRESS".to_owned());
+    }
+    Failure::of(&error).hint(hints.join("; "))
+}
+
+async fn enrol(node: &NewNode<'_>, servers: &[ServerUrl], token: &JoinToken) -> Result<(), Failure> {
+    let settings = Settings::write(node, servers)?;
+    let enrolment = Enrolment { servers, token, node: &node.name, names: &[], replace: false };
+    let (identity, remark) = enrolment.obtain_identity(&node.identity_dir()).await.map_err(not_enrolled)?;
+    settings.keep();
+    node.say(&format!("Joined the subcluster {} as the node {}", identity.peer().subcluster, node.name));
+    if let Some(remark) = remark {
+        note(&remark);
+    }
+    Ok(())
+}
+
+fn not_enrolled(error: CommandError) -> Failure {
+    let diagnostic = eccfg::error::diagnose(&error);
+    let usual = "`eccfg node token --client` prints a new token, and --node chooses another name";
+    Failure::new(diagnostic.message).hint(diagnostic.hint.as_deref().unwrap_or(usual))
+}
+
+/// Servers connect to each other only at the addresses that they advertise. A voter that cannot would cost the majority.
+async fn check_names_resolve(invitation: &Invitation) -> Result<(), Failure> {
+    for server in &invitation.servers {
+        if own_address::resolve(server).await.is_empty() {
+            let address = server.authority();
+            return Err(Failure::new(format!("a server advertises {address}, which this machine cannot resolve"))
+                .hint("the token was not used; add that name to DNS or to /etc/hosts"));
+        }
+    }
+    Ok(())
+}
+
+async fn own_ip_towards(server: &ServerUrl) -> Option<IpAddr> {
+    let destination = own_address::resolve(server).await.into_iter().min_by_key(|address| address.is_ipv6())?;
+    own_address::source_for(destination).await
+}
+
+async fn join_as_server(
+    node: &NewNode<'_>,
+    server: &NewServer,
+    others: &[ServerUrl],
+    token: &JoinToken,
+) -> Result<(), Failure> {
+    let settings = Settings::write(node, &[&[server.local_url()?], others].concat())?;
+    let options = join::Options {
+        data: server.data.clone(),
+        node: node.name.clone(),
+        listen: vec![server.listen.clone()],
+        advertise: Some(server.advertise.clone()),
+        servers: others.to_vec(),
+        token: token.clone(),
+        learner: false,
+        config: None,
+    };
+    let report = join::join(&options).await.map_err(ecconfigd::cli::join::failure)?;
+    settings.keep();
+    server.share_identity(node);
+    node.say(&format!("Joined the subcluster {} as the server {}, at {}", report.subcluster, node.name, report.url));
+    report.notes.iter().for_each(|remark| note(remark));
+    Ok(())
+}
+
+async fn has_two_voters(client: &ConfigClient) -> bool {
+    let Ok(cluster) = client.cluster().await else { return false };
+    cluster.members.iter().filter(|member| member.role == NodeRole::Voter).count() == 2
+}
