@@ -1,7 +1,7 @@
 //! The configuration as the daemon uses it: `cidr.toml`, the addresses of the cluster's nodes, and the lists
 //! of blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use cluster_documents::ConfError;
 use cluster_documents::schema::cidr::{Alarm, AsLogger, Blocked, Cidr, IncludeDefault, Maintain, Series};
 use cluster_documents::schema::cluster::{Node, Ports};
 use cluster_documents::schema::values::{Host, HostPort};
-use cluster_documents::{Document, DocumentKind, KeyPath, NodeConf, Value};
+use cluster_documents::{Document, DocumentKind, KeyPath, Value};
 
 use crate::block_lists::BlockLists;
 use crate::block_set::BlockSet;
@@ -56,6 +56,8 @@ pub struct Settings {
     pub rules: Vec<Rule>,
     /// By log, the pattern of the files that logd follows.
     pub file_inputs: BTreeMap<String, String>,
+    /// The logs of journald that have the key `container`.
+    pub mixed_logs: BTreeSet<String>,
     /// The nodes that store windows and serve queries.
     pub servers: Vec<String>,
     /// The addresses of the other nodes of the subcluster, and of servers elsewhere.
@@ -130,6 +132,7 @@ impl Settings {
         let duravip = snapshot.files("").filter(|(path, _)| is_duravip(path)).map(|(_, data)| data);
         let never = protected(&cidr, conf.cluster().nodes.values(), duravip);
         let document = conf.document(DocumentKind::Cidr)?;
+        let logd_document = conf.document(DocumentKind::Logd).map(|document| document.to_json()).unwrap_or_default();
         let is_written = document.get(&KeyPath::keys(["maintain"])).is_some();
         let has_default_retention = cidr.maintain.retention.is_some() && !is_written;
         let neighbours = conf.cluster().nodes_of(conf.subcluster()).map(|node| node.name.clone());
@@ -137,7 +140,8 @@ impl Settings {
         Ok(Self {
             document: document.to_toml(false),
             rules,
-            file_inputs: file_inputs(&conf),
+            file_inputs: file_inputs(&logd_document),
+            mixed_logs: mixed_logs(&logd_document),
             neighbours: neighbours.filter(|node| peers.contains_key(node)).collect(),
             cluster_ports: vec![ecconfigd, logd, duravip, own_port],
             cidr,
@@ -172,6 +176,12 @@ impl Settings {
         self.lists.lists.get(list).is_some_and(|list| list.blocks().any(|(_, is_exception)| !is_exception))
     }
 
+    /// True if the node has an alarm for addresses, or feeds a firewall.
+    pub fn may_block(&self) -> bool {
+        let has_alarm = self.cidr.series.values().any(|series| series.alarm.is_some_and(|alarm| !alarm.counts_lines));
+        has_alarm || self.cidr.blocked.firewall || self.cidr.blocked.nftables.is_some()
+    }
+
     /// The lists that feed the firewall.
     pub fn firewall_lists(&self) -> impl Iterator<Item = &List> {
         let names = self.lists.names_in(FIREWALL_LISTS);
@@ -199,6 +209,7 @@ impl Settings {
             document: String::new(),
             rules: Vec::new(),
             file_inputs: BTreeMap::new(),
+            mixed_logs: BTreeSet::new(),
             neighbours: Vec::new(),
             cluster_ports: Vec::new(),
             servers: Vec::new(),
@@ -283,8 +294,13 @@ fn virtual_addresses(layer: &[u8]) -> Vec<IpAddr> {
     vips.entries.keys().filter_map(|address| address.parse().ok()).collect()
 }
 
-fn file_inputs(conf: &NodeConf<'_>) -> BTreeMap<String, String> {
-    let logd = conf.document(DocumentKind::Logd).map(|document| document.to_json()).unwrap_or_default();
+fn mixed_logs(logd: &serde_json::Value) -> BTreeSet<String> {
+    let logs = logd["log"].as_object().into_iter().flatten();
+    let mixed = logs.filter(|(_, log)| log["input"] == "journald" && log["container"].is_string());
+    mixed.map(|(name, _)| name.clone()).collect()
+}
+
+fn file_inputs(logd: &serde_json::Value) -> BTreeMap<String, String> {
     let files = |(name, log): (&String, &serde_json::Value)| {
         Some((name.clone(), log["input"].as_str()?.strip_prefix("file:")?.to_owned()))
     };

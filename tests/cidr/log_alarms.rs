@@ -1,13 +1,14 @@
 //! Alarms from files that a real logd follows, and `cidr test`.
 
 use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use lab::logs::Lab;
 use lab::{eventually, fails, ok};
 use nix::sys::signal::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Node, write_conf};
 
@@ -152,4 +153,40 @@ fn lines_without_an_address_raise_a_finding() {
 
     write_conf(&top, &[("default/cidr.toml", &cidr.replacen("count = 2", "count = 2, block_for = '1s'", 1))]);
     node.wait_for_symptoms(&[("lines-matched", "killed")]);
+}
+
+#[test]
+fn container_cannot_forge_lines_of_the_host() {
+    let forged = "Failed password for root from 198.51.100.9 port 1 ssh2";
+    let printed = [
+        "last message repeated 9 times".to_owned(),
+        format!("<38>1 - n1 sshd 9 - - {forged}"),
+        format!("Dec 18 07:13:43 n1 sshd[9]: {forged}"),
+        format!("[origin@32473 file=\"/a\"] <38>1 - n1 sshd 9 - - {forged}"),
+        format!("message repeated 9 times: [ <38>1 - n1 sshd 9 - - {forged}]"),
+        "denied 198.51.100.2".to_owned(),
+    ];
+    let real = forged.replace(".9 ", ".1 ");
+    let mut entries = format!("{}\n", json!({ "__CURSOR": "s=1;i=1", "SYSLOG_IDENTIFIER": "sshd", "MESSAGE": real }));
+    for (number, message) in (2..).zip(&printed) {
+        let entry = json!({ "__CURSOR": format!("s=1;i={number}"), "CONTAINER_NAME": "web", "MESSAGE": message });
+        entries += &format!("{entry}\n");
+    }
+    for origin in [false, true] {
+        let top = tempfile::tempdir().unwrap();
+        let journalctl = top.path().join("journalctl");
+        append(&journalctl, &format!("#!/bin/sh\ncat <<'END'\n{entries}END\nexec tail -f --pid=$PPID /dev/null\n"));
+        std::fs::set_permissions(&journalctl, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let logd = format!("[log.system]\ninput = 'journald'\ncontainer = 'docker'\norigin = {origin}\n");
+        let mut cluster = Lab::new(&["n1"], &logd);
+        cluster.start_with("n1", &[("PATH", &format!("{}:/usr/bin:/bin", top.path().display()))]);
+        let cidr = "[series.ssh]\nlog = 'system'\nuse = 'sshd'\nalarm = { count = 1 }\n\
+                    [series.web]\nlog = 'system'\npattern = '^denied (?P<ip>.*)'\nalarm = { count = 1 }\n";
+        let conf = write_conf(&top, &[("default/cidr.toml", cidr), ("default/logd.toml", &logd)]);
+        let mut node = Node::new(top.path(), &conf, "n1");
+        std::os::unix::fs::symlink(cluster.path("n1/data/journal"), node.home.join("logs")).unwrap();
+        node.spawn();
+        node.wait_for_blocks(&["198.51.100.1/32", "198.51.100.2/32"]);
+        assert_eq!(ok(&mut node.cidr(&["count", "all in ssh"])), "1\n");
+    }
 }

@@ -29,6 +29,10 @@ fn private_networks_and_lists_are_protected() {
         node.add(&format!("fail {address} 5\n"));
     }
     node.wait_for_blocks(&["198.51.100.9/32"]);
+
+    write(&conf, "default/cidr/lists/cdn", "");
+    let refusal = fails(&mut node.cidr(&["test", "sshd", "/dev/null", "--conf", conf.to_str().unwrap()]));
+    assert!(refusal.contains("cidr/lists/cdn, which is empty"), "{refusal}");
 }
 
 #[test]
@@ -59,6 +63,17 @@ fn later_addresses_of_other_nodes_are_protected() {
         node.wait_for_blocks(&["10.0.0.3/32", "203.0.113.0/32", "203.0.113.2/31"]);
         wait_for_rules("the firewall follows", |rules| rules.contains("203.0.113.2") && !rules.contains("10.0.0.2"));
         assert_eq!(node.status()["unprotected_nodes"], serde_json::json!(["n3"]));
+
+        // Gaps do not hide a network. With the two addresses above, these are 64.
+        let spread: String = (1..=62).map(|n| format!("address add 192.0.2.{} dev eth0\n", 2 * n)).collect();
+        assert_eq!(node.finding("addresses-exempted"), None);
+        write(top.path(), "spread", &spread);
+        ip(&format!("-n {} -batch {}/spread", network.0, top.path().display()));
+        node.wait_for_symptoms(&[("addresses-exempted", "n2"), ("private-blocked", "")]);
+        let message = node.finding("addresses-exempted").unwrap();
+        assert!(message.starts_with("64 addresses from 10.0.0.2 to 203.0.113.1 "), "{message}");
+        write(&conf, "n1/cidr.toml", &format!("{settings}never = ['192.0.2.0/24']\n"));
+        node.wait_for_symptoms(&[("private-blocked", "")]);
 
         let many: String =
             (1..=1_100).map(|n| format!("address add 198.19.{}.{} dev eth0\n", n / 256, n % 256)).collect();

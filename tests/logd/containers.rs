@@ -126,3 +126,42 @@ fn other_format_is_kept_with_a_warning() {
     let shown = text(&lab.run("n1", &["logs"]));
     assert!(shown.contains("c-web.log: the line that begins with") && shown.contains("container = \"cri\""), "{shown}");
 }
+
+/// Appends a text 30 times, each for a read of its own. Returns the lengths of the long lines that have arrived by then.
+fn trickle(lab: &Lab, text: &str) -> Vec<usize> {
+    for step in 0..30 {
+        // The second line ends the entry of the first one.
+        let mark = format!("step {step}");
+        let marks = docker("stderr", &format!("{mark}\n")) + &docker("stderr", "-\n");
+        append(&lab.path("c-json.log"), &[text, &marks].concat());
+        eventually("the step is read", || lab.lines("a").contains(&mark).then_some(()));
+    }
+    lab.lines("a").iter().map(String::len).filter(|bytes| *bytes > 10_000).collect()
+}
+
+#[test]
+#[ignore = "system tier"]
+fn endless_entry_and_line_arrive_in_pieces() {
+    for (line_break, step_bytes) in [("\n", 6), ("", 2)] {
+        let mut lab = Lab::new(&["n1"], &conf("container = \"docker\"\nmultiline = \"auto\""));
+        lab.start("n1");
+        append(&lab.path("c-json.log"), &docker("stdout", &("x".repeat(60_000) + line_break)));
+        let lengths = trickle(&lab, &docker("stdout", &format!(" y{line_break}")));
+        // The limit is reached with the 18th copy. The first step may be read together with the beginning.
+        assert!(matches!(lengths[..], [bytes] if bytes <= 60_000 + 19 * step_bytes), "{lengths:?}");
+    }
+}
+
+#[test]
+#[ignore = "system tier"]
+fn other_stream_does_not_copy_waiting_line() {
+    let mut lab = Lab::new(&["n1"], &conf("container = \"docker\""));
+    lab.start("n1");
+    append(&lab.path("c-json.log"), &docker("stdout", &"x".repeat(60_000)));
+    trickle(&lab, "");
+    let files = fs::read_dir(lab.path("n1/data/journal/a")).unwrap();
+    let bytes = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap_or_default());
+    let copies = bytes.filter(|byte| *byte == b'x').count() / 60_000;
+    // On a slow machine, the line has become a record meanwhile.
+    assert!((1..=2).contains(&copies), "{copies}");
+}

@@ -25,7 +25,7 @@ use crate::block_set::BlockSet;
 use crate::clock::Clock;
 use crate::daemon::control::Rules;
 use crate::lines::times::line_time;
-use crate::lines::{Matcher, Rule};
+use crate::lines::{Matcher, Rule, without_origin};
 use crate::log_reports::Found;
 use crate::service::blocks::info;
 use crate::service::interfaces::{block_of, own_addresses};
@@ -186,7 +186,11 @@ fn read_working_copy(dir: &Path, node: Option<&str>) -> Result<(Cidr, Vec<Block>
         let content = layers.find_map(|layer| std::fs::read(dir.join(layer).join(LISTS).join(name)).ok());
         let content =
             content.ok_or_else(|| Failure::new(format!("blocked.never names {LISTS}{name}, which no layer has")))?;
-        never.extend_from_slice(BlockSet::of_list(&List::parse(&content).list).blocks());
+        let listed = BlockSet::of_list(&List::parse(&content).list);
+        if listed.blocks().is_empty() {
+            return Err(Failure::new(format!("blocked.never names {LISTS}{name}, which is empty")));
+        }
+        never.extend_from_slice(listed.blocks());
     }
     Ok((cidr, never, BlockSet::default()))
 }
@@ -204,10 +208,10 @@ struct Trial {
 }
 
 impl Trial {
-    fn line(&mut self, number: u64, line: &str) -> Option<Event> {
-        let line = &line[line.len() - cluster_api::daemons::logd::without_file_origin(line.as_bytes()).len()..];
+    fn line(&mut self, number: u64, stored: &str) -> Option<Event> {
+        let line = without_origin(stored);
         let mut matches = Vec::new();
-        self.matcher.line(line, number, self.now, &mut matches);
+        self.matcher.line(stored, number, self.now, &mut matches);
         let found = matches.pop()?;
         let written = line_time(line, self.now, &self.zone).map(|time| time.written);
         self.untimed += u64::from(written.is_none());

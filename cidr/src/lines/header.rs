@@ -23,11 +23,16 @@ pub struct Line<'a> {
 impl<'a> Line<'a> {
     pub fn parse(text: &'a str) -> Self {
         let parsed = Self::of_syslog(text).or_else(|| Self::of_file(text));
-        parsed.unwrap_or(Self { text, message: text, ..Self::default() })
+        parsed.unwrap_or(Self::bare(text))
+    }
+
+    /// A text that is all message, whatever it begins with.
+    pub fn bare(text: &'a str) -> Self {
+        Self { text, message: text, ..Self::default() }
     }
 
     /// `<38>1 2026-12-18T07:13:43Z mx1 sshd 9 - - MESSAGE`
-    fn of_syslog(text: &'a str) -> Option<Self> {
+    pub fn of_syslog(text: &'a str) -> Option<Self> {
         let mut fields = without_priority(text)?.strip_prefix("1 ")?.splitn(6, ' ');
         let mut field = || fields.next().map(|field| if field == "-" { "" } else { field });
         let (time, host, program, pid, _) = (field()?, field()?, field()?, field()?, field()?);

@@ -3,6 +3,8 @@
 //! Invariants:
 //! * A line counts once in a series, by the first pattern that finds an address.
 //! * `last message repeated` refers to the last line of the same host.
+//! * In a log of journald, only journald names a line's program. A container can neither write a header, nor repeat a
+//!   line of the host.
 
 mod fields;
 mod header;
@@ -15,6 +17,7 @@ use std::collections::{HashMap, HashSet};
 
 use cidr_blocks::find_address;
 use cidr_engine::Address;
+use cluster_api::daemons::logd::{UNIT_ORIGIN, without_file_origin};
 use cluster_documents::schema::cidr::LogSource;
 use jiff::tz::TimeZone;
 use regex::Regex;
@@ -137,6 +140,8 @@ pub struct Matcher {
     pub rules: Vec<Rule>,
     /// By rule, since the last report.
     pub found: Vec<Found>,
+    /// The log has the entries of journald, and between them the bare lines of containers.
+    pub is_mixed: bool,
     /// The rules, addresses and amounts of each host's last line: syslog daemons write only that it was repeated.
     last: HashMap<Box<str>, Vec<(usize, Address, i64)>>,
     last_host: String,
@@ -157,12 +162,17 @@ impl Matcher {
         self.found = found;
     }
 
-    /// Appends the addresses that the rules find in a line, which was received at `time`.
-    pub fn line(&mut self, text: &str, record: u64, time: i64, matches: &mut Vec<Match>) {
-        let line = Line::parse(text);
+    /// Appends the addresses that the rules find in a line as logd stores it, which was received at `time`.
+    pub fn line(&mut self, stored: &str, record: u64, time: i64, matches: &mut Vec<Match>) {
+        let is_of_container = self.is_of_container(stored);
+        let text = without_origin(stored);
+        let line = if is_of_container { Line::bare(text) } else { Line::parse(text) };
         let may_be_forged = self.forgeries.may_include(&line, time);
         self.found.iter_mut().for_each(|found| found.lines += 1);
         let new = |(rule, address, amount)| Match { rule, record, address, time, time_is_certain: true, amount };
+        if is_of_container {
+            return matches.extend(self.match_rules(&line, may_be_forged).into_iter().map(new));
+        }
         if let Some(times) = last_repeated(&line).filter(|_| !may_be_forged) {
             let host = if line.host.is_empty() { &self.last_host } else { line.host };
             let last = self.last.get(host).into_iter().flatten();
@@ -185,6 +195,11 @@ impl Matcher {
             self.last.remove(line.host);
         }
         line.host.clone_into(&mut self.last_host);
+    }
+
+    /// True if a container wrote the line to journald. logd puts an origin before one that imitates RFC 5424.
+    fn is_of_container(&self, stored: &str) -> bool {
+        stored.starts_with(UNIT_ORIGIN) || (self.is_mixed && Line::of_syslog(stored).is_none())
     }
 
     fn match_rules(&mut self, line: &Line<'_>, may_be_forged: bool) -> Vec<(usize, Address, i64)> {
@@ -221,6 +236,11 @@ impl Matcher {
         }
         hits
     }
+}
+
+/// Returns a stored line as its program wrote it.
+pub fn without_origin(stored: &str) -> &str {
+    &stored[stored.len() - without_file_origin(stored.as_bytes()).len()..]
 }
 
 /// The number in `last message repeated 5 times`, if that is the whole message.

@@ -18,7 +18,7 @@ use crate::settings::Settings;
 const OVERFLOW_S: i64 = 86_400;
 
 /// The kinds of findings.
-pub const CODES: [&str; 15] = [
+pub const CODES: [&str; 16] = [
     REFUSED,
     BLOCKS_FULL,
     WATCHED_FULL,
@@ -31,11 +31,13 @@ pub const CODES: [&str; 15] = [
     BLOCKS_LOST,
     BLOCKS_UNDELIVERED,
     ADDRESSES_UNPROTECTED,
+    ADDRESSES_EXEMPTED,
     PRIVATE_BLOCKED,
     NEVER_LIST_MISSING,
     LINES_MATCHED,
 ];
 pub(super) const ADDRESSES_UNPROTECTED: &str = "addresses-unprotected";
+pub(super) const ADDRESSES_EXEMPTED: &str = "addresses-exempted";
 const PRIVATE_BLOCKED: &str = "private-blocked";
 const NEVER_LIST_MISSING: &str = "never-list-missing";
 const LINES_MATCHED: &str = "lines-matched";
@@ -116,6 +118,9 @@ impl Service {
     pub(super) fn symptoms_of_alarms(&self) -> Vec<Symptom> {
         let settings = self.settings();
         let mut found = Vec::from_iter(self.private_block());
+        if settings.may_block() {
+            found.extend(self.large_exemptions());
+        }
         for name in settings.missing_lists() {
             let message = format!("alarms only report, because the list {name} of blocked.never is missing or empty");
             found.push(Symptom::new(NEVER_LIST_MISSING, name, message));

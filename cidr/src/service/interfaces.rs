@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! * Another node protects only single addresses, and at most [`MAX_PER_NODE`] of them.
+//! * The node that exempts many addresses for another one has a finding. The other node cannot suppress it.
 //! * A node's last answer holds while the node is in `cluster.toml`, also if it is unreachable or this daemon restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,17 +11,21 @@ use std::sync::Arc;
 
 use cidr_engine::{Address, Block};
 use cluster_api::error::Chain;
+use cluster_api::symptoms::Symptom;
 use cluster_api::sync::locked;
 use cluster_daemon::os::files;
 
 use super::Service;
-use super::findings::ADDRESSES_UNPROTECTED;
+use super::findings::{ADDRESSES_EXEMPTED, ADDRESSES_UNPROTECTED};
 use crate::alarms::NodeAddresses;
 use crate::block_set::BlockSet;
 use crate::settings::{self, Settings};
 
 /// Enough for a mail server with many source addresses. A node with more reports a finding.
 const MAX_PER_NODE: usize = 1_024;
+/// So many addresses of one node are a finding, unless the configuration protects them. It does not matter whether they
+/// are adjacent, or gaps would hide a network. Docker's default pools give a host about half as many.
+const MANY: usize = 64;
 /// In the data directory: the addresses of the other nodes as JSON, by node.
 const FILE: &str = "interfaces.json";
 const MAX_FILE_BYTES: u64 = 256 << 20;
@@ -29,6 +34,8 @@ const MAX_FILE_BYTES: u64 = 256 << 20;
 pub struct Interfaces {
     own: BTreeSet<IpAddr>,
     others: BTreeMap<String, Vec<IpAddr>>,
+    /// The other nodes of `cluster.toml`. An answer may arrive after its node was removed.
+    nodes: BTreeSet<String>,
     /// What the configuration protects anyway.
     configured: BlockSet,
 }
@@ -66,7 +73,7 @@ impl Service {
     pub fn set_interfaces_of(&self, node: &str, mut addresses: Vec<IpAddr>) {
         addresses.truncate(MAX_PER_NODE);
         let mut interfaces = locked(&self.interfaces);
-        if interfaces.others.get(node) == Some(&addresses) {
+        if !interfaces.nodes.contains(node) || interfaces.others.get(node) == Some(&addresses) {
             return;
         }
         interfaces.others.insert(node.to_owned(), addresses);
@@ -91,6 +98,24 @@ impl Service {
         locked(&self.interfaces).own.len().saturating_sub(MAX_PER_NODE)
     }
 
+    /// Returns a symptom for each node that exempts [`MANY`] addresses here.
+    pub(super) fn large_exemptions(&self) -> Vec<Symptom> {
+        let interfaces = locked(&self.interfaces);
+        let mut found = Vec::new();
+        for (node, addresses) in &interfaces.others {
+            let exempted: BTreeSet<&IpAddr> =
+                addresses.iter().filter(|address| !interfaces.configured.covers(&block_of(address))).collect();
+            let Some((first, last)) = exempted.first().zip(exempted.last()) else { continue };
+            let count = exempted.len();
+            if count >= MANY {
+                let message =
+                    format!("{count} addresses from {first} to {last} cannot be blocked, because {node} reports them");
+                found.push(Symptom::new(ADDRESSES_EXEMPTED, node, message));
+            }
+        }
+        found
+    }
+
     /// Forgets the nodes that have left. The first configuration also restores the saved addresses.
     pub(super) fn configure_interfaces(&self, settings: &Settings, configured: BlockSet) {
         let mut interfaces = locked(&self.interfaces);
@@ -101,6 +126,7 @@ impl Service {
             interfaces.own = own_addresses().unwrap_or_default();
         }
         interfaces.others.retain(|node, _| settings.others.contains_key(node));
+        interfaces.nodes = settings.others.keys().cloned().collect();
         interfaces.configured = configured;
         self.share_own(&interfaces);
         self.protect(&interfaces);
@@ -142,5 +168,13 @@ mod tests {
         let service = Service::for_test(dir.path());
         locked(&service.interfaces).own = (0..1_030_u32).map(|number| IpAddr::from(number.to_be_bytes())).collect();
         assert_eq!(service.unshared_addresses(), 6);
+    }
+
+    #[test]
+    fn late_answer_of_removed_node_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let service = Service::for_test(dir.path());
+        service.set_interfaces_of("removed", vec![IpAddr::from([203, 0, 113, 1])]);
+        assert!(locked(&service.interfaces).others.is_empty());
     }
 }

@@ -121,7 +121,7 @@ impl Start {
 
 async fn has_entry(cursor: &str) -> std::io::Result<bool> {
     let found = journalctl(&[&format!("--cursor={cursor}"), "--lines=1"]).output().await?;
-    Ok(parse(found.stdout.trim_ascii(), false).is_some_and(|entry| entry.cursor == cursor))
+    Ok(parse(found.stdout.trim_ascii(), false, false).is_some_and(|entry| entry.cursor == cursor))
 }
 
 /// Notices entries that journalctl has passed over.
@@ -206,7 +206,7 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
         let (mut batch, mut newest, mut series) = (Batch::new(), None, HashMap::new());
         let mut line = Vec::new();
         lines.feed(&buffer[..bytes], |entry| {
-            let Some(entry) = parse(entry, feed.origin) else {
+            let Some(entry) = parse(entry, feed.origin, feed.container.is_some()) else {
                 tracing::warn!(log = feed.log.name(), "a malformed entry of journald is skipped");
                 return;
             };
@@ -214,7 +214,7 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
             if is_foreign || start.was_read(&entry.cursor) {
                 return;
             }
-            if let Some(output) = entry.output.filter(|_| feed.container.is_some()) {
+            if let Some(output) = entry.output {
                 containers.add(&output.source, &output.origin, &output.part, &mut batch);
             } else {
                 let truncated = one_line(entry.line.as_bytes(), feed.max_line_bytes, &mut line);
@@ -240,7 +240,7 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
         }
         containers.store(&mut batch);
         feed.log.write(batch, false).await?.wait().await?;
-        if Duration::from_micros(now_us().saturating_sub(time_us)) < CAUGHT_UP {
+        if containers.has_waiting() && Duration::from_micros(now_us().saturating_sub(time_us)) < CAUGHT_UP {
             finish_quiet(feed, &mut containers).await?;
         }
     }
@@ -317,7 +317,7 @@ impl ContainerOutput {
     }
 }
 
-fn parse(entry: &[u8], with_origin: bool) -> Option<Entry> {
+fn parse(entry: &[u8], with_origin: bool, with_containers: bool) -> Option<Entry> {
     let entry: Value = serde_json::from_slice(entry).ok()?;
     let field = |name: &str| text_of(entry.get(name)?);
     let cursor = field("__CURSOR")?;
@@ -345,7 +345,7 @@ fn parse(entry: &[u8], with_origin: bool) -> Option<Entry> {
         line,
         time_us,
         machine: field("_MACHINE_ID"),
-        output: ContainerOutput::of(&entry, time_us, origin),
+        output: if with_containers { ContainerOutput::of(&entry, time_us, origin) } else { None },
     })
 }
 
@@ -380,25 +380,25 @@ mod tests {
         let entry =
             br#"{"__CURSOR":"s=1;i=2","__REALTIME_TIMESTAMP":"1800000000123456","PRIORITY":"3","SYSLOG_FACILITY":"10",
             "_HOSTNAME":"n1","SYSLOG_IDENTIFIER":"sshd","_PID":"42","MESSAGE":[72,105,255]}"#;
-        let Entry { cursor, line, time_us, .. } = parse(entry, false).unwrap();
+        let Entry { cursor, line, time_us, .. } = parse(entry, false, false).unwrap();
         assert_eq!((cursor.as_str(), time_us), ("s=1;i=2", 1_800_000_000_123_456));
         assert!(line.starts_with("<83>1 2027-01-"), "{line}");
         assert!(line.ends_with(" n1 sshd 42 - - Hi\u{fffd}"), "{line}");
-        assert!(parse(b"{}", false).is_none());
+        assert!(parse(b"{}", false, false).is_none());
     }
 
     #[test]
     fn repeated_fields_keep_all_values() {
         let entry = br#"{"__CURSOR":"s=1;i=2","MESSAGE":["one",[84,119,111,255],"three"],"_HOSTNAME":"n1"}"#;
-        let line = parse(entry, false).unwrap().line;
+        let line = parse(entry, false, false).unwrap().line;
         assert!(line.ends_with(" - - one\nTwo\u{fffd}\nthree"), "{line}");
     }
 
     #[test]
     fn unit_is_kept_on_request() {
         let entry = br#"{"__CURSOR":"s=1;i=2","MESSAGE":"Hi","_PID":"9","_SYSTEMD_UNIT":"ssh.service","UNIT":"a"}"#;
-        assert!(parse(entry, false).unwrap().line.ends_with(" 9 - - Hi"));
-        assert!(parse(entry, true).unwrap().line.ends_with(r#" 9 - [origin@32473 unit="ssh.service"] Hi"#));
+        assert!(parse(entry, false, false).unwrap().line.ends_with(" 9 - - Hi"));
+        assert!(parse(entry, true, false).unwrap().line.ends_with(r#" 9 - [origin@32473 unit="ssh.service"] Hi"#));
     }
 
     #[test]

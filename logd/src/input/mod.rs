@@ -72,6 +72,7 @@ pub(crate) struct Feed {
     /// Add the followed file or the unit to lines.
     pub(crate) origin: bool,
     pub(crate) container: Option<ContainerFormat>,
+    pub(crate) is_journald: bool,
     /// How long the writer of a followed file is waited for.
     pub(crate) max_quiet: Duration,
     pub(crate) max_connections: usize,
@@ -103,6 +104,7 @@ pub fn start(log: &Arc<Log>, settings: &Settings, context: &Context) -> Running 
         original: settings.original,
         origin: settings.origin,
         container: settings.container,
+        is_journald: matches!(settings.input, Some(Input::Journald)),
         max_quiet: settings.max_quiet.get(),
         max_connections: usize::try_from(settings.max_connections).unwrap_or(usize::MAX),
         stop: stop.clone(),

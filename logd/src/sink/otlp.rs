@@ -169,7 +169,8 @@ fn request(names: &Names, messages: &[Message], has_origin: bool) -> ExportReque
 /// In a log without `origin`, text that looks like an origin is the sender's own.
 fn record_of(message: &Message, has_origin: bool) -> LogRecord {
     let mut attributes = vec![KeyValue::text("log.record.uid", &message.id)];
-    let line = match Origin::of(&message.payload).filter(|_| has_origin) {
+    let origin = if has_origin { Origin::of(&message.payload) } else { None };
+    let line = match origin {
         Some(origin) => {
             attributes.extend(attributes_of(&origin));
             origin.bare_line().into_owned()

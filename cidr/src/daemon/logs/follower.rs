@@ -15,7 +15,7 @@ use super::SUBSCRIBER;
 use crate::daemon::backlog::Backlog;
 use crate::daemon::line_clocks::{Ahead, Clocks, TOLERANCE_S, ZONE_STEP_S};
 use crate::lines::times::{AHEAD_S, Basis, LineTime, line_time, time_in_zone};
-use crate::lines::{Match, Matcher, Rule};
+use crate::lines::{Match, Matcher, Rule, without_origin};
 use crate::positions::{LogPosition, next_record};
 use crate::service::Service;
 use crate::service::findings::LINES_OLD;
@@ -50,16 +50,18 @@ struct Batch {
 impl Batch {
     fn add(&mut self, record: &Record<'_>, is_backlog: bool, matcher: &mut Matcher, machine: &TimeZone) {
         let (received, first) = ((record.time_us / 1_000_000) as i64, self.matches.len());
-        let line = String::from_utf8_lossy(without_file_origin(record.payload));
-        matcher.line(&line, record.sequence, received, &mut self.matches);
+        let stored = String::from_utf8_lossy(record.payload);
+        matcher.line(&stored, record.sequence, received, &mut self.matches);
         for (index, found) in self.matches.iter_mut().enumerate().skip(first) {
             // Unless the line names its time.
             found.time_is_certain = !is_backlog;
             let zone = matcher.rules[found.rule].zone.as_ref();
-            self.in_zone.extend(zone.and_then(|zone| Some((index, time_in_zone(&line, received, zone, machine)?))));
+            self.in_zone.extend(
+                zone.and_then(|zone| Some((index, time_in_zone(without_origin(&stored), received, zone, machine)?))),
+            );
         }
         if (self.matches.len() > first || self.lines < SAMPLED_LINES || self.lines.is_multiple_of(SAMPLED_LINES))
-            && let Some(time) = line_time(&line, received, machine)
+            && let Some(time) = line_time(without_origin(&stored), received, machine)
         {
             self.times.push(LineTime { is_backlog, ..time });
             self.spans.push(first..self.matches.len());
@@ -101,6 +103,7 @@ impl<'a> Follower<'a> {
         let acknowledged = view.subscriber(SUBSCRIBER)?.next;
         let settings = service.settings();
         let (mut matcher, mut clocks) = (Matcher::new(rules_of(&settings, log)), Clocks::default());
+        matcher.is_mixed = settings.mixed_logs.contains(log);
         let first = acknowledged.max(first_uncounted(service, log, view.uuid().0, &matcher));
         let reader = view.reader(first)?;
         let mut backlog = Backlog::new(dir, settings.file_inputs.get(log));
@@ -141,6 +144,7 @@ impl<'a> Follower<'a> {
             if settings.cidr.series != self.settings.cidr.series {
                 self.matcher = Matcher::new(rules_of(&settings, self.log));
             }
+            self.matcher.is_mixed = settings.mixed_logs.contains(self.log);
             self.settings = settings;
         }
         self.backlog.refresh(self.settings.file_inputs.get(self.log));
@@ -349,10 +353,7 @@ fn skip_before(
     {
         if let Item::Record(record) = item {
             let is_backlog = backlog.includes(&record);
-            matcher.skip(
-                &String::from_utf8_lossy(without_file_origin(record.payload)),
-                (record.time_us / 1_000_000) as i64,
-            );
+            matcher.skip(&String::from_utf8_lossy(record.payload), (record.time_us / 1_000_000) as i64);
             times.extend(time_in(&record, &zone).map(|time| LineTime { is_backlog, ..time }));
         }
     }

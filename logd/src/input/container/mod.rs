@@ -3,12 +3,16 @@
 //! A runtime splits long lines into parts, between which the other stream and other containers may write. So there
 //! may be no position in a source at which all lines are complete.
 //!
-//! Invariant: the text that waits for its end is stored atomically with the position behind it. Neither a crash nor a
-//! rotation then splits, repeats or loses a line.
+//! Invariants:
+//! * The text that waits for its end is stored atomically with the position behind it. Neither a crash nor a rotation
+//!   then splits, repeats or loses a line.
+//! * From journald, no record of a container begins like an entry of the host. cidr relies on that.
 //!
 //! ```text
-//! key    parts:<source>, which is a file's path without the suffix of rotation, or a container's id and user
-//! value  standard output and standard error, each a `Stream` in postcard
+//! key    parts:<stream><source>
+//!        stream: the byte 0 for standard output, or 1 for standard error
+//!        source: a file's path without the suffix of rotation, or a container's id and user
+//! value  a `Stream` in postcard
 //! ```
 
 mod formats;
@@ -34,8 +38,6 @@ use stream::Stream;
 /// What may wait in all containers together, since each segment of the journal repeats it. Beyond it, the text of a
 /// container is emitted as it is.
 const MAX_WAITING_BYTES: usize = 4 << 20;
-/// Up to this size, what waits of a container may be stored any number of times.
-const CHEAP_REWRITE_BYTES: usize = 1 << 10;
 /// The number of names that are cached. Beyond it, all are looked up again.
 const MAX_NAMES: usize = 4096;
 /// What the warning about a line in another format concerns, and how long it lasts at most.
@@ -47,18 +49,11 @@ const QUOTED_BYTES: usize = 40;
 /// The containers of one input. An input without `container` only emits what a former configuration has left waiting.
 pub(super) struct Containers {
     feed: Feed,
-    /// By source.
-    waiting: BTreeMap<String, Container>,
+    /// Standard output and standard error, by source.
+    waiting: BTreeMap<String, [Stream; 2]>,
     names: HashMap<String, String>,
     /// The source that the warning is about, and since when.
     malformed: Option<(String, Instant)>,
-}
-
-#[derive(Default)]
-struct Container {
-    streams: [Stream; 2],
-    stored_bytes: usize,
-    is_changed: bool,
 }
 
 /// The longest line of a file that is parsed. JSON may write six bytes for one, and a part is longer than a small
@@ -81,14 +76,12 @@ pub(super) fn source_of(path: &Path) -> Cow<'_, str> {
 impl Containers {
     /// Continues with the text that the journal has stored.
     pub(super) fn load(feed: &Feed) -> Self {
-        let mut waiting = BTreeMap::new();
+        let mut waiting: BTreeMap<String, [Stream; 2]> = BTreeMap::new();
         for (key, value) in feed.log.journal().all_metadata() {
-            let Some(source) = key.strip_prefix(PARTS_KEY).map(String::from_utf8_lossy) else { continue };
-            let streams = postcard::from_bytes(&value).unwrap_or_else(|error| {
-                feed.log.problems.may_be_missing(format!("an unfinished line of {source} cannot be read: {error}"));
-                Default::default()
-            });
-            waiting.insert(source.into_owned(), Container { streams, stored_bytes: value.len(), is_changed: true });
+            let Some([index @ (0 | 1), source @ ..]) = key.strip_prefix(PARTS_KEY) else { continue };
+            let source = String::from_utf8_lossy(source).into_owned();
+            let stream = Stream::restore(feed, &source, &value);
+            waiting.entry(source).or_default()[usize::from(*index)] = stream;
         }
         Self { feed: feed.clone(), waiting, names: HashMap::new(), malformed: None }
     }
@@ -111,22 +104,19 @@ impl Containers {
 
     /// Takes a part, and adds what is complete to the batch.
     pub(super) fn add(&mut self, source: &str, origin: &str, part: &Part<'_>, batch: &mut Batch) {
-        let container = self.waiting.entry(source.into()).or_default();
-        container.is_changed = true;
-        container.streams[usize::from(!part.is_stderr)].advance_to(&self.feed, part.time_us, batch);
-        container.streams[usize::from(part.is_stderr)].add(&self.feed, origin, part, batch);
+        let streams = self.waiting.entry(source.into()).or_default();
+        streams[usize::from(!part.is_stderr)].advance_to(&self.feed, part.time_us, batch);
+        streams[usize::from(part.is_stderr)].add(&self.feed, origin, part, batch);
     }
 
     /// Emits what has waited long enough. The input must have read all that there is.
     pub(super) fn finish_quiet(&mut self, is_running: impl Fn(&str) -> bool, batch: &mut Batch) {
-        for (source, container) in &mut self.waiting {
-            let records = batch.len();
-            let mut streams = container.streams.each_mut();
+        for (source, streams) in &mut self.waiting {
+            let mut streams = streams.each_mut();
             streams.sort_by_key(|stream| stream.since_us());
             for stream in streams {
                 stream.finish_quiet(&self.feed, || is_running(source), batch);
             }
-            container.is_changed |= batch.len() > records;
         }
         if self.malformed.take_if(|(_, since)| since.elapsed() >= MALFORMED_FOR).is_some() {
             self.feed.log.problems.end(MALFORMED);
@@ -139,33 +129,24 @@ impl Containers {
 
     /// True if a batch has to be written, even one without records.
     pub(super) fn has_unstored(&self) -> bool {
-        self.waiting.values().any(|container| container.is_changed)
+        self.waiting.values().flatten().any(Stream::is_changed)
     }
 
     /// Adds the waiting text to the batch that has the position behind it.
     pub(super) fn store(&mut self, batch: &mut Batch) {
-        let mut total_bytes: usize = self.waiting.values().map(|container| container.stored_bytes).sum();
-        for (source, container) in self.waiting.iter_mut().filter(|(_, container)| container.is_changed) {
-            total_bytes -= container.stored_bytes;
-            if container.stored_bytes > CHEAP_REWRITE_BYTES {
-                container.streams.iter_mut().for_each(|stream| stream.limit_rewrites(&self.feed, batch));
+        let mut total_bytes: usize = self.waiting.values().flatten().map(Stream::stored_bytes).sum();
+        for (source, streams) in &mut self.waiting {
+            for (index, stream) in (0_u8..).zip(streams) {
+                total_bytes -= stream.stored_bytes();
+                if let Some(value) = stream.next_value(&self.feed, MAX_WAITING_BYTES.saturating_sub(total_bytes), batch)
+                    && let Err(error) = batch.set_metadata(&[PARTS_KEY, &[index], source.as_bytes()].concat(), &value)
+                {
+                    tracing::warn!(source, %error, "an unfinished line cannot be stored: a crash may lose it");
+                }
+                total_bytes += stream.stored_bytes();
             }
-            let mut value = container.encode();
-            if total_bytes + value.len() > MAX_WAITING_BYTES {
-                tracing::warn!(log = self.feed.log.name(), source, "too much text waits: an unfinished line is split");
-                container.streams.iter_mut().for_each(|stream| stream.finish(&self.feed, batch));
-                value.clear();
-            }
-            if container.stored_bytes + value.len() > 0
-                && let Err(error) = batch.set_metadata(&[PARTS_KEY, source.as_bytes()].concat(), &value)
-            {
-                tracing::warn!(source, %error, "an unfinished line cannot be stored: a crash may lose it");
-            }
-            total_bytes += value.len();
-            container.stored_bytes = value.len();
-            container.is_changed = false;
         }
-        self.waiting.retain(|_, container| container.stored_bytes > 0);
+        self.waiting.retain(|_, streams| streams.iter().any(|stream| stream.stored_bytes() > 0));
     }
 
     fn add_wrapped(&mut self, format: ContainerFormat, source: &str, origin: &str, line: &[u8], batch: &mut Batch) {
@@ -209,15 +190,5 @@ impl Containers {
         }
         self.names.insert(source.into(), name.clone());
         Some(name)
-    }
-}
-
-impl Container {
-    /// Empty if nothing waits, which removes the key.
-    fn encode(&self) -> Vec<u8> {
-        if self.streams.iter().all(Stream::is_empty) {
-            return Vec::new();
-        }
-        postcard::to_extend(&self.streams, Vec::new()).expect("numbers and texts can be written to memory")
     }
 }

@@ -19,6 +19,10 @@ kinds! {
         "A node has more addresses than the other nodes protect",
         "Add the networks of {NODE} to `blocked.never` in `cidr.toml`.")
         .reported();
+    ADDRESSES_EXEMPTED = warn("addresses-exempted", topic::BLOCKS,
+        "The interfaces of a node exempt many addresses from blocking",
+        "Check the addresses of {SUBJECT}. If they are yours, add their networks to `blocked.never` in `cidr.toml`.")
+        .reported();
     LINES_MATCHED = warn("lines-matched", topic::BLOCKS,
         "A log has lines that you have asked to be notified of",
         "Read the log of the series {SUBJECT} on {NODE}. The finding ends by itself, after the alarm's `block_for`.")
