@@ -5,6 +5,8 @@ use std::fs;
 use lab::logs::{Client, Lab};
 use lab::{eventually, fails, ok};
 
+use super::followed_files::append;
+
 const CONF: &str = "[log.mail-in]\n[managers.n1]\nlogfile = \"{out}/%{n}/%{l}-%Y%m%d\"\nretention = \"30d\"\n";
 const OWN: &str = "n1/mail-in-20200913.gz";
 const FINDING: (&str, &str) = ("log-files-unrecorded", "");
@@ -70,4 +72,39 @@ fn kept_files_are_not_adopted() {
     assert!(former_files(&lab, &["--keep"]).ends_with(&format!("kept     {OWN}\n")));
     lab.wait_for_symptoms("n1", &[]);
     assert!(former_files(&lab, &["--adopt"]).starts_with("Files adopted: 0\n"));
+}
+
+const FOLLOWING: &str = "[log.a]\ninput = \"file:{dir}/in\"\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";
+
+#[test]
+fn file_of_another_program_is_not_written() {
+    let mut lab = Lab::new(&["n1"], FOLLOWING);
+    create(&lab, "a");
+    for step in 1..=2 {
+        append(&lab.path("out/a"), &format!("foreign {step}\n"));
+        append(&lab.path("in"), &format!("own {step}\n"));
+        lab.start("n1");
+        lab.wait_committed("n1", 1);
+        assert_eq!(ok(lab.command("n1").args(["grep", "own", "a"])).lines().count(), step);
+        lab.stop("n1");
+    }
+    assert_eq!(lab.lines("a"), ["foreign 1", "foreign 2"]);
+    assert_eq!(lab.lines("a.late"), ["own 1", "own 2"]);
+}
+
+#[test]
+fn text_appended_to_own_file_is_kept() {
+    let mut lab = Lab::new(&["n1"], FOLLOWING);
+    lab.start("n1");
+    for step in 1..=2 {
+        append(&lab.path("in"), &format!("own {step}\n"));
+        lab.wait_committed("n1", step);
+        append(&lab.path("out/a"), &format!("foreign {step}\n"));
+    }
+    lab.stop("n1");
+    append(&lab.path("in"), "own 3\n");
+    lab.start("n1");
+    lab.wait_committed("n1", 1);
+    assert_eq!(lab.lines("a"), ["own 1", "foreign 1", "own 2", "own 3"]);
+    assert_eq!(lab.lines(".a.cut"), ["foreign 2"]);
 }

@@ -149,7 +149,8 @@ pub fn command() -> clap::Command {
 
 /// Runs a command line, with the program's name first, and returns the exit status.
 pub fn run(args: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> u8 {
-    let cli = match Cli::try_parse_from(args) {
+    let args: Vec<OsString> = args.into_iter().collect();
+    let cli = match Cli::try_parse_from(&args) {
         Ok(cli) => cli,
         Err(error) => {
             if !error.use_stderr() {
@@ -157,8 +158,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
                 let _ = write!(out, "{error}");
                 return 0;
             }
-            let _ =
-                writeln!(err, "error: {}\nhint: jlogctl --help", cluster_daemon::command_line::usage_message(&error));
+            let hint = cluster_daemon::usage::hint(command(), &args, &error);
+            let _ = writeln!(err, "error: {}\nhint: {hint}", cluster_daemon::command_line::usage_message(&error));
             return 2;
         }
     };

@@ -2,6 +2,8 @@
 //!
 //! Files are opened on demand and kept open while they are used. A file is recorded in the state before its
 //! first byte is written, so that after a crash every file that may have uncommitted bytes is known.
+//!
+//! A file that another program has begun is never opened. The manager's lines go to the `.late` file beside it.
 
 use cluster_api::sync::locked;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -13,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::catalog::{COMPRESSED_EXTENSIONS, LATE_EXTENSION, with_extension};
-use super::record;
 use super::state::{FileState, State};
 use super::time_index::TimeIndex;
+use super::{foreign, record};
 
 /// From this number of files on, one sync of the file system is cheaper than one per file.
 const MAX_FILE_SYNCS: usize = 32;
@@ -137,10 +139,12 @@ impl Files {
         if self.open.get(path).is_some_and(|open| open.pending.is_empty() && open.is_deleted()) {
             self.open.remove(path);
         }
-        if !self.open.contains_key(path) {
+        if let Some(open) = self.open.get_mut(path) {
+            open.skip_appended();
+        } else {
             let file = self.open_one(root, path, state, options)?;
             if file.path != path {
-                tracing::warn!(path = %file.path.display(), "lines came after their file was compressed");
+                tracing::warn!(path = %file.path.display(), "lines go to a late file, because their own is compressed or another program's");
             }
             self.open.insert(path.into(), file);
         }
@@ -173,7 +177,8 @@ impl Files {
     fn open_one(&self, root: &Path, wanted: &Path, state: &State, options: FileOptions) -> Result<OpenFile, FileError> {
         let compressed =
             |path: &Path| COMPRESSED_EXTENSIONS.iter().any(|extension| with_extension(path, extension).exists());
-        let late = compressed(wanted) || !self.claims.claim_for_writer(wanted);
+        let is_foreign = state.file(wanted).is_none() && foreign::has_begun(root, wanted);
+        let late = is_foreign || compressed(wanted) || !self.claims.claim_for_writer(wanted);
         let path = if late { with_extension(wanted, LATE_EXTENSION) } else { wanted.to_path_buf() };
         if late && !self.claims.claim_for_writer(&path) {
             // The late file is being removed because of its age. That is rare enough to retry as on a full
@@ -213,6 +218,7 @@ impl Files {
         if let Some(known) =
             state.file(&path).filter(|known| known.inode == committed.inode && known.length < committed.length)
         {
+            foreign::save_tail(&path, known.length);
             file.set_len(known.length).map_err(FileError::new("truncate", &path))?;
             committed = known;
         }
@@ -357,6 +363,16 @@ impl OpenFile {
         }
     }
 
+    /// Continues behind what another program has appended. A failed commit closes its files, so those bytes are never
+    /// the manager's.
+    fn skip_appended(&mut self) {
+        if self.pending.is_empty()
+            && let Ok(found) = self.file.metadata()
+        {
+            self.committed.length = self.committed.length.max(found.len());
+        }
+    }
+
     fn add(&mut self, time_us: u64, line: &[u8]) {
         if let Some(times) = &mut self.times {
             times.add(self.committed.length + self.pending.len() as u64, time_us);
@@ -388,6 +404,7 @@ pub fn truncate_uncommitted(state: &State) -> Result<u64, FileError> {
         }
         if found.len() > committed.length {
             let file = OpenOptions::new().write(true).open(path).map_err(FileError::new("open", path))?;
+            foreign::save_tail(path, committed.length);
             file.set_len(committed.length).map_err(FileError::new("truncate", path))?;
             file.sync_all().map_err(FileError::new("fsync", path))?;
             removed += found.len() - committed.length;

@@ -16,7 +16,7 @@ use logd_journal::Space;
 use regex::Regex;
 use tokio_util::sync::CancellationToken;
 
-use super::catalog::AggregatedFile;
+use super::catalog::{AggregatedFile, with_extension};
 use super::files::Claims;
 use super::identity::Identity;
 use super::index::timeline::Timeline;
@@ -24,7 +24,7 @@ use super::index::{self, build};
 use super::inventory::Inventory;
 use super::ownership::Ownership;
 use super::survey::Survey;
-use super::{record, time_index};
+use super::{foreign, record, time_index};
 use crate::path::{as_regex_of_log, has_time, now_us, render, root};
 
 /// The interval of runs. It is also the time that one run spends on missing indexes, so that an old archive
@@ -218,7 +218,7 @@ fn remove(pattern: &PathPattern, file: &AggregatedFile, key: &str) -> io::Result
     std::fs::remove_file(&file.path)?;
     tracing::info!(path = %file.path.display(), "removed because of {key}");
     record::remove(&root(pattern), file.plain_name());
-    for path in companions(file) {
+    for path in companions(file).into_iter().chain([foreign::tail_path(file.plain_name())]) {
         let _ = std::fs::remove_file(path);
     }
     Ok(())
@@ -273,6 +273,12 @@ fn process(
     // A truncated file stays as it is, so that the operator can restore it.
     if metadata.len() < Timeline::of(found, &metadata).text_bytes {
         return Ok(());
+    }
+    // An interrupted run leaves a compressed file with the time of the plain one. Any other is not the manager's.
+    if let Ok(existing) = std::fs::metadata(with_extension(&found.path, extension))
+        && existing.modified()? != metadata.modified()?
+    {
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "another file has its compressed name"));
     }
     build::compress(found, extension, rules.file_mode, stop)
 }
@@ -368,6 +374,22 @@ mod tests {
             run_at(&rules, now_us());
             assert_eq!(files.each_ref().map(|path| path.exists()), [false, false, true]);
         }
+    }
+
+    #[test]
+    fn compression_replaces_only_its_own_leftover() {
+        let dir = tempfile::tempdir().unwrap();
+        let plain = dir.path().join("1999/a.n1");
+        let compressed = dir.path().join("1999/a.n1.gz");
+        let rules = rules(dir.path(), Compression::Gzip, None);
+        create(dir.path(), &plain, 100, 9);
+        std::fs::write(&compressed, "precious").unwrap();
+        run_at(&rules, now_us());
+        assert_eq!(std::fs::read(&compressed).unwrap(), b"precious");
+
+        File::open(&compressed).unwrap().set_modified(plain.metadata().unwrap().modified().unwrap()).unwrap();
+        run_at(&rules, now_us());
+        assert!(!plain.exists());
     }
 
     #[test]

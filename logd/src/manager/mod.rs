@@ -10,6 +10,7 @@ pub mod coverage;
 mod endings;
 pub mod files;
 mod floods;
+mod foreign;
 mod generation;
 pub mod identity;
 pub mod index;

@@ -42,14 +42,17 @@ pub(super) struct Modes {
 }
 
 pub(super) fn status(pattern: &PathPattern, file: &AggregatedFile) -> Status {
-    let root = root(pattern);
-    let path = file.plain_name();
-    let entry = std::fs::read(entry_in(&root, path)).or_else(|_| std::fs::read(entry_beside(path)));
+    status_at(&root(pattern), file.plain_name())
+}
+
+/// The same by a file's name before compression.
+pub(super) fn status_at(root: &Path, path: &Path) -> Status {
+    let entry = std::fs::read(entry_in(root, path)).or_else(|_| std::fs::read(entry_beside(path)));
     let Ok(entry) = entry else { return Status::Unrecorded };
     if entry == KEPT {
         return Status::Kept;
     }
-    match path.strip_prefix(&root) {
+    match path.strip_prefix(root) {
         Ok(relative) if Path::new(OsStr::from_bytes(&entry)).ends_with(relative) => Status::Recorded,
         _ => Status::Unrecorded,
     }
