@@ -33,6 +33,11 @@ pub fn set_lease_priority() -> io::Result<()> {
     set_fifo_priority(REALTIME_PRIORITY + 1).or_else(|_| set_realtime_priority())
 }
 
+/// The same for the thread that packs tables. A takeover waits for it, and the event loop preempts it.
+pub fn set_packer_priority() -> io::Result<()> {
+    set_fifo_priority(REALTIME_PRIORITY - 1)
+}
+
 #[allow(
     unsafe_code,
     reason = "no safe wrapper here; the call reads one struct and changes this thread's scheduling only"

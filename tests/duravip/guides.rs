@@ -9,6 +9,7 @@ use lab::addresses::Lab;
 use lab::network::{ip, within};
 use lab::{DEADLINE, Need, Program, eventually, needs, ok};
 
+use crate::duravip::ports::Service;
 use crate::duravip::{PATIENT, SETTINGS, is_pinged, shell, wait_for_state, wait_for_text};
 
 const CLOUD: &str = "docs/guides/cloud-address.md";
@@ -40,6 +41,13 @@ fn move_to(lab: &Lab, address: &str, name: &str) {
     eventually("the move", || lab.json(name, &format!("move {address} to {name}")));
 }
 
+/// An address that no member can try is `safe`, too.
+fn wait_until_reached(lab: &Lab, owner: &str) {
+    eventually("a member gets through", || {
+        fs::read_to_string(lab.file(owner, "data/ports")).ok()?.contains(r#""reached":[80]"#).then_some(())
+    });
+}
+
 fn wait_for_route(lab: &Lab, via: &str) {
     eventually(&format!("answers via {via}"), || {
         let route = ok(&mut shell(&lab.outside(), "ip route show 203.0.113.10"));
@@ -55,6 +63,8 @@ fn the_provider_follows_the_owner() {
     fs::write(lab.file("n1", "provider.py"), block(&lab, CLOUD, "# provider.py")).unwrap();
     let _provider = Program::start(shell(&lab.outside(), "exec python3 provider.py").current_dir(lab.file("n1", "")));
     eventually("the provider", || within(&lab.outside(), || TcpStream::connect("10.77.0.1:8080").ok()));
+    ok(&mut shell(&lab.outside(), &block(&lab, CLOUD, "sysctl")));
+    let _services = ["n1", "n2", "n3"].map(|name| Service::start(&lab, name));
     start_with_script(&mut lab, CLOUD, "assign-address");
     wait_for_route(&lab, "10.77.0.11");
     fs::write(lab.file("n1", "refuse-n2"), "").unwrap();
@@ -67,6 +77,7 @@ fn the_provider_follows_the_owner() {
     fs::remove_file(lab.file("n1", "refuse-n2")).unwrap();
     move_to(&lab, "www", "n2");
     wait_for_route(&lab, "10.77.0.12");
+    wait_until_reached(&lab, "n2");
     lab.kill("n2");
     wait_for_route(&lab, "10.77.0.11");
 }
@@ -137,6 +148,7 @@ fn bird_moves_hundreds_of_addresses_between_subnets() {
     );
     lab.configure(&format!("{SETTINGS}{document}"));
     divide_into_subnets(&lab);
+    let _services = ["n1", "n2", "n3"].map(|name| Service::start(&lab, name));
     let bird = |namespace: &str, dir: std::path::PathBuf, conf: String| {
         fs::write(dir.join("bird.conf"), conf.replace("100 ms", "500 ms")).unwrap();
         Program::start(shell(namespace, "exec bird -f -c bird.conf -s bird.ctl").current_dir(dir))
@@ -163,4 +175,5 @@ fn bird_moves_hundreds_of_addresses_between_subnets() {
     wait_for_text(&lab, "n2", "explain www", "n2: candidate\n");
     lab.set_link("n1", false);
     wait_for_all("10.0.2.2");
+    wait_until_reached(&lab, "n2");
 }

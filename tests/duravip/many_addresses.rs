@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use lab::addresses::Lab;
 
 use crate::duravip::prober::Prober;
-use crate::duravip::{HASTY, NONE, PATIENT, owned_by, unnecessary_moves, v4_address};
+use crate::duravip::{HASTY, NONE, PATIENT, owned_by, unnecessary_moves, v4_address, vips};
 
 /// The maximum number of addresses.
 const MAX_ADDRESSES: usize = 10_240;
@@ -50,6 +50,27 @@ fn ten_thousand_spread_addresses_keep_leases_of_300_ms() {
 #[ignore = "release tier, alone"]
 fn hundreds_of_addresses_keep_leases_of_300_ms() {
     fails_over(HASTY, "address", 600, v4_address);
+}
+
+/// Each change sends the configuration of all addresses to both followers, and a restart the whole table to one.
+#[test]
+#[ignore = "release tier, alone"]
+fn whole_tables_keep_leases_of_300_ms() {
+    let document = |count| format!("{HASTY}plumb = 'route'\nrebalance = 'manual'\n{}", vips(count, 0));
+    let mut lab = Lab::new(3, &document(MAX_ADDRESSES - 2));
+    lab.start_all();
+    let leader = lab.leader();
+    let term = lab.json(&leader, "members").unwrap()["term"].clone();
+    for count in [MAX_ADDRESSES - 1, MAX_ADDRESSES] {
+        lab.configure(&document(count));
+        lab.wait_settled_with("the new address", |owners| owners.len() == count);
+    }
+    let follower = lab.names().into_iter().find(|name| *name != leader).unwrap();
+    lab.kill(&follower);
+    lab.start(&follower);
+    lab.wait_settled();
+    assert_eq!(lab.json(&leader, "members").unwrap()["term"], term);
+    assert_eq!(["n1", "n2", "n3"].map(|name| lab.lapses(name)), [0; 3]);
 }
 
 fn fails_over(lease: &str, plumb: &str, many: usize, address: impl Fn(usize) -> IpAddr) {

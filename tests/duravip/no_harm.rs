@@ -1,14 +1,13 @@
-//! Mistyped checks, firewalls and failed moves leave an address where it is served.
+//! Mistyped checks and failed moves leave an address where it is served.
 
 use std::fs;
-use std::net::TcpListener;
 
 use lab::addresses::Lab;
-use lab::{eventually, ok};
+use lab::eventually;
 
-use crate::duravip::{SETTINGS, shell, wait_for_state, wait_for_symptom, wait_for_text};
+use crate::duravip::{SETTINGS, wait_for_state, wait_for_symptom, wait_for_text};
 
-const WWW: &str = "[vip.'10.77.1.1']\nname = 'www'\npreference = 'n1'\n";
+pub const WWW: &str = "[vip.'10.77.1.1']\nname = 'www'\npreference = 'n1'\n";
 
 /// A configuration whose check runs this test in the node's directory.
 fn checked(test: &str) -> String {
@@ -49,39 +48,6 @@ fn changed_check_counts_once_it_has_passed() {
     lab.start("n3");
     wait_for_text(&lab, "n3", "explain www", "no member may have it");
     assert!(lab.json("n3", "show").unwrap()["unpassed_checks"].is_null());
-}
-
-#[test]
-#[ignore = "release tier"]
-fn blocked_node_loses_the_address_until_rebalance() {
-    let mut lab = Lab::new(3, &format!("{SETTINGS}{WWW}ports = [80]\n"));
-    lab.witness("n3");
-    let _listeners = ["n1", "n2"].map(|name| lab.on(name, || TcpListener::bind("0.0.0.0:80").unwrap()));
-    let firewall = "nft 'table inet wall { chain input { type filter hook input priority 0; tcp dport 80 drop; }; }'";
-    ok(&mut shell(&lab.machine("n1").namespace, firewall));
-    lab.start("n2");
-    lab.start("n3");
-    wait_for_state(&lab, "n2", "safe");
-    lab.start("n1");
-    assert!(wait_for_symptom(&lab, "address-blocked").ends_with("port 80 of 10.77.1.1"));
-    wait_for_state(&lab, "n2", "safe");
-
-    lab.stop("n1");
-    lab.start("n1");
-    wait_for_text(&lab, "n2", "explain www", "no other member got through to port 80");
-    assert_eq!(lab.duravip("n2", "drain n2").status.code(), Some(1));
-    wait_for_symptom(&lab, "node-drained");
-    wait_for_state(&lab, "n2", "safe");
-    lab.run_command("n2", "undrain n2");
-
-    ok(&mut shell(&lab.machine("n1").namespace, "nft delete table inet wall"));
-    lab.run_command("n2", "rebalance");
-    wait_for_state(&lab, "n1", "safe");
-
-    // A mistyped port moves nothing.
-    lab.configure(&format!("{SETTINGS}{WWW}ports = [80, 88]\n"));
-    wait_for_symptom(&lab, "address-unreachable");
-    wait_for_state(&lab, "n1", "unreachable");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! A check that has never passed says nothing about a service: it may be mistyped. So a new or changed check is *on
 //! trial* until it has passed. Meanwhile a new check is ignored, and the former version of a changed one decides.
-//! A check that replaces another one counts as a change of that one.
+//! A check that replaces another one for an address counts as a change of that one.
 //!
 //! A trial ends when the check passes on this member, or when another member *vouches* for it. A member vouches for an
 //! address only if it could own it under the new checks. A voucher for all addresses of a check lasts, and is passed on.
@@ -100,12 +100,16 @@ impl<D: Clone> CheckRecord<D> {
         }
 
         let mut former = std::mem::take(&mut self.checks);
-        let unnamed = former.iter().filter(|(name, _)| !named_by.contains_key(name));
-        let removed: Vec<Standing<D>> = unnamed.map(|(_, standing)| standing.clone()).collect();
+        let dropped: Vec<Standing<D>> =
+            former.iter().filter_map(|(name, standing)| standing.dropped(named_by.get(name))).collect();
         for (name, version) in versions {
             let addresses = named_by.remove(&name).unwrap_or_default();
-            let inherited = former.remove(&name).or_else(|| predecessor(&removed, version.id, &addresses).cloned());
+            let inherited = former.remove(&name).or_else(|| predecessor(&dropped, version.id, &addresses).cloned());
             let mut standing = inherited.unwrap_or_else(|| Standing::new(version.clone()));
+            // A version goes on deciding about an address that now has it under this name.
+            for same in dropped.iter().filter(|old| old.deciding.id == standing.deciding.id) {
+                Arc::make_mut(&mut standing.scope).extend(same.scope.iter());
+            }
             standing.configure(version, addresses, &established);
             self.checks.insert(name, standing);
         }
@@ -211,6 +215,15 @@ impl<D: Clone> Standing<D> {
         self.named_by = named_by;
     }
 
+    /// Returns the check as it stood for the addresses that no longer name it, if it has passed and can exclude a member.
+    fn dropped(&self, named_by: Option<&BTreeSet<IpAddr>>) -> Option<Self> {
+        let scope = &*self.scope - named_by.unwrap_or(&BTreeSet::new());
+        if scope.is_empty() || !self.has_passed || self.deciding.rank.is_some() {
+            return None;
+        }
+        Some(Self { vouched: &self.vouched & &scope, scope: Arc::new(scope), ..self.clone() })
+    }
+
     fn is_settled(&self) -> bool {
         !self.is_on_trial() && self.vouched.len() == self.named_by.len()
     }
@@ -259,12 +272,11 @@ impl<D: Clone> Standing<D> {
     }
 }
 
-/// Returns the removed check that a new one replaces for these addresses, preferably one with the same version.
+/// Returns the dropped check that a new one replaces for these addresses, preferably one with the same version.
 fn predecessor<'a, D>(
-    removed: &'a [Standing<D>],
+    dropped: &'a [Standing<D>],
     id: CheckId,
     addresses: &BTreeSet<IpAddr>,
 ) -> Option<&'a Standing<D>> {
-    let excluding = removed.iter().filter(|old| old.has_passed && old.deciding.rank.is_none());
-    excluding.filter(|old| !old.scope.is_disjoint(addresses)).min_by_key(|old| old.deciding.id != id)
+    dropped.iter().filter(|old| !old.scope.is_disjoint(addresses)).min_by_key(|old| old.deciding.id != id)
 }

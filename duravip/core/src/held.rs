@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::ascending::Ascending;
+
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum HoldState {
     /// Duplicate address detection runs.
@@ -68,8 +70,12 @@ impl HeldAddresses {
         self.installed == self.addresses.len()
     }
 
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn addresses(&self) -> impl ExactSizeIterator<Item = IpAddr> {
         self.addresses.keys().copied()
+    }
+
+    pub(crate) fn ascending(&self) -> Ascending<'_, HoldState> {
+        Ascending::new(&self.addresses)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (IpAddr, HoldState)> {

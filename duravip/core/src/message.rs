@@ -250,6 +250,13 @@ pub struct Setback {
 }
 
 impl Report {
+    /// The number of its entries about single addresses.
+    pub fn count_entries(&self) -> usize {
+        let of_network = self.unservable.len() + self.impaired.len() + self.access.len();
+        let of_checks: usize = self.check_scopes.values().map(|scope| scope.len()).sum();
+        of_network + of_checks + self.differences.len() + self.hooks.required.len() + self.setbacks.len()
+    }
+
     /// Whether a check that an address names decides about that address.
     pub fn check_counts(&self, check: &str, address: IpAddr) -> bool {
         self.check_scopes.get(check).is_none_or(|scope| scope.contains(&address))

@@ -196,7 +196,8 @@ pub struct UpdateHistory {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Step {
     from: Version,
-    changed: BTreeSet<IpAddr>,
+    /// Shared, because the event loop copies the member for each query.
+    changed: Arc<BTreeSet<IpAddr>>,
     new_spec: bool,
 }
 
@@ -206,7 +207,7 @@ impl UpdateHistory {
         if self.steps.len() == HISTORY_STEPS {
             self.steps.pop_front();
         }
-        self.steps.push_back(Step { from, changed, new_spec });
+        self.steps.push_back(Step { from, changed: changed.into(), new_spec });
     }
 
     /// The update from `base` to `table`; a full table if `base` is no longer in the history.
@@ -215,7 +216,7 @@ impl UpdateHistory {
             return table.full_update();
         };
         let steps = || self.steps.iter().skip(first);
-        let changed: BTreeSet<IpAddr> = steps().flat_map(|step| &step.changed).copied().collect();
+        let changed: BTreeSet<IpAddr> = steps().flat_map(|step| step.changed.iter()).copied().collect();
         let mut entries = Ascending::new(&table.entries);
         TableUpdate {
             base: Some(base),

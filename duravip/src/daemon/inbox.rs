@@ -14,7 +14,7 @@ use duravip_core::{AdminCommand, AdminReply, Event, Member, MemberId, RecoveryRe
 use tokio::sync::oneshot;
 
 use super::node_config::NodeConfig;
-use super::peers::transport::Contact;
+use super::peers::transport::{Contact, Incoming};
 
 /// An input of the event loop.
 #[derive(Debug)]
@@ -37,6 +37,12 @@ pub enum Input {
     Query(MemberId, Vec<u8>, oneshot::Sender<Vec<u8>>),
     /// The reply to another daemon's query.
     Reply(MemberId, u64, Vec<u8>),
+    /// A message of the protocol for a member, from the packer.
+    Packed(MemberId, Arc<[u8]>),
+    /// The same for a reply.
+    PackedReply(MemberId, Arc<[u8]>),
+    /// A received message, from the packer.
+    Unpacked(Incoming),
     /// A key derived for a member.
     Key(MemberId, Key),
     /// Addresses that this member must not get, beside those that it cannot serve.

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `vip-engine` | the event loop around the core, datagrams, durable state | waits for anything but its socket and its pipe |
 //! | `vip-fence` | opens the kernel's fence for each lease | |
+//! | `vip-packer` | packs and unpacks tables, reports and replies about many addresses | blocks the event loop |
 //! | `vip-installer` | adds and removes addresses | blocks the event loop |
 //! | `vip-announcer` | announces addresses on the segment | blocks the installer |
 //! | `vip-watcher` | follows the kernel's notifications, and compares the state periodically | |
@@ -365,6 +366,7 @@ async fn start(
     let engine = Engine {
         member,
         transport,
+        packer: peers::packer::Packer::start(inbox.clone())?,
         writer,
         inputs,
         workers,

@@ -31,6 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const WELL_FOR: Duration = Duration::from_millis(2_500);
 /// For how long an address has to be without service. A move or an election takes less.
 const LOST_FOR: Duration = Duration::from_secs(3);
+/// How long agents may take to start the first members, and how long these may take to serve their addresses.
+const STARTING_FOR: Duration = Duration::from_secs(5);
+const ELECTING_FOR: Duration = Duration::from_secs(20);
 /// Thousands of addresses usually fail for one reason.
 const MAX_LINES: usize = 10;
 
@@ -63,6 +66,8 @@ pub(super) struct ServedAddresses {
     obstacle: Option<String>,
     /// `before` may show the effect of the commit already, so it excuses nothing.
     is_strict: bool,
+    /// The commit changes a `duravip.toml`, which makes agents start DuraVIP.
+    may_start: bool,
 }
 
 /// What a commit has done to the members at one moment, with a line for each cause.
@@ -80,6 +85,7 @@ impl ServedAddresses {
     pub(super) async fn before(request: &Request, client: &ConfigClient) -> Self {
         let mut served = Self::default();
         for (repo, part) in &request.repos {
+            served.may_start |= part.changes.iter().any(|change| file_name(&change.request.path) == ADDRESSES_FILE);
             if part.changes.iter().any(|change| is_read_by_duravip(&change.request.path)) {
                 served.add_repo(repo, client).await;
             }
@@ -92,6 +98,7 @@ impl ServedAddresses {
         let mut served = Self::default();
         if changes.iter().any(|change| is_read_by_duravip(&change.path)) {
             served.is_strict = changes.iter().any(|change| file_name(&change.path) == ADDRESSES_FILE);
+            served.may_start = served.is_strict;
             served.add_repo(repo, client).await;
         }
         served
@@ -122,7 +129,13 @@ impl ServedAddresses {
             ui.warning(format!("it is not known whether the virtual addresses are served: {why}"));
         }
         let mut nodes = rollouts.iter().flat_map(|rollout| rollout.nodes.values());
-        if self.before.is_empty() || !nodes.all(|node| matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)) {
+        if !nodes.all(|node| matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)) {
+            return Ok(());
+        }
+        if self.before.is_empty() {
+            if self.may_start && self.could_ask() {
+                follow_start(rollouts, client, deadline).await.into_iter().for_each(|warning| ui.warning(warning));
+            }
             return Ok(());
         }
         let has_commit = |member: &String| rollouts.iter().any(|rollout| rollout.nodes.contains_key(member));
@@ -228,6 +241,37 @@ impl ServedAddresses {
         } else {
             Verdict::Well
         }
+    }
+}
+
+/// Waits for the first members, and returns warnings. All their addresses are new, and may wait for a later commit.
+async fn follow_start(rollouts: &[Rollout], client: &ConfigClient, deadline: Instant) -> Vec<String> {
+    let mut members = Vec::new();
+    for node in client.nodes().await.unwrap_or_default() {
+        let has_commit = rollouts.iter().any(|rollout| rollout.nodes.contains_key(&node.name));
+        if has_commit && node.needs.iter().any(|daemon| daemon == "duravip") {
+            members.push(node.name);
+        }
+    }
+    if members.is_empty() {
+        return Vec::new();
+    }
+    let begun = Instant::now();
+    loop {
+        let answers = ask(client, None, members.clone()).await.unwrap_or_default();
+        let patience = if answers.is_empty() { STARTING_FOR } else { ELECTING_FOR };
+        let is_late = Instant::now() >= deadline.min(begun + patience);
+        let has_addresses = !addresses(answers.values()).is_empty();
+        if has_addresses && (is_late || unserved(&answers).is_none()) {
+            return [ServedAddresses::default().new_warnings(&answers), standing_warnings(&answers)].concat();
+        }
+        if is_late {
+            return vec![format!(
+                "no virtual address is served yet: duravip has not started on {}",
+                members.join(", ")
+            )];
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

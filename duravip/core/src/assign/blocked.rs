@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 
 use super::{ClusterState, Eligibility, MemberStatus, Rank, Unit};
+use crate::config::Placement;
 use crate::ids::MemberId;
 
 impl ClusterState<'_> {
@@ -21,8 +22,10 @@ impl ClusterState<'_> {
         if self.rank(owner, addresses).is_some_and(Rank::is_blocked) {
             let former = self.members.iter().filter(|member| self.does_better(member, owner, unit));
             let ranked = former.map(|member| (self.rank(member, addresses), member.id));
+            let placement = self.spec.vips.get(&unit.primary)?.placement;
             // A drained member has no rank, and comes last.
-            let first = ranked.min_by_key(|(rank, id)| (rank.is_none(), *rank, *id));
+            let first =
+                ranked.min_by_key(|(rank, id)| (rank.is_none(), *rank, placement != Placement::Preferred(*id), *id));
             return Some(first.map(|(_, id)| id).or_else(|| self.substitute(owner, addresses)).unwrap_or(owner.id));
         }
         // A drained owner keeps what only blocked members could take.

@@ -388,12 +388,14 @@ impl Planner<'_> {
         // its addresses holds back the commit of the version that reassigns them.
         let now = self.now;
         let (electorate, members) = (&self.table.header.electorate, &self.table.spec.members);
-        let owners: BTreeSet<MemberId> = self.table.entries.values().filter_map(|entry| entry.owner).collect();
-        let leaving: BTreeSet<MemberId> = self.leader.releasing.values().map(|(member, _)| *member).collect();
+        let releasing = &self.leader.releasing;
         self.leader.peers.retain(|member, peer| {
-            let needed = electorate.contains(*member) || members.contains_key(member);
-            let holds = owners.contains(member) || leaving.contains(member) || peer.is_removing(now);
-            needed || holds || !peer.is_accounted_for()
+            if electorate.contains(*member) || members.contains_key(member) {
+                return true;
+            }
+            let owns = self.table.owned_by(*member).next().is_some();
+            let releases = releasing.values().any(|(owner, _)| owner == member);
+            owns || releases || peer.is_removing(now) || !peer.is_accounted_for()
         });
         // The view keeps every member that may hold an address, so that the next leader waits for it, too.
         let (known, me) = (self.leader.peers.keys().copied().collect::<BTreeSet<_>>(), self.me);
@@ -552,7 +554,8 @@ impl Planner<'_> {
         // Voluntary moves wait until the previous ones are finished and committed.
         let idle = self.leader.releasing.is_empty() && self.commit == self.table.version && self.draft.is_empty();
         // The number of addresses in transit must not grow with every batch.
-        let idle = idle && self.count_installing() < REBALANCE_BATCH;
+        let installing = self.count_installing();
+        let idle = idle && installing < REBALANCE_BATCH;
         let awaiting = self.is_awaiting_reports();
         let idle = idle && !awaiting;
         let may_move = idle && self.leader.is_rebalancing(self.table);
@@ -586,9 +589,16 @@ impl Planner<'_> {
             _ => 0,
         };
         let ownerless: usize = units.iter().zip(&assignments).zip(&owners).map(missing).sum();
-        let mut budget = (2 * batch).saturating_sub(ownerless + self.count_installing()).min(batch);
+        let mut budget = (2 * batch).saturating_sub(ownerless + installing).min(batch);
         let awaited = self.leader.awaited_by_hooks(self.now, self.table);
+        let destinations = self.leader.destinations.clone();
+        let mut bound = Ascending::new(&destinations);
         for ((unit, assignment), owner) in units.iter().zip(&assignments).zip(owners) {
+            // Nearly all units are in place, and cost no search in the table.
+            let is_in_place = owner == assignment.owner && unit.addresses.len() == 1;
+            if is_in_place && bound.get(unit.primary).is_none() {
+                continue;
+            }
             if awaiting && assignment.reason == Reason::Balance || new_addresses_wait && self.is_new(unit) {
                 continue;
             }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use super::Member;
 use crate::action::{Action, Notice};
+use crate::ascending::Ascending;
 use crate::assign::Liveness;
 use crate::held::HoldState;
 use crate::hooks::{Hooks, Situation};
@@ -93,10 +94,10 @@ impl Member {
     /// first. A new leader must not wait: it assigns nothing until all members have applied its table.
     pub(super) fn release_unowned(&mut self, now: Time, out: &mut Vec<Action>) {
         let table = &self.active().table;
-        let unowned = self
-            .held
-            .iter()
-            .filter(|(address, state)| *state != HoldState::Removing && table.owner(*address) != Some(self.me));
+        let mut entries = Ascending::new(&table.entries);
+        let unowned = self.held.iter().filter(|(address, state)| {
+            *state != HoldState::Removing && entries.get(*address).and_then(|entry| entry.owner) != Some(self.me)
+        });
         let mut unowned: Vec<IpAddr> = unowned.map(|(address, _)| address).collect();
         let is_planned = !self.hooks.is_empty()
             && self.applied.term == table.version.term

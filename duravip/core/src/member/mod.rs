@@ -702,7 +702,8 @@ impl Member {
         }
         if !self.scanned.installed && self.held.all_installed() {
             self.scanned.installed = true;
-            let handled = |address| self.held.contains(address) || self.report.unservable.contains_key(&address);
+            let mut held = self.held.ascending();
+            let mut handled = |address| held.get(address).is_some() || self.report.unservable.contains_key(&address);
             if self.active().table.owned_by(self.me).all(|(address, _)| handled(address)) {
                 self.installed = version;
             }
@@ -724,10 +725,11 @@ impl Member {
 
     fn acquire(&mut self, out: &mut Vec<Action>) {
         let group = self.active();
+        let mut held = self.held.ascending();
         let due: Vec<(IpAddr, bool)> = group
             .table
             .owned_by(self.me)
-            .filter(|(address, entry)| group.may_acquire(entry) && !self.held.contains(*address))
+            .filter(|(address, entry)| group.may_acquire(entry) && held.get(*address).is_none())
             .filter(|(address, _)| self.config.has_address(*address) && !self.report.unservable.contains_key(address))
             .map(|(address, entry)| (address, entry.probe_first))
             .collect();

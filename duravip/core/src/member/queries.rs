@@ -50,7 +50,7 @@ impl Member {
     }
 
     /// All addresses that it holds, including those being added or removed.
-    pub fn held(&self) -> impl Iterator<Item = IpAddr> {
+    pub fn held(&self) -> impl ExactSizeIterator<Item = IpAddr> {
         self.held.addresses()
     }
 

@@ -77,3 +77,16 @@ fn cut_off_member_gets_nothing_back() {
 fn blocked_owner_fails_over_when_cut_off() {
     assert_eq!(owners_after(&mut start(), 0, silent()), [1]);
 }
+
+#[test]
+fn address_returns_to_its_preferred_member_first() {
+    let mut config = config(1, 3, 0, 1, timing(200, 25));
+    config.spec.rebalance = Rebalance::Manual;
+    config.spec.vips.get_mut(&address(1)).unwrap().placement = Placement::Preferred(MemberId(2));
+    let mut world = World::new(1, 3, Arc::new(config));
+    (0..3).for_each(|node| world.start(node));
+    report(&mut world, 0, reached(80));
+    report(&mut world, 1, reached(80));
+    assert_eq!(owners_after(&mut world, 0, Event::AdminCommand(1, AdminCommand::Move(address(1), MemberId(3)))), [2]);
+    assert_eq!(report(&mut world, 2, blocked()), [1]);
+}

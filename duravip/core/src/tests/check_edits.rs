@@ -240,6 +240,26 @@ fn renamed_check_still_excludes_broken_members() {
 }
 
 #[test]
+fn check_renamed_for_one_address_still_excludes() {
+    let mut site = Site::start(1, false);
+    site.toggle(2, "web");
+    site.roll_out().unwrap();
+    site.nodes[0].is_broken = true;
+    site.nodes[1].is_broken = true;
+    site.settle();
+    site.commands.insert("mail".into(), 0);
+    // The second address follows the first one to the mistyped check.
+    site.config.spec.vips.get_mut(&address(2)).unwrap().placement = Placement::Preferred(MemberId(1));
+    for last in [1, 2] {
+        site.toggle(last, "web");
+        site.toggle(last, "mail");
+        site.roll_out().unwrap();
+        site.settle();
+        assert_eq!([1, 2].map(|last| site.world.owners(address(last))), [[2], [2]]);
+    }
+}
+
+#[test]
 fn making_a_check_soft_rescues_its_address() {
     let mut site = Site::start(1, false);
     for node in &mut site.nodes {

@@ -209,3 +209,14 @@ fn a_pairwise_key_replaces_the_common_key() {
     );
     assert_eq!(b.incarnation_of(MemberId(1)), Some(Incarnation(100)));
 }
+
+/// The fourth release reads a report up to `has_other_config`, and ignores the rest.
+#[test]
+fn scopes_follow_the_fourth_releases_report() {
+    let fourth = Report { failed_checks: ["web".to_owned()].into(), has_other_config: true, ..Report::default() };
+    let scope = std::collections::BTreeSet::from([std::net::IpAddr::from([10, 0, 0, 1])]);
+    let fifth = Report { check_scopes: [("web".to_owned(), scope.into())].into(), ..fourth.clone() };
+    let bytes = [&fourth, &fifth].map(|report| postcard::to_allocvec(report).unwrap());
+    assert!(bytes[1].starts_with(&bytes[0]));
+    assert_eq!(bytes.map(|bytes| postcard::from_bytes::<Report>(&bytes).unwrap()), [fourth, fifth]);
+}

@@ -200,8 +200,12 @@ impl Worker {
                 // It becomes shorter only with the lease, at the next renewal.
                 let routed = &mut self.context.address_manager.routed_lifetime;
                 *routed = (*routed).max(Some(config.routed_lifetime()));
-                queue.relocate.extend(self.config.iter().flat_map(|old| relocated(old, &config)));
-                self.config = Some(config);
+                // The event loop needs the queue for each lease, so no pass over the addresses holds it.
+                drop(queue);
+                let moved = self.config.replace(config.clone()).map(|old| relocated(&old, &config));
+                queue = self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner);
+                queue.relocate.extend(moved.unwrap_or_default());
+                continue;
             }
             if std::mem::take(&mut queue.refresh_interfaces) {
                 drop(queue);

@@ -31,6 +31,7 @@ use crate::daemon::addresses::prober::Prober;
 use crate::daemon::addresses::watcher::list;
 use crate::daemon::health::owner_checks::Holdings;
 use crate::daemon::inbox::{Input, Inputs, Snapshot};
+use crate::daemon::peers::packer::{self, Job, Packer};
 use crate::daemon::peers::round_trips::RoundTrips;
 use crate::daemon::peers::transport::{Incoming, LongMessage, Transport};
 use crate::daemon::status::history::History;
@@ -72,6 +73,7 @@ pub struct Workers {
 pub struct Engine {
     pub member: Member,
     pub transport: Transport,
+    pub packer: Packer,
     pub writer: Writer,
     pub inputs: Inputs,
     pub workers: Option<Workers>,
@@ -239,6 +241,13 @@ impl Engine {
                 self.pending.queries.insert(number, (now, reply));
                 self.transport.send_long(now, to, &LongMessage::Query(number, query));
             }
+            Input::Packed(..) if self.writer.fails() => {}
+            Input::Packed(to, packed) => self.transport.send_packed(now, to, &packed),
+            Input::PackedReply(to, packed) => self.transport.send_packed_once(now, to, &packed),
+            Input::Unpacked(message) => self.handle_incoming(message),
+            Input::Reply(to, number, reply) if reply.len() > packer::BULKY_BYTES => {
+                self.packer.submit(Job::PackReply(to, number, reply));
+            }
             Input::Reply(to, number, reply) => {
                 self.transport.send_long(now, to, &LongMessage::Reply(number, reply));
             }
@@ -270,33 +279,36 @@ impl Engine {
     fn handle_datagrams(&mut self) {
         let mut budget = BATCH;
         while let Some(message) = self.transport.receive(sys::now(), &mut budget) {
-            match message {
-                Incoming::Message(from, incarnation, message) => {
-                    self.handle(Event::Message(from, incarnation, message))
-                }
-                Incoming::KnownAs(incarnation) if incarnation.0 > super::wall_clock_ms() => {
-                    self.handle(Event::KnownAs(incarnation))
-                }
-                // A number that the clock has passed may be that of a copy of this machine, which holds
-                // addresses.
-                Incoming::KnownAs(_) => {}
-                Incoming::Moves(from, description) if self.is_leader(from) => {
-                    self.pending.moves.replace(description.owners);
-                    self.record_all("owner", description.lines);
-                }
-                Incoming::States(from, lines) if self.is_leader(from) => self.record_all("state", lines),
-                Incoming::Moves(..) | Incoming::States(..) => {}
-                Incoming::Query(from, number, ping) if ping.is_empty() => {
-                    self.send_ping(from, &LongMessage::Reply(number, ping))
-                }
-                Incoming::Reply(from, number, ping) if ping.is_empty() => {
-                    self.pending.round_trips.answered(sys::now(), from, number)
-                }
-                Incoming::Query(from, number, query) => drop(self.queries.try_send((from, number, query))),
-                Incoming::Reply(_, number, reply) => {
-                    if let Some((_, waiting)) = self.pending.queries.remove(&number) {
-                        let _ = waiting.send(reply);
-                    }
+            self.handle_incoming(message);
+        }
+    }
+
+    fn handle_incoming(&mut self, message: Incoming) {
+        match message {
+            Incoming::Bulky(from, incarnation, packed) => self.packer.submit(Job::Unpack(from, incarnation, packed)),
+            Incoming::Message(from, incarnation, message) => self.handle(Event::Message(from, incarnation, message)),
+            Incoming::KnownAs(incarnation) if incarnation.0 > super::wall_clock_ms() => {
+                self.handle(Event::KnownAs(incarnation))
+            }
+            // A number that the clock has passed may be that of a copy of this machine, which holds
+            // addresses.
+            Incoming::KnownAs(_) => {}
+            Incoming::Moves(from, description) if self.is_leader(from) => {
+                self.pending.moves.replace(description.owners);
+                self.record_all("owner", description.lines);
+            }
+            Incoming::States(from, lines) if self.is_leader(from) => self.record_all("state", lines),
+            Incoming::Moves(..) | Incoming::States(..) => {}
+            Incoming::Query(from, number, ping) if ping.is_empty() => {
+                self.send_ping(from, &LongMessage::Reply(number, ping))
+            }
+            Incoming::Reply(from, number, ping) if ping.is_empty() => {
+                self.pending.round_trips.answered(sys::now(), from, number)
+            }
+            Incoming::Query(from, number, query) => drop(self.queries.try_send((from, number, query))),
+            Incoming::Reply(_, number, reply) => {
+                if let Some((_, waiting)) = self.pending.queries.remove(&number) {
+                    let _ = waiting.send(reply);
                 }
             }
         }
@@ -305,7 +317,7 @@ impl Engine {
     /// A member that is silent for its disk must not seem to be heard.
     fn send_ping(&mut self, to: MemberId, message: &LongMessage) {
         if !self.writer.fails() {
-            self.transport.send_ping(sys::now(), to, message);
+            self.transport.send_long(sys::now(), to, message);
         }
     }
 
@@ -332,6 +344,7 @@ impl Engine {
         for action in actions {
             match action {
                 Action::Persist(state) => self.writer.write(state),
+                Action::Send(to, message) if packer::is_bulky(&message) => self.packer.submit(Job::Pack(to, message)),
                 Action::Send(to, message) => {
                     if !self.writer.fails() || matches!(message, Message::Departed(_)) {
                         self.transport.send(sys::now(), to, &message);
@@ -508,7 +521,7 @@ impl Engine {
             return;
         }
         self.pending.maintenance_at = now + MAINTENANCE_INTERVAL;
-        self.metrics.held.set(self.member.held().count() as i64);
+        self.metrics.held.set(self.member.held().len() as i64);
         self.metrics.dropped.set(self.transport.counts.dropped as f64);
         self.pending.commands.retain(|_, (at, _)| now.since(*at) < REQUEST_TIMEOUT);
         self.pending.queries.retain(|_, (at, _)| now.since(*at) < REQUEST_TIMEOUT);

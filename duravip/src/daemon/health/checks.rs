@@ -19,10 +19,11 @@ use tokio::task::AbortHandle;
 
 use super::definition::{Definition, service_of};
 use super::owner_checks::Holdings;
+use super::probes::target;
 use super::record_file::RecordFile;
 use super::watch::{Observation, Verdict, Watch};
 use crate::daemon::inbox::Inbox;
-use crate::daemon::node_config::NodeConfig;
+use crate::daemon::node_config::{NodeConfig, rank};
 use crate::daemon::status::symptoms::ON_TRIAL;
 use crate::daemon::status::troubles::{Troubles, Warning};
 
@@ -138,7 +139,7 @@ impl Checks {
         self.failed_trials().map(|((name, id), _)| (name.clone(), format!("{:016x}", id.0))).collect()
     }
 
-    /// The checks that get no result, or that fail their trial.
+    /// The checks that get no result, fail their trial, or depend on their own address.
     pub fn troubles(&self) -> Vec<Warning> {
         let mut warnings = BTreeMap::new();
         for ((name, _), running) in &self.running {
@@ -150,7 +151,7 @@ impl Checks {
             let warning = format!("the new or changed check {name} is ignored until it has passed: {why}");
             warnings.insert(format!("{ON_TRIAL}{name}"), warning);
         }
-        warnings.into_iter().collect()
+        warnings.into_iter().chain(circular(&self.config)).collect()
     }
 
     /// Whether the deciding version of each check passes. One without a result is left out.
@@ -241,6 +242,42 @@ impl Checks {
         if let Some(result) = self.record.result(name, *id, seen.passes) {
             self.inbox.event(Event::CheckProven(name.clone(), seen.is_proven));
             self.inbox.event(Event::Checked(name.clone(), result));
+        }
+    }
+}
+
+/// Warns of checks that can pass only while the address about which they decide has an owner.
+fn circular(config: &NodeConfig) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    for (name, check) in config.checks.iter().filter(|(_, check)| rank(check).is_none()) {
+        let Some(address) = target(&check.probe) else { continue };
+        if config.core.spec.vips.get(&address).is_some_and(|vip| vip.checks.contains(name)) {
+            let warning = format!(
+                "the check {name} connects to {address} itself, so one failure leaves that address without an owner \
+                 for good: aim the check at 127.0.0.1, or give it `owner_only = true`"
+            );
+            warnings.push((format!("circular-{name}"), warning));
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::node_config::tests::node_config_for;
+
+    #[test]
+    fn check_of_its_own_address_is_a_warning() {
+        let document = "[topology.'10.1.0.0/16']\ninterface = 'eth1'\n[vip.'10.1.1.1']\nchecks = ['web']\n[check.web]";
+        for (check, warnings) in [
+            ("http = 'http://10.1.1.1/'", 1),
+            ("tcp = '10.1.1.1:80'", 1),
+            ("tcp = '10.1.1.1:80'\nowner_only = true", 0),
+            ("tcp = '127.0.0.1:80'", 0),
+        ] {
+            let config = node_config_for("n1", &format!("{document}\n{check}\n")).expect("it is valid");
+            assert_eq!(circular(&config).len(), warnings, "{check}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! One run of a check: a connection, a request, a command, or a question to the agent.
 
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
@@ -143,6 +144,16 @@ async fn get(url: &str, ca: Option<&Path>, trust: &mut Trust) -> Result<(), Chec
         status_of(connect(&endpoint).await?, authority, path).await?
     };
     if (200..400).contains(&status) { Ok(()) } else { Err(CheckError::Status { url: url.into(), status }) }
+}
+
+/// The address to which a check connects, if it names one.
+pub(super) fn target(probe: &Probe) -> Option<IpAddr> {
+    let authority = match probe {
+        Probe::Tcp(endpoint) => endpoint.to_string(),
+        Probe::Http(url, _) => url.split('/').nth(2)?.to_owned(),
+        Probe::Exec(_) | Probe::Service(_) => return None,
+    };
+    split_authority(&authority, 0).0.parse().ok()
 }
 
 /// The host without brackets, and the endpoint with its port.

@@ -5,6 +5,7 @@ pub mod fragments;
 pub mod key_exchange;
 pub mod known_keys;
 pub mod members;
+pub mod packer;
 pub mod resolver;
 pub mod roster;
 pub mod round_trips;

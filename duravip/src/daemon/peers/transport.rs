@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! fragment (`fragments`): a part of the message, in an envelope of kind 2
-//! message: u32 uncompressed length, little-endian · LZ4 block of the postcard of LongMessage
+//! message (`packer`): a packed LongMessage
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,17 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duravip_core::envelope::{DropReason, Envelope, Key, Opened};
-use duravip_core::{GroupMessage, Incarnation, MemberId, Message, Time};
+use duravip_core::{Incarnation, MemberId, Message, Time};
 use nix::sys::socket::{setsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 
 use super::fragments::{FragmentSize, Incomplete, Link, split};
+use super::packer::{BULKY_BYTES, MAX_MESSAGE_BYTES, pack, unpack, unpacked_bytes};
 use crate::daemon::status::reasons::Description;
 
-/// A table with more addresses than this exceeds a datagram.
-const LONG: usize = 150;
-/// Size limit of a reassembled message: a table of 10,240 addresses with long names has a tenth of this.
-const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// Socket buffers, for a burst of tables to or from 32 members.
 const SOCKET_BYTES: usize = 8 << 20;
 /// Limit of known members, including former ones: twice the number that there can be.
@@ -63,6 +60,20 @@ pub enum Incoming {
     States(MemberId, Vec<String>),
     /// The others know a later incarnation of this member.
     KnownAs(Incarnation),
+    /// It is still packed.
+    Bulky(MemberId, Incarnation, Vec<u8>),
+}
+
+impl Incoming {
+    pub(super) fn of(from: MemberId, incarnation: Incarnation, message: LongMessage) -> Self {
+        match message {
+            LongMessage::Message(message) => Self::Message(from, incarnation, message),
+            LongMessage::Query(number, bytes) => Self::Query(from, number, bytes),
+            LongMessage::Reply(number, bytes) => Self::Reply(from, number, bytes),
+            LongMessage::Moves(description) => Self::Moves(from, description),
+            LongMessage::States(lines) => Self::States(from, lines),
+        }
+    }
 }
 
 /// What has arrived from a member.
@@ -100,8 +111,6 @@ pub struct Transport {
     links: BTreeMap<MemberId, Link>,
     incomplete: BTreeMap<MemberId, Incomplete>,
     next_message: u32,
-    /// The last long message, compressed: a table goes to many members, and compression takes longest.
-    compressed: Option<(LongMessage, Arc<[u8]>)>,
     pub counts: Counts,
     /// Each pair of members has a key of its own.
     pub derives_keys: bool,
@@ -120,7 +129,6 @@ impl Transport {
             links: BTreeMap::new(),
             incomplete: BTreeMap::new(),
             next_message: 1,
-            compressed: None,
             counts: Counts::default(),
             derives_keys: false,
         })
@@ -185,44 +193,40 @@ impl Transport {
     /// Sends a message of the protocol. If the receiver's incarnation is unknown, it is greeted instead; the
     /// protocol repeats every message.
     pub fn send(&mut self, now: Time, to: MemberId, message: &Message) {
-        let is_last = |last: &LongMessage| matches!(last, LongMessage::Message(last) if last == message);
-        let known = self.compressed.as_ref().filter(|(last, _)| is_last(last));
-        if let Some(compressed) = known.map(|(_, compressed)| compressed.clone()) {
-            return self.send_compressed(now, to, &compressed);
+        let Some(datagram) = self.envelope.seal(to, message) else { return self.greet(now, to) };
+        let link = self.links.entry(to).or_default();
+        let fits = |size: FragmentSize| datagram.len() <= size.datagram_bytes();
+        let is_short = fits(FragmentSize::Smallest);
+        if is_short || fits(link.size(now)) && fits(link.record(now, &encode(message), &mut self.next_message).1) {
+            return self.transmit(to, &datagram);
         }
-        // Avoids encoding half a megabyte only to find that it is too long.
-        if !is_long(message) {
-            let Some(datagram) = self.envelope.seal(to, message) else { return self.greet(now, to) };
-            let link = self.links.entry(to).or_default();
-            let fits = |size: FragmentSize| datagram.len() <= size.datagram_bytes();
-            let is_short = fits(FragmentSize::Smallest);
-            if is_short || fits(link.size(now)) && fits(link.record(now, &encode(message), &mut self.next_message).1) {
-                return self.transmit(to, &datagram);
-            }
-        }
-        let message = LongMessage::Message(message.clone());
-        if let Some(compressed) = compress(&message) {
-            self.send_compressed(now, to, &compressed);
-            self.compressed = Some((message, compressed));
+        if let Some(packed) = pack(&LongMessage::Message(message.clone())) {
+            self.send_packed(now, to, &packed);
         }
     }
 
-    /// Sends a message that may exceed a datagram.
+    /// The same for a packed one.
+    pub fn send_packed(&mut self, now: Time, to: MemberId, packed: &Arc<[u8]>) {
+        let (number, size) = self.links.entry(to).or_default().record(now, packed, &mut self.next_message);
+        self.send_fragments(now, to, packed, number, size);
+    }
+
+    /// Sends a message that the protocol does not repeat. It does not interrupt the repetitions of a table.
     pub fn send_long(&mut self, now: Time, to: MemberId, message: &LongMessage) {
-        if let Some(compressed) = compress(message) {
-            self.send_compressed(now, to, &compressed);
+        if let Some(packed) = pack(message) {
+            self.send_packed_once(now, to, &packed);
         }
     }
 
-    /// Sends a few bytes without interrupting the count of another message's repetitions.
-    pub fn send_ping(&mut self, now: Time, to: MemberId, message: &LongMessage) {
-        let link = self.links.remove(&to).unwrap_or_default();
-        self.send_long(now, to, message);
-        self.links.insert(to, link);
+    /// The same for a packed one.
+    pub fn send_packed_once(&mut self, now: Time, to: MemberId, packed: &[u8]) {
+        let size = self.links.entry(to).or_default().size(now);
+        let number = self.next_message;
+        self.next_message = number.wrapping_add(1);
+        self.send_fragments(now, to, packed, number, size);
     }
 
-    fn send_compressed(&mut self, now: Time, to: MemberId, message: &Arc<[u8]>) {
-        let (number, size) = self.links.entry(to).or_default().record(now, message, &mut self.next_message);
+    fn send_fragments(&mut self, now: Time, to: MemberId, message: &[u8], number: u32, size: FragmentSize) {
         for fragment in split(message, number, size) {
             match self.envelope.seal_bytes(to, &fragment) {
                 Some(datagram) => self.transmit(to, &datagram),
@@ -295,23 +299,16 @@ impl Transport {
                 None
             }
             Opened::Message(from, incarnation, message) => Some(Incoming::Message(from, incarnation, message)),
-            Opened::Bytes(from, incarnation, fragment) => match self.reassemble(from, incarnation, &fragment)? {
-                LongMessage::Message(message) => Some(Incoming::Message(from, incarnation, message)),
-                LongMessage::Query(number, bytes) => Some(Incoming::Query(from, number, bytes)),
-                LongMessage::Reply(number, bytes) => Some(Incoming::Reply(from, number, bytes)),
-                LongMessage::Moves(description) => Some(Incoming::Moves(from, description)),
-                LongMessage::States(lines) => Some(Incoming::States(from, lines)),
-            },
+            Opened::Bytes(from, incarnation, fragment) => self.reassemble(from, incarnation, &fragment),
         }
     }
 
-    fn reassemble(&mut self, from: MemberId, incarnation: Incarnation, fragment: &[u8]) -> Option<LongMessage> {
-        let message = self.incomplete.entry(from).or_default().add(incarnation, fragment, MAX_MESSAGE_BYTES)?;
-        let size = u32::from_le_bytes(message.get(..4)?.try_into().ok()?) as usize;
-        if size > MAX_MESSAGE_BYTES {
-            return None;
+    fn reassemble(&mut self, from: MemberId, incarnation: Incarnation, fragment: &[u8]) -> Option<Incoming> {
+        let packed = self.incomplete.entry(from).or_default().add(incarnation, fragment, MAX_MESSAGE_BYTES)?;
+        if unpacked_bytes(&packed)? > BULKY_BYTES {
+            return Some(Incoming::Bulky(from, incarnation, packed));
         }
-        postcard::from_bytes(&lz4_flex::block::decompress_size_prepended(&message).ok()?).ok()
+        Some(Incoming::of(from, incarnation, unpack(&packed)?))
     }
 
     /// Sends a greeting with this member's incarnation: once for each incarnation of the receiver, and
@@ -345,17 +342,8 @@ fn prepare(socket: &UdpSocket) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a message certainly exceeds a datagram.
-fn is_long(message: &Message) -> bool {
-    matches!(message, Message::Group(_, GroupMessage::Table(_, update)) if update.entries.len() > LONG)
-}
-
 fn encode(message: &Message) -> Arc<[u8]> {
     postcard::to_allocvec(message).unwrap_or_default().into()
-}
-
-fn compress(message: &LongMessage) -> Option<Arc<[u8]>> {
-    Some(lz4_flex::block::compress_prepend_size(&postcard::to_allocvec(message).ok()?).into())
 }
 
 impl AsFd for Transport {
@@ -487,7 +475,21 @@ mod tests {
         let received = wait_for(&mut a, &mut b, |a| {
             a.send_long(Time::from_millis(1), MemberId(2), &LongMessage::Query(4, long.clone()))
         });
-        assert!(matches!(received, Incoming::Query(MemberId(1), 4, bytes) if bytes == long));
+        let Incoming::Bulky(MemberId(1), _, packed) = received else { panic!("{received:?}") };
+        assert!(matches!(unpack(&packed), Some(LongMessage::Query(4, bytes)) if bytes == long));
+    }
+
+    /// A member of a former release never answers the query for vouchers, so it is asked again and again.
+    #[test]
+    fn queries_interrupt_no_repetitions_of_a_table() {
+        let (mut a, _b) = pair();
+        let now = Time::from_millis(1);
+        let table: Arc<[u8]> = vec![7; 3000].into();
+        for number in 0..4 {
+            a.send_packed(now, MemberId(2), &table);
+            a.send_long(now, MemberId(2), &LongMessage::Query(number, vec![1]));
+        }
+        assert_eq!(a.links[&MemberId(2)].size(now), FragmentSize::Small);
     }
 
     #[test]

@@ -382,7 +382,9 @@ impl ControlService {
                 missing => format!("it hears no majority of its members, and waits for {missing}"),
             }
         });
-        let current = blocking(|| symptoms::current(&snapshot.member, self.troubles(&snapshot), &awaited, sys::now()));
+        let mut current =
+            blocking(|| symptoms::current(&snapshot.member, self.troubles(&snapshot), &awaited, sys::now()));
+        current.extend(self.check_drain().await);
         Ok(json!(self.onsets.lock().unwrap_or_else(PoisonError::into_inner).lasting(current, sys::now())))
     }
 
@@ -455,6 +457,8 @@ impl ControlService {
             address: String,
             #[serde(default)]
             node: String,
+            #[serde(default)]
+            maintenance: bool,
         }
         let request: Request = serde_json::from_value(args).map_err(|error| Failure::new(error.to_string()))?;
         let order = match request.order.as_str() {
@@ -475,6 +479,9 @@ impl ControlService {
         if let AdminCommand::Drain(member) = order {
             let unowned = self.addresses_only_on(&before, member).await;
             let done = self.send_order(order).await?;
+            if request.maintenance && member == before.id() {
+                self.mark_drain().await;
+            }
             self.follow_drain(&before, member, &unowned).await?;
             return Ok(json!(Drained { done, unowned }));
         }
@@ -483,7 +490,11 @@ impl ControlService {
             let moving = tokio::spawn(self.clone().move_address(before, address, to));
             return Ok(json!(moving.await.map_err(|_| stopping())??));
         }
-        Ok(json!(self.send_order(order).await?))
+        let done = self.send_order(order.clone()).await?;
+        if order == AdminCommand::Undrain(before.id()) {
+            self.unmark_drain();
+        }
+        Ok(json!(done))
     }
 
     pub(super) async fn send_order(&self, order: AdminCommand) -> Result<Done, Failure> {

@@ -3,6 +3,7 @@
 
 pub mod claimants;
 pub mod control;
+mod drain_mark;
 pub mod history;
 pub mod local;
 pub mod metrics;

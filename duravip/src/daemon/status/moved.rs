@@ -86,6 +86,14 @@ impl Goal {
         };
         let hooks: String = ownership.failed_hooks.iter().map(|why| format!("; hook failed for {why}")).collect();
         let (what, hint) = match self {
+            Self::On(target) if vip.owner.as_ref() == Some(target) => (
+                format!("{address} has moved to {target}, but is not served there"),
+                format!("it is not pinned there; `duravip explain {address}` says what has failed"),
+            ),
+            Self::Off(drained) if vip.owner.as_ref().is_some_and(|owner| owner != drained) => (
+                format!("{address} has left {drained}, but is not served"),
+                format!("do not stop {drained} yet: `duravip explain {address}` says what has failed"),
+            ),
             Self::On(target) => (
                 format!("{address} has not moved to {target}"),
                 format!("it is not pinned there; `duravip explain {address}` says what has failed"),

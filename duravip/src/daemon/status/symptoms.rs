@@ -46,10 +46,6 @@ pub fn current(member: &Member, warnings: Vec<Warning>, awaited: &str, now: Time
     if member.leadership().is_none() || member.partition().is_some() {
         symptoms.push(Symptom::new("duravip-no-leader", "", format!("duravip has no leader: {awaited}")));
     }
-    let is_held = symptoms.iter().any(|symptom| symptom.code == HELD);
-    if member.table().header.admin.drained.contains(&member.id()) && !is_held {
-        symptoms.push(Symptom::new("node-drained", "", "this node is drained, so it takes over no virtual address"));
-    }
     if leads(member) {
         for gone in members(member).into_iter().filter(|member| !member.present) {
             let message = format!("the leader of duravip hears nothing from {}", gone.name);

@@ -18,8 +18,8 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
 pub(super) fn excuse_drain(lock: &MaintenanceLock, verdicts: &mut Verdicts) {
     let nodes = lock.maintenance.iter().flat_map(|maintenance| &maintenance.nodes);
     for node in nodes.filter(|node| node.undrains) {
-        let excused = Found::new(&codes::NODE_DRAINED, "").on(&node.name).id();
-        verdicts.found.retain(|found| found.id() != excused);
+        let name = Some(&node.name);
+        verdicts.found.retain(|found| found.kind.code != codes::NODE_DRAINED.code || found.node.as_ref() != name);
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     fn drain_is_a_finding_after_the_abort() {
         for (lock, expected) in [(lock(1, Some("web1 has stopped")), 0), (MaintenanceLock::default(), 1)] {
             let mut verdicts = Verdicts::default();
-            verdicts.add(Found::new(&codes::NODE_DRAINED, "drained").on("web1"));
+            verdicts.add(Found::new(&codes::NODE_DRAINED, "drained").on("web1").about("duravip"));
             excuse_drain(&lock, &mut verdicts);
             assert_eq!(verdicts.found.len(), expected);
         }
