@@ -15,7 +15,7 @@ use crate::work::prerequisites::{
     Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,
 };
 use crate::work::units::{UnitWork, Verb};
-use crate::{Event, Footprint, Installation, Service};
+use crate::{Event, Footprint, Installation, MachinePath, Service};
 
 /// Ends an installation that a crash has interrupted.
 pub(super) fn complete(cx: &mut Context<'_>) -> Vec<Step> {
@@ -72,17 +72,35 @@ fn resolve_new_names(cx: &mut Context<'_>) -> Vec<Step> {
 }
 
 /// An installed package gets another version only from a commit that names it anew, and no lower one from a revert.
-/// A service that runs with a provider of the name keeps that provider.
+/// A service that runs with a provider of the name keeps that provider, until its `replaces` changes.
 fn is_due(cx: &Context<'_>, service: &str, lacking: &LackingPackage) -> bool {
     let is_named_anew = cx.run.from.get(service).is_none_or(|former| !former.packages.contains(&lacking.entry));
-    let is_revert = cx.run.course() == Course::Return || cx.run.transition.reverted.services.contains_key(service);
+    let is_revert = is_reverted(cx, service);
     let is_first_start = !cx.run.from.runs(service) && cx.run.to.runs(service);
     match lacking.installed {
         InstalledVersion::None => true,
         InstalledVersion::Lower => is_named_anew,
-        InstalledVersion::Provider => (is_named_anew || is_first_start) && !is_revert,
+        InstalledVersion::Provider => (is_named_anew || is_first_start || replaces_others(cx, service)) && !is_revert,
         InstalledVersion::Higher(_) => is_named_anew && !is_revert,
     }
+}
+
+fn replaces_others(cx: &Context<'_>, service: &str) -> bool {
+    let both = cx.run.from.get(service).zip(cx.run.to.get(service));
+    both.is_some_and(|(old, new)| old.prerequisites.replaces != new.prerequisites.replaces)
+}
+
+fn is_reverted(cx: &Context<'_>, service: &str) -> bool {
+    cx.run.course() == Course::Return || cx.run.transition.reverted.services.contains_key(service)
+}
+
+/// Returns the files of a service's sources if the update changes one. No source blocks a revert.
+fn judged_sources(cx: &Context<'_>, service: &str) -> Vec<MachinePath> {
+    if !cx.run.renewed.contains(service) || is_reverted(cx, service) {
+        return Vec::new();
+    }
+    let own = cx.ledger.footprint.sources.iter().filter(|(_, source)| source.service == service);
+    own.map(|(path, _)| path.clone()).collect()
 }
 
 fn order(cx: &mut Context<'_>, service: Arc<Service>, lacking: Vec<LackingPackage>) -> Vec<Step> {
@@ -96,7 +114,8 @@ fn order(cx: &mut Context<'_>, service: Arc<Service>, lacking: Vec<LackingPackag
     }
     let fixed = cx.run.to.packages();
     let removable = service.prerequisites.replaces.iter().filter(|name| !fixed.contains(*name)).cloned().collect();
-    let order = Order { packages, removable, fixed, refreshes: service.sources.is_some() };
+    let judged_sources = judged_sources(cx, &name);
+    let order = Order { packages, removable, fixed, refreshes: service.sources.is_some(), judged_sources };
     let simulation = within_installation(&name, PackageWork::Simulate(order.clone()), move |cx, event| {
         let Event::Removals(removals) = event else { unreachable!("{event:?} is no result of a simulation") };
         after_simulation(cx, &service, order, removals)

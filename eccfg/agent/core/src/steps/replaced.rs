@@ -136,7 +136,7 @@ fn restore_packages(footprint: &Footprint, service: &str, plan: &Plan) -> Vec<St
     let Some(replacement) = footprint.replacements.get(service) else { return Vec::new() };
     let fixed = plan.packages();
     let packages = replacement.removed.iter().cloned().collect();
-    let order = Order { packages, removable: &replacement.added - &fixed, fixed, refreshes: false };
+    let order = Order { packages, removable: &replacement.added - &fixed, fixed, ..Order::default() };
     let name = service.to_owned();
     let step = packages::within_installation(service, PackageWork::Reinstall(order), move |cx, _| {
         cx.ledger.footprint.replacements.remove(&name);

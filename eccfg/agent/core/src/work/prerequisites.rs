@@ -84,7 +84,8 @@ pub struct LackingPackage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InstalledVersion {
     None,
-    /// None, but another package provides the name. An order accepts that package unless the sources have the real one.
+    /// None, but another package provides the name. An order accepts that package if the sources lack the real one, or if
+    /// the two conflict and the provider is not removable.
     Provider,
     Lower,
     Higher(String),
@@ -104,6 +105,8 @@ pub struct Order {
     pub fixed: BTreeSet<String>,
     /// The lists may lack a source.
     pub refreshes: bool,
+    /// The files of the sources that have to be readable, even if no package is needed.
+    pub judged_sources: Vec<MachinePath>,
 }
 
 /// The packages that an order removes, and their units.

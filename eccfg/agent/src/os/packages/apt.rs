@@ -56,6 +56,11 @@ impl Manager for Apt {
         "apt-get update --quiet -oAcquire::Retries=3".to_owned()
     }
 
+    fn refreshing_only(&self, directory: &Path) -> String {
+        let options = "--no-list-cleanup -oDir::Etc::SourceList=/dev/null";
+        format!("{} {options} -oDir::Etc::SourceParts={}", self.refreshing(), directory.display())
+    }
+
     fn repairing(&self, database: &Database) -> Vec<String> {
         let was_interrupted = Path::new(JOURNAL).read_dir().is_ok_and(|mut entries| entries.next().is_some());
         let mut lines = Vec::new();
@@ -107,6 +112,10 @@ impl Manager for Apt {
     fn is_unreachable(&self, line: &str) -> bool {
         let marks = ["Failed to fetch", "Unable to fetch", "not have a Release file", "no longer has a Release file"];
         (line.starts_with("E: ") || line.starts_with("W: ")) && marks.iter().any(|mark| line.contains(mark))
+    }
+
+    fn is_unsigned(&self, line: &str) -> bool {
+        line.starts_with("E: The repository ") && line.ends_with(" signed.")
     }
 
     fn reason<'o>(&self, output: &'o str) -> Option<&'o str> {

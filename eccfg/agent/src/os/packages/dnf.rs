@@ -1,6 +1,7 @@
 //! dnf and rpm.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use cluster_documents::schema::prerequisites::Package;
 
@@ -69,6 +70,10 @@ impl Manager for Dnf {
 
     fn refreshing(&self) -> String {
         format!("{DNF} --assumeyes --refresh makecache")
+    }
+
+    fn refreshing_only(&self, directory: &Path) -> String {
+        format!("{} --setopt=reposdir={}", self.refreshing(), directory.display())
     }
 
     /// rpm records a package only when it is complete.

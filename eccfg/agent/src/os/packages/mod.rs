@@ -6,8 +6,10 @@ mod apt;
 mod dnf;
 mod metapackages;
 mod run;
+mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use cluster_api::NOT_FOUND_STATUS;
@@ -40,6 +42,8 @@ pub(crate) trait Manager: Sync {
 
     /// The command line that reads the lists of packages anew.
     fn refreshing(&self) -> String;
+    /// The same for only the sources that the files in a directory declare.
+    fn refreshing_only(&self, directory: &Path) -> String;
     /// The command lines that complete an interrupted installation.
     fn repairing(&self, database: &Database) -> Vec<String>;
     fn installing(&self, packages: &[String], mode: Mode) -> String;
@@ -51,6 +55,10 @@ pub(crate) trait Manager: Sync {
     /// Whether a line of output says that a source's key is wrong or missing, although the command may have succeeded.
     fn is_wrong_key(&self, _line: &str) -> bool {
         false
+    }
+    /// Whether a line of output says that a source has no valid signature, for whatever reason.
+    fn is_unsigned(&self, line: &str) -> bool {
+        self.is_wrong_key(line)
     }
     /// Returns a warning for each script that has failed without a trace in the database.
     fn failed_scripts(&self, _output: &str) -> Vec<String> {
@@ -86,6 +94,14 @@ pub(crate) struct Simulation {
     pub(crate) removed: BTreeSet<String>,
     /// They get another version.
     changed: BTreeSet<String>,
+}
+
+#[derive(Default)]
+struct Needs {
+    /// The entries that have to be installed.
+    unmet: Vec<String>,
+    /// One for each entry whose provider stays.
+    warnings: Vec<String>,
 }
 
 /// One installation.
@@ -127,6 +143,10 @@ impl Database {
         self.provides(entry) && !self.versions.contains_key(entry) && !manager.is_listed(entry)
     }
 
+    fn meets(&self, entry: &str, manager: &dyn Manager) -> bool {
+        self.has(entry, manager) || self.is_virtual(entry, manager)
+    }
+
     fn add<'n>(&mut self, name: &str, version: &str, provided: impl Iterator<Item = &'n str>) {
         self.versions.insert(name.to_owned(), version.to_owned());
         for other in provided {
@@ -164,7 +184,7 @@ impl Transaction {
         let refreshes =
             self.order.refreshes || self.order.packages.iter().any(|entry| database.is_virtual(entry, manager));
         let mut refreshed = refreshes.then(|| self.run(&manager.refreshing())).transpose()?;
-        let unmet = self.unmet(&database);
+        let unmet = self.needs(&database)?.unmet;
         if unmet.is_empty() {
             return self.judge_sources(refreshed).map(|()| Simulation::default());
         }
@@ -185,9 +205,9 @@ impl Transaction {
     pub(crate) fn install(&self, replaces: bool) -> Result<Vec<String>, Obstacle> {
         let manager = manager();
         let before = manager.database();
-        let unmet = self.unmet(&before);
+        let Needs { unmet, mut warnings } = self.needs(&before)?;
         if unmet.is_empty() {
-            return Ok(Vec::new());
+            return Ok(warnings);
         }
         let mode = if replaces { Mode::Replace } else { Mode::Install };
         let line = manager.installing(&unmet, mode);
@@ -198,8 +218,9 @@ impl Transaction {
             ran = self.run(&line)?;
         }
         let after = manager.database();
-        if self.unmet(&after).is_empty() {
-            return Ok(manager.failed_scripts(&ran.output));
+        if unmet.iter().all(|entry| after.meets(entry, manager)) {
+            warnings.extend(manager.failed_scripts(&ran.output));
+            return Ok(warnings);
         }
         let is_own = |name: &&String| !before.unfinished.contains(*name) || self.names().contains(name.as_str());
         let own: Vec<&str> = after.unfinished.iter().filter(is_own).map(String::as_str).collect();
@@ -215,24 +236,26 @@ impl Transaction {
         Err(Obstacle::Refused { why, output: ran.tail() })
     }
 
-    /// Returns the entries of the order that have to be installed.
-    fn unmet(&self, database: &Database) -> Vec<String> {
-        let mut entries = self.order.packages.clone();
-        entries.retain(|entry| !database.has(entry, manager()) && !database.is_virtual(entry, manager()));
-        entries
+    /// Finds what the entries of the order still need.
+    fn needs(&self, database: &Database) -> Result<Needs, Obstacle> {
+        let mut needs = Needs::default();
+        for entry in self.order.packages.iter().filter(|entry| !database.meets(entry, manager())) {
+            match self.kept_provider(entry, database)? {
+                Some(provider) => needs.warnings.push(format!(
+                    "{provider} stays in place of {entry}, which it provides; `replaces` can allow its removal"
+                )),
+                None => needs.unmet.push(entry.clone()),
+            }
+        }
+        Ok(needs)
     }
 
-    /// A source that cannot be reached harms nothing while no package is needed. One that cannot be read does.
-    fn judge_sources(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
-        // A service without sources has not caused a failure.
-        let Some(ran) = refreshed.filter(|_| self.order.refreshes) else { return Ok(()) };
-        if let Some(line) = ran.output.lines().rfind(|line| manager().is_wrong_key(line)) {
-            return Err(Obstacle::Refused { why: run::masked(line), output: ran.tail() });
-        }
-        if ran.is_success() || ran.has_timed_out() || unreachable(manager(), &ran).is_some() {
-            return Ok(());
-        }
-        Err(Obstacle::Refused { why: self.reason(&ran), output: ran.tail() })
+    /// Returns the installed variant of a package, such as `sudo-ldap` for `sudo`, unless the order may remove it.
+    fn kept_provider(&self, entry: &str, database: &Database) -> Result<Option<String>, Obstacle> {
+        let Some(providers) = database.providers.get(entry) else { return Ok(None) };
+        let ran = self.run(&manager().installing(&[entry.to_owned()], Mode::Simulate))?;
+        let removed = manager().read_simulation(&ran).unwrap_or_default().removed;
+        Ok(providers.intersection(&removed).find(|name| !self.order.removable.contains(*name)).cloned())
     }
 
     fn refuse_harm(&self, simulation: &Simulation, database: &Database) -> Result<(), Obstacle> {

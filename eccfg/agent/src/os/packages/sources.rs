@@ -1,0 +1,53 @@
+//! Judges changed sources while no package is needed from them.
+//!
+//! Invariant: the key of another source refuses no update.
+
+use std::io;
+use std::path::Path;
+
+use eccfg_agent_core::MachinePath;
+use tempfile::TempDir;
+
+use super::run::Ran;
+use super::{Obstacle, Transaction, manager, unreachable};
+
+impl Transaction {
+    /// `refreshed` has read all sources of the machine.
+    pub(super) fn judge_sources(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
+        let Some(mut ran) = refreshed else { return Ok(()) };
+        if self.order.judged_sources.is_empty() || !has_unreadable_source(&ran) {
+            return Ok(());
+        }
+        // The messages do not say which file declares a source.
+        if has_unsigned_source(&ran) {
+            let directory = directory_with(&self.order.judged_sources)
+                .map_err(|error| Obstacle::Temporary(format!("cannot copy the sources: {error}")))?;
+            ran = self.run(&manager().refreshing_only(directory.path()))?;
+            if !has_unsigned_source(&ran) {
+                return Ok(());
+            }
+        }
+        Err(Obstacle::Refused { why: self.reason(&ran), output: ran.tail() })
+    }
+}
+
+/// A source that cannot be reached does not count. It may be back when a package is needed.
+fn has_unreadable_source(ran: &Ran) -> bool {
+    if ran.output.lines().any(|line| manager().is_wrong_key(line)) {
+        return true;
+    }
+    !ran.is_success() && !ran.has_timed_out() && unreachable(manager(), ran).is_none()
+}
+
+fn has_unsigned_source(ran: &Ran) -> bool {
+    ran.output.lines().any(|line| manager().is_unsigned(line))
+}
+
+fn directory_with(files: &[MachinePath]) -> io::Result<TempDir> {
+    let directory = tempfile::tempdir()?;
+    for file in files {
+        let file: &Path = file.as_ref();
+        std::fs::copy(file, directory.path().join(file.file_name().unwrap_or_default()))?;
+    }
+    Ok(directory)
+}
