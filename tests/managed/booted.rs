@@ -147,3 +147,21 @@ fn dnf_names_wrong_keys_and_failed_scripts() {
 fn dnf_works_like_apt() {
     play("dnf_works_like_apt", &["createrepo-c", "dnf", "rpm"]);
 }
+
+#[test]
+#[ignore = "release tier"]
+fn dnf_keeps_a_conflicting_provider() {
+    play("dnf_keeps_a_conflicting_provider", &["createrepo-c", "dnf", "rpm"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn unsigned_source_refuses_only_its_own_change() {
+    play("unsigned_source_refuses_only_its_own_change", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn proof_fails_only_what_an_update_causes() {
+    play("proof_fails_only_what_an_update_causes", &["openssh-server"]);
+}

@@ -598,6 +598,73 @@ provider_is_not_the_real_package() {
   app "'mta', 'other'"
   commit
   fails dpkg --status mta
+
+  # A provider that conflicts with the real package stays, unless the service replaces it.
+  deb tool-ldap 1 'Provides: tool\nConflicts: tool\n'
+  deb tool 1 ''
+  deb extra 1 ''
+  dpkg --install /srv/own/tool-ldap1.deb
+  app "'tool', 'extra'"
+  commit | has 'tool-ldap stays in place of tool'
+  dpkg --status tool-ldap extra
+  app "'tool', 'extra'" "replaces = ['tool-ldap']"
+  commit
+  dpkg --status tool
+}
+
+unsigned_source_refuses_only_its_own_change() {
+  mkdir /srv/{foreign,own}
+  for name in foreign own; do
+    : > /srv/$name/Packages
+    printf 'Date: %s\nSHA256:\n %.64s 0 Packages\n' "$(date -Ru)" "$(sha256sum < /dev/null)" > /srv/$name/Release
+  done
+  echo 'deb file:/srv/foreign ./' > /etc/apt/sources.list
+  fails apt-get update | has 'is not signed'
+  start
+  app '' "sources = 'app-sources'"
+  file app-sources/app.list 'deb file:/srv/own ./'
+  fails commit | has "own ./ Release' is not signed"
+  file app-sources/app.list 'deb [trusted=yes] file:/srv/own ./'
+  commit
+}
+
+proof_fails_only_what_an_update_causes() {
+  local machines=/etc/ssh/sshd_config.d/z.conf own=ssh/sshd_config.d/own.conf
+  local lockout='no listed person with sudo can log in'
+  warns_of_lockout() { grep warning: | has "$lockout"; }
+  ssh-keygen -q -t ed25519 -N '' -f key
+  mkdir /etc/logins
+  printf '[alice]\nkeys = ["%s"]\nsudo = true\n' "$(cat key.pub)" > /etc/logins/a.toml
+  declare_ssh() {
+    file services.toml "[service.ssh]\nuse = 'openssh'\nsettle = '0s'
+verify = ['sh', '-c', '! rm /root/crash || systemctl kill --signal KILL eccfg-agent']"
+    file $own 'AllowUsers alice'
+  }
+  start
+
+  # A revert takes the service's last file.
+  echo 'AllowUsers deploy' > $machines
+  declare_ssh
+  commit
+  undo 2>&1 | warns_of_lockout
+  declare_ssh
+  commit
+
+  # The agent loses its baseline with a restart.
+  touch crash
+  file $own 'AllowUsers bob'
+  fails commit | has "verify of ssh failed: $lockout"
+  test ! -e crash
+  echo 'DenyUsers alice' > $machines
+  touch crash
+  file $own 'AllowUsers alice bob'
+  commit | warns_of_lockout
+  test ! -e crash
+
+  # sshd gives no baseline.
+  echo 'Nonsense yes' > /etc/ssh/sshd_config.d/broken.conf
+  file ssh/sshd_config.d/broken.conf '# corrected'
+  commit | warns_of_lockout
 }
 
 # package_for_dnf NAME VERSION [TAGS [SECTIONS]]: a package in /srv/own, with a unit.
@@ -647,6 +714,28 @@ dnf_names_wrong_keys_and_failed_scripts() {
   eventually "state shopd | has '<active enabled>'"
   # No package is missing now.
   repository repo_gpgcheck wrong; is_refused 'Bad GPG signature'
+
+  # The key of another repository refuses nothing, and no key refuses a revert.
+  sed 's/^\[.*/[foreign]/' ~/conf/default/app-sources/app.repo > /etc/yum.repos.d/foreign.repo
+  cp /srv/right.asc /srv/former.asc
+  repository repo_gpgcheck former; commit
+  repository repo_gpgcheck right; commit
+  rm -r /srv/former.asc /var/cache/dnf/*former*
+  undo
+  grep former /etc/yum.repos.d/app.repo
+}
+
+dnf_keeps_a_conflicting_provider() {
+  pose_as_fedora
+  package_for_dnf tool 1
+  package_for_dnf tool-minimal 1 'Provides: tool\nConflicts: tool'
+  createrepo_c /srv/own
+  rpm --install /srv/own/noarch/tool-minimal-1-1.noarch.rpm
+  start
+  file app-sources/app.repo '[own]\nname=own\nbaseurl=file:///srv/own\ngpgcheck=0'
+  app "'tool'" "sources = 'app-sources'"
+  commit | has 'tool-minimal stays in place of tool'
+  rpm --query tool-minimal
 }
 
 dnf_works_like_apt() {

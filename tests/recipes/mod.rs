@@ -13,6 +13,8 @@ use std::path::Path;
 use cluster_api::text::shell_word;
 use cluster_documents::local::parse_local;
 use cluster_documents::schema::agent::Agent;
+use cluster_documents::services::NodeServices;
+use cluster_documents::{MemoryFiles, SearchPath};
 use lab::machines::{Debian, Machines, PACKAGES};
 use table::Case;
 
@@ -162,6 +164,22 @@ fn nginx() {
 #[ignore = "system tier"]
 fn systemd() {
     play("systemd", Debian::Bookworm);
+}
+
+#[test]
+fn own_quadlets_need_control_like_own_units() {
+    for directory in ["/etc/systemd/system", "/etc/containers/systemd"] {
+        let install = format!("install = [{{ from = 'own', to = '{directory}' }}]");
+        let managed = format!("[service.own]\n{install}");
+        let files = MemoryFiles::from_texts([("default/services.toml", managed.as_str())]);
+        let services = NodeServices::load(&files, &SearchPath::of_node("n1", &[]), &[]).unwrap();
+        assert!(services.entries["own"].service.runs_commands, "{directory}");
+
+        // In `agent.toml`, the operator has to mark the service.
+        let local = format!("[[service]]\nname = 'own'\n{install}");
+        let agent = parse_local::<Agent>("agent.toml", local.as_bytes()).unwrap();
+        assert!(!agent.services[0].runs_commands, "{directory}");
+    }
 }
 
 /// A test for each recipe on each release of Debian.

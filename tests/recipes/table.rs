@@ -111,7 +111,7 @@ pub const CASES: &[Case] = &[
     },
     Case {
         recipe: "exim",
-        packages: &["exim4-daemon-light"],
+        packages: &["exim4-daemon-light", "openssl"],
         unit: "exim4",
         file: "/etc/exim4/exim4.conf.localmacros",
         change: "mkdir -p default/exim\n\

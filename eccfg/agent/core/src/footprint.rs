@@ -63,7 +63,7 @@ pub struct Footprint {
     /// The retired services of which the agent knew no unit to stop.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unstopped: BTreeSet<String>,
-    /// The services whose last update was a revert, or has begun while their programs refused a file.
+    /// The services whose last update was a revert, or has begun while their programs refused a file or gave no answer.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) excused: BTreeSet<String>,
 }

@@ -10,6 +10,8 @@ use super::machine::program::{attempt, print, run};
 use super::probe::Daemon;
 use super::step::{Kind, Step};
 
+/// The check runs as root, so it passes a zone whose file BIND cannot read.
+pub(super) const COMPLAINTS: [&str; 1] = ["not loaded due to errors"];
 /// How many of the changed zones `verify` compares. Each costs two processes, and a first update may have thousands.
 const VERIFIED_ZONES: usize = 20;
 

@@ -7,6 +7,9 @@ use super::machine::files;
 use super::machine::program::{print, run};
 use super::step::Step;
 
+/// The check reads neither keys nor certificates.
+pub(super) const COMPLAINTS: [&str; 3] = ["Invalid type in key", "Could not parse key", "Could not set credentials"];
+
 pub(super) fn check(step: &Step) -> Result {
     print(&run(&["chronyd", "-p"])?.stderr);
     // That has not read the files of `sourcedir`.

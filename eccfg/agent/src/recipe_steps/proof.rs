@@ -8,6 +8,7 @@ use std::io::Write as _;
 use eccfg_agent_core::Discrepancy;
 
 use super::error::{Error, Result};
+use super::machine::complaints;
 use super::step::Step;
 
 type Proof = fn(&Step) -> Result<Vec<Discrepancy>>;
@@ -19,6 +20,10 @@ pub(crate) fn has_proof(recipe: &str) -> bool {
 fn proof_of(recipe: &str) -> Option<Proof> {
     match recipe {
         "apache" => Some(super::web::prove_apache),
+        "bind" => Some(|step| Ok(complaints::since(step.reloaded, "named*", &super::bind::COMPLAINTS))),
+        "chrony" => Some(|step| Ok(complaints::since(step.reloaded, "chrony*", &super::chrony::COMPLAINTS))),
+        "dovecot" => Some(super::mail::prove_dovecot),
+        "exim" => Some(super::mail::prove_exim),
         "haproxy" => Some(super::web::prove_haproxy),
         "logins" => Some(super::logins::prove),
         "nftables" => Some(super::nftables::prove),
@@ -27,8 +32,10 @@ fn proof_of(recipe: &str) -> Option<Proof> {
         "postgresql" => Some(super::postgresql::prove),
         "prometheus" => Some(super::prometheus::prove),
         "quadlet" => Some(super::quadlet::prove),
+        "rsyslog" => Some(|step| Ok(complaints::since(step.reloaded, "rsyslog", &super::rsyslog::COMPLAINTS))),
         "sysctl" => Some(super::sysctl::prove),
         "systemd" => Some(super::systemd::prove),
+        "unbound" => Some(|step| Ok(complaints::since(step.reloaded, "unbound", &super::unbound::COMPLAINTS))),
         _ => None,
     }
 }

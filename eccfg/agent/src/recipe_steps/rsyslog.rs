@@ -8,6 +8,8 @@ use super::machine::program::journal;
 use super::probe::{Daemon, connect};
 use super::step::Step;
 
+/// It opens the file of an output with the first message for it.
+pub(super) const COMPLAINTS: [&str; 2] = ["omfile: creating parent directories", "': open error"];
 const LOST_INPUT: [&str; 3] =
     ["Could not create tcp listener", "Could not create udp listener", "could not load module"];
 

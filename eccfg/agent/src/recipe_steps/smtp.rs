@@ -32,6 +32,17 @@ pub(super) fn talk(address: SocketAddr, host: &str, tries_tls: bool) -> Result {
     Ok(())
 }
 
+/// Returns the reply if a server offers TLS, and cannot begin it.
+pub(super) fn tls_refusal(address: SocketAddr) -> io::Result<Option<String>> {
+    let mut session = Session { address, stream: BufReader::new(connect(address)?) };
+    if !session.exchange("")?.starts_with('2') || !session.exchange("EHLO localhost")?.contains("STARTTLS") {
+        let _ = session.exchange("QUIT");
+        return Ok(None);
+    }
+    let reply = session.exchange("STARTTLS")?;
+    Ok(reply.starts_with("454").then(|| reply.trim_end().to_owned()))
+}
+
 struct Session {
     address: SocketAddr,
     stream: BufReader<TcpStream>,

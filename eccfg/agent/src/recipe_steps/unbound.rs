@@ -6,6 +6,8 @@ use super::probe::Daemon;
 use super::startup::Startup;
 use super::step::Step;
 
+/// It uses only one of two forward or stub zones with the same name.
+pub(super) const COMPLAINTS: [&str; 2] = ["duplicate forward zone", "second hints for zone"];
 const STARTUP: Startup = Startup { process: "unbound", path: "/etc/unbound", needs_restart };
 /// The beginnings of the settings that a reload is known to load.
 const RELOADED: &str = "server: name: local- access-control forward- stub- private- domain-insecure cache- hide- \

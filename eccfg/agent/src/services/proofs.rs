@@ -57,7 +57,8 @@ pub(crate) async fn run(
     if is_of_units {
         units.extend(units_of_files(&files));
     }
-    let has_subject = if is_of_units { !units.is_empty() } else { !files.is_empty() };
+    let is_update = !variables.is_empty();
+    let has_subject = if is_of_units { !units.is_empty() } else { is_update || !files.is_empty() };
     if !has_subject {
         return Ok(Vec::new());
     }
@@ -70,7 +71,12 @@ pub(crate) async fn run(
     command.envs(proof.entries.first().map(|entry| ("EC_SERVICE", &entry.service)));
     command.envs(variables.iter().cloned()).env("EC_INSTALLED", "/proc/self/fd/0");
     let answer = output_of(command, &files.join("\n")).await?;
-    Ok(for_reports(serde_json::from_slice(&answer).map_err(io::Error::from)?))
+    let mut found: Vec<Discrepancy> = serde_json::from_slice(&answer).map_err(io::Error::from)?;
+    if files.is_empty() && !is_of_units {
+        // No committed setting is left to be overridden, but the program may refuse what remains.
+        found.retain(|one| one.cause == Cause::Refused);
+    }
+    Ok(for_reports(found))
 }
 
 async fn installed_files(proof: &Proof, installer: &Arc<Mutex<Installer>>) -> io::Result<Vec<String>> {

@@ -25,17 +25,24 @@ pub(super) fn take_baselines(cx: &mut Context<'_>) -> Vec<Step> {
         }
         if let Some(proof) = of_recipe(&service) {
             let step = command(cx, &service, CommandKind::Prove { proof, is_loaded: false });
-            steps.push(step.found(move |cx, ran: Ran| {
-                if undoes(cx, &service).is_some() || !new_refusals(&ran.discrepancies, &[]).is_empty() {
-                    cx.ledger.footprint.excused.insert(service.name.clone());
-                } else {
-                    cx.ledger.footprint.excused.remove(&service.name);
-                }
-                cx.memory.baselines.insert(service.name.clone(), ran.discrepancies);
-            }));
+            steps.push(step.found(move |cx, ran| note_baseline(cx, &service, ran)));
         }
     }
     steps
+}
+
+fn note_baseline(cx: &mut Context<'_>, service: &Service, ran: Ran) {
+    let is_known = ran.failure.is_none();
+    if is_known && undoes(cx, service).is_none() && new_refusals(&ran.discrepancies, &[]).is_empty() {
+        cx.ledger.footprint.excused.remove(&service.name);
+    } else {
+        cx.ledger.footprint.excused.insert(service.name.clone());
+    }
+    if is_known {
+        cx.memory.baselines.insert(service.name.clone(), ran.discrepancies);
+    } else {
+        cx.memory.baselines.remove(&service.name);
+    }
 }
 
 /// Restarts the service's units that load a changed file at their start, unless `reload` has done so.
@@ -88,12 +95,13 @@ pub(super) fn prove_recipe(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<
     vec![step.found(move |cx, ran: Ran| {
         let baseline = match cx.memory.baselines.get(&service.name) {
             Some(baseline) => baseline.as_slice(),
-            // The agent was restarted. A baseline may have secrets, so it is not stored.
+            // The baseline has failed, or the agent was restarted. A baseline may have secrets, so it is not stored.
             None if cx.ledger.footprint.excused.contains(&service.name) => &ran.discrepancies,
             None => &[],
         };
         let refusals = new_refusals(&ran.discrepancies, baseline);
-        if refusals.is_empty() || undoes(cx, &service).is_some() {
+        let is_going_back = undoes(cx, &service).is_some() || cx.run.compared.emptied.contains(&service.name);
+        if refusals.is_empty() || is_going_back {
             warn(cx, &service, &ran);
         } else {
             fail_step(cx, &service.name, "verify", refusals.join("\n"));
@@ -135,7 +143,7 @@ pub(super) fn of_accepted(cx: &Context<'_>) -> Vec<Proof> {
 }
 
 fn of_recipe(service: &Service) -> Option<Proof> {
-    let recipe = service.proving_recipe.as_ref().filter(|_| !service.is_idle)?;
+    let recipe = service.proving_recipe.as_ref()?;
     Some(of_program(recipe, service.install.clone()))
 }
 

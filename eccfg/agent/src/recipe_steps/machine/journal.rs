@@ -1,4 +1,4 @@
-//! The journal of a unit that has failed.
+//! The journal of a unit.
 
 use std::time::Duration;
 
@@ -10,14 +10,18 @@ const LINES: usize = 15;
 /// Returns the last lines that a unit has logged since an uptime, below a heading. Empty if there are none.
 /// The caller masks secrets.
 pub(crate) fn last_lines(unit: &str, since: Duration) -> String {
-    // journald may not have read the last words of the process yet.
-    let _ = run(&["timeout", "3", "journalctl", "--sync"]);
-    let text = journal(unit, since);
+    let text = complete(unit, since);
     let lines: Vec<&str> = text.lines().filter(|line| !is_podman_routine(line)).collect();
     if lines.is_empty() {
         return String::new();
     }
     format!("the journal of {unit} ends with:\n  {}", lines[lines.len().saturating_sub(LINES)..].join("\n  "))
+}
+
+/// Returns what units have logged since an uptime, with the lines that journald had not read yet.
+pub(super) fn complete(units: &str, since: Duration) -> String {
+    let _ = run(&["timeout", "3", "journalctl", "--sync"]);
+    journal(units, since)
 }
 
 /// Podman logs so many lines for each start that they would displace the container's own.

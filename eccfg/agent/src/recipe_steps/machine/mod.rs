@@ -1,5 +1,6 @@
 //! What steps read and do on the machine, whatever their service is.
 
+pub(super) mod complaints;
 pub(super) mod files;
 pub(super) mod journal;
 pub(super) mod note;

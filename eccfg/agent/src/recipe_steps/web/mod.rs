@@ -1,5 +1,6 @@
 //! nginx, Apache and HAProxy: a main process that replaces its workers at a reload.
 
+mod server_state;
 mod sites;
 
 use std::io::{self, Read as _, Write as _};
@@ -79,6 +80,12 @@ pub(super) fn prove_haproxy(step: &Step) -> Result<Vec<Discrepancy>> {
     let processes = ask_haproxy(&daemon, "show proc")?.unwrap_or_default();
     if processes.contains("[failed: ") && !processes.contains("[failed: 0]") {
         found.push(daemon.refusal(step, "`journalctl -u haproxy`"));
+        return Ok(found);
+    }
+    let declared = server_state::Declared::read(&haproxy_files(&daemon));
+    if declared.loads_state {
+        let state = ask_haproxy(&daemon, "@1 show servers state")?.unwrap_or_default();
+        found.extend(declared.overridden(&state, step));
     }
     Ok(found)
 }
