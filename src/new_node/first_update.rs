@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_api::sync::blocking;
 use cluster_api::text::{printable, shell_word};
-use cluster_api::{ClientError, NodeHealth, NodeInfo, NodeRole, ServerUrl};
+use cluster_api::{ClientError, NodeHealth, NodeInfo, NodeReport, NodeRole, ServerUrl};
 use cluster_daemon::client::ApiClient;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::enroll::installed_units;
@@ -117,8 +117,7 @@ impl<'a> FirstUpdate<'a> {
         let Some(status) = status else { return Ok(Progress::Pending(None)) };
         let info = self.client.node(&self.node.name).await?;
         if !has_result(&info, status) {
-            let reason = info.reason.filter(|_| info.health == Some(NodeHealth::Pending) && !info.reports.is_empty());
-            return Ok(Progress::Pending(status.last_error.clone().or(reason)));
+            return Ok(Progress::Pending(status.last_error.clone().or_else(|| activity(&info))));
         }
         let unprobed = status.health.iter().find(|(_, state)| state.reason.as_deref() == Some(NOT_PROBED));
         Ok(match unprobed {
@@ -133,9 +132,18 @@ impl<'a> FirstUpdate<'a> {
     }
 }
 
+/// Returns what the agent is doing about the node's present target.
+fn activity(info: &NodeInfo) -> Option<String> {
+    let is_about_target = stored_report(info)?.serial == info.target.as_ref()?.serial;
+    info.reason.clone().filter(|_| is_about_target && info.health == Some(NodeHealth::Pending))
+}
+
+fn stored_report(info: &NodeInfo) -> Option<&NodeReport> {
+    info.reports.iter().find(|report| report.program == "agent")
+}
+
 fn has_result(info: &NodeInfo, status: &AgentStatus) -> bool {
-    let stored = info.reports.iter().find(|report| report.program == "agent");
-    let Some((stored, local)) = stored.zip(status.report.as_ref()) else { return false };
+    let Some((stored, local)) = stored_report(info).zip(status.report.as_ref()) else { return false };
     let is_final = matches!(info.health, Some(NodeHealth::Healthy | NodeHealth::Failed | NodeHealth::Manual));
     is_final && stored.serial == local.serial && stored.state == local.state
 }

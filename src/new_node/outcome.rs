@@ -96,7 +96,7 @@ impl Outcome {
         let mut rows =
             vec![vec![format!("eccfg node diff {node}"), "shows how they differ from the repository".into()]];
         for service in waiting.iter().filter_map(|failure| failure.service.as_deref()) {
-            rows.push(vec![format!("eccfg adopt {node} {}", shell_word(service)), "commits them".into()]);
+            rows.push(vec![format!("eccfg adopt {} --node {node}", shell_word(service)), "commits them".into()]);
         }
         rows.push(vec![format!("eccfg node discard {node}"), "saves them, and installs the repository's".into()]);
         let mut lines =
@@ -138,6 +138,8 @@ impl Service {
     fn refused(failure: NodeFailure, reason: &str) -> Self {
         let needs_decision = matches!(failure.cause, FailureCause::Edits | FailureCause::Unreviewed);
         let state = if needs_decision { State::Waits } else { State::Failed };
+        // The row begins with these words already.
+        let reason = reason.split_once(" waits, because ").map_or(reason, |(_, cause)| cause);
         Self { failure: Some(failure), ..Self::new(state, reason) }
     }
 
