@@ -8,3 +8,4 @@ mod browser;
 mod editing;
 mod operations;
 mod tour;
+mod unused;

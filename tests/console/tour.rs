@@ -58,6 +58,27 @@ pub(super) fn check_width(browser: &Browser, screen: Screen) {
     assert!(excess.as_i64().unwrap() <= 0, "{screen:?} {}: {excess} pixels too wide", browser.address());
 }
 
+/// On a phone the navigation is one row, whose menus open and close by keyboard.
+fn check_menus(browser: &Browser) {
+    const ROWS: &str = "const shown = [...document.querySelectorAll('.top nav :is(a, button)')].filter(e => e.checkVisibility()); \
+        return [shown.length, new Set(shown.map(e => Math.round(e.getBoundingClientRect().top))).size]";
+    for screen in [Screen { width: 320, ..PHONE }, Screen { width: 800, ..DESK }, PHONE] {
+        browser.show_on(screen);
+        assert_eq!(browser.run(ROWS, &[]), json!([5, 1]), "{screen:?}");
+        check_width(browser, screen);
+    }
+    browser.choose("Traffic");
+    assert_eq!(browser.run(ROWS, &[]), json!([9, 2]));
+    check_accessibility(browser, PHONE);
+    browser.press(ESCAPE);
+    assert_eq!(browser.run(ROWS, &[]), json!([5, 1]));
+    browser.choose("Cluster");
+    browser.choose("Nodes");
+    eventually("the menu has led to the nodes", || browser.address().ends_with("/nodes").then_some(()));
+    browser.show_on(DESK);
+    eventually("a wide screen shows all pages", || (browser.run(ROWS, &[]) == json!([13, 1])).then_some(()));
+}
+
 #[test]
 #[ignore = "system tier"]
 fn tour_by_keyboard_on_a_cluster() {
@@ -68,6 +89,7 @@ fn tour_by_keyboard_on_a_cluster() {
         browser.open(&link);
         browser.wait_for("Last commits");
         assert_eq!(browser.address(), console, "the secret is not in the address");
+        check_menus(&browser);
 
         // A commit: written, refused, corrected, followed to the nodes.
         browser.choose("Configuration");
@@ -188,6 +210,9 @@ fn take_screenshots_of_readme(cluster: &Cluster, browser: &Browser, directory: &
     browser.press(ESCAPE);
     browser.run("scrollTo(0, 0)", &[]);
     save(browser, directory, "editor");
+    browser.tab_to("Message");
+    browser.press_with_control('a');
+    browser.press("Greet the visitors");
     browser.choose("Commit");
     browser.wait_for("3 of 3 run it");
     browser.choose("Addresses");
@@ -197,6 +222,8 @@ fn take_screenshots_of_readme(cluster: &Cluster, browser: &Browser, directory: &
     browser.wait_for("moved there by an operator");
     browser.open(&console);
     browser.wait_for("up to date");
+    let is_healthy = "return document.querySelector('.verdict.good') !== null";
+    eventually("the cluster is healthy", || (browser.run(is_healthy, &[]) == json!(true)).then_some(()));
     save(browser, directory, "overview");
     browser.show_on(PHONE);
     browser.open(&format!("{console}addresses/10.0.0.100"));

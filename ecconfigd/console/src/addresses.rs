@@ -22,6 +22,7 @@ use super::failure::notice;
 use super::findings::Notices;
 use super::frame::{Page, Section};
 use super::parts::{Tone, badge, search_field};
+use super::unused;
 use super::visit::Visit;
 pub(super) use one::{page as one, without};
 pub(super) use orders::order;
@@ -171,7 +172,7 @@ impl Page for Addresses {
                     @if self.notices.nothing().is_none() { (notice(problem)) }
                 } @else if self.told.is_empty() {
                     p { "No node runs duravip, so there are no virtual addresses." }
-                    p.hint { "Add " code { "duravip.toml" } " to the configuration, and start " code { "duravip run" } " on the nodes." }
+                    (unused::addresses())
                 } @else {
                     (self.all(visit))
                 }
@@ -208,7 +209,7 @@ impl Addresses {
         let (shown, pager) = visit.paged("page", &vips);
         html! {
             @if self.may_change && !has_forms { p.quiet { "To move an address, open its page or filter for it." } }
-            @if assignments.vips.is_empty() { p.empty { "There is no virtual address. Add one to " code { "duravip.toml" } "." } }
+            @if assignments.vips.is_empty() { p.empty { "There is no virtual address." } (unused::addresses()) }
             @else if vips.is_empty() { p.empty { "No address matches." } }
             @else {
                 table.rows {

@@ -22,6 +22,7 @@ use super::failure::notice;
 use super::findings::Notices;
 use super::frame::{Page, Section};
 use super::parts::{Tone, badge, block_name, instant, names, search_field};
+use super::unused;
 use super::visit::Visit;
 
 const PROGRAM: &str = "cidr";
@@ -146,7 +147,7 @@ impl Page for Blocks {
             }
             @if self.nodes.is_empty() {
                 p { "No node runs cidr, so no address is blocked." }
-                p.hint { "Add a series with an " code { "alarm" } " to " code { "cidr.toml" } ", and start " code { "cidr run" } " on the nodes." }
+                (unused::blocks())
             } @else {
                 @if let Some(refusal) = &self.refusal { (notice(refusal)) }
                 @if self.may_change { (self.form(visit)) }

@@ -23,6 +23,7 @@ use super::ask::groups_with;
 use super::findings::Notices;
 use super::frame::{Page, Section};
 use super::parts::{DAY, HOUR, Tone, badge, bars, block_name, second};
+use super::unused;
 use super::visit::Visit;
 
 const PROGRAM: &str = "cidr";
@@ -186,7 +187,7 @@ impl Page for Counters {
             h1 { "Counters" }
             @if self.stores.is_empty() {
                 p { "No node runs cidr, so nothing is counted." }
-                p.hint { "Add a series to " code { "cidr.toml" } ", and start " code { "cidr run" } " on the nodes." }
+                (unused::counters())
             } @else {
                 (self.form())
                 // A window of counts ends every minute.

@@ -40,28 +40,19 @@ pub(super) enum Section {
     Audit,
 }
 
-impl Section {
-    pub(super) const ALL: [Self; 13] = [
-        Self::Overview,
-        Self::Nodes,
-        Self::Services,
-        Self::Configuration,
-        Self::Secrets,
-        Self::Rollouts,
-        Self::Addresses,
-        Self::Logs,
-        Self::Counters,
-        Self::Blocks,
-        Self::Commands,
-        Self::Accounts,
-        Self::Audit,
-    ];
+/// The sections after the overview, by the name of their group. A narrow screen shows each group as a menu.
+const GROUPS: [(&str, &[Section]); 4] = [
+    ("Cluster", &[Section::Nodes, Section::Services, Section::Commands]),
+    ("Changes", &[Section::Configuration, Section::Rollouts, Section::Secrets]),
+    ("Traffic", &[Section::Addresses, Section::Logs, Section::Counters, Section::Blocks]),
+    ("Access", &[Section::Accounts, Section::Audit]),
+];
 
+impl Section {
     /// The section that an address belongs to.
     pub(super) fn of(path: &str) -> Self {
-        let section =
-            Self::ALL.into_iter().find(|section| section.address() != "/" && path.starts_with(section.address()));
-        section.unwrap_or(Self::Overview)
+        let mut sections = GROUPS.into_iter().flat_map(|(_, sections)| sections).copied();
+        sections.find(|section| path.starts_with(section.address())).unwrap_or(Self::Overview)
     }
 
     pub(super) fn name(self) -> &'static str {
@@ -163,11 +154,29 @@ pub(super) fn document(console: &Console, user: Option<(&Visit, Section)>, title
 fn navigation(visit: &Visit, current: Section) -> Markup {
     html! {
         nav aria-label="Pages" {
-            @for section in Section::ALL.into_iter().filter(|section| section.is_for(visit)) {
-                a href=(section.address()) aria-current=[(section == current).then_some("page")] { (section.name()) }
+            (link(Section::Overview, current))
+            @for (name, sections) in GROUPS { (group(visit, name, sections, current)) }
+        }
+    }
+}
+
+/// The browser opens and closes a popover without a script. On a wide screen, the style sheet shows it all the time.
+fn group(visit: &Visit, name: &str, sections: &[Section], current: Section) -> Markup {
+    let allowed: Vec<Section> = sections.iter().copied().filter(|section| section.is_for(visit)).collect();
+    let id = format!("menu-{}", name.to_lowercase());
+    html! {
+        @if !allowed.is_empty() {
+            div.group role="group" aria-label=(name) {
+                span aria-hidden="true" { (name) }
+                button type="button" popovertarget=(id) aria-current=[allowed.contains(&current).then_some("true")] { (name) }
+                div id=(id) popover { @for section in &allowed { (link(*section, current)) } }
             }
         }
     }
+}
+
+fn link(section: Section, current: Section) -> Markup {
+    html! { a href=(section.address()) aria-current=[(section == current).then_some("page")] { (section.name()) } }
 }
 
 fn account(visit: &Visit) -> Markup {

@@ -46,6 +46,7 @@ mod rollouts;
 mod secrets;
 mod services;
 mod submission;
+mod unused;
 mod visit;
 
 use std::sync::Arc;

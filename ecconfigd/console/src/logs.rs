@@ -26,6 +26,7 @@ use super::failure::notice;
 use super::findings::Notices;
 use super::frame::{Page, Section};
 use super::parts::{Tone, badge, counted, names, with_code};
+use super::unused;
 use super::visit::Visit;
 
 const PROGRAM: &str = "logd";
@@ -132,7 +133,7 @@ impl Page for Logs {
         Section::Logs
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Markup {
         html! {
             h1 { "Logs" }
             div #live data-live="timed" data-every="5" {
@@ -141,9 +142,10 @@ impl Page for Logs {
                     @if self.notices.nothing().is_none() { (notice(problem)) }
                 } @else if self.nodes.is_empty() {
                     p { "No node runs logd." }
-                    p.hint { "Add " code { "logd.toml" } " to the configuration, and start " code { "logd run" } " on the nodes." }
+                    (unused::logs(visit))
                 } @else if self.nodes.iter().all(|node| node.logs.is_empty() && node.error.is_none()) {
-                    p.hint { "There are no logs. Add a table " code { "[log.NAME]" } " to " code { "logd.toml" } "." }
+                    p { "There are no logs." }
+                    (unused::logs(visit))
                 } @else if !self.is_managed {
                     p.hint { "To read and search logs here, add a table " code { "[managers.NODE]" } " to " code { "logd.toml" } "." }
                 }
