@@ -22,6 +22,8 @@ use nix::unistd::{Pid, Uid};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The user id of `nobody`, the same on every system.
 const NOBODY: u32 = 65534;
+/// The default directory of `up`, for a shell.
+const STATE: &str = "~/.local/state/eccluster/up";
 
 /// The ports that a first start prefers, shared by all tests of this machine. A cluster that ended needs those
 /// that it had, so no other may start for the first time until it runs again.
@@ -219,6 +221,7 @@ struct Summary {
     nodes: Vec<NodeSummary>,
     password_file: PathBuf,
     ca: PathBuf,
+    git_url: String,
     /// The commands to try.
     commands: Vec<String>,
     /// It warns that changes are not checked.
@@ -241,15 +244,21 @@ impl Summary {
             line.unwrap_or_else(|| panic!("no line begins with {label:?} in:\n{output}")).trim().to_owned()
         };
         let commands = output.lines().skip_while(|line| !line.starts_with("Try, ")).skip(1);
-        let commands = commands.take_while(|line| line.is_empty() || line.starts_with("  "));
+        let commands = commands.take_while(|line| !line.starts_with("Commits appear"));
         Summary {
             first_line: output.lines().next().unwrap_or_default().to_owned(),
             nodes: output.lines().filter_map(NodeSummary::parse).collect(),
             password_file: after("user          admin, password in ").into(),
+            git_url: after("git   "),
             ca: after("certificate   ").into(),
-            commands: commands.filter(|line| !line.is_empty()).map(|line| line.trim().to_owned()).collect(),
+            commands: commands.filter(|line| line.starts_with("  ")).map(|line| line.trim().to_owned()).collect(),
             unchecked: output.contains("Changes are not checked before they are put in place"),
         }
+    }
+
+    /// A line for a shell that runs `eccfg` in the printed environment.
+    fn eccfg(&self, arguments: &str) -> String {
+        format!("{}; eccfg {arguments}", self.commands[0])
     }
 
     /// The names and addresses of the nodes, which stay the same across restarts.
@@ -262,7 +271,7 @@ impl NodeSummary {
     /// `  n1  https://…  ecconfigd pid 1, agent pid 2, web service http://… pid 3`
     fn parse(line: &str) -> Option<NodeSummary> {
         let words: Vec<&str> = line.split_whitespace().map(|word| word.trim_end_matches(',')).collect();
-        let [name, url, "ecconfigd", "pid", server, "agent", "pid", agent, "web", "service", web, "pid", web_pid] =
+        let [name, url, "ecconfigd", "pid", server, "agent", "pid", agent, "web", "service", web, "pid", web_pid, ..] =
             words[..]
         else {
             return None;
@@ -349,7 +358,8 @@ fn session(privileges: Privileges, options: &[&str]) {
     let before = files_outside(&user);
     let (mut up, summary) = user.first_up(options);
     check_summary(&user, &summary, &up);
-    run_printed_commands(&user, &summary, &mut up);
+    run_printed_commands(&user, &summary);
+    use_git_and_curl(&user, &summary, &mut up);
     second_instance_is_refused(&user);
 
     // Ctrl-C ends the cluster. `up` without options resumes it with the same addresses, password and history.
@@ -358,8 +368,8 @@ fn session(privileges: Privileges, options: &[&str]) {
     assert_eq!(resumed.addresses(), summary.addresses());
     assert_eq!(resumed.commands, summary.commands);
     assert_eq!(std::fs::read_to_string(&resumed.password_file).unwrap(), password);
-    let log = user.shell(&resumed.commands[1]);
-    assert!(log.contains("r4  ") && log.contains("By git") && log.contains("Say hello"), "{log}");
+    let log = user.shell(&resumed.eccfg("log"));
+    assert!(log.contains("r7  ") && log.contains("By git") && log.contains("Say hello"), "{log}");
     resumed.nodes[0].wait_for_page("Hello from git");
     user.shell("cd default && git pull -q && git push -q");
 
@@ -411,19 +421,45 @@ fn check_summary(user: &User, summary: &Summary, up: &Up) {
     assert_eq!(namespaces.into_iter().flatten().collect::<BTreeSet<_>>().len(), expected);
 }
 
-/// Runs the three commands of the summary, and pushes from the clone that the first one creates.
-fn run_printed_commands(user: &User, summary: &Summary, up: &mut Up) {
-    let [clone, eccfg, curl] = &summary.commands[..] else { panic!("not three commands: {:?}", summary.commands) };
-    user.shell(clone);
-    assert!(user.work().join("default/default/web/site.toml").exists());
-    let log = user.shell(eccfg);
-    assert!(log.contains("Show a first page") && log.contains("Create default"), "{log}");
-    let response: serde_json::Value = serde_json::from_str(&user.shell(curl)).unwrap();
-    assert_eq!(response["revision"], 3, "{response}");
+/// Plays the printed commands in one shell. Only the commit of the mistake fails.
+fn run_printed_commands(user: &User, summary: &Summary) {
+    let mut script = "exec 2>&1\n".to_owned();
+    for command in &summary.commands {
+        assert!(command.replace(user.home.path().to_str().unwrap(), "/home/ada").len() <= 78, "{command}");
+        script += &format!("{command} || echo \"status $?\"\n");
+    }
+    let output = user.shell(&script);
+    let healthy = format!("of default is healthy on {} node", summary.nodes.len());
+    let (before, after) = output.split_once("\nstatus 1\n").expect(&output);
+    assert!(before.contains(&format!("Revision 3 {healthy}")) && before.contains("<p>Hello</p>"), "{output}");
+    assert!(before.contains("n1  failed: ") && before.contains("unknown key \"colour\""), "{output}");
+    assert!(after.starts_with("<p>Hello</p>") && after.contains(&format!("Revision 5 {healthy}")), "{output}");
+    assert_eq!(output.matches("\nstatus ").count(), 1, "{output}");
+}
+
+/// Commits a page for one node through that node's server.
+fn commit_by_curl(user: &User, summary: &Summary, node: &NodeSummary) {
+    let change = serde_json::json!({ "path": format!("{}/web/site.toml", node.name), "content": "message = \"Hello from curl\"\n" });
+    let body = serde_json::json!({ "base": 1, "message": format!("Greet on {}", node.name), "changes": [change] });
+    user.shell(&format!(
+        "curl --fail --cacert {} --netrc-file {STATE}/netrc --json '{body}' {}/api/v1/repos/default/commits",
+        summary.ca.display(),
+        node.url
+    ));
+}
+
+/// Uses the files with credentials that `up` writes for git and curl.
+fn use_git_and_curl(user: &User, summary: &Summary, up: &mut Up) {
+    user.shell(&format!(
+        "git clone -c http.sslCAInfo={} -c credential.helper='store --file {STATE}/git-credentials' {}",
+        summary.ca.display(),
+        summary.git_url
+    ));
+    commit_by_curl(user, summary, &summary.nodes[0]);
 
     // The commit appears in the output of `up` and on the page.
-    let output = up.wait_for("admin: Say hello");
-    assert!(output.contains("default r3  admin: Say hello  (n1/web/site.toml)"), "{output}");
+    let output = up.wait_for("admin: Greet on n1");
+    assert!(output.contains("default r6  admin: Greet on n1  (n1/web/site.toml)"), "{output}");
     summary.nodes[0].wait_for_page("Hello from curl");
 
     // Plain git can push from the clone without further options.
@@ -444,14 +480,13 @@ fn second_instance_is_refused(user: &User) {
 
 /// `up` restarts a killed server. With three nodes, clients can commit in the meantime.
 fn killed_server_is_restarted(user: &User, summary: &Summary, up: &mut Up) {
-    let [_, eccfg, curl] = &summary.commands[..] else { panic!("not three commands: {:?}", summary.commands) };
+    let eccfg = &summary.eccfg("log");
     let [server, ..] = summary.nodes[0].pids;
     lab::signal(server, Signal::SIGKILL);
     if summary.nodes.len() > 2 {
         user.shell(eccfg);
-        let commit = curl.replace("Say hello", "Say it again").replace("n1/web", "n2/web");
-        user.shell(&commit.replace(&summary.nodes[0].url, &summary.nodes[1].url));
-        up.wait_for("admin: Say it again");
+        commit_by_curl(user, summary, &summary.nodes[1]);
+        up.wait_for("admin: Greet on n2");
         summary.nodes[1].wait_for_page("Hello from curl");
     }
     up.wait_for("n1  ecconfigd ended");
@@ -488,7 +523,7 @@ fn cluster_can_grow_but_not_shrink() {
     let (up, summary) = user.resume(up, shrink, &["--nodes", "3"]);
     assert_eq!(summary.nodes.len(), 3, "one more node joins");
     if !summary.first_line.contains("on loopback ports") {
-        let members = summary.commands[1].replace("eccfg log", "eccfg unicast n1 duravip members");
+        let members = summary.eccfg("unicast n1 duravip members");
         eventually("the new node may have the virtual address", || {
             let output = user.command(Path::new("sh")).args(["-c", &members]).output().unwrap();
             String::from_utf8_lossy(&output.stdout).contains("n3").then_some(())
@@ -529,9 +564,8 @@ fn virtual_address_leaves_a_killed_owner() {
     let address = line.trim().strip_prefix("http://").unwrap().split('/').next().unwrap().parse().unwrap();
     let owner = || Some(page_at(address)?.split_once("<small>node ")?.1.split(',').next()?.to_owned());
     let first = eventually("a node has the address", owner);
-    let printed =
-        output.lines().find(|line| line.starts_with(&format!("  {first}  duravip"))).expect("duravip is printed");
-    lab::signal(printed.split_once("kill -9 ").unwrap().1.parse().unwrap(), Signal::SIGKILL);
+    let printed = output.lines().find(|line| line.starts_with(&format!("  {first}  "))).expect("the node is printed");
+    lab::signal(printed.split_once("duravip pid ").unwrap().1.parse().unwrap(), Signal::SIGKILL);
     eventually("another node has the address", || owner().filter(|owner| *owner != first));
     up.interrupt();
 }
@@ -552,7 +586,7 @@ fn wrong_usage_has_status_2_and_a_hint() {
         assert_eq!(err.lines().count(), 2, "{args:?}: {err}");
         let hint = err.lines().nth(1).unwrap_or_default();
         assert!(err.starts_with("error: ") && hint.starts_with("hint: "), "{args:?}: {err}");
-        assert!(hint.contains("eccluster --help"), "{args:?}: {err}");
+        assert!(hint.contains(if args.contains(&"--dri") { "`--dir`" } else { " --help" }), "{args:?}: {err}");
     }
     for args in [["--help"], ["--version"]] {
         let (status, out, err) = run(home.path(), &args);

@@ -9,6 +9,7 @@
 //! DIR/backup.age         a backup, taken at a start if there is none of the last week
 //! DIR/backup.key         its key (0600)
 //! DIR/bin/               a link to each program
+//! DIR/work/              the user's working copy
 //! DIR/logs/              the aggregated logs of all nodes
 //! DIR/n1/data/           ecconfigd's data directory
 //! DIR/n2/join-token      the node's join token, until it has joined (0600)
@@ -110,6 +111,10 @@ impl Layout {
 
     pub(crate) fn password(&self) -> PathBuf {
         self.data("n1").join("admin-password")
+    }
+
+    pub(crate) fn working_copy(&self) -> PathBuf {
+        self.dir.join("work")
     }
 
     pub(crate) fn backup(&self) -> PathBuf {

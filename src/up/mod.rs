@@ -16,6 +16,7 @@ mod members;
 mod network;
 mod node;
 mod show;
+mod tour;
 mod web;
 
 use std::io::{self, Write as _};
@@ -162,6 +163,11 @@ async fn print_events(
     }
     if let Err(error) = ensure_backup(layout, &client, &cluster.nodes).await {
         show::line(&format!("The cluster has no backup: {error:#}"));
+    }
+    if let Some(first) = cluster.nodes.first()
+        && let Err(error) = first.check_out(layout).await
+    {
+        show::line(&format!("The working copy for the commands below is missing: {error:#}"));
     }
     let mut commits = client.follow_commits().await?;
     let link = client.login_link().await;

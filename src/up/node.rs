@@ -212,11 +212,18 @@ impl Node {
     /// Takes a backup of the cluster, with a new key.
     pub(crate) async fn back_up(&self, layout: &Layout) -> anyhow::Result<()> {
         let (key, recipient) = cluster_daemon::backup::new_key();
-        let mut backup = self.tool(&["eccfg", "backup", "--recipient", &recipient, "--username", "admin"]);
-        backup.arg("--password-file").arg(layout.password()).arg("--ca").arg(layout.ca());
-        backup.args(server_options(&urls(&self.servers))).arg(layout.backup());
-        self.run(&mut backup).await?;
+        self.run(self.as_admin(layout).args(["backup", "--recipient", &recipient]).arg(layout.backup())).await?;
         Ok(cluster_daemon::os::files::write_atomic(&layout.backup_key(), key.as_bytes(), 0o600)?)
+    }
+
+    /// Creates the user's working copy, unless an earlier run has.
+    pub(crate) async fn check_out(&self, layout: &Layout) -> anyhow::Result<()> {
+        let root = layout.working_copy();
+        if !root.join("default").exists() {
+            let arguments = ["bootstrap", "--clustername", "default", "--node", &self.name, "--wc"];
+            self.run(self.as_admin(layout).args(arguments).arg(root)).await?;
+        }
+        Ok(())
     }
 
     /// Removes the namespace. The node's programs must have ended.
@@ -279,6 +286,13 @@ impl Node {
                 done => return done,
             }
         }
+    }
+
+    /// `eccfg` with the login of the admin user.
+    fn as_admin(&self, layout: &Layout) -> Command {
+        let mut eccfg = self.tool(&["eccfg", "--username", "admin", "--password-file"]);
+        eccfg.arg(layout.password()).arg("--ca").arg(layout.ca()).args(server_options(&urls(&self.servers)));
+        eccfg
     }
 
     /// A command of this binary, without the environment variables of another cluster.

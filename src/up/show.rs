@@ -16,9 +16,9 @@ use cluster_daemon::client::{ApiClient, Credentials, ServerUrl, escape};
 use tokio::sync::mpsc;
 
 use super::documents::{self, FIRST_PAGE};
-use super::layout::{Layout, quoted};
-use super::network;
+use super::layout::Layout;
 use super::node::{Capabilities, Event, Network, Node, Role};
+use super::{network, tour};
 
 /// The timeout until all nodes serve; a first start creates keys and repositories.
 const READY_DEADLINE: Duration = Duration::from_secs(120);
@@ -46,18 +46,11 @@ fn alarming(text: String) -> String {
 /// Prints a process event. A program that cannot be started is an error.
 pub(crate) fn event(node: &str, event: Event) -> anyhow::Result<()> {
     match event {
-        Event::Started(Role::Duravip, pid) => {
-            line(&format!("{node}  duravip runs again, pid {pid}{}", how_to_kill(pid)))
-        }
         Event::Started(role, pid) => line(&format!("{node}  {} runs again, pid {pid}", role.name())),
         Event::Ended(role, status) => line(&format!("{node}  {} ended ({status}) and is started again", role.name())),
         Event::Failed(role, error) => return Err(error.context(format!("the {} of {node}", role.name()))),
     }
     Ok(())
-}
-
-fn how_to_kill(duravip: u32) -> String {
-    format!("; to move the virtual address away from here: kill -9 {duravip}")
 }
 
 /// Prints which programs run where.
@@ -83,8 +76,12 @@ pub(crate) fn summary(layout: &Layout, capabilities: &Capabilities, nodes: &[Arc
         let pid = |role: Role| {
             pids.iter().rfind(|(name, of, _)| *name == node.name && *of == role).map_or(0, |(_, _, pid)| *pid)
         };
+        let duravip = match capabilities.network {
+            Network::Own(_) => format!(", duravip pid {}", pid(Role::Duravip)),
+            Network::Host(_) => String::new(),
+        };
         line(&format!(
-            "  {}  https://{}  ecconfigd pid {}, agent pid {}, web service http://{} pid {}",
+            "  {}  https://{}  ecconfigd pid {}, agent pid {}, web service http://{} pid {}{duravip}",
             node.name,
             node.address(),
             pid(Role::Server),
@@ -92,9 +89,6 @@ pub(crate) fn summary(layout: &Layout, capabilities: &Capabilities, nodes: &[Arc
             node.web_address(),
             pid(Role::Web)
         ));
-        if count > 1 && matches!(capabilities.network, Network::Own(_)) {
-            line(&format!("  {}  duravip pid {}{}", node.name, pid(Role::Duravip), how_to_kill(pid(Role::Duravip))));
-        }
     }
 }
 
@@ -117,29 +111,13 @@ pub(crate) fn ways_in(nodes: &[Arc<Node>], link: Option<&str>, address_port: Opt
 /// Prints the credentials, and commands to try.
 pub(crate) fn commands(layout: &Layout, nodes: &[Arc<Node>]) {
     let Some(first) = nodes.first() else { return };
-    let (dir, ca, address) = (layout.dir(), quoted(&layout.ca()), first.address());
+    line(&format!("  git           https://admin@{}/default.git", first.address()));
     line(&format!("  user          admin, password in {}", layout.password().display()));
     line(&format!("  certificate   {}", layout.ca().display()));
     if layout.backup().exists() {
         line(&format!("  backup        {}, key in {}", layout.backup().display(), layout.backup_key().display()));
     }
-    line("");
-    line("Try, in another terminal:");
-    line("");
-    let credentials = quoted(&dir.join("git-credentials"));
-    line(&format!(
-        "  GIT_SSL_CAINFO={ca} git clone --config http.sslCAInfo={ca} --config credential.helper='store --file {credentials}' https://admin@{address}/default.git"
-    ));
-    line(&format!("  . {}; eccfg log", quoted(&dir.join("env"))));
-    line(&format!(
-        "  curl --cacert {ca} --netrc-file {} -d '{}' -H 'content-type: application/json' https://{address}/api/v1/repos/default/commits",
-        quoted(&dir.join("netrc")),
-        r#"{"base":1,"message":"Say hello","changes":[{"path":"n1/web/site.toml","content":"message = \"Hello from curl\"\n"}]}"#
-    ));
-    line("");
-    line("Commits appear below as they arrive, and what becomes of them on each node.");
-    line("Ctrl-C ends the cluster, the same command resumes it.");
-    line("");
+    line(&tour::text(layout, first.web_address()));
 }
 
 /// A client with the credentials of the admin user.

@@ -233,7 +233,7 @@ fn render(node: &str, site: &Site) -> String {
         html,
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>{title}</title>\
          <body style=\"font-family:sans-serif;margin:4rem;border-top:1rem solid {color};padding:2rem\">\
-         <h1>{title}</h1><p>{message}</p><p><small>node {node}, from {DOCUMENT}</small></p></body></html>",
+         <h1>{title}</h1>\n<p>{message}</p>\n<p><small>node {node}, from {DOCUMENT}</small></p></body></html>",
         title = escaped(&site.title),
         message = escaped(&site.message),
         color = site.color,

@@ -82,7 +82,6 @@ impl Cluster {
     /// Runs commands as the administrator on the first node, and returns their output.
     pub fn shell(&self, commands: &str) -> String {
         let environment = self.printed(". ");
-        let (environment, _) = environment.split_once(';').unwrap();
         let mut bash = Command::new("bash");
         clean(&mut bash, self.home.path());
         let output = bash.arg("-ec").arg(format!(". {environment}; {commands}")).output().unwrap();
