@@ -17,6 +17,7 @@ counts per address, in one program.
 %install
 cp -a %{root}/. %{buildroot}
 
+# Nothing below /var/lib/eccluster belongs to the package, because a removal has to keep the saved originals.
 %files
 /usr/bin/*
 /usr/lib/firewalld/services/*
@@ -24,6 +25,7 @@ cp -a %{root}/. %{buildroot}
 /usr/lib/sysusers.d/eccluster.conf
 /usr/lib/tmpfiles.d/eccluster.conf
 /usr/share/bash-completion/completions/*
+/usr/share/eccluster
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
 /usr/share/man/man1/*

@@ -24,6 +24,8 @@ const FILES: &[(&str, &str)] = &[
     ("lib/systemd/system/eccfg-agent.service", include_str!("../units/eccfg-agent.service")),
     ("lib/systemd/system/ecconfigd.service", include_str!("../units/ecconfigd.service")),
     ("lib/systemd/system/logd.service", include_str!("../units/logd.service")),
+    ("share/eccluster/schemas/rollout.schema.json", include_str!("../packaging/schemas/rollout.schema.json")),
+    ("share/eccluster/schemas/services.schema.json", include_str!("../packaging/schemas/services.schema.json")),
     (SYSUSERS, include_str!("../packaging/sysusers.conf")),
     (TMPFILES, include_str!("../packaging/tmpfiles.conf")),
 ];
@@ -37,7 +39,7 @@ const COMPLETIONS: &[(Shell, &str, &str, &str)] = &[
     (Shell::Fish, "share/fish/vendor_completions.d", "", ".fish"),
 ];
 
-/// Install this binary with its links, systemd units, manual pages and completions
+/// Install this binary with its links, systemd units, manual pages, completions and JSON Schemas
 ///
 /// A newer binary upgrades the machine in the same way; restart the programs afterwards.
 #[derive(clap::Args)]

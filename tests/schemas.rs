@@ -1,0 +1,102 @@
+//! The JSON Schemas for editors have the keys and types that the gate knows.
+
+use std::collections::BTreeSet;
+
+use cluster_documents::recipes::Recipes;
+use cluster_documents::schema::rollout_policy::RolloutPolicy;
+use cluster_documents::{Findings, services};
+use serde_json::{Value, json};
+
+const SERVICES: &str = include_str!("../packaging/schemas/services.schema.json");
+const ROLLOUT: &str = include_str!("../packaging/schemas/rollout.schema.json");
+
+struct Comparison {
+    schema: Value,
+    gate: fn(&[u8]) -> Result<(), Findings>,
+}
+
+impl Comparison {
+    /// Compares a table and all tables below it, and returns their number. `header` is the TOML that opens the table.
+    fn compare(&self, table: &Value, path: &str, header: &str) -> usize {
+        if table["additionalProperties"].is_object() {
+            return self.compare(&table["additionalProperties"], &format!("{path}web."), &format!("[{path}web]\n"));
+        }
+        assert_eq!(table["additionalProperties"], false, "{path}");
+        let mut keys = table["properties"].as_object().unwrap().clone();
+        // The parser takes this key out before the gate decodes a table.
+        keys.remove("unset");
+        let mut known = self.known_keys(header);
+        if path == "service.web." {
+            // The gate knows this key of `agent.toml` only to refuse it.
+            known.remove("name");
+        }
+        assert_eq!(keys.keys().cloned().collect::<BTreeSet<_>>(), known, "{path}");
+
+        let mut tables = 1;
+        for (key, value) in &keys {
+            assert!(value["description"].is_string(), "{path}{key} has no description");
+            let below = format!("{path}{key}.");
+            if value["type"] == "object" {
+                tables += self.compare(value, &below, &format!("{header}[{path}{key}]\n"));
+            } else if value["items"]["type"] == "object" {
+                tables += self.compare(&value["items"], &below, &format!("{header}[[{path}{key}]]\n"));
+            } else {
+                let text = format!("{header}{key} = {}\n", self.example(value));
+                (self.gate)(text.as_bytes()).expect(&text);
+            }
+        }
+        tables
+    }
+
+    /// The gate lists the keys of a table in its hint for an unknown one.
+    fn known_keys(&self, header: &str) -> BTreeSet<String> {
+        let findings = (self.gate)(format!("{header}qqqqqqqqqqqq = 1\n").as_bytes()).unwrap_err();
+        let hint = findings.iter().find_map(|finding| finding.hint.as_ref()?.strip_prefix("known here: "));
+        hint.expect(header).split(", ").map(str::to_owned).collect()
+    }
+
+    /// Returns a value that the schema allows.
+    fn example(&self, value: &Value) -> Value {
+        if let Some(reference) = value["allOf"][0]["$ref"].as_str() {
+            return self.example(self.schema.pointer(&reference[1..]).unwrap());
+        }
+        if let Some(listed) = value.get("enum").or(value.get("examples")) {
+            return listed[0].clone();
+        }
+        match value["type"].as_str().unwrap() {
+            "array" => json!([self.example(&value["items"])]),
+            "boolean" => json!(true),
+            "integer" => json!(1),
+            _ => json!("word"),
+        }
+    }
+}
+
+#[test]
+fn services_schema_agrees_with_the_gate() {
+    let comparison = Comparison {
+        schema: serde_json::from_str(SERVICES).unwrap(),
+        gate: |data| services::check_source("default/services.toml", data),
+    };
+    assert_eq!(comparison.compare(&comparison.schema, "", ""), 8);
+    let recipes = comparison.schema.pointer("/properties/service/additionalProperties/properties/use/examples");
+    assert_eq!(recipes, Some(&json!(Recipes::default().names().unwrap())));
+}
+
+#[test]
+fn rollout_schema_agrees_with_the_gate() {
+    let comparison = Comparison {
+        schema: serde_json::from_str(ROLLOUT).unwrap(),
+        gate: |data| RolloutPolicy::parse(data).map(drop),
+    };
+    assert_eq!(comparison.compare(&comparison.schema, "", ""), 2);
+}
+
+#[test]
+fn schemas_are_installed() {
+    let root = tempfile::tempdir().unwrap();
+    lab::ok(lab::eccluster(root.path()).args(["install", "--prefix", "/usr", "--destdir"]).arg(root.path()));
+    for (name, text) in [("services.schema.json", SERVICES), ("rollout.schema.json", ROLLOUT)] {
+        assert_eq!(std::fs::read_to_string(root.path().join("usr/share/eccluster/schemas").join(name)).unwrap(), text);
+    }
+}
