@@ -1,4 +1,4 @@
-//! The help of all programs lists every command, and its examples are valid command lines.
+//! The help of all programs lists every command, its examples are valid command lines, and typing errors get hints.
 
 use clap::Command;
 
@@ -34,4 +34,71 @@ fn overview_of_eccfg_has_every_command_once() {
         let name = command.get_name();
         assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name} in\n{help}");
     }
+}
+
+/// Runs `eccluster`, and returns its status and all that it has printed.
+fn run(line: &str) -> (i32, String) {
+    let home = tempfile::tempdir().unwrap();
+    let output = lab::eccluster(home.path()).args(line.split(' ')).current_dir(home.path()).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn typing_errors_get_the_most_similar_name() {
+    for (line, meant) in [
+        ("eccfg stauts", "status"),
+        ("eccfg comit", "commit"),
+        ("eccfg logs", "log"),
+        ("eccfg rollbak", "rollback"),
+        ("eccfg stat", "status"),
+        ("eccfg help docter", "doctor"),
+        ("eccfg --wc node stauts", "status"),
+        ("eccfg node lsit", "list"),
+        ("eccfg node token revkoe", "revoke"),
+        ("eccfg rollout pasue", "pause"),
+        ("eccfg commit --mesage=x", "--message"),
+        ("eccfg status --jsno", "--json"),
+        ("eccfg status --pass x", "--password` or `--password-file"),
+        ("eccfg completions bsah", "bash"),
+        ("ecconfigd restor", "restore"),
+        ("duravip shwo", "show"),
+        ("logd tial", "tail"),
+        ("cidr qeury", "query"),
+        ("jlogctl dump --jsno", "--json"),
+        ("isntall", "install"),
+        ("ecfg status", "eccfg"),
+    ] {
+        let (status, text) = run(line);
+        assert!(status == 2 && text.ends_with(&format!("hint: did you mean `{meant}`?\n")), "{line}: {text}");
+    }
+}
+
+#[test]
+fn hidden_and_unrelated_names_are_not_suggested() {
+    for (line, command) in [
+        ("eccfg commit --dry-run", "eccfg commit"),
+        ("eccfg status --working-cpy", "eccfg status"),
+        ("eccfg frobnicate", "eccfg"),
+        ("relaod", "eccluster"),
+    ] {
+        let (status, text) = run(line);
+        assert!(status == 2 && text.ends_with(&format!("hint: see `{command} --help`\n")), "{line}: {text}");
+    }
+}
+
+#[test]
+fn help_as_a_word_equals_the_option() {
+    for line in
+        ["eccfg help", "eccfg help commit", "eccfg help node token", "eccfg node help", "logd help tail", "cidr help"]
+    {
+        let (_, expected) = run(&format!("{} --help", line.replace(" help", "")));
+        assert_eq!(run(line), (0, expected), "{line}");
+    }
+}
+
+#[test]
+fn eccfg_alone_lists_ten_commands() {
+    let (status, text) = run("eccfg");
+    assert_eq!(status, 2);
+    assert_eq!(text.lines().filter(|line| line.starts_with("  ")).count(), 10, "{text}");
 }

@@ -7,6 +7,16 @@ use cluster_api::{Head, NodeHealth, NodeInfo, RolloutNode, revision_ranges};
 
 /// Shorter silence means nothing: it is the time that a lost connection takes to return.
 const NOW: HumanDuration = HumanDuration::from_secs(5);
+/// So many nodes of a list are named, and the others are counted.
+const NAMED_NODES: usize = 8;
+
+/// Lists nodes on one line.
+pub(crate) fn named(nodes: &[String]) -> String {
+    match nodes.split_at_checked(NAMED_NODES) {
+        Some((first, more)) if !more.is_empty() => format!("{} and {} more", first.join(", "), more.len()),
+        _ => nodes.join(", "),
+    }
+}
 
 /// When an agent was last heard: `now`, `40s ago`, or `-` if that is not known.
 pub fn heard(ago: Option<HumanDuration>) -> String {

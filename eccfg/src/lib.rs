@@ -14,6 +14,7 @@
 //! The server is never imported: the only shared code is `cluster` (types, HTTP client, gate) and `repos`
 //! (git).
 
+mod arguments;
 pub mod commands;
 pub mod connect;
 pub mod context;
@@ -47,6 +48,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use commands::cli;
+pub use commands::node::enroll::Enrolment;
 pub use eccfg_agent as agent;
 use eccfg_base::trees;
 pub use eccfg_base::{client, local_agent, ownership, selinux};

@@ -1,4 +1,5 @@
-//! The list of commands in `eccfg --help`, grouped by task. clap has only one heading for all commands.
+//! The lists of commands: a short one for `eccfg` alone, and all of them by task for `eccfg --help`. clap has only one
+//! heading for all commands.
 
 use clap::Command;
 
@@ -16,6 +17,18 @@ const GROUPS: &[(&str, &str)] = &[
     ("For scripts that were written for Momentum", "clone overlay membership info retrieve retrieve_node flush"),
 ];
 
+/// The commands of daily work, in the order in which a change needs them.
+const DAILY: [&str; 10] = ["pull", "status", "diff", "try", "commit", "rollout", "log", "show", "revert", "doctor"];
+
+/// Returns what `eccfg` prints without arguments.
+pub fn short(eccfg: &Command) -> String {
+    let mut text = format!("{}\n\nUsage: eccfg [OPTIONS] <COMMAND>\n\nDaily work:\n", about(eccfg));
+    for command in DAILY.iter().filter_map(|name| eccfg.find_subcommand(name)) {
+        text += &format!("  {:<9}{}\n", command.get_name(), about(command));
+    }
+    text + "\n`eccfg help COMMAND` explains a command, and `eccfg --help` lists all of them.\n"
+}
+
 /// Replaces the list of commands in the help of `eccfg`. The result serves only to print help.
 pub fn grouped(eccfg: Command) -> Command {
     let (header, literal) = (eccfg.get_styles().get_header(), eccfg.get_styles().get_literal());
@@ -23,7 +36,7 @@ pub fn grouped(eccfg: Command) -> Command {
     for (heading, names) in GROUPS {
         template += &format!("{header}{heading}:{header:#}\n");
         for command in names.split(' ').filter_map(|name| eccfg.find_subcommand(name)) {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = about(command);
             template += &format!("  {literal}{:<15}{literal:#}{about}\n", command.get_name());
         }
         template.push('\n');
@@ -32,4 +45,8 @@ pub fn grouped(eccfg: Command) -> Command {
         .help_template(template + "{all-args}{after-help}")
         .override_usage("eccfg [OPTIONS] <COMMAND>")
         .mut_subcommands(|command| command.hide(true))
+}
+
+fn about(command: &Command) -> String {
+    command.get_about().map(ToString::to_string).unwrap_or_default()
 }

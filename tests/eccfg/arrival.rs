@@ -218,3 +218,30 @@ fn many_nodes_report_in_few_log_entries() {
     assert!(arrival.entries < 20, "{arrival:?}");
     assert!(rings.entries < 40, "in four rings: {rings:?}");
 }
+
+#[test]
+fn long_wait_shows_what_nodes_do() {
+    let server = Server::start();
+    let mut session = Session::new(&server);
+    session.checkout("a");
+    let mut agent = agent(&server, &session);
+    agent.spawn();
+    server.report(1, ReportState::Healthy);
+    touch(&session, "slow");
+    session.edit("a/default/web/page", "one\n");
+
+    let notes = session.dir().join("notes");
+    let mut commit = session.command(&["commit", "--add-all", "-m", "one", "--wait"]);
+    commit.current_dir(session.dir().join("a")).stderr(std::fs::File::create(&notes).unwrap());
+    let mut commit = commit.spawn().unwrap();
+    let count = || {
+        std::fs::read_to_string(&notes)
+            .unwrap()
+            .matches("note: waiting for n1: its services load the revision\n")
+            .count()
+    };
+    lab::eventually("the step is shown", || (count() > 0).then_some(()));
+    delete(&session, "slow");
+    assert!(commit.wait().unwrap().success());
+    assert_eq!(count(), 1);
+}

@@ -221,6 +221,9 @@ impl<'a> Session<'a> {
         let text =
             text.replace(&self.dir().display().to_string(), "[DIR]").replace(&self.server.port.to_string(), "[PORT]");
         let text = text.replace(&self.server.dir().display().to_string(), "[SERVER]");
+        // Whether a wait is long enough for these notes depends on the machine.
+        let text: String =
+            text.split_inclusive('\n').filter(|line| !line.starts_with("! note: waiting for ")).collect();
         redacted(&text)
     }
 }

@@ -11,7 +11,7 @@ use clap::Parser;
 use clap::error::ErrorKind;
 
 use crate::control::ControlError;
-use crate::telemetry;
+use crate::{telemetry, usage};
 use cluster_api::error::Chain;
 #[doc(hidden)]
 pub use cluster_api::text::shell_word;
@@ -132,10 +132,13 @@ pub fn main<C: Parser>(args: Vec<OsString>, run: impl FnOnce(C) -> Result<(), Fa
 
 /// Parses a command line; `None` when it was `--help` or `--version`, whose output has been printed.
 pub fn parse<C: Parser>(args: Vec<OsString>) -> Result<Option<C>, Failure> {
-    let error = match C::try_parse_from(args) {
+    let error = match C::try_parse_from(&args) {
         Ok(command) => return Ok(Some(command)),
         Err(error) => error,
     };
+    if let Some(args) = usage::as_help_option(&args, &error) {
+        return parse(args);
+    }
     if !error.use_stderr() {
         // The reader may have closed the pipe.
         let _ = error.print();
@@ -144,7 +147,7 @@ pub fn parse<C: Parser>(args: Vec<OsString>) -> Result<Option<C>, Failure> {
     let program = C::command().get_name().to_owned();
     let hint = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => format!("{program} --help lists the commands"),
-        _ => format!("see {program} --help, or --help after a command"),
+        _ => usage::hint(C::command(), &args, &error),
     };
     Err(Failure::new(usage_message(&error)).hint(hint).usage())
 }

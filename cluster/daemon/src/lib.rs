@@ -5,8 +5,8 @@
 //! * [`os`], [`clock_leaps`], [`own_address`], [`telemetry`]: the machine.
 //! * [`identity`], `backup`: keys, certificates and TLS; the file of a backup.
 //! * [`client`]: requests to the servers.
-//! * [`control`], [`delegation`], [`command_line`]: commands for a program.
-//! * [`program_trust`], [`enroll`]: keeping the identity up to date.
+//! * [`control`], [`delegation`], [`usage`], [`command_line`]: commands for a program.
+//! * [`program_trust`], [`invitation`], [`enroll`]: getting an identity, and keeping it up to date.
 //! * [`subscription`], [`relocation`], `http_server`: what a daemon is built from.
 
 #[cfg(feature = "backup")]
@@ -21,12 +21,14 @@ pub mod enroll;
 #[cfg(feature = "http-server")]
 pub mod http_server;
 pub mod identity;
+pub mod invitation;
 pub mod os;
 pub mod own_address;
 pub mod program_trust;
 pub mod relocation;
 pub mod subscription;
 pub mod telemetry;
+pub mod usage;
 
 /// What former releases had in [`identity`], and what now lies above it. `identity` re-exports these names and
 /// uses none of them.

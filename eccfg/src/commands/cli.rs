@@ -5,8 +5,9 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser};
+use cluster_daemon::usage;
 
 use crate::commands::Command;
 use crate::error::{self, CommandError};
@@ -51,7 +52,10 @@ pub fn parse(args: impl IntoIterator<Item = OsString>, ui: &mut Ui) -> Result<Cl
     let args = one_hyphen::with_two_hyphens(&command, args.into_iter().collect());
     let args: Vec<OsString> = std::iter::once(OsString::from("eccfg")).chain(args).collect();
     let parsed = command.try_get_matches_from(&args).and_then(|matches| Cli::from_arg_matches(&matches));
-    parsed.map_err(|refusal| report_refusal(&refusal, &args, ui))
+    parsed.or_else(|refusal| match usage::as_help_option(&args, &refusal) {
+        Some(args) => parse(args[1..].to_vec(), ui),
+        None => Err(report_refusal(&refusal, &args, ui)),
+    })
 }
 
 /// Help and version are results; everything else is a usage error.
@@ -68,6 +72,11 @@ fn report_refusal(refusal: &clap::Error, args: &[OsString], ui: &mut Ui) -> u8 {
                 Err(error) => error::report(&CommandError::Output(error), ui),
             }
         }
+        // The status stays that of wrong usage, because a script with an empty variable gets here too.
+        _ if args.len() == 1 => match ui.own_bytes(crate::overview::short(&Cli::command()).as_bytes()) {
+            Ok(()) => cluster_daemon::command_line::USAGE,
+            Err(error) => error::report(&CommandError::Output(error), ui),
+        },
         _ => error::report(&usage_error(refusal, args), ui),
     }
 }
@@ -75,30 +84,7 @@ fn report_refusal(refusal: &clap::Error, args: &[OsString], ui: &mut Ui) -> u8 {
 /// clap's message, shortened to one line, with the likeliest correction as the hint.
 fn usage_error(refusal: &clap::Error, args: &[OsString]) -> CommandError {
     let message = cluster_daemon::command_line::usage_message(refusal);
-    CommandError::Usage { message, hint: Some(suggestion(refusal).unwrap_or_else(|| see_help(args))) }
-}
-
-fn suggestion(refusal: &clap::Error) -> Option<String> {
-    [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand, ContextKind::SuggestedValue].into_iter().find_map(
-        |kind| match refusal.get(kind)? {
-            ContextValue::String(name) => Some(format!("did you mean `{name}`?")),
-            ContextValue::Strings(names) => names.first().map(|name| format!("did you mean `{name}`?")),
-            _ => None,
-        },
-    )
-}
-
-/// Points to the help of the innermost command in `args`.
-fn see_help(args: &[OsString]) -> String {
-    let mut command = Cli::command();
-    let mut words = vec!["eccfg".to_owned()];
-    for arg in args.iter().skip(1) {
-        if let Some(below) = arg.to_str().and_then(|name| command.find_subcommand(name)).cloned() {
-            words.push(below.get_name().to_owned());
-            command = below;
-        }
-    }
-    format!("see `{} --help`", words.join(" "))
+    CommandError::Usage { message, hint: Some(usage::hint(Cli::command(), args, refusal)) }
 }
 
 #[cfg(test)]

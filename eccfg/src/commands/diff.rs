@@ -14,9 +14,11 @@ use repos::{Content, Draft, Mode, Oid, PatchOptions, RepoPath, Store, TreeChange
 use serde::Serialize;
 
 use super::effective::refused;
+use crate::arguments::{no_such_path, unknown_paths};
 use crate::connect::Access;
 use crate::context::{Context, blocking};
 use crate::error::{CommandError, finding_line};
+use crate::fleet::named;
 use crate::hand_edits;
 use crate::node_specs;
 use crate::outdated;
@@ -27,7 +29,7 @@ use crate::working_copy;
 /// Show local edits as a patch
 ///
 /// Compares the working copy with the revision it is based on. With --from, compares two revisions of a
-/// repository instead.
+/// repository instead. `eccfg diff r45 r47` does that too, unless files have these names.
 ///
 /// With --rendered, shows what the edits change on the nodes: their services, the files that these install
 /// or read, and the documents of the daemons. Templates are shown as each node gets them, and nodes with the
@@ -36,9 +38,10 @@ use crate::working_copy;
 #[command(after_help = "Examples:
   eccfg diff
   eccfg diff --rendered --node web1
-  eccfg diff --from 45 --to 47")]
+  eccfg diff r45 r47")]
+#[command(group = clap::ArgGroup::new("compared").args(["files", "from"]).multiple(true))]
 pub struct Args {
-    /// Only these files or directories
+    /// Only these files or directories; or one or two revisions
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     /// The older revision: 47, r47 or a commit id
@@ -48,7 +51,7 @@ pub struct Args {
     #[arg(long, value_name = "REV", requires = "from")]
     to: Option<String>,
     /// The repository whose revisions are compared [default: the one at the working copy's root]
-    #[arg(long, aliases = ["r", "re"], value_name = "NAME", requires = "from")]
+    #[arg(long, aliases = ["r", "re"], value_name = "NAME", requires = "compared")]
     repo: Option<String>,
     /// Show what differs on the nodes
     #[arg(long, conflicts_with_all = ["files", "from"])]
@@ -64,20 +67,54 @@ const PATCH_LIMIT_BYTES: usize = 64 << 20;
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     match &args.from {
         _ if args.rendered => on_nodes(args, cx).await,
-        Some(from) => between_revisions(from, args, cx).await,
-        None => local_edits(args, cx).await,
+        Some(from) => between_revisions(from, args.to.as_deref(), args, cx).await,
+        None if args.files.is_empty() => local_edits(args, cx).await,
+        None => files_or_revisions(args, cx).await,
     }
 }
 
-/// Nodes that are named before a difference; the others are counted.
-const NAMED_NODES: usize = 8;
+/// The arguments are revisions only if none of them names a file.
+async fn files_or_revisions(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    const HINT: &str = "name only files, or only revisions: `eccfg diff r5 r6`";
+    let revisions = as_revisions(&args.files);
+    let wc = if revisions.is_some() { cx.working_copy_if_any()? } else { Some(cx.working_copy()?) };
+    let unknown = unknown_paths(&args.files, wc.as_ref(), cx).await?;
+    if let Some((from, to)) = revisions
+        && unknown == args.files
+    {
+        return between_revisions(from, to.or(args.to.as_deref()), args, cx).await;
+    }
+    if let Some(file) = unknown.first() {
+        return Err(no_such_path(file, HINT));
+    }
+    if args.repo.is_some() || args.to.is_some() {
+        return Err(CommandError::usage("--repo and --to need revisions", HINT));
+    }
+    local_edits(args, cx).await
+}
+
+/// Reads `r5`, `r5 r6` or `r5..r6`.
+fn as_revisions(files: &[PathBuf]) -> Option<(&str, Option<&str>)> {
+    let mut words = Vec::new();
+    for file in files {
+        words.extend(file.to_str()?.split(".."));
+    }
+    if words.iter().any(|word| super::revision(word).is_err()) {
+        return None;
+    }
+    match words[..] {
+        [from] => Some((from, None)),
+        [from, to] => Some((from, Some(to))),
+        _ => None,
+    }
+}
 
 /// A difference, as `--json` prints it.
 #[derive(Serialize)]
-struct DifferenceJson {
+pub(super) struct DifferenceJson {
     file: String,
     nodes: Vec<String>,
-    patch: String,
+    pub(super) patch: String,
     #[serde(skip)]
     text: Vec<u8>,
 }
@@ -137,13 +174,6 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
         findings: failures.iter().map(finding_line).collect(),
         hint: failures.into_iter().find_map(|finding| finding.hint),
     })
-}
-
-fn named(nodes: &[String]) -> String {
-    match nodes.split_at_checked(NAMED_NODES) {
-        Some((first, more)) if !more.is_empty() => format!("{} and {} more", first.join(", "), more.len()),
-        _ => nodes.join(", "),
-    }
 }
 
 /// What local edits do to the nodes.
@@ -230,14 +260,14 @@ fn changed_lines(patch: &[u8]) -> Vec<u8> {
 }
 
 /// Makes patches of contents that are in no repository.
-struct Patches {
+pub(super) struct Patches {
     _dir: tempfile::TempDir,
     draft: Draft,
     options: PatchOptions,
 }
 
 impl Patches {
-    fn new(binary: bool) -> Result<Self, CommandError> {
+    pub(super) fn new(binary: bool) -> Result<Self, CommandError> {
         let dir = tempfile::tempdir()
             .map_err(|error| CommandError::caused_by("no directory for the comparison could be made", error))?;
         let draft = Draft::new(&Store::init(dir.path())?)?;
@@ -245,7 +275,7 @@ impl Patches {
         Ok(Self { _dir: dir, draft, options })
     }
 
-    fn render(&mut self, item: Item, nodes: Vec<String>) -> Result<DifferenceJson, CommandError> {
+    pub(super) fn render(&mut self, item: Item, nodes: Vec<String>) -> Result<DifferenceJson, CommandError> {
         let Item { name: file, before, after, remarks } = item;
         let path =
             RepoPath::new(file.as_str()).map_err(|error| CommandError::caused_by("a name cannot be shown", error))?;
@@ -298,8 +328,14 @@ async fn local_edits(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandErr
     Ok(0)
 }
 
-async fn between_revisions(from: &str, args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let (from, to) = (super::revision(from)?, args.to.as_deref().map(super::revision).transpose()?);
+async fn between_revisions(
+    from: &str,
+    to: Option<&str>,
+    args: &Args,
+    cx: &mut Context<'_>,
+) -> Result<u8, CommandError> {
+    let from = super::revision(from)?;
+    let to = to.map(super::revision).transpose()?;
     let wc = cx.working_copy_if_any()?;
     let repo = cx.repo_or_outer(args.repo.as_deref(), wc.as_ref());
     let client = cx.connect(wc.as_ref(), Access::Read).await?;

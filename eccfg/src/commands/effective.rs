@@ -11,6 +11,7 @@ use cluster_documents::{
 use repos::worktree::WorkingCopy;
 use serde_json::{Map, Value};
 
+use crate::arguments::check_previewed_node;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -86,11 +87,14 @@ fn show(args: &Args, node: &str, found: Found, cx: &mut Context<'_>) -> Result<u
 }
 
 /// Merges the local files, with the same code as the server and the daemons.
-fn in_working_copy(args: &Args, node: &str, wc: &WorkingCopy, cx: &Context<'_>) -> Result<Found, CommandError> {
+fn in_working_copy(args: &Args, node: &str, wc: &WorkingCopy, cx: &mut Context<'_>) -> Result<Found, CommandError> {
     let info = CopyMetadata::load(wc)?;
     let files = DirFiles::new(wc.root());
     let subcluster = args.subcluster.clone().or(Some(info.subcluster).filter(|name| !name.is_empty()));
     let conf = NodeConf::read(&files, node, None).map_err(refused)?;
+    if args.node.is_some() {
+        check_previewed_node(node, &files, cx)?;
+    }
     let search_path = match cx.environment.text(SEARCH_PATH_VARIABLE) {
         Some(text) => {
             SearchPath::parse(text, node).map_err(|error| CommandError::caused_by(SEARCH_PATH_VARIABLE, error))?

@@ -6,6 +6,7 @@ use cluster_api::LogEntry;
 use repos::LogOptions;
 use repos::worktree::WorkingCopy;
 
+use crate::arguments::no_such_path;
 use crate::connect::Access;
 use crate::context::{Context, blocking};
 use crate::error::CommandError;
@@ -45,6 +46,13 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         },
         other => other?,
     };
+    if let Some(file) = &args.file
+        && entries.is_empty()
+        && super::is_revision(file)
+        && !cx.environment.absolute(file).exists()
+    {
+        return Err(no_such_path(file, format!("`eccfg show {}` shows that revision", file.display())));
+    }
     if cx.ui.json() {
         cx.ui.json_document(&entries)?;
         return Ok(0);

@@ -26,7 +26,7 @@ mod import;
 mod log;
 mod login;
 mod man;
-mod node;
+pub(crate) mod node;
 mod overlay;
 mod password;
 mod pull;
@@ -59,6 +59,7 @@ use cluster_api::RevisionSpec;
 use cluster_daemon::telemetry::{self, TelemetryOptions};
 
 use self::cli::Cli;
+pub use self::node::leave;
 #[doc(hidden)]
 pub use crate::connect::Access;
 #[doc(hidden)]
@@ -217,6 +218,11 @@ fn revision_number(text: &str) -> Result<u64, CommandError> {
 fn revision(text: &str) -> Result<RevisionSpec, CommandError> {
     text.parse()
         .map_err(|error: cluster_api::BadRevision| CommandError::usage(error.to_string(), "`eccfg log` lists them"))
+}
+
+/// Whether an argument that stands in place of a file has the form of a revision.
+fn is_revision(file: &std::path::Path) -> bool {
+    file.to_str().is_some_and(|word| revision(word).is_ok())
 }
 
 /// Notes that none of the files was in a state that the command changes.

@@ -11,6 +11,7 @@ use cluster_plan::{CLUSTER_FILE, NodeSpec, PlanError, PlannedFile, Planner};
 use repos::worktree::WorkingCopy;
 
 use super::effective::refused;
+use crate::arguments::check_previewed_node;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::node_specs;
@@ -68,6 +69,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let planner = Planner::new(&*files).map_err(|error| refused(error.into()))?;
     if !subcluster.is_empty() {
         require_own_node(&*files, &node, &subcluster)?;
+    }
+    if args.node.is_some() && reported.is_none() {
+        check_previewed_node(&node, &*files, cx)?;
     }
     let knows_services = reported.is_some();
     // The subcluster counts only for a node that `cluster.toml` does not name.

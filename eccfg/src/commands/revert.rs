@@ -12,6 +12,7 @@ use repos::worktree::WorktreeError;
 use super::commit;
 use super::rollback::{self, Undo};
 use super::stored::{self, name_of};
+use crate::arguments::{no_such_path, unknown_paths};
 use crate::client::ConfigClient;
 use crate::commands::note_no_match;
 use crate::connect::Access;
@@ -21,8 +22,10 @@ use crate::{local_agent, working_copy};
 
 /// The commits of another repository among which the other part of a commit is looked for.
 const SEARCHED_PARTS: u32 = 200;
+const UNKNOWN_PATH_HINT: &str =
+    "`eccfg status` lists the local edits, and `eccfg revert --commit REV` undoes a revision";
 
-/// Undo local edits and deletions
+/// Undo local edits, or with --commit a revision
 ///
 /// The files, or all files below a directory, are restored to the version of the last update. Untracked files
 /// stay. Files that the agent has installed outside of the working copy, such as /etc/nginx/nginx.conf, are
@@ -58,6 +61,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if let Some(revision) = &args.commit {
         return undo(&super::revision(revision)?, args, cx).await;
     }
+    let unknown = unknown_paths(&args.files, cx.working_copy_if_any()?.as_ref(), cx).await?;
+    if let Some(file) = unknown.iter().find(|file| super::is_revision(file)) {
+        return Err(no_such_path(file, format!("`eccfg revert --commit {}` undoes that revision", file.display())));
+    }
     if args.undo.delivery.wait || args.undo.delivery.confirm.is_some() || args.undo.skip_holds {
         return Err(CommandError::usage(
             "--wait, --confirm and --skip-holds need --commit",
@@ -68,7 +75,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let (own, installed): (Vec<PathBuf>, Vec<PathBuf>) = args.files.iter().cloned().partition(|file| {
         !matches!(wc.relative(cx.environment.current_dir(), file), Err(WorktreeError::BadPath { .. }))
     });
+    if let Some(file) = unknown.iter().find(|file| own.contains(file)) {
+        return Err(no_such_path(file, UNKNOWN_PATH_HINT));
+    }
     let mut reverted = revert_installed(&installed, cx).await?;
+    // Only the agent knows whether a missing file is one that it installs.
+    if let Some(file) = unknown.first().filter(|_| reverted.is_empty()) {
+        return Err(no_such_path(file, UNKNOWN_PATH_HINT));
+    }
     if !own.is_empty() {
         let paths = working_copy::relative_paths(&wc, &cx.environment, &own)?;
         crate::pulled::follow(&wc, cx).await?;
@@ -84,10 +98,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     if reverted.is_empty() {
         note_no_match(cx, "nothing to revert there");
-        let first = args.files.first().and_then(|file| file.to_str());
-        if let Some(revision) = first.filter(|word| super::revision_number(word).is_ok()) {
-            cx.ui.note(format!("`eccfg revert --commit {revision}` undoes a revision"));
-        }
     }
     Ok(0)
 }
@@ -115,6 +125,12 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
     let mut request = stored::request_of(&repo, part);
     request.emergency.clone_from(&args.emergency);
     if request.is_empty() {
+        for (file, subject) in args.files.iter().zip(&subjects) {
+            let path = subject.path.as_ref().map(ToString::to_string);
+            if client.log(&repo, path.as_deref(), 1).await?.is_empty() {
+                return Err(no_such_path(file, format!("`eccfg show {name}` has the files of that revision")));
+            }
+        }
         note_no_match(cx, &format!("{name} changed nothing there"));
         return commit::nothing_to_commit(cx);
     }

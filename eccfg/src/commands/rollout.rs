@@ -8,6 +8,7 @@ use cluster_api::{
     GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState,
     Stop, SubclusterRollout,
 };
+use cluster_daemon::usage;
 use serde::Serialize;
 
 use crate::client::ConfigClient;
@@ -114,7 +115,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.ui.progress(format!("The rollout of {repo} is {done}"))?;
         return Ok(0);
     }
-    let revision = args.revision.as_deref().map(super::revision).transpose()?;
+    let revision = args.revision.as_deref().map(shown_revision).transpose()?;
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     let wants_stops = revision.is_none();
     let rollouts = read(&client, &repo, revision).await?;
@@ -138,6 +139,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
     }
     Ok(0)
+}
+
+/// Parses REV, which is also where a misspelt command arrives.
+fn shown_revision(word: &str) -> Result<RevisionSpec, CommandError> {
+    let commands = <Change as clap::Subcommand>::augment_subcommands(clap::Command::new("rollout"));
+    match usage::suggestion(word, &usage::visible_commands(&commands)) {
+        Some(hint) => Err(CommandError::usage(format!("unrecognized subcommand '{word}'"), hint)),
+        None => super::revision(word),
+    }
 }
 
 fn show_stops(repo: &str, stops: &[Stop], cx: &mut Context<'_>) -> Result<(), CommandError> {

@@ -10,6 +10,7 @@ use repos::RepoPath;
 use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy, WorktreeError};
 use serde::Serialize;
 
+use crate::arguments::{locally_unknown_paths, no_such_path, unknown_paths};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -82,6 +83,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
         found => found?,
     };
+    require_known_files(args, wc.as_ref(), cx).await?;
     let local = match &wc {
         Some(wc) => {
             crate::pulled::note(wc, cx)?;
@@ -95,7 +97,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if !args.local
         && let Err(error) = add_remote_state(args, wc.as_ref(), &mut report, cx).await
     {
-        if report.local.is_none() {
+        // The local state stands in for an unreachable server, but must not hide that a server refuses the named node.
+        if report.local.is_none() || (args.node.is_some() && !error.is_unreachable()) {
             return Err(error);
         }
         report.server_error = Some(Chain(&error).to_string());
@@ -104,6 +107,20 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     print(args, &report, cx)?;
     Ok(0)
+}
+
+async fn require_known_files(args: &Args, wc: Option<&WorkingCopy>, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    let unknown = if args.local {
+        locally_unknown_paths(&args.files, wc, cx).await?
+    } else {
+        unknown_paths(&args.files, wc, cx).await?
+    };
+    match unknown.first() {
+        Some(file) => {
+            Err(no_such_path(file, "`eccfg status --node NAME` shows a node, and `eccfg rollout REV` a revision"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// A team that deploys from a git host needs no working copies. Without any source, the error is `missing`.

@@ -3,6 +3,7 @@
 use cluster_api::units::HumanDuration;
 use cluster_api::{CommandEvent, TrialRequest};
 use cluster_daemon::delegation::trial;
+use repos::worktree::WorkingCopy;
 
 use super::commit::{self, Choice, with_shown_paths};
 use super::delegation;
@@ -58,6 +59,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         sent = answer?.map(|command| (client, command));
     }
     let Some((client, command)) = sent else {
+        require_nodes(&args.nodes, &wc, cx).await?;
         cx.ui.note("there is nothing to try; untracked files need --add-all, and missing files need --delete-all");
         return Ok(0);
     };
@@ -67,6 +69,18 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let (failed, asked) = (ended.failed.len(), ended.nodes.len());
     Err(CommandError::failed(format!("{failed} of {asked} nodes do not accept the edits: {}", ended.failed.join(", "))))
+}
+
+/// Checks the names in place of the servers, which get no trial if there are no edits.
+async fn require_nodes(nodes: &[String], wc: &WorkingCopy, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    let client = cx.connect(Some(wc), Access::Read).await?;
+    for node in nodes {
+        client.node(node).await?;
+    }
+    Ok(())
 }
 
 fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError> {

@@ -1,5 +1,6 @@
 //! `eccfg wait`, and what `eccfg commit --wait` does after the commit.
 
+pub(super) mod activity;
 mod underway;
 
 use cluster_api::released_texts::Unsupported;
@@ -11,6 +12,7 @@ use cluster_api::{
 use cluster_daemon::client::Incoming;
 use tokio::time::Instant;
 
+use self::activity::Activity;
 use self::underway::Underway;
 use super::served_addresses::ServedAddresses;
 use crate::client::ConfigClient;
@@ -184,8 +186,10 @@ pub async fn until_done(
 ) -> Result<Rollout, CommandError> {
     let mut events = client.rollout_events(repo, revision);
     let (mut newest, mut last_error) = (None::<Rollout>, None);
+    let mut activity = Activity::new();
     while newest.as_ref().is_none_or(|rollout| !until.is_reached(rollout)) {
-        let event = match tokio::time::timeout_at(until.deadline, events.next()).await {
+        let next = activity.show_until(events.next(), newest.as_ref(), cx.ui);
+        let event = match tokio::time::timeout_at(until.deadline, next).await {
             Err(_) => break,
             Ok(Err(error)) => return Err(refusal(error)),
             Ok(Ok(Incoming::Connected)) => continue,

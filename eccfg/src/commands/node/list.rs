@@ -37,6 +37,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         |node: &NodeInfo| -> Vec<_> { findings.iter().filter(|one| one.node.as_ref() == Some(&node.name)).collect() };
     let leaving = leaving(&nodes, &states);
     nodes.retain(|node| args.subcluster.as_ref().is_none_or(|wanted| &node.subcluster == wanted));
+    if let Some(subcluster) = args.subcluster.as_ref().filter(|_| nodes.is_empty()) {
+        crate::arguments::require_repo(subcluster, &client).await?;
+    }
     if cx.ui.json() {
         let shown: Vec<_> =
             nodes.iter().map(|node| NodeJson { node, server: of(node, &states), findings: of_node(node) }).collect();

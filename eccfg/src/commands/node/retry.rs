@@ -8,10 +8,12 @@ use tokio::time::Instant;
 
 use crate::client::ConfigClient;
 use crate::commands::wait::DEFAULT_TIMEOUT;
+use crate::commands::wait::activity::Activity;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::fleet;
+use crate::output::Ui;
 
 /// How often the node's report is read. It is one node, for as long as its services take.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -54,7 +56,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         before
     } else {
         client.retry_target(&args.node).await?;
-        result(&client, before, Instant::now() + args.timeout.get()).await?
+        result(&client, before, Instant::now() + args.timeout.get(), cx.ui).await?
     };
     if cx.ui.json() {
         cx.ui.json_document(&after)?;
@@ -69,16 +71,23 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 /// The node after its agent has reported the end of another attempt, or as it is at the deadline.
-async fn result(client: &ConfigClient, before: NodeInfo, deadline: Instant) -> Result<NodeInfo, CommandError> {
+async fn result(
+    client: &ConfigClient,
+    before: NodeInfo,
+    deadline: Instant,
+    ui: &mut Ui,
+) -> Result<NodeInfo, CommandError> {
     let reported = |node: &NodeInfo| {
         node.reports.iter().find(|report| report.program == "agent").and_then(|report| report.time.clone())
     };
+    let mut activity = Activity::new();
     loop {
         let now = client.node(&before.name).await?;
         let ended = now.health != Some(NodeHealth::Pending) && reported(&now) != reported(&before);
         if ended || Instant::now() >= deadline {
             return Ok(now);
         }
+        activity.show_polled(&now, ui);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

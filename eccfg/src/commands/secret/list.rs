@@ -30,6 +30,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     super::require_secrets(&client).await?;
     let all = secrets(&client, args.repo.as_deref(), args.name.as_deref()).await?;
+    if let Some(repo) = args.repo.as_ref().filter(|_| all.is_empty()) {
+        crate::arguments::require_repo(repo, &client).await?;
+    }
     if cx.ui.json() {
         cx.ui.json_document(&all)?;
         return Ok(0);
