@@ -6,6 +6,12 @@ trap 'echo "$BASH_SOURCE:$LINENO failed: $BASH_COMMAND (from line ${BASH_LINENO[
 commit() { (cd ~/conf; eccfg commit --add-all --delete-all -m Change --wait --timeout 5m) > ~/printed 2>&1; }
 save() { rm -rf ~/good; cp -a ~/conf/default ~/good; }
 accept() { commit; save; }
+# Reverts the newest commit.
+undo() {
+  local newest=$(eccfg log --repo default --limit 1 | sed -n 's/^\(r[0-9]*\) .*/\1/p')
+  (cd ~/conf; eccfg revert --commit "$newest" --repo default --wait; eccfg pull) > ~/printed 2>&1
+  save
+}
 # warns TEXT: the node accepts the edits with this warning.
 warns() { accept; grep -q -- "warning: .*$1" ~/printed; }
 accept_quietly() { accept; not grep warning: ~/printed; }

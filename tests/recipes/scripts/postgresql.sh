@@ -17,7 +17,8 @@ runs_on() { [ "$(start_of "$cluster")" = "$start" ]; }
 echo '# none' > "$main/pg_hba.conf"; refuse 'has no rules'
 echo 'incomplete map' > "$main/pg_ident.conf"; refuse 'pg_ident.conf:1'
 printf 'local all postgres peer\nhostssl all all all scram-sha-256\n' > "$main/pg_hba.conf"
-echo 'ssl = off' > "$main/conf.d/tls.conf"; accept_quietly
+echo 'ssl = off' > "$main/conf.d/tls.conf"; warns 'saved and replaced .*/pg_hba.conf'
+[ "$(grep -c warning: ~/printed)" = 1 ]
 
 # Certificates. The server accepts a key with the recipe's mode only from root.
 for name in old new; do
@@ -89,11 +90,38 @@ eventually prints 'service postgresql is healthy' eccfg status --node n1
 # A file comes into force with its `include`, and leaves with it.
 echo "shared_preload_libraries = 'auto_explain'" > "$main/extra.conf"; warns 'does not read .*/extra.conf'
 runs_on
-echo "include '../extra.conf'" > "$main/conf.d/extra.conf"; warns 'uncommitted change of max_connections'
+echo "include '../extra.conf'" > "$main/conf.d/extra.conf"; refuse 'pending ALTER SYSTEM of max_connections'
+runs_on
+sql 'alter system reset all'
+echo "include '../extra.conf'" > "$main/conf.d/extra.conf"; save
+eccfg node retry n1; eventually eccfg wait
 prints auto_explain sql 'show shared_preload_libraries'
 echo 'auto_explain.log_format = nonsense' >> "$main/extra.conf"; refuse 'extra.conf:2: auto_explain.log_format'
 rm "$main/extra.conf" "$main/conf.d/extra.conf"; accept_quietly
 not prints auto_explain sql 'show shared_preload_libraries'
+
+# A pending ALTER SYSTEM blocks no revert.
+echo 'shared_buffers = 20MB' >> "$main/conf.d/size.conf"; accept
+sql 'alter system set max_connections = 50'
+undo; grep -q 'warning: .*uncommitted change of max_connections' ~/printed
+prints 128MB sql 'show shared_buffers'
+
+# An update waits for a recovery, and does not restart the server.
+echo 'hot_standby = off' > "/etc/$main/conf.d/z.conf"; touch "/var/lib/$main/standby.signal"
+systemctl reset-failed "$cluster"; systemctl restart "$cluster"
+start=$(start_of "$cluster")
+prints 'rejecting connections' pg_isready --port 7004
+reload_waits() { pgrep --older 3 --full 'recipe-step postgresql reload'; }
+echo 'work_mem = 13MB' > "$main/conf.d/size.conf"; accept &
+eventually reload_waits; pg_ctlcluster "$version" main promote; wait $!
+prints 13MB sql 'show work_mem'
+runs_on
+
+# The removal of a cluster's last file puts a setting of the machine into force.
+echo "ssl_ciphers = 'none'" > "/etc/$other/a.conf"
+echo "ssl_ciphers = 'HIGH'" > "$other/own.conf"; accept
+rm "$other/own.conf"; warns 'cipher list'
+rm "/etc/$other/a.conf"; mkdir -p "$other"
 
 echo "listen_addresses = 'localhost, 192.0.2.99'" > "$other/listen.conf"; warns 'does not listen on 192.0.2.99'
 
@@ -102,6 +130,9 @@ printf '[[service]]\nuse = "systemd"\nwatch = false\n' >> /etc/eccluster/agent.t
 start=$(start_of "$cluster")
 mkdir -p systemd/postgresql.service.d; printf '[Service]\nLimitNOFILE=4321\n' > systemd/postgresql.service.d/limit.conf
 warns 'do not get LimitNOFILE; set it for postgresql@'
+mkdir systemd/service.d; mv systemd/postgresql.service.d/limit.conf systemd/service.d
+printf '[Unit]\nDescription=Ours\n' > systemd/postgresql.service.d/name.conf
+accept; not grep 'only starts other units' ~/printed
 [ "$(start_of "$cluster")" = "$start" ]
 
 # A failed cluster keeps no change from another one.

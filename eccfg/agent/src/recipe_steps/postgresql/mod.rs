@@ -1,7 +1,8 @@
 //! PostgreSQL. Its unit only wraps the clusters on Debian, and a reload reports no mistake. So each cluster is asked.
 //!
 //! Invariants: an update touches only the clusters whose files it changes. A cluster that answers is restarted only for
-//! a committed setting, and never with rules or TLS files that are known to keep it from starting.
+//! a committed setting, and never with rules or TLS files that are known to keep it from starting. Only a revert
+//! restarts it while an `ALTER SYSTEM` is pending.
 
 mod cluster;
 mod rules;
@@ -20,7 +21,7 @@ use super::machine::program::print;
 use super::step::{Kind, Step};
 use cluster::{Cluster, Server};
 use rules::Rules;
-use settings::Settings;
+use settings::{Pending, Settings};
 
 /// The note with the service's files, which only a proof is given. A changed `include` can bring an unchanged file into
 /// force, and the reload has to know that its settings are committed.
@@ -72,7 +73,7 @@ pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     let mut found = Vec::new();
     // Any other cluster is stopped, or belongs to a manager such as Patroni.
     for cluster in Cluster::all().into_iter().filter(|cluster| cluster.is_automatic || cluster.is_unit_active()) {
-        if !uses_any(&cluster, &step.installed) || !is_changed(&cluster, step) {
+        if !uses_any(&cluster, &committed(step)) || !is_changed(&cluster, step) {
             continue;
         }
         let Some(server) = cluster.server()? else { continue };
@@ -105,6 +106,7 @@ fn uses_any(cluster: &Cluster, paths: &BTreeSet<PathBuf>) -> bool {
 /// Returns the service's files, with those that the update has removed.
 fn committed(step: &Step) -> BTreeSet<PathBuf> {
     let mut paths: BTreeSet<PathBuf> = step.note(INSTALLED).read().unwrap_or_default();
+    paths.extend(step.installed.iter().cloned());
     paths.extend(step.listed().map(PathBuf::from));
     paths
 }
@@ -153,6 +155,9 @@ fn load(cluster: &Cluster, step: &Step) -> Result {
         print(&format!("warning: {why}"));
         return Ok(());
     }
+    if step.undoes.is_none() {
+        refuse_alter_system(cluster, &others)?;
+    }
     for pending in others {
         print(&format!(
             "warning: the restart of {} also applies an uncommitted change of {}",
@@ -160,6 +165,21 @@ fn load(cluster: &Cluster, step: &Step) -> Result {
         ));
     }
     restart(cluster, step)
+}
+
+/// Such a setting may keep the server from starting, and no rollback would undo it.
+fn refuse_alter_system(cluster: &Cluster, pending: &[Pending<'_>]) -> Result {
+    let names: Vec<&str> = pending.iter().filter(|one| one.is_of_alter_system()).map(|one| one.name).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    fail(format!(
+        "the cluster {} needs a restart, which would also apply a pending ALTER SYSTEM of {}; \
+         first undo that, or run `systemctl restart {}`",
+        cluster.name,
+        names.join(", "),
+        cluster.unit
+    ))
 }
 
 fn restart(cluster: &Cluster, step: &Step) -> Result {

@@ -65,6 +65,10 @@ impl Pending<'_> {
         !files::leading_to(paths, &self.files).is_empty()
     }
 
+    pub(super) fn is_of_alter_system(&self) -> bool {
+        self.files.iter().any(|file| files::name(file) == AUTO_FILE)
+    }
+
     pub(super) fn message(&self, cluster: &Cluster) -> String {
         format!("the cluster {} runs with another {} than its files have", cluster.name, self.name)
     }

@@ -23,7 +23,10 @@ const FIRST_WITH_DRY_RUN: u32 = 15;
 
 pub(super) fn prove(server: &Server<'_>, settings: &Settings, committed: &BTreeSet<PathBuf>) -> Option<Discrepancy> {
     let sources = tls_settings(settings).flat_map(|setting| [setting.file.clone(), setting.path(server)]).flatten();
-    let concerned = files::leading_to(committed, sources);
+    let mut concerned = files::leading_to(committed, sources);
+    // A removed file may have hidden the machine's settings. Nothing shows that any more, so it fails no update.
+    let refused = if concerned.is_empty() { Cause::NotLoaded } else { Cause::Refused };
+    concerned.extend(committed.iter().filter(|file| !file.exists()).cloned());
     if concerned.is_empty() || settings.value("ssl") != "on" {
         return None;
     }
@@ -32,7 +35,7 @@ pub(super) fn prove(server: &Server<'_>, settings: &Settings, committed: &BTreeS
     let problem;
     let remedy;
     if let Some(refusal) = refusal(server, settings) {
-        cause = Cause::Refused;
+        cause = refused;
         problem = format!("refuses its TLS files or settings, and would not start again: {refusal}");
         remedy = format!("correct that, and run `systemctl reload {}`", cluster.unit);
     } else {
@@ -43,7 +46,7 @@ pub(super) fn prove(server: &Server<'_>, settings: &Settings, committed: &BTreeS
         // Without a dry run, the served certificate is the only evidence of a refusal.
         let is_refused = settings.major_version() < FIRST_WITH_DRY_RUN && !has_passphrase(settings);
         let verb = if has_passphrase(settings) { "restart" } else { "reload" };
-        cause = if is_refused { Cause::Refused } else { Cause::NotLoaded };
+        cause = if is_refused { refused } else { Cause::NotLoaded };
         problem = format!("serves another certificate than {}", file.display());
         remedy = format!("check the key, and run `systemctl {verb} {}`", cluster.unit);
     }
