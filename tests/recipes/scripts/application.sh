@@ -58,3 +58,7 @@ not grep warning ~/printed
 echo MODE=bad > gentle/gentle.env; refuse 'gentle.* has failed'
 eventually runs_with good
 printf 'MODE=good\nexport LEVEL=3\n' > gentle/gentle.env; warns 'gentle.env:2: systemd ignores this line'
+# A shell that reads the file too has the variable.
+echo '. /etc/systemd/system/gentle.env; exec sleep infinity' > /usr/local/bin/gentle
+sed -i 's,^ExecStart=.*,ExecStart=sh /usr/local/bin/gentle,' gentle/gentle.service
+sed -i s/3/4/ gentle/gentle.env; accept_quietly

@@ -52,6 +52,8 @@ systemctl stop slow; rm $INSTALLED/slow.container
 # Mistakes that stop no container.
 app=$(start_of named)
 printf '[Service]\nRestrat=always\n' >> app.container; refuse Restrat
+echo 'Pull="Always"' >> app.container; refuse 'rollback needs the registry'
+cp app.container app.container.disabled; accept; not grep 'does not read' ~/printed
 echo Pull=always >> app.container; refuse 'rollback needs the registry.*new tag or digest'
 mkdir app.container.d; echo nonsense > app.container.d/a.conf; refuse a.conf
 rm app.network; refuse 'no unit of .*app.container'

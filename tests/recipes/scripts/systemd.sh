@@ -56,3 +56,20 @@ sed -i s/Nice=1/Nice=2/ api.service; accept
 grep 'api.service:4: Nice: .*/override.conf:2 overrides it' ~/printed
 eventually prints setting-overridden eccfg doctor
 eventually not prints not-in-force eccfg doctor
+
+# The system tier plays this script on Debian 12, and has no time for the rest.
+if grep -q bookworm /etc/os-release; then exit; fi
+
+# timer NAME TRIGGERS
+timer() {
+  put "$1.service" '[Service]\nType=oneshot\nExecStart=true\n'
+  put "$1.timer" "[Timer]\n$2\n[Install]\nWantedBy=multi-user.target\n"
+  ln -sf "../$1.timer" multi-user.target.wants/
+}
+timer daily OnCalendar=daily; timer once OnBootSec=1; timer hourly 'OnBootSec=1\nOnUnitActiveSec=1h'; accept_quietly
+timer never 'OnCalendar=*-02-30'; timer past OnCalendar=2020-01-01; timer unbegun OnUnitActiveSec=1h
+timer unlinked OnCalendar=daily; rm multi-user.target.wants/unlinked.timer
+accept
+for name in never past unbegun unlinked; do grep -q "$name.timer:2: $name.timer has no next run" ~/printed; done
+for name in never unbegun; do eventually prints "$name.timer has no next run" eccfg doctor; done
+not prints 'past.timer\|unlinked.timer' eccfg doctor

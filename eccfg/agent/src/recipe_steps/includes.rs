@@ -36,6 +36,6 @@ pub(super) fn discrepancy(program: &str, file: &Path, remedy: &str) -> Discrepan
     }
 }
 
-fn is_in_reserve(file: &Path) -> bool {
+pub(super) fn is_in_reserve(file: &Path) -> bool {
     file.ancestors().map(files::name).any(|name| RESERVE.split(' ').any(|ending| name.ends_with(ending)))
 }

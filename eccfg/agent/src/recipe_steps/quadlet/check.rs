@@ -80,5 +80,5 @@ fn check_pull_policy(path: &Path) -> Option<String> {
 }
 
 fn pull_policy(path: &Path) -> String {
-    values(&files::text(path), "Pull").pop().unwrap_or_default().to_owned()
+    values(&files::text(path), "Pull").pop().unwrap_or_default().trim_matches('"').to_ascii_lowercase()
 }

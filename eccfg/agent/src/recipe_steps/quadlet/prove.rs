@@ -11,6 +11,7 @@ use super::generator::Generated;
 use super::podman::{Container, Containers, inspect};
 use super::units::{Instance, State, has_changed_since, is_command_of, started};
 use crate::recipe_steps::error::Result;
+use crate::recipe_steps::includes;
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::step::Step;
 
@@ -60,7 +61,8 @@ fn unread_file(path: &Path, generated: &Generated, step: &Step) -> Option<Discre
     }
     if !is_searched(path)
         || drop_in_target(path).is_some()
-        || !files::text(path).lines().any(|line| line == "[Container]")
+        || includes::is_in_reserve(path)
+        || !includes::statements(path).iter().any(|line| line == "[Container]")
     {
         return None;
     }

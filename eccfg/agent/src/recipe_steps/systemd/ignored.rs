@@ -8,30 +8,51 @@ use eccfg_agent_core::{Cause, Discrepancy};
 use super::settings;
 use super::start_files::StartFiles;
 use crate::recipe_steps::machine::files;
+use crate::recipe_steps::step::Step;
 use crate::unit::Unit;
 
 /// Finds the first line of each `EnvironmentFile` that begins with the shell's `export`.
-pub(super) fn exports(unit: &Unit, installed: &BTreeSet<PathBuf>) -> Vec<Discrepancy> {
+///
+/// A script of the unit may read the same file, which does not always show. So this raises no lasting finding.
+pub(super) fn exports(unit: &Unit, step: &Step) -> Vec<Discrepancy> {
     let mut found = Vec::new();
-    for file in StartFiles::environment_of(unit).existing().iter().filter(|file| installed.contains(*file)) {
-        let text = files::text(file);
-        if let Some(at) = text.lines().position(|line| line.trim_start().starts_with("export ") && line.contains('=')) {
-            found.push(not_loaded(file, at + 1, "systemd ignores this line", "remove `export`".to_owned()));
+    for file in StartFiles::environment_of(unit).existing() {
+        if !step.lists(&file) || unit.get("ExecStart").contains(&*file.to_string_lossy()) {
+            continue;
+        }
+        let environment = files::text(format!("/proc/{}/environ", unit.get("MainPID")));
+        if let Some(at) = files::text(&file).lines().position(|line| is_lost_export(line, &environment)) {
+            found.push(not_loaded(&file, at + 1, "systemd ignores this line", "remove `export`".to_owned()));
         }
     }
     found
 }
 
-/// Finds a setting for processes in a unit that only wraps others.
-pub(super) fn settings_of_wrapper(unit: &Unit, installed: &BTreeSet<PathBuf>) -> Option<Discrepancy> {
-    let all = settings::of_unit(unit);
-    let mut own = all.iter().filter(|setting| installed.contains(&setting.file));
-    let setting = own.find(|setting| setting.section == "Service" && !setting.key.starts_with("Exec"))?;
+fn is_lost_export(line: &str, environment: &str) -> bool {
+    let Some((head, _)) = line.split_once('=') else { return false };
+    let ["export", name] = head.split_whitespace().collect::<Vec<_>>()[..] else { return false };
+    !environment.split('\0').any(|variable| variable.split('=').next() == Some(name))
+}
+
+/// Finds a setting for processes in a unit that only wraps others, unless one of those has the setting too.
+pub(super) fn settings_of_wrapper(unit: &Unit, units: &[Unit], installed: &BTreeSet<PathBuf>) -> Option<Discrepancy> {
+    let mut own = settings::of_unit(unit);
+    own.retain(|setting| installed.contains(&setting.file) && setting.section == "Service");
+    // The other settings apply to that command.
+    if own.iter().any(|setting| setting.key.starts_with("Exec")) {
+        return None;
+    }
+    let names: Vec<&str> = unit.get("ConsistsOf").split(' ').collect();
+    for member in units.iter().filter(|other| names.contains(&other.get("Id"))) {
+        let its = settings::of_unit(member);
+        own.retain(|setting| !its.iter().any(|other| other.key == setting.key && other.value == setting.value));
+    }
+    let setting = own.first()?;
     let problem = format!("{} only starts other units, which do not get {}", unit.get("Id"), setting.key);
     Some(not_loaded(&setting.file, setting.line, &problem, format!("set it for {}", unit.get("ConsistsOf"))))
 }
 
-fn not_loaded(file: &Path, line: usize, problem: &str, remedy: String) -> Discrepancy {
+pub(super) fn not_loaded(file: &Path, line: usize, problem: &str, remedy: String) -> Discrepancy {
     Discrepancy {
         cause: Cause::NotLoaded,
         subject: file.display().to_string(),

@@ -7,16 +7,19 @@ pub(super) mod change;
 mod check;
 pub(super) mod decide;
 mod ignored;
+mod in_force;
 mod overrides;
 mod proof;
 mod settings;
 mod start_files;
+mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(super) use check::check;
+pub(crate) use in_force::have_loaded;
 pub(super) use proof::prove;
 
 use super::error::{Result, fail_on};
@@ -29,7 +32,7 @@ const PROPERTIES: &str = "--property=Id,Names,Type,RemainAfterExit,LoadState,Act
     DropInPaths,EnvironmentFiles,Accept,Triggers,WantedBy,RequiredBy,RefuseManualStart,RefuseManualStop,Result,\
     ReloadResult,InvocationID,SourcePath,ExecMainStatus,RuntimeMaxUSec,InactiveExitTimestampMonotonic,\
     InactiveExitTimestamp,ExecMainStartTimestamp,ActiveExitTimestampMonotonic,\
-    ExecStart,ConsistsOf,ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
+    ExecStart,MainPID,ConsistsOf,ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
 const PATTERNS: [&str; 5] = ["*.service", "*.socket", "*.timer", "*.path", "*.target"];
 
 pub(super) fn reload(step: &Step) -> Result {

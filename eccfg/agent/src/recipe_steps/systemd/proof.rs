@@ -16,7 +16,7 @@ use time::format_description::well_known::Rfc3339;
 use super::change::type_of;
 use super::decide::{ends_by_itself, is_inactive, is_spared, is_wrapper_of_package};
 use super::start_files::StartFiles;
-use super::{ignored, is_failing, overrides, settings, with_instances};
+use super::{ignored, is_failing, overrides, settings, timers, with_instances};
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::note::Note;
@@ -55,9 +55,12 @@ pub(in crate::recipe_steps) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     for unit in units.iter().filter(|unit| unit.get("LoadState") == "loaded") {
         let id = unit.get("Id");
         found.extend(overrides::find(id, &settings::of_unit(unit), &step.installed));
-        found.extend(ignored::exports(unit, &step.installed));
+        found.extend(ignored::exports(unit, step));
+        if type_of(id) == "timer" {
+            found.extend(timers::without_next_run(unit, step)?);
+        }
         if is_wrapper_of_package(unit) {
-            found.extend(ignored::settings_of_wrapper(unit, &step.installed));
+            found.extend(ignored::settings_of_wrapper(unit, &units, &step.installed));
             continue;
         }
         // The next start has the files. Restarting the firewall would remove the rules of all programs.
@@ -133,7 +136,7 @@ fn digests(unit: &Unit, start_files: &StartFiles) -> Digests {
 }
 
 /// Returns the end of the second in which the unit has last started.
-fn start_of(unit: &Unit) -> Option<SystemTime> {
+pub(super) fn start_of(unit: &Unit) -> Option<SystemTime> {
     let keys = ["InactiveExitTimestamp", "ExecMainStartTimestamp"];
     Some(keys.iter().filter_map(|key| parse_time(unit.get(key))).max()? + Duration::from_secs(1))
 }
