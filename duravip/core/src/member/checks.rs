@@ -51,6 +51,14 @@ impl Checks {
         failing.filter(|name| self.counts(name))
     }
 
+    /// Whether a check keeps this member from an address. One without a result takes nothing from the owner.
+    pub(super) fn excludes(&self, name: &str, config: &Config, address: IpAddr, is_owner: bool) -> bool {
+        let decides =
+            self.rank(name, config).is_none() && self.scope(name).is_none_or(|scope| scope.contains(&address));
+        let fails = self.results.get(name).is_some_and(|result| result.passes == Some(false));
+        decides && (fails || !is_owner && self.untested.contains(name))
+    }
+
     /// The checks that run on the owner alone.
     pub(super) fn of_owner(&self, config: &Config) -> impl Iterator<Item = &String> {
         self.used.iter().filter(move |name| self.rank(name, config) == Some(CheckRank::Owner) && self.counts(name))

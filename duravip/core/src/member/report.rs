@@ -1,9 +1,11 @@
 //! What a member tells the leader: which addresses it cannot serve, and where its configuration differs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Member;
+use crate::config::VipSpec;
 use crate::message::{Difference, Impairment, Report, Unservable};
 use crate::rules::{Rule, enforced};
 
@@ -39,6 +41,10 @@ impl Member {
                 // as well.
                 None if self.config.id.can_replace(table.config) && self.held.contains(*address) => {}
                 None => {
+                    unservable.insert(*address, Unservable::Unknown);
+                }
+                // Released members know no reason that fits better.
+                Some(mine) if self.fails_renamed_check(*address, mine, replicated) => {
                     unservable.insert(*address, Unservable::Unknown);
                 }
                 Some(mine) if mine.name != replicated.name => {
@@ -99,6 +105,17 @@ impl Member {
             self.scan_due = true;
             (self.scanned.due, self.scanned.installed) = (false, false);
         }
+    }
+
+    /// While a renaming spreads, the leader knows a check by another name, and would take a broken member for well.
+    fn fails_renamed_check(&self, address: IpAddr, mine: &VipSpec, replicated: &VipSpec) -> bool {
+        let table = self.table();
+        if self.config.id == table.config || replicated.checks.is_subset(&mine.checks) {
+            return false;
+        }
+        let is_owner = table.owner(address) == Some(self.me);
+        let mut renamed = mine.checks.difference(&replicated.checks);
+        renamed.any(|name| self.checks.excludes(name, &self.config, address, is_owner))
     }
 
     fn unproven_checks(&self) -> BTreeSet<String> {

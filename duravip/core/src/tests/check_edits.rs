@@ -234,7 +234,14 @@ fn renamed_check_still_excludes_broken_members() {
     site.commands.insert("mail".into(), 0);
     site.toggle(1, "web");
     site.toggle(1, "mail");
-    site.roll_out().unwrap();
+    site.config.id.revision += 1;
+    // The first host is ahead of the table, and the second one is then behind it.
+    for node in [0, 2, 1] {
+        site.deliver(node);
+        site.world.run_ms(500);
+        assert_eq!(site.world.owners(address(1)), [2]);
+        site.run_checks(node);
+    }
     site.settle();
     assert_eq!(site.world.owners(address(1)), [2]);
 }
