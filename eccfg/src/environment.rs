@@ -44,6 +44,12 @@ impl Environment {
         Environment { variables: BTreeMap::new(), current_dir, host_name, config, default_wc, identity }
     }
 
+    /// Drops the user's variables and files, which may name another cluster than this machine's.
+    pub(crate) fn of_machine_alone(mut self) -> Environment {
+        self.variables.clear();
+        self
+    }
+
     /// Sets a variable.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl Into<OsString>) -> Environment {

@@ -2,11 +2,12 @@
 //! product cannot diverge. `manual.rs` says which ones, and finds those that nothing plays.
 //!
 //! A block of commands that begins with `# on NAME` runs on the machine of that name, in the order of the
-//! page. Blocks that follow each other on one machine are one session. `TOKEN` stands for the last line that
-//! the previous session printed. `transcript.rs` compares the output that a block shows.
+//! page. Blocks that follow each other on one machine are one session. `TOKEN` stands for the last join token that
+//! the previous session printed, or else its last line. `transcript.rs` compares the output that a block shows.
 
 mod firewalls;
 mod guides;
+mod leaving;
 mod links;
 pub mod manual;
 mod packages;
@@ -41,7 +42,8 @@ fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
     };
     let mut printed = String::new();
     for block in pages.iter().flat_map(|name| blocks(&page(name))) {
-        let token = printed.lines().last().unwrap_or("TOKEN");
+        let join_token = printed.split_whitespace().rfind(|word| word.starts_with("ecjoin_"));
+        let token = join_token.or(printed.lines().last()).unwrap_or("TOKEN");
         let commands = block.commands.replace("TOKEN", token);
         printed = if block.machine == "every machine" {
             on_all(names, |name| machines.run(name, &format!("{}cd /root/eccluster\n{commands}", preamble(name))))
@@ -176,6 +178,18 @@ fn clients_are_blocked_behind_a_proxy() {
     place_package(&machines, &nodes);
     for name in manual::list("proxy") {
         println!("{}", run(&machines, &nodes, &[name]));
+    }
+}
+
+#[test]
+#[ignore = "release tier"]
+fn machines_join_and_restart_without_dns() {
+    let names = ["n1", "n2", "web1", "n3", "web2"];
+    let image = without_nginx();
+    let machines = Machines::boot_images(&names.map(|name| (name, &image)));
+    place_package(&machines, &names);
+    for name in manual::list("joining") {
+        println!("{}", run(&machines, &names, &[name]));
     }
 }
 

@@ -1,5 +1,5 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh` or `previews.sh`.
+//! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh` or `previews.sh`.
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services.md`.
 
 mod booted;
@@ -13,7 +13,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,stories,alone,rings,steps,machine,machines,previews}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -32,6 +32,8 @@ macro_rules! stories {
 }
 
 stories! {
+    node_removes_itself_and_no_other,
+    replaced_or_cut_off_machine_leaves_alone,
     only_managed_nodes_follow_the_layers,
     gate_names_mistakes_of_declarations,
     failures_and_reverts_restore_declarations,

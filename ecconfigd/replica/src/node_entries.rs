@@ -6,8 +6,8 @@
 //! that has failed is [`owed`]. So a cluster at rest writes no log entries, and an entry that an operator deletes
 //! stays deleted until the node joins or enrols again.
 //!
-//! Invariants: only a move changes an existing entry. One that an operator writes replaces the server's. The
-//! node is added whether or not its entry can be; the client then gets the entry and the reason. Apart from
+//! Invariants: only a move or a departure changes an existing entry. One that an operator writes replaces the server's.
+//! The node is added whether or not its entry can be; the client then gets the entry and the reason. Apart from
 //! nodes that are added, only the first of these commits names others: all that are registered, because
 //! documents may refer only to named nodes once there are any. Client nodes, learners, and nodes whose
 //! subcluster has virtual addresses already do not become members of DuraVIP: each member counts for the
@@ -35,8 +35,8 @@ use tokio::time::Instant;
 
 use self::owed::{Change, Owed};
 use crate::actor::Actor;
-use crate::cluster_toml::FILE;
 use crate::cluster_toml::text::{self, Entry};
+use crate::cluster_toml::{FILE, without_duravip};
 use crate::commit::{CommitRequest, RepoChange};
 use crate::core::Core;
 use crate::entry::{Author, Head, NodeKind, NodeName, NodeRecord, RepoName};
@@ -117,6 +117,28 @@ impl NodeEntries {
         }
         let is_first = !self.have_begun(core).await?;
         add_entries(core, actor, waiting, is_first).await
+    }
+
+    /// Ends a node's membership of DuraVIP. Idempotent.
+    pub async fn leave_duravip(&self, core: &Core, actor: &Actor, node: &NodeName) -> Result<()> {
+        core.catch_up().await?;
+        let name = core.nodes().get(node)?.name.to_string();
+        let edit = move |_: &Core, document: &Document| {
+            let Some(entry) = document.cluster.nodes.get(&name).filter(|entry| entry.duravip) else { return Ok(None) };
+            let by_hand = || Error::NotPossible(format!("set duravip = false for {name} in global/{FILE} by hand"));
+            let text = without_duravip(&document.text, entry).ok_or_else(by_hand)?;
+            Ok(Some(Edit { text, message: format!("Take {name} out of DuraVIP in {FILE}") }))
+        };
+        let committed = in_time(core, async {
+            let _turn = self.turn.lock().await;
+            commit(core, actor, edit).await
+        });
+        committed.await.map_err(|error| match error {
+            Error::Refused { .. } => {
+                Error::NotPossible(format!("the gate refuses duravip = false: {}", reason(&error)))
+            }
+            other => other,
+        })
     }
 
     /// Removes the entry of a removed node. One that an operator has changed stays.

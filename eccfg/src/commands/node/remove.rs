@@ -123,7 +123,7 @@ async fn warn_of_addresses(node: &str, leaving: &[&str], client: &ConfigClient, 
 }
 
 /// The virtual addresses that this node may own, and no other one that has joined or enrolled, and stays.
-async fn addresses_only_on(
+pub(super) async fn addresses_only_on(
     name: &str,
     leaving: &[&str],
     client: &ConfigClient,
@@ -156,7 +156,7 @@ async fn addresses_only_on(
 }
 
 /// The newest content at a path of a subcluster's working copy.
-async fn read(client: &ConfigClient, subcluster: &str, path: &str) -> Result<Option<Vec<u8>>, ClientError> {
+pub(super) async fn read(client: &ConfigClient, subcluster: &str, path: &str) -> Result<Option<Vec<u8>>, ClientError> {
     let (repo, path) = path.strip_prefix("global/").map_or((subcluster, path), |path| (GLOBAL, path));
     let revision = client.head(repo).await?.revision;
     client.file(repo, path, revision).await

@@ -29,6 +29,8 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         Action::Follow(node) | Action::Report(node) | Action::RetryTarget(node) | Action::FetchSecret(node) => {
             node == name
         }
+        // Its root could as well switch it off.
+        Action::RemoveNode(node) => node == name,
         Action::ResetPassword => role == NodeRole::Voter,
         Action::Commit(_)
         | Action::Command(_)
@@ -140,6 +142,8 @@ mod tests {
             (Action::IssueNodeToken, [true, false, false, false, false]),
             (Action::ManageJoinTokens, [true, false, false, false, false]),
             (Action::ManageNodes, [true, false, false, false, false]),
+            (Action::RemoveNode(&n1), [true, false, false, true, true]),
+            (Action::RemoveNode(&n2), [true, false, false, false, false]),
             (Action::MoveNode, [true, false, false, false, false]),
             (Action::OwnAccount, [true, true, true, false, false]),
             (Action::AllAccounts, [true, false, false, false, false]),

@@ -4,15 +4,15 @@
 mod deployed;
 mod merge;
 mod rollback;
-mod subcluster;
 pub(crate) mod text;
+mod values;
 
 use repos::TreeChange;
 
 pub(crate) use self::deployed::{has_settings_of_operator, is_same_for_operator, with_server_entries};
 pub(crate) use self::merge::{merge, without_repeated_entries};
 pub(crate) use self::rollback::EntriesChange;
-pub(crate) use self::subcluster::with_subcluster;
+pub(crate) use self::values::{with_subcluster, without_duravip};
 
 pub(crate) const FILE: &str = "cluster.toml";
 /// The comment at the address of the cluster's first node.

@@ -11,18 +11,25 @@ use tokio::time::{Instant, sleep};
 use crate::client::ConfigClient;
 
 /// Longer than a probe, and than a drain with hooks.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(25);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The codes of a node's answers that a restart or a reboot causes.
 const PASSING: [&str; 5] = ["silent", "incomplete", "not-running", "busy", "stopping"];
 
 /// Why a step has not succeeded.
 #[derive(Debug)]
-pub(super) enum Setback {
+pub(crate) enum Setback {
     NotYet(String),
     Failed(String),
     /// The step would cause an outage, and was not taken.
     Outage(String),
+}
+
+impl Setback {
+    pub(crate) fn why(&self) -> &str {
+        let (Self::NotYet(why) | Self::Failed(why) | Self::Outage(why)) = self;
+        why
+    }
 }
 
 impl From<ClientError> for Setback {
@@ -54,7 +61,7 @@ fn may_pass(line: &str, code: &str) -> bool {
 }
 
 /// Repeats an attempt until it succeeds or fails, or for this long.
-pub(super) async fn within<T, F>(patience: Duration, attempt: impl Fn() -> F) -> Result<T, Setback>
+pub(crate) async fn within<T, F>(patience: Duration, attempt: impl Fn() -> F) -> Result<T, Setback>
 where
     F: Future<Output = Result<T, Setback>>,
 {

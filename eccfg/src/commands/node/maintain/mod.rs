@@ -3,9 +3,9 @@
 //! The command drives the maintenance, and the servers keep its progress in a [`lock`]. Each step is recorded before it is
 //! taken and is idempotent, so any later command can go on with it.
 
-mod ask;
+pub(super) mod ask;
 mod lock;
-mod outage;
+pub(super) mod outage;
 mod ports;
 mod turn;
 

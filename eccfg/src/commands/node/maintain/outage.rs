@@ -1,15 +1,37 @@
 //! What the absence of one machine would cost.
 
 use cluster_api::daemons::duravip::Ownership;
+use cluster_api::{ClientError, NodeRole};
+
+use crate::client::ConfigClient;
+use crate::commands::served_addresses::served_in;
+
+/// The name of that group in messages.
+pub(crate) const DURAVIP: &str = "the members of DuraVIP";
 
 /// A member of a group that decides by majority.
-pub(super) struct Voter {
-    pub(super) name: String,
-    pub(super) is_well: bool,
+pub(crate) struct Voter {
+    pub(crate) name: String,
+    pub(crate) is_well: bool,
+}
+
+pub(crate) async fn voting_servers(client: &ConfigClient) -> Result<Vec<Voter>, ClientError> {
+    let states = client.member_states().await?;
+    let mut voters = Vec::new();
+    for member in client.cluster().await?.members.into_iter().filter(|member| member.role == NodeRole::Voter) {
+        let is_well = states.iter().any(|state| state.node == member.node && state.trouble.is_none());
+        voters.push(Voter { name: member.node, is_well });
+    }
+    Ok(voters)
+}
+
+pub(crate) fn voting_members(ownership: &Ownership) -> Vec<Voter> {
+    let voters = ownership.members.iter().filter(|member| member.voter);
+    voters.map(|member| Voter { name: member.name.clone(), is_well: member.present }).collect()
 }
 
 /// Says why a group cannot do without a node. Without a reboot, a complete group is expected to stay complete.
-pub(super) fn lost_majority(group: &str, voters: &[Voter], node: &str, reboots: bool) -> Option<String> {
+pub(crate) fn lost_majority(group: &str, voters: &[Voter], node: &str, reboots: bool) -> Option<String> {
     let others: Vec<&Voter> = voters.iter().filter(|voter| voter.name != node).collect();
     let away: Vec<&str> = others.iter().filter(|voter| !voter.is_well).map(|voter| voter.name.as_str()).collect();
     let has_majority = others.len() - away.len() > voters.len() / 2;
@@ -20,8 +42,30 @@ pub(super) fn lost_majority(group: &str, voters: &[Voter], node: &str, reboots: 
     Some(format!("{group} would have no majority without {node}{cause}"))
 }
 
+/// Says why the group that remains after a node's removal would have no majority.
+pub(crate) fn lost_majority_for_good(group: &str, voters: &[Voter], node: &str) -> Option<String> {
+    let others: Vec<&Voter> = voters.iter().filter(|voter| voter.name != node).collect();
+    let away: Vec<&str> = others.iter().filter(|voter| !voter.is_well).map(|voter| voter.name.as_str()).collect();
+    if away.is_empty() || others.len() - away.len() > others.len() / 2 {
+        return None;
+    }
+    Some(format!("{group} would have no majority without {node}, while they lack {}", away.join(", ")))
+}
+
+/// Says that a drain has not ended.
+pub(crate) fn kept_addresses(ownership: &Ownership, node: &str) -> Option<String> {
+    let has_some = ownership.members.iter().any(|member| member.name == node && member.addresses > 0);
+    has_some.then(|| "it still has virtual addresses".to_owned())
+}
+
+/// Names an address that was served before a drain, and is not now.
+pub(crate) fn unserved_address(before: &Ownership, now: &Ownership) -> Option<String> {
+    let unserved = &served_in(before) - &served_in(now);
+    unserved.first().map(|address| format!("no other node serves {address}"))
+}
+
 /// Names an address that only this node can serve.
-pub(super) fn lost_address(ownership: &Ownership, node: &str) -> Option<String> {
+pub(crate) fn lost_address(ownership: &Ownership, node: &str) -> Option<String> {
     let is_available = |name: &String| {
         name != node && ownership.members.iter().any(|member| member.name == *name && member.present && !member.drained)
     };

@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
+use cluster_api::NodeHealth;
 use cluster_api::daemons::duravip::{Member, Overview, Ownership};
 use cluster_api::maintenance::{
     FailingServices, MachineState, MaintainedNode, Maintenance, MaintenanceRun, MaintenanceStep as Step, RunState,
 };
 use cluster_api::text::printable;
-use cluster_api::{NodeHealth, NodeRole};
+use cluster_api::version::Feature;
 use serde_json::Value;
 
 use super::ask::{Setback, ask, within};
 use super::lock::Lock;
-use super::outage::{Voter, lost_address, lost_majority};
+use super::outage::{
+    DURAVIP, kept_addresses, lost_address, lost_majority, unserved_address, voting_members, voting_servers,
+};
 use super::ports::Shown;
 use crate::client::{ConfigClient, random_key};
-use crate::commands::served_addresses::served_in;
 use crate::error::CommandError;
 use crate::fleet;
 use crate::output::Ui;
@@ -169,7 +171,10 @@ impl Turn<'_> {
             return Ok(Step::Draining);
         }
         if let Some(before) = before.filter(|ownership| self.member(ownership).is_some()) {
-            let order = format!("duravip drain {}", self.node.name);
+            // The mark makes the drain a finding if it outlasts the maintenance.
+            let is_marked = self.node.undrains && self.client.supports(Feature::AddressEvidence).await?;
+            let mark = if is_marked { " --maintenance" } else { "" };
+            let order = format!("duravip drain {}{mark}", self.node.name);
             within(self.timeout, || self.ask::<Value>(&order)).await?;
             within(self.timeout, || self.is_drained(&before)).await?;
         }
@@ -268,14 +273,11 @@ impl Turn<'_> {
         if self.accepts_outage {
             return Ok(self.ownership().await.ok().flatten());
         }
-        if let Some(why) = lost_majority("the servers", &self.servers().await?, name, self.reboots) {
+        if let Some(why) = lost_majority("the servers", &voting_servers(self.client).await?, name, self.reboots) {
             return Err(Setback::Outage(why));
         }
         let Some(ownership) = self.ownership().await? else { return Ok(None) };
-        let voters = ownership.members.iter().filter(|member| member.voter);
-        let voters: Vec<Voter> =
-            voters.map(|member| Voter { name: member.name.clone(), is_well: member.present }).collect();
-        let lost = lost_majority("the members of DuraVIP", &voters, name, self.reboots);
+        let lost = lost_majority(DURAVIP, &voting_members(&ownership), name, self.reboots);
         match lost.or_else(|| lost_address(&ownership, name)) {
             Some(why) => Err(Setback::Outage(why)),
             None => Ok(Some(ownership)),
@@ -284,14 +286,8 @@ impl Turn<'_> {
 
     async fn is_drained(&self, before: &Ownership) -> Result<(), Setback> {
         let now = self.ownership().await?.unwrap_or_default();
-        if self.member(&now).is_some_and(|member| member.addresses > 0) {
-            return Err(Setback::NotYet("it still has virtual addresses".to_owned()));
-        }
-        let served_now = served_in(&now);
-        match served_in(before).into_iter().find(|address| !served_now.contains(address) && !self.accepts_outage) {
-            Some(address) => Err(Setback::NotYet(format!("no other node serves {address}"))),
-            None => Ok(()),
-        }
+        let unserved = unserved_address(before, &now).filter(|_| !self.accepts_outage);
+        kept_addresses(&now, &self.node.name).or(unserved).map_or(Ok(()), |why| Err(Setback::NotYet(why)))
     }
 
     /// Services that failed before may go on failing.
@@ -304,7 +300,7 @@ impl Turn<'_> {
         if info.health != Some(NodeHealth::Healthy) {
             return Err(Setback::NotYet(format!("it is {}", fleet::summary(&info).unwrap_or_default())));
         }
-        if self.servers().await?.iter().any(|voter| voter.name == self.node.name && !voter.is_well) {
+        if voting_servers(self.client).await?.iter().any(|voter| voter.name == self.node.name && !voter.is_well) {
             return Err(Setback::NotYet("its server is not back".to_owned()));
         }
         match self.ownership().await {
@@ -324,16 +320,6 @@ impl Turn<'_> {
             Some(NodeHealth::Pending) => Err(Setback::NotYet(state)),
             _ => Err(Setback::Failed(state)),
         }
-    }
-
-    async fn servers(&self) -> Result<Vec<Voter>, Setback> {
-        let states = self.client.member_states().await?;
-        let mut voters = Vec::new();
-        for member in self.client.cluster().await?.members.into_iter().filter(|member| member.role == NodeRole::Voter) {
-            let is_well = states.iter().any(|state| state.node == member.node && state.trouble.is_none());
-            voters.push(Voter { name: member.node, is_well });
-        }
-        Ok(voters)
     }
 
     async fn ownership(&self) -> Result<Option<Ownership>, Setback> {

@@ -54,8 +54,10 @@ pub enum Action<'a> {
     IssueNodeToken,
     /// List and revoke the join tokens of all accounts.
     ManageJoinTokens,
-    /// Promote, demote, remove and replace nodes.
+    /// Promote and replace nodes.
     ManageNodes,
+    /// Take away a node's votes, and remove it.
+    RemoveNode(&'a NodeName),
     /// Move a node to another subcluster, whose files and secrets it then gets.
     MoveNode,
     /// Manage one's own API tokens and password.
@@ -135,6 +137,7 @@ impl Grant {
             | Action::IssueNodeToken
             | Action::ManageJoinTokens
             | Action::ManageNodes
+            | Action::RemoveNode(_)
             | Action::MoveNode
             | Action::AllAccounts
             | Action::ResetPassword
@@ -171,7 +174,7 @@ fn describe(action: Action<'_>) -> String {
         Action::RetryTarget(node) => format!("have {node} try its target again"),
         Action::IssueNodeToken => "create node tokens".into(),
         Action::ManageJoinTokens => "list or revoke join tokens".into(),
-        Action::ManageNodes => "manage nodes".into(),
+        Action::ManageNodes | Action::RemoveNode(_) => "manage nodes".into(),
         Action::MoveNode => "move nodes, which only an administrator without limits may".into(),
         Action::OwnAccount => "manage an account".into(),
         Action::AllAccounts => "manage other accounts".into(),

@@ -1,4 +1,4 @@
-//! Sets the `subcluster` of an entry in the text of `cluster.toml`, in whichever way an operator has written the entry.
+//! Sets a value of an entry in the text of `cluster.toml`, in whichever way an operator has written the entry.
 //!
 //! Everything else stays as it is, byte for byte. The parser confirms that no other value has changed.
 
@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use cluster_documents::KeyPath;
+use cluster_documents::schema::cluster::Node;
 use serde::Deserialize;
 use toml::{Spanned, Table, Value};
 
-/// Where the names and subclusters of the nodes stand.
+/// Where the names and values of the nodes stand.
 #[derive(Deserialize)]
 struct Spans {
     node: BTreeMap<Spanned<String>, EntrySpans>,
@@ -18,19 +19,41 @@ struct Spans {
 #[derive(Deserialize)]
 struct EntrySpans {
     subcluster: Option<Spanned<String>>,
+    duravip: Option<Spanned<bool>>,
+    witness: Option<Spanned<bool>>,
+}
+
+impl EntrySpans {
+    fn of(&self, key: &str) -> Option<Range<usize>> {
+        match key {
+            "subcluster" => self.subcluster.as_ref().map(Spanned::span),
+            "duravip" => self.duravip.as_ref().map(Spanned::span),
+            "witness" => self.witness.as_ref().map(Spanned::span),
+            _ => None,
+        }
+    }
 }
 
 /// The document with the node in this subcluster. `None` if it has no entry, or none that can be edited.
 pub(crate) fn with_subcluster(text: &str, node: &str, subcluster: &str) -> Option<String> {
-    let value = Value::String(subcluster.to_owned());
+    with_value(text, node, "subcluster", &subcluster.into())
+}
+
+/// Likewise with the node as no member of DuraVIP.
+pub(crate) fn without_duravip(text: &str, node: &Node) -> Option<String> {
+    let text = with_value(text, &node.name, "duravip", &false.into())?;
+    if node.witness { with_value(&text, &node.name, "witness", &false.into()) } else { Some(text) }
+}
+
+fn with_value(text: &str, node: &str, key: &str, value: &Value) -> Option<String> {
     let mut expected: Table = text.parse().ok()?;
-    expected.get_mut("node")?.get_mut(node)?.as_table_mut()?.insert("subcluster".to_owned(), value.clone());
+    expected.get_mut("node")?.get_mut(node)?.as_table_mut()?.insert(key.to_owned(), value.clone());
 
     let spans: Spans = toml::from_str(text).ok()?;
     let (name, entry) = spans.node.iter().find(|(name, _)| name.get_ref() == node)?;
-    let candidates = match &entry.subcluster {
-        Some(former) => vec![replaced(text, former.span(), &value.to_string())],
-        None => with_key(text, node, name.span().end, &format!("subcluster = {value}")),
+    let candidates = match entry.of(key) {
+        Some(former) => vec![replaced(text, former, &value.to_string())],
+        None => with_key(text, node, name.span().end, &format!("{key} = {value}")),
     };
     candidates.into_iter().find(|new| new.parse::<Table>().is_ok_and(|found| found == expected))
 }
