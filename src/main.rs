@@ -1,8 +1,11 @@
 //! `eccluster`: all programs of the cluster in one binary. The name of the link that it is called through, or
 //! the first argument, selects the program. `eccluster up` runs a cluster on this machine.
 
+mod init;
 mod install;
+mod join;
 mod links;
+mod new_node;
 mod reload;
 mod up;
 
@@ -51,6 +54,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    Init(init::Options),
+    Join(join::Options),
+    Leave(eccfg::commands::leave::Args),
     Up(up::Options),
     Install(install::Options),
     InstallLinks(links::Options),
@@ -77,12 +83,16 @@ fn main() -> ExitCode {
         };
     }
     record_panics("eccluster");
+    let meant = misspelt_program(&arguments);
     let arguments = match command_line::parse::<Arguments>(arguments) {
         Ok(Some(arguments)) => arguments,
         Ok(None) => return ExitCode::SUCCESS,
-        Err(refusal) => return refusal.report(),
+        Err(refusal) => return command_line::Failure { hint: meant.or(refusal.hint), ..refusal }.report(),
     };
     match arguments.command {
+        Command::Init(options) => new_node::main(init::run(options)),
+        Command::Join(options) => new_node::main(join::run(options)),
+        Command::Leave(args) => eccfg::commands::leave::main(&args),
         Command::Up(options) => up::main(options),
         Command::Install(options) => install::main(&options),
         Command::InstallLinks(options) => links::main(&options),
@@ -91,6 +101,12 @@ fn main() -> ExitCode {
         }
         Command::Internal(internal) => up::internal(internal),
     }
+}
+
+/// Returns a hint if the first argument resembles a program. clap knows only the other commands.
+fn misspelt_program(arguments: &[OsString]) -> Option<String> {
+    let names: Vec<&str> = PROGRAMS.iter().map(|program| program.name).collect();
+    cluster_daemon::usage::suggestion(arguments.get(1)?.to_str()?, &names)
 }
 
 /// The program that the arguments select, and its own arguments, beginning with its name.

@@ -88,6 +88,10 @@ impl Ui {
         self.json = json;
     }
 
+    pub(crate) fn out_is_terminal(&self) -> bool {
+        self.out_is_terminal
+    }
+
     pub fn quiet(&self) -> bool {
         self.quiet
     }

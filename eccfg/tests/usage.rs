@@ -121,6 +121,7 @@ const COMMANDS: &[&[&str]] = &[
 fn help() {
     let mut session = Session::new();
     session.run(&["--help"]);
+    session.run(&[]);
     for command in COMMANDS {
         session.run(&[command, &["--help"][..]].concat());
     }
@@ -169,8 +170,7 @@ fn names(command: &clap::Command, path: &mut Vec<String>, found: &mut Vec<Vec<St
 fn wrong_usage() {
     let mut session = Session::new();
     for args in [
-        &[][..],
-        &["pul"],
+        &["pul"][..],
         &["--bogus", "pull"],
         &["bootstrap"],
         &["bootstrap", "--clustername", "default", "--singlenode", "n1"],

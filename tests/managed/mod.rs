@@ -1,5 +1,5 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh` or `previews.sh`.
+//! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh` or `own_files.sh`.
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services.md`.
 
 mod booted;
@@ -13,7 +13,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -36,6 +36,15 @@ stories! {
     replaced_or_cut_off_machine_leaves_alone,
     only_managed_nodes_follow_the_layers,
     gate_names_mistakes_of_declarations,
+    own_file_waits_until_it_is_adopted,
+    discarded_own_file_is_saved_and_named,
+    replacing_node_names_its_own_files,
+    #[ignore = "system tier"]
+    own_file_in_a_ring_is_discarded_afterwards,
+    #[ignore = "system tier"]
+    generated_and_forgotten_files_are_not_own,
+    edits_are_adopted_from_another_machine,
+    own_files_are_shown_only_with_control,
     failures_and_reverts_restore_declarations,
     #[ignore = "system tier"]
     trial_checks_new_services_and_installs_nothing,

@@ -11,6 +11,7 @@ pub mod changes;
 pub mod clock;
 pub mod columns;
 pub mod error;
+pub mod hand_work;
 pub mod maintenance;
 pub mod name_lists;
 pub mod names;

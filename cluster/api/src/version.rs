@@ -114,12 +114,16 @@ pub enum Feature {
     ServiceVerdicts,
     /// The recipe `quadlet`.
     Quadlets,
-    /// The key `ports` of an address.
+    /// The key `ports` of an address, and the mark on the drain of a maintenance.
     AddressEvidence,
     /// `private` and lists in `never`, and alarms on lines without an address.
     ProtectedAddresses,
     /// The key `container` of a log, and a manager's record of its files.
     ContainerLogs,
+    /// The route that reads what was done by hand on a node, and its commands to the agent.
+    HandWork,
+    /// A node gives up its votes and removes itself, with its own certificate.
+    Leaving,
 }
 
 impl Feature {
@@ -169,8 +173,10 @@ impl Feature {
             Self::ProgramTrust
             | Self::ServiceVerdicts
             | Self::Quadlets
+            | Self::HandWork
             | Self::AddressEvidence
             | Self::ProtectedAddresses
+            | Self::Leaving
             | Self::ContainerLogs => 5,
         }
     }

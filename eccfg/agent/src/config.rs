@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cluster_api::ServerUrl;
 use cluster_api::spec::{Declarations, NodeSpec};
 use cluster_documents::recipes::system;
-use cluster_documents::schema::agent::{self, Agent};
+use cluster_documents::schema::agent::{self, Agent, Existing};
 use cluster_documents::schema::boot::Boot;
 use cluster_documents::{Document, Files, KeyPath, LocalError, Value, load_local};
 use cluster_plan::{Planner, templates};
@@ -29,6 +29,8 @@ pub(crate) struct Config {
     /// The owner of a working copy that the agent creates.
     pub(crate) ownership: Ownership,
     pub(crate) services: Vec<Arc<Service>>,
+    /// `existing = "keep"`.
+    pub(crate) keeps_own_files: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +72,7 @@ impl Config {
             Arc::new(local_service(document, used_recipe(written.as_ref(), at), |entry| own(at, entry)))
         };
         let services = agent.services.iter().enumerate().map(service).collect();
-        Ok(Config { found, boot, ownership, services })
+        Ok(Config { found, boot, ownership, services, keeps_own_files: agent.existing == Existing::Keep })
     }
 
     /// A file that `earlier` had and that is missing now. Its removal may be temporary: editors, and people,

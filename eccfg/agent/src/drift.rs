@@ -9,6 +9,7 @@ use cluster_documents::schema::prerequisites::Package;
 use eccfg_agent_core::work::node::Expected;
 use tokio::sync::watch;
 
+use super::install::Installer;
 use super::os::packages::{self, Database, Manager};
 use super::recipe_steps::run_program;
 
@@ -27,10 +28,16 @@ pub(crate) struct Watched {
 pub(crate) type Expectations = watch::Receiver<Option<Watched>>;
 
 /// Keeps `found` up to date, until it is dropped.
-pub(super) async fn observe(mut expectations: Expectations, found: Arc<Mutex<Vec<Symptom>>>) {
+pub(super) async fn observe(
+    mut expectations: Expectations,
+    installer: Arc<Mutex<Installer>>,
+    found: Arc<Mutex<Vec<Symptom>>>,
+) {
     loop {
         let expected = expectations.borrow_and_update().clone().unwrap_or_default();
-        let symptoms = blocking(move || expected.symptoms()).await.unwrap_or_default();
+        let installer = Arc::clone(&installer);
+        let look = move || [expected.symptoms(), locked(&installer).origins.symptoms()].concat();
+        let symptoms = blocking(look).await.unwrap_or_default();
         *locked(&found) = symptoms;
         if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, expectations.changed()).await {
             return;

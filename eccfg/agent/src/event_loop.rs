@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster_api::backoff::Backoff;
-use cluster_api::error::{Chain, Failure};
+use cluster_api::error::Chain;
 use cluster_api::sync::locked;
 use cluster_api::{ReportState, Target};
 use cluster_daemon::identity::ReloadingIdentity;
@@ -20,6 +20,7 @@ use eccfg_base::local_agent::AgentStatus;
 use eccfg_base::metadata::CopyMetadata;
 
 use super::config::{Config, ConfigError};
+use super::control::hand_work::{Inspection, Inspections};
 use super::control::revert::{Discard, Restoration, Reverts};
 use super::control::trial::{Trial, Trials};
 use super::damage::Stores;
@@ -68,6 +69,7 @@ pub(super) struct EventLoop {
     pub(super) reverts: Reverts,
     /// Revisions that users want to be checked.
     pub(super) trials: Trials,
+    pub(super) inspections: Inspections,
     /// Watches `boot.toml` and `agent.toml`.
     pub(super) files: Option<DirWatch>,
     pub(super) stop: CancellationToken,
@@ -105,6 +107,8 @@ enum Wake {
     Revert(Restoration),
     /// `eccfg try`.
     Try(Trial),
+    /// `eccfg node diff`, or `eccfg adopt` from another machine.
+    Inspect(Inspection),
     Stop,
 }
 
@@ -200,8 +204,9 @@ impl EventLoop {
                 }
                 Wake::Retry => driver.tell(Agent::retry_on_request),
                 Wake::Revert(mut request) => {
-                    if let Some(request) = request.discard.take() {
-                        discard(request, &mut driver).await;
+                    if let Some(Discard { service, answer }) = request.discard.take() {
+                        // The operator's command may have disconnected.
+                        let _ = answer.send(driver.discard_edits(service).await);
                         // After the files are restored: an edit may be what a service has refused.
                         self.retries.notify_one();
                     }
@@ -210,6 +215,7 @@ impl EventLoop {
                     reverted = Some(request);
                 }
                 Wake::Try(trial) => trial.run(&mut driver, &self.cluster).await,
+                Wake::Inspect(inspection) => inspection.run(&mut driver).await,
                 Wake::Update => {
                     self.follow_config(&event, &mut driver);
                     driver.tell(Agent::retry_blocked);
@@ -273,6 +279,7 @@ impl EventLoop {
             () = self.updates.notified() => Wake::Update,
             changed = self.targets.changed() => if changed.is_ok() { Wake::Target } else { Wake::Stop },
             Some(trial) = self.trials.recv() => Wake::Try(trial),
+            Some(inspection) = self.inspections.recv() => Wake::Inspect(inspection),
             Ok(()) = self.cluster.cut_off.changed() => Wake::CutOff,
             Ok(()) = health, if verification.is_some() => Wake::Health,
             () = tokio::time::sleep(verification.unwrap_or_default()), if verification.is_some() => Wake::Verify,
@@ -381,6 +388,7 @@ impl EventLoop {
             boot_id: dir_lock::boot_id(),
             is_managed: boot.managed,
             is_manual: boot.autoupdate == Autoupdate::Never,
+            keeps_own_files: self.config.keeps_own_files,
             reloads: boot.reload_config_on_update,
             ..Settings::default()
         };
@@ -439,6 +447,7 @@ impl EventLoop {
                 // Nothing is installed yet.
                 Wake::Revert(request) => drop(request),
                 Wake::Try(trial) => drop(trial),
+                Wake::Inspect(inspection) => drop(inspection),
                 // No target may mean that the configured servers are wrong.
                 event @ (Wake::Reload | Wake::FilesChanged | Wake::Update) => drop(self.reload_config(&event)),
                 Wake::Stop => return Ok(None),
@@ -507,17 +516,6 @@ impl EventLoop {
             }
         }
     }
-}
-
-/// Drops the edits that an operator has asked for, and answers.
-async fn discard(Discard { service, answer }: Discard, driver: &mut Driver) {
-    let found = service.as_ref().map(|name| driver.agent().plan().get(name).cloned().ok_or(name));
-    let result = match found.transpose() {
-        Ok(service) => driver.discard_edits(service.as_deref()).await.map_err(|error| Failure::new(error.explain())),
-        Err(name) => Err(Failure::new(format!("this node has no service {name}"))),
-    };
-    // The operator's command may have disconnected.
-    let _ = answer.send(result);
 }
 
 /// Resolves when a watched file has changed; never, if none is watched.

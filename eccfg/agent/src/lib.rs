@@ -23,6 +23,7 @@ pub mod fault;
 mod follow;
 mod gatekeeper;
 pub mod install;
+pub mod left;
 mod mask;
 mod os;
 mod output;
@@ -139,6 +140,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let data = options.data.clone().unwrap_or_else(|| PathBuf::from("/var/lib/eccluster/agent").join(&node));
     cluster_daemon::os::files::create_dirs(&data, 0o700).map_err(|error| AgentError::Start(Box::new(error)))?;
     let _lock = acquire(&data, &node).await?;
+    left::make_way(&options.wc).map_err(|error| AgentError::Start(Box::new(error)))?;
     leftover::end(&data, &options.wc, TERM_GRACE).await;
     health::end_leftovers(&data, &options.wc).await;
     let subcluster = identity.current().peer().subcluster.clone();
@@ -226,13 +228,18 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     };
     let (commands, reverts) = revert::add_commands(commands.router(), Arc::clone(&installer));
     let (commands, trials) = trial::add_command(watcher.prober().add_command(commands));
+    let (commands, inspections) = control::hand_work::add_command(commands);
     let (watched, expectations) = watch::channel(None);
     let commands = control::maintenance::add_commands(commands, &data, expectations.clone(), watcher.prober());
     let discrepancies = Arc::default();
     let proving = services::proofs::observe(expectations.clone(), Arc::clone(&installer), Arc::clone(&discrepancies));
     tokio::spawn(stop.clone().run_until_cancelled_owned(proving));
     let drifts = Arc::default();
-    tokio::spawn(stop.clone().run_until_cancelled_owned(drift::observe(expectations, Arc::clone(&drifts))));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(drift::observe(
+        expectations,
+        Arc::clone(&installer),
+        Arc::clone(&drifts),
+    )));
     let delegate = Delegate::new(PROGRAM, commands.clone(), ApiUplink::new(client.clone(), &node), stop.clone());
     shutdown.spawn(async move {
         while let Some(command) = delegated.recv().await {
@@ -269,6 +276,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         updates,
         reverts,
         trials,
+        inspections,
         files,
         stop: shutdown.token(),
         status,

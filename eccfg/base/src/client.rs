@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_api::diagnosis::{ClusterFinding, Silence, SilenceRequest};
+use cluster_api::hand_work::{HandWork, HandWorkQuery};
 use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
 use cluster_api::units::HumanDuration;
@@ -511,6 +512,12 @@ impl ConfigClient {
         self.client.send(call).await?.json().await
     }
 
+    /// Asks a node what was done there by hand. The server waits a minute for it.
+    pub async fn hand_work(&self, node: &str, query: &HandWorkQuery) -> Result<Vec<HandWork>, ClientError> {
+        let call = Call::post(&format!("/api/v1/nodes/{}/hand-work", escape(node))).json(query)?;
+        self.client.send(call.timeout(Duration::from_secs(90)).idempotency_key(&random_key())).await?.json().await
+    }
+
     /// Has nodes check a change. `None` if it makes no difference.
     pub async fn try_change(&self, request: &TrialRequest) -> Result<Option<CommandInfo>, ClientError> {
         let reply = self.client.send(Call::post("/api/v1/trials").json(request)?).await?;
@@ -568,6 +575,11 @@ impl ConfigClient {
     /// Makes a voter a learner.
     pub async fn demote(&self, node: &str) -> Result<(), ClientError> {
         self.change_node(node, "demote").await.map(drop)
+    }
+
+    /// Has the servers commit `duravip = false` for a node.
+    pub async fn leave_duravip(&self, node: &str) -> Result<(), ClientError> {
+        self.change_node(node, "leave-duravip").await.map(drop)
     }
 
     /// Removes a node permanently.

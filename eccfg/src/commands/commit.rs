@@ -54,8 +54,7 @@ pub struct Args {
 impl Args {
     /// Commits these files alone.
     pub(super) fn of_files(paths: BTreeSet<repos::RepoPath>, message: String, wait: bool) -> Args {
-        let timeout = super::wait::DEFAULT_TIMEOUT.parse().expect("the default is a duration");
-        let delivery = Delivery { confirm: None, wait, timeout, skip_holds: false };
+        let delivery = Delivery::plain(wait);
         let choice = Choice { add_all: true, delete_all: true };
         Args { choice, message: Some(message), emergency: None, delivery, only: Some(paths) }
     }
@@ -93,6 +92,14 @@ pub(super) struct Delivery {
     /// The commit is a revert that need not wait for holds.
     #[arg(skip)]
     pub(super) skip_holds: bool,
+}
+
+impl Delivery {
+    /// That of a command whose only such option is `--wait`.
+    pub(super) fn plain(wait: bool) -> Self {
+        let timeout = super::wait::DEFAULT_TIMEOUT.parse().expect("the default is a duration");
+        Self { confirm: None, wait, timeout, skip_holds: false }
+    }
 }
 
 /// The result, as `--json` prints it.
@@ -335,7 +342,7 @@ fn choose(
     Ok(left_out)
 }
 
-fn ask(question: &str, cx: &mut Context<'_>) -> Result<bool, CommandError> {
+pub(super) fn ask(question: &str, cx: &mut Context<'_>) -> Result<bool, CommandError> {
     match cx.ui.terminal() {
         Some(terminal) => {
             yes_or_no(terminal, question, false).map_err(|error| CommandError::caused_by("no answer", error))

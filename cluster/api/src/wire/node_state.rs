@@ -157,7 +157,8 @@ impl NodeFailure {
             (FailureCause::Edits, _) => match self.service.as_deref().map(shell_word) {
                 // Without the service, the commands would also take the edits of others.
                 Some(service) => format!(
-                    "commit the edits on {node} with `eccfg adopt {service}`, or save and drop them with \
+                    "`eccfg node diff {node} {service}` shows the differences; commit them with `eccfg adopt {service}` \
+                     on {node}, or elsewhere with `eccfg adopt {service} --node {node}`, or save and drop them with \
                      `eccfg node discard {node} {service}`"
                 ),
                 None => format!(

@@ -90,6 +90,18 @@ pub mod agent {
     /// Servers send it only for a client that has `control`: an edit may be what keeps a node running.
     pub static DISCARD: Declaration =
         change("discard", "save and drop edits by hand, or those of one service", &[optional("service", Text)]);
+    /// Servers send it only from their route for it, which checks the rights for each file.
+    static HAND_WORK: Declaration = read(
+        "hand-work",
+        "the files that differ from the repository, for `eccfg node diff`",
+        &[required("query", Text)],
+    );
+    /// It lets a commit replace edits, so it needs the rights of `discard`.
+    static ADOPTING: Declaration = change(
+        "adopting",
+        "let updates replace edits that `eccfg adopt` is committing",
+        &[required("paths", Rest("\n")), flag("undo")],
+    );
     pub static FACTS: Declaration = read("facts", "the facts of the machine, for templates", &[]);
     pub static PROBE: Declaration = read("probe", "the services that fail their probes now", &[]);
     pub static MACHINE: Declaration = read("machine", "the boot, and the last run of the maintenance command", &[]);
@@ -97,8 +109,9 @@ pub mod agent {
         change("maintain", "start the maintenance command, once for each name", &[required("run", Text)]);
     pub static REBOOT: Declaration =
         change("reboot", "reboot, unless this boot has ended already", &[required("boot", Text)]);
-    pub(super) static ALL: &[&Declaration] =
-        &[&STATUS, &UPDATE, &RETRY, &TRY, &DISCARD, &FACTS, &PROBE, &MACHINE, &MAINTAIN, &REBOOT];
+    pub(super) static ALL: &[&Declaration] = &[
+        &STATUS, &UPDATE, &RETRY, &TRY, &DISCARD, &HAND_WORK, &ADOPTING, &FACTS, &PROBE, &MACHINE, &MAINTAIN, &REBOOT,
+    ];
 }
 
 pub mod cidr {
@@ -145,7 +158,7 @@ pub mod duravip {
     pub static UNPIN: Declaration = change("unpin", "remove the pin of an address that was moved", &[ADDRESS]);
     pub static TAKE: Declaration =
         change("take", "assign an address although a host outside the cluster answers for it", &[ADDRESS]);
-    pub static DRAIN: Declaration = change("drain", "take all addresses from a node", &[NODE]);
+    pub static DRAIN: Declaration = change("drain", "take all addresses from a node", &[NODE, flag("maintenance")]);
     pub static UNDRAIN: Declaration = change("undrain", "make a drained node eligible again", &[NODE]);
     pub static REBALANCE: Declaration = change("rebalance", "move addresses back to returned nodes now", &[]);
     pub static ANNOUNCE: Declaration = change("announce", "announce all addresses again", &[]);

@@ -16,7 +16,20 @@ use cluster_api::units::HumanDuration;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawAgent {
+    pub existing: Option<Existing>,
     pub service: Option<Vec<RawService>>,
+}
+
+/// What becomes of a file that neither the agent nor a package has written, if an update changes or removes it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Existing {
+    /// It is saved first.
+    #[default]
+    Replace,
+    /// Its service waits until the file is adopted or discarded.
+    Keep,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -70,6 +83,7 @@ pub struct RawInstall {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Agent {
     pub services: Vec<Service>,
+    pub existing: Existing,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -202,7 +216,7 @@ impl Schema for Agent {
         }
         check_whole_directories(&services, check);
         check_order(&services, check);
-        Self { services }
+        Self { services, existing: raw.existing.unwrap_or_default() }
     }
 }
 

@@ -216,6 +216,12 @@ impl Service {
         matches!(self.reload.as_slice(), [_, verb, units @ ..] if verb == "reload" && units == self.reloaded_units)
     }
 
+    /// Whether `reload` does nothing but restart units.
+    pub(crate) fn only_restarts(&self) -> bool {
+        let is_plain = matches!(self.reload.as_slice(), [_, verb, units @ ..] if verb.ends_with("restart") && units == self.reloaded_units);
+        (is_plain && !self.reloaded_units.is_empty()) || self.reloading_recipe.as_deref() == Some("systemd")
+    }
+
     /// Whether both reload one unit, which then reads the files of both.
     pub(crate) fn shares_unit(&self, other: &Self) -> bool {
         self.reloaded_units.iter().any(|own| other.reloaded_units.iter().any(|unit| is_same_unit(own, unit)))

@@ -54,6 +54,8 @@ pub struct Settings {
     pub is_manual: bool,
     /// False if files are updated and checked, but no service is reloaded (`reload_config_on_update = false`).
     pub reloads: bool,
+    /// `existing = "keep"`.
+    pub keeps_own_files: bool,
     /// The names of the services of `agent.toml`.
     pub local: BTreeSet<String>,
 }

@@ -1,6 +1,7 @@
 //! The commands of the agent's control socket, which `eccfg` on the same machine uses, and the servers as far
 //! as they are declared in [`cluster_daemon::delegation`].
 
+pub(super) mod hand_work;
 pub(super) mod maintenance;
 pub(super) mod metrics;
 pub(super) mod revert;
@@ -13,7 +14,7 @@ use std::time::Instant;
 use cluster_api::error::Failure;
 use cluster_api::symptoms::{self, Symptom};
 use cluster_api::sync::{blocking, locked};
-use cluster_daemon::control::{Router, programs};
+use cluster_daemon::control::{Declaration, Router, programs};
 use cluster_daemon::delegation::configuration::{self, ConfigArgs};
 use cluster_daemon::os::shutdown::Shutdown;
 use cluster_documents::{Checkout, Files as _, NodeConf};
@@ -51,6 +52,7 @@ impl Commands {
                 status.held_copy = root.canonicalize().ok();
             }
             status.health.clone_from(&outbox.borrow().states.services);
+            status.held = outbox.borrow().report().and_then(|report| report.partial).unwrap_or_default().held;
             status
         };
         let (info, symptoms) = (now.clone(), now.clone());
@@ -90,6 +92,14 @@ impl Commands {
             }
         })
     }
+}
+
+fn declared(command: &str) -> &'static Declaration {
+    programs::declaration(Some(PROGRAM), command).expect("the agent has this command")
+}
+
+fn stopping() -> Failure {
+    Failure::new("the agent stops, or has no working copy yet").code("stopping")
 }
 
 /// What the agent's reports do not say in a typed form.

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::effects::edits::Discarded;
 use crate::install::Installer;
 use eccfg_agent_core::MachinePath;
 use eccfg_base::local_agent::RevertedFiles;
@@ -32,8 +33,6 @@ pub(crate) struct Discard {
     pub(crate) answer: oneshot::Sender<Discarded>,
 }
 
-/// The edited files of the working copy, and the edited installed files.
-pub(crate) type Discarded = Result<(Vec<String>, Vec<MachinePath>), Failure>;
 pub(crate) type Reverts = mpsc::Receiver<Restoration>;
 
 #[derive(Deserialize)]
@@ -76,7 +75,7 @@ pub(crate) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> 
     // One at a time: the loop handles a request with its next update.
     let (requests, reverts) = mpsc::channel(1);
     let edits = Edits { installer, requests };
-    let [edited, known, screened, adopted, revert, discard] = [(); 6].map(|()| edits.clone());
+    let [edited, known, screened, waiting, adopted, adopting, revert, discard] = [(); 8].map(|()| edits.clone());
     let router = router
         .command("edited", "list installed files that were edited by hand", move |_, _| edited.clone().edited())
         .command("known", "list the installed files below directories, with their edits", move |arguments, _| {
@@ -88,6 +87,13 @@ pub(crate) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> 
         .command("adopted", "let updates replace edits that were committed", move |arguments, _| {
             adopted.clone().adopted(arguments)
         })
+        .declare(super::declared("adopting"), move |arguments, _| {
+            let paths: Vec<&str> = arguments["paths"].as_str().unwrap_or_default().lines().collect();
+            adopting.clone().adopted(json!({ "paths": paths, "adopted": arguments["undo"] != true }))
+        })
+        .command("waiting", "list the services that wait for files of the machine", move |_, _| {
+            waiting.clone().waiting()
+        })
         .command("revert", "restore installed files that were edited by hand", move |arguments, _| {
             revert.clone().revert(arguments)
         })
@@ -98,6 +104,10 @@ pub(crate) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> 
 impl Edits {
     async fn edited(self) -> Result<Value, Failure> {
         with(&self.installer, Installer::edited).await.map(|paths| json!(paths))
+    }
+
+    async fn waiting(self) -> Result<Value, Failure> {
+        with(&self.installer, |installer| json!(Vec::from_iter(installer.waiting().keys()))).await
     }
 
     async fn known(self, arguments: Value) -> Result<Value, Failure> {
@@ -151,12 +161,23 @@ impl Edits {
         Ok(())
     }
 
-    /// What has become of installed files that were edited.
-    async fn result(&self, edited: Vec<MachinePath>) -> Result<RevertedFiles, Failure> {
-        let left = with(&self.installer, Installer::edited).await?;
-        let is_left = |path: &String| left.iter().any(|other| other.as_str() == path);
-        let (left, reverted) = edited.into_iter().map(String::from).partition(is_left);
-        Ok(RevertedFiles { reverted, left })
+    /// What has become of the files that were given up.
+    async fn result(&self, discarded: Vec<MachinePath>) -> Result<RevertedFiles, Failure> {
+        with(&self.installer, |installer| {
+            let edited = installer.edited();
+            let mut result = RevertedFiles::default();
+            for path in discarded {
+                if edited.contains(&path) || installer.origins.is_in_the_way(&path) {
+                    result.left.push(path.into());
+                } else if installer.is_waited_for(&path) {
+                    result.given_up.push(path.into());
+                } else {
+                    result.reverted.push(path.into());
+                }
+            }
+            result
+        })
+        .await
     }
 }
 

@@ -17,6 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
+use super::stopping;
 use crate::effects::driver::{Driver, Servers as _};
 use crate::effects::error::UpdaterError;
 use crate::servers::Cluster;
@@ -136,8 +137,4 @@ fn answer_of(result: TrialResult) -> Answer {
         }
         TrialResult::Interrupted => Err(stopping()),
     }
-}
-
-fn stopping() -> Failure {
-    Failure::new("the agent stops, or has no working copy yet").code("stopping")
 }

@@ -171,7 +171,7 @@ impl CommandRunner<'_> {
         } else if setup.creates.as_deref().is_some_and(exists) {
             return None;
         }
-        let report = line(&setup.run).run(self.stop).await;
+        let report = self.effects.generating(self.service.install.clone(), line(&setup.run).run(self.stop)).await;
         Some(match &setup.creates {
             Some(path) if report.ok && !exists(path) => {
                 spoiled(report, &format!("the command has succeeded, but has not made {path}, which `creates` names"))

@@ -13,7 +13,7 @@ use cluster_api::sync::{blocking, locked};
 use cluster_api::{ClientError, FailureCause, NodeFailure, SecretFetch};
 use cluster_documents::DocumentKind;
 use eccfg_agent_core::work::files::{Compared, Comparison, Desired, Layers};
-use eccfg_agent_core::{Event, Heads, Refusal, Service, TreePath};
+use eccfg_agent_core::{Event, Heads, InstallEntry, NodeRevisions, Plan, Refusal, Service, TreePath};
 use eccfg_base::update::UpdateError;
 
 use super::Effects;
@@ -73,16 +73,28 @@ impl Effects {
                 Err(UpdaterError::Install(InstallError::MissingSecrets(missing))) => missing,
                 Err(error) => return Err(error),
             };
-            for request in missing {
-                let value = match servers.secret(&self.tree.node, &request).await {
-                    Some(Ok(value)) => value,
-                    Some(Err(error)) => return self.lack_secret(request, error),
-                    None => return Ok(Event::Interrupted),
-                };
-                tracing::info!(name = request.name, version = request.version, "fetched a secret");
-                self.with_installer(move |installer| installer.add_secret(&request, value)).await??;
+            if let Some(end) = self.fetch_secrets(missing, servers).await? {
+                return Ok(end);
             }
         }
+    }
+
+    /// Returns the event that ends the step, if a value cannot be had.
+    pub(super) async fn fetch_secrets(
+        &mut self,
+        missing: Vec<SecretFetch>,
+        servers: &impl Servers,
+    ) -> Result<Option<Event>, UpdaterError> {
+        for request in missing {
+            let value = match servers.secret(&self.tree.node, &request).await {
+                Some(Ok(value)) => value,
+                Some(Err(error)) => return self.lack_secret(request, error).map(Some),
+                None => return Ok(Some(Event::Interrupted)),
+            };
+            tracing::info!(name = request.name, version = request.version, "fetched a secret");
+            self.with_installer(move |installer| installer.add_secret(&request, value)).await??;
+        }
+        Ok(None)
     }
 
     async fn describe(&mut self, inquiry: &Inquiry) -> Result<Compared, UpdaterError> {
@@ -182,7 +194,7 @@ impl From<Result<Option<Preview>, NotInstallable>> for Answer {
 impl Inquiry {
     /// Blocks.
     fn ask(&self, installer: &mut Installer) -> Result<Answer, UpdaterError> {
-        let Comparison { plan, withdrawn, desired, .. } = &*self.comparison;
+        let Comparison { from, to, plan, withdrawn, desired, .. } = &*self.comparison;
         if !matches!(desired, Desired::Journal) {
             // The end of the installation before may not have been recorded.
             installer.complete()?;
@@ -193,15 +205,38 @@ impl Inquiry {
                 Ok(installer.plan_return(*number, after, &[plan.entries(), withdrawn.clone()].concat(), spared)?.into())
             }
             Desired::Layers(layers) if layers.only_lost && installer.lost().is_empty() => Ok(Answer::Installable(None)),
-            Desired::Layers(layers) => self.ask_for_layers(layers, installer),
+            Desired::Layers(layers) => {
+                let Self { tree, spec, changed, .. } = self;
+                let planning = Planning { tree, spec, from, to, plan, withdrawn, layers, changed };
+                Ok(planning.with_request(|request| installer.plan(request))?.into())
+            }
         }
     }
+}
 
-    fn ask_for_layers(&self, layers: &Layers, installer: &mut Installer) -> Result<Answer, UpdaterError> {
-        let Comparison { from, to, plan, withdrawn, .. } = &*self.comparison;
+/// What the installer's request for the files of the layers is made from.
+pub(super) struct Planning<'a> {
+    pub(super) tree: &'a Tree,
+    pub(super) spec: &'a NodeSpec,
+    pub(super) from: &'a NodeRevisions,
+    pub(super) to: &'a NodeRevisions,
+    pub(super) plan: &'a Plan,
+    pub(super) withdrawn: &'a [InstallEntry],
+    pub(super) layers: &'a Layers,
+    pub(super) changed: &'a BTreeSet<TreePath>,
+}
+
+impl Planning<'_> {
+    /// Opens the tree of each service. Blocks.
+    pub(super) fn with_request<T>(
+        &self,
+        ask: impl FnOnce(&Request<'_>) -> Result<T, InstallError>,
+    ) -> Result<T, UpdaterError> {
+        let Self { from, to, plan, withdrawn, layers, changed, .. } = *self;
         let mut untouched = Vec::new();
         let mut by_tree: Vec<(&Heads, Vec<Arc<Service>>)> = Vec::new();
-        for service in plan.services().iter().filter(|service| !service.install.is_empty()) {
+        for service in plan.services().iter().filter(|service| !service.install.is_empty() || service.sources.is_some())
+        {
             let heads = to.of(&service.name);
             if layers.untouched.contains(&service.name) {
                 untouched.extend(service.install.iter().cloned());
@@ -222,17 +257,15 @@ impl Inquiry {
             Some(((heads, _), files)) => self.tree.subcluster_at(heads, files),
             None => self.tree.subcluster.clone(),
         };
-        Ok(installer
-            .plan(&Request {
-                spec: &NodeSpec { subcluster, ..self.spec.clone() },
-                parts: &parts,
-                untouched: &untouched,
-                withdrawn,
-                limit: before.as_ref().map(|before| Limit { before, changed: &self.changed }),
-                revisions: &to.revisions.iter().map(|(repo, head)| (repo.clone(), head.revision)).collect(),
-                layers,
-            })?
-            .into())
+        Ok(ask(&Request {
+            spec: &NodeSpec { subcluster, ..self.spec.clone() },
+            parts: &parts,
+            untouched: &untouched,
+            withdrawn,
+            limit: before.as_ref().map(|before| Limit { before, changed }),
+            revisions: &to.revisions.iter().map(|(repo, head)| (repo.clone(), head.revision)).collect(),
+            layers,
+        })?)
     }
 }
 

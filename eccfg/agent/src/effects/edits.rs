@@ -4,8 +4,10 @@
 //! not in the repository do not count: services write them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_api::error::Failure;
 use cluster_api::sync::blocking;
 use eccfg_agent_core::{Agent, InstallEntry, MachinePath, Service, TreePath};
 use repos::RepoPath;
@@ -17,6 +19,9 @@ use super::driver::Driver;
 use super::error::UpdaterError;
 use crate::install::{InstallError, Installer, Returned};
 use eccfg_base::update;
+
+/// The edited files of the working copy, and the other files that the next attempt replaces.
+pub(crate) type Discarded = Result<(Vec<String>, Vec<MachinePath>), Failure>;
 
 /// Paths in a report. A node that has more is no longer configured by the repository.
 const MAX_PATHS: usize = 50;
@@ -35,13 +40,23 @@ impl Driver {
         status.is_some_and(|status| self.tell(|agent| agent.ledger.report_edits(list_of(&status, installed))))
     }
 
-    /// Saves and drops the edits of one service, or all. See [`Effects::discard_edits`].
-    pub(crate) async fn discard_edits(
-        &mut self,
-        service: Option<&Service>,
-    ) -> Result<(Vec<String>, Vec<MachinePath>), UpdaterError> {
-        let entries = service.map_or_else(|| self.agent().plan().entries(), |service| service.install.clone());
-        self.effects.discard_edits(service, entries).await
+    /// Saves and drops the edits of one service, or all, and gives up the machine's own files that are in their way. See
+    /// [`Effects::discard_edits`].
+    pub(crate) async fn discard_edits(&mut self, name: Option<String>) -> Discarded {
+        let failed = |error: UpdaterError| Failure::new(error.explain());
+        let only = name.clone();
+        let selects = move |service: &str, _: &str| only.as_ref().is_none_or(|only| only == service);
+        let own = self.effects.with_installer(|installer| installer.discard_own(selects)).await.map_err(failed)?;
+
+        let plan = Arc::clone(self.agent().plan());
+        let service = match name.as_ref().map(|name| plan.get(name).ok_or(name)).transpose() {
+            Ok(service) => service.map(Arc::as_ref),
+            Err(name) if own.is_empty() => return Err(Failure::new(format!("this node has no service {name}"))),
+            Err(_) => return Ok((Vec::new(), own)),
+        };
+        let entries = service.map_or_else(|| plan.entries(), |service| service.install.clone());
+        let (in_copy, edited) = self.effects.discard_edits(service, entries).await.map_err(failed)?;
+        Ok((in_copy, [edited, own].concat()))
     }
 
     /// Makes an installation due if a file that must be absent has come back since the last call.

@@ -16,6 +16,7 @@ mod evidence;
 mod links;
 pub(crate) mod moved;
 mod node;
+mod own_files;
 mod packages;
 pub(crate) mod persistent_error;
 pub(crate) mod plans;
@@ -38,6 +39,7 @@ use std::time::Duration;
 
 use cluster_api::SecretFetch;
 use cluster_api::sync::{blocking, locked};
+use eccfg_agent_core::work::prerequisites::PackageWork;
 use eccfg_agent_core::{Event, Heads, InstallEntry, Work};
 use eccfg_base::update::UpdateError;
 use repos::worktree::{Settled, Staged, WorkingCopy};
@@ -158,6 +160,10 @@ impl Effects {
             Work::Query(query) => self.answer(query, servers).await?,
             Work::Files(work) => self.change_files(work, servers).await?,
             Work::Sources(work) => self.change_sources(work).await.unwrap_or_else(Event::Obstacle),
+            Work::Packages(work @ (PackageWork::Install { .. } | PackageWork::Complete)) => {
+                let installing = packages::perform(work, self.package_time);
+                self.generating(self.underway.entries.clone(), installing).await.unwrap_or_else(Event::Obstacle)
+            }
             Work::Packages(work) => packages::perform(work, self.package_time).await.unwrap_or_else(Event::Obstacle),
             Work::Accounts(work) => accounts::perform(work).await.unwrap_or_else(Event::Obstacle),
             Work::Units(work) => self.change_units(work).await,

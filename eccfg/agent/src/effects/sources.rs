@@ -7,11 +7,11 @@ use cluster_api::error::Chain;
 use cluster_api::spec::NodeSpec;
 use cluster_daemon::os::files::{self, FileError};
 use eccfg_agent_core::work::prerequisites::{Obstacle, SourceFile, SourceWork};
-use eccfg_agent_core::{Event, Heads, InstallEntry, MachinePath, OwnKeys, Service};
+use eccfg_agent_core::{Event, Heads, MachinePath, Service};
 use sha2::{Digest as _, Sha256};
 
 use super::Effects;
-use crate::install::wanted_files;
+use crate::install::{source_entries, wanted_files};
 use crate::os;
 
 /// In the data directory: the files that sources have displaced, and edits of sources.
@@ -42,8 +42,7 @@ impl Effects {
     }
 
     async fn render_sources(&self, service: Arc<Service>, heads: Heads) -> Result<Vec<SourceFile>, Obstacle> {
-        let entry = |install| InstallEntry { service: service.name.clone(), install, own: OwnKeys::default() };
-        let entries: Vec<InstallEntry> = service.prerequisites.source_places().into_iter().map(entry).collect();
+        let entries = source_entries(&service);
         let spec = self.spec().with_only(Vec::from_iter(service.sources.clone()));
         let tree = self.tree.clone();
         os::perform(move || {

@@ -27,6 +27,12 @@ impl Effects {
     pub(super) async fn change_files(&mut self, work: FileWork, servers: &impl Servers) -> Result<Event, UpdaterError> {
         match work {
             FileWork::CheckOut(heads) => self.check_out(&heads).await?,
+            FileWork::FindOwn(search) => return self.find_own(*search, servers).await,
+            FileWork::NoteReplaced(held) => {
+                return Ok(Event::OwnFiles(
+                    self.with_installer(move |installer| installer.note_replaced(&held)).await?,
+                ));
+            }
             FileWork::Compare(comparison) => return self.compare(*comparison, servers).await,
             FileWork::Stage { heads, reverted, reason } => return self.stage(&heads, &reverted, reason).await,
             FileWork::Abandon => self.abandon().await,

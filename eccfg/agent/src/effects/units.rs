@@ -22,6 +22,11 @@ impl Effects {
     pub(super) async fn change_units(&self, work: UnitWork) -> Event {
         match work {
             UnitWork::Show(names) => Event::Units(states(&names).await),
+            UnitWork::HaveLoaded { service, units } => {
+                let paths = locked(&self.installer).taken_over(&service).filter(|_| os::has_systemd());
+                let ask = move || Ok(paths.is_some_and(|paths| crate::recipe_steps::have_loaded(&units, &paths)));
+                Event::Answer(os::perform(ask).await.unwrap_or(false))
+            }
             UnitWork::Change(verb, unit) => self.change_unit(verb, &unit).await,
             UnitWork::ReadFiles(units) => {
                 self.read_unit_files(&units).await;

@@ -52,6 +52,9 @@ pub struct Known {
     /// Those that have a secret.
     #[serde(default)]
     pub(crate) secret: BTreeSet<MachinePath>,
+    /// The machine's own files that the service waits for.
+    #[serde(skip)]
+    pub(crate) in_the_way: BTreeSet<MachinePath>,
 }
 
 /// Which files are wanted, and where new ones belong.
@@ -62,9 +65,20 @@ pub struct Selection {
     /// Paths of the machine: only these files, or those below these directories. Empty for all.
     pub named: Vec<String>,
     pub layer: String,
+    /// `layer` is the node's own, and also gets the edited files.
+    pub is_for_node: bool,
 }
 
 impl Selection {
+    fn is_in_the_way(&self, path: &str) -> bool {
+        self.known.as_ref().is_some_and(|known| known.in_the_way.contains(path))
+    }
+
+    /// Whether a file of the repository stays as it is, because the node's own layer overrides it.
+    fn overrides(&self, source: &str) -> bool {
+        self.is_for_node && !is_within(source, &self.layer)
+    }
+
     fn includes(&self, path: &str) -> bool {
         self.named.is_empty() || self.named.iter().any(|named| is_within(path, named))
     }
@@ -148,7 +162,7 @@ pub struct Found {
 
 impl Found {
     /// Begins with the deleted files. A template stays: other files and other nodes are made from it, too.
-    pub fn of_deleted(deleted: Vec<DeletedFile>, wanted: &BTreeMap<MachinePath, WantedFile>) -> Found {
+    fn of_deleted(deleted: Vec<DeletedFile>, wanted: &BTreeMap<MachinePath, WantedFile>) -> Found {
         let (rendered, deleted): (Vec<DeletedFile>, Vec<DeletedFile>) = deleted
             .into_iter()
             .partition(|file| wanted.get(file.path.as_str()).is_some_and(|wanted| wanted.is_template));
@@ -189,8 +203,33 @@ fn from_template(template: &str) -> String {
     format!("{template} is a template; change it there")
 }
 
-/// Compares the directory of an entry with what the layers give, `wanted`.
-pub fn find(
+/// Compares the directories of some entries with what the layers give, `wanted`. `None` if none of them exists.
+pub fn find_all(
+    entries: &[InstallEntry],
+    wanted: &BTreeMap<MachinePath, WantedFile>,
+    selection: &Selection,
+) -> Result<Option<Found>, AccessError> {
+    let mut found = Found::of_deleted(deleted(selection, entries, wanted), wanted);
+    let mut exists = false;
+    for entry in entries {
+        let Some(inner) = find(entry, wanted, selection)? else {
+            // It may only be unmounted.
+            found.deleted.retain(|file| !is_within(&file.path, &entry.install.to));
+            continue;
+        };
+        exists = true;
+        found.files.extend(inner.files);
+        found.left_out.extend(inner.left_out);
+        found.misses_edit |= inner.misses_edit;
+    }
+    for file in found.deleted.extract_if(.., |file| selection.overrides(&file.layer)) {
+        found.left_out.push((file.path, format!("it was deleted, and {} is not in the node's layer", file.layer)));
+        found.misses_edit = true;
+    }
+    Ok(exists.then_some(found))
+}
+
+fn find(
     entry: &InstallEntry,
     wanted: &BTreeMap<MachinePath, WantedFile>,
     selection: &Selection,
@@ -213,7 +252,7 @@ pub fn find(
 }
 
 /// The installed files that were deleted by hand in the directories of these entries.
-pub fn deleted(
+fn deleted(
     selection: &Selection,
     entries: &[InstallEntry],
     wanted: &BTreeMap<MachinePath, WantedFile>,
@@ -281,6 +320,7 @@ impl Search<'_> {
     fn is_given(&self, path: &str) -> bool {
         let mut given = self.wanted.get(path).into_iter().chain(below(self.wanted, path).map(|(_, file)| file));
         given.any(|file| file.service == self.entry.service)
+            || self.selection.known.iter().flat_map(|known| &known.in_the_way).any(|own| is_within(own, path))
             || self.selection.named.iter().any(|named| is_within(named, path))
     }
 
@@ -290,7 +330,7 @@ impl Search<'_> {
             .known
             .as_ref()
             .map_or(self.wanted.contains_key(path), |known| known.edited.contains_key(path));
-        self.found.misses_edit |= is_edit || self.selection.names(path);
+        self.found.misses_edit |= is_edit || self.selection.names(path) || self.selection.is_in_the_way(path);
         self.found.left_out.push((path.to_owned(), why.into()));
     }
 
@@ -325,6 +365,7 @@ impl Search<'_> {
             return Ok(());
         }
         let template = wanted.filter(|wanted| wanted.is_template && !is_same(path, &wanted.state, &state));
+        let template = template.filter(|template| !self.selection.overrides(&template.layer));
         match (self.origin(path, wanted, &state, is_open), template) {
             (Origin::Repository, _) => return Ok(()),
             _ if self.has_secret(path) => {
@@ -359,7 +400,7 @@ impl Search<'_> {
         }
         // A file that was never installed here is this machine's own version, and no edit of the layer's.
         let is_installed = self.selection.known.as_ref().is_some_and(|known| known.installed.contains(path));
-        let layer = match wanted.filter(|_| is_installed) {
+        let layer = match wanted.filter(|_| is_installed && !self.selection.is_for_node) {
             Some(wanted) => wanted.layer.to_string(),
             None => format!("{}/{from}/{name}", self.selection.layer),
         };
@@ -369,7 +410,10 @@ impl Search<'_> {
 
     /// True also for what was made of a file with a secret, such as `passwords.db` of `passwords`.
     fn has_secret(&self, path: &str) -> bool {
-        let is_secret = |path: &str| self.selection.known.as_ref().is_some_and(|known| known.secret.contains(path));
+        let is_secret = |path: &str| {
+            let will_have = self.wanted.get(path).is_some_and(|wanted| !wanted.secrets.is_empty());
+            will_have || self.selection.known.as_ref().is_some_and(|known| known.secret.contains(path))
+        };
         let source =
             path.rsplit_once('.').filter(|(_, ending)| !ending.contains('/') && !self.wanted.contains_key(path));
         is_secret(path) || source.is_some_and(|(source, _)| is_secret(source))
@@ -395,11 +439,13 @@ impl Search<'_> {
             (Some(_), None) if known.is_none() => {
                 "only the agent knows whether it was edited here, so the agent has to run"
             }
-            (Some(_), None) => "the repository's version was never installed here; name it to commit this one",
+            (Some(_), None) if !self.selection.is_in_the_way(path) => {
+                "the repository's version was never installed here; name it to commit this one"
+            }
             (None, None) if is_leftover(access::split(path).1) => "an editor or a package manager has left it behind",
-            (None, None) if is_local => "it is generated, or belongs to a package or to this host",
-            (None, None) if is_private => "not every user may read it; name it to commit it",
-            (None, None) => return Origin::ByHand,
+            (_, None) if is_local => "it is generated, or belongs to a package or to this host",
+            (_, None) if is_private => "not every user may read it; name it to commit it",
+            (_, None) => return Origin::ByHand,
         };
         Origin::Doubtful(why)
     }
@@ -435,7 +481,7 @@ fn relative(link: &str, name: &str, to: &str) -> String {
 }
 
 /// True if the repository has nothing to add: it knows neither owners nor modes.
-fn is_same(path: &str, wanted: &FileState, there: &FileState) -> bool {
+pub(super) fn is_same(path: &str, wanted: &FileState, there: &FileState) -> bool {
     match (&wanted.kind, &there.kind) {
         (Kind::File { sha256, mode }, Kind::File { sha256: other, mode: other_mode }) => {
             sha256 == other && mode & 0o100 == other_mode & 0o100

@@ -9,7 +9,7 @@
 //! | as accepted | edited | the edit stays |
 //! | otherwise | as accepted | replaced |
 //! | otherwise | edited | the update is refused; a revert saves the edit and replaces it |
-//! | otherwise, nothing was accepted | anything | saved, then replaced |
+//! | otherwise, nothing was accepted | anything | saved, then replaced; see [`own`](super::own) |
 //! | nothing | as accepted | removed; a revert restores the [former](super::former) file |
 //! | nothing, `agent.toml` no longer has the entry or the name | anything | it stays, and is forgotten |
 
@@ -23,13 +23,14 @@ use eccfg_agent_core::{InstallEntry, MachinePath, Revisions};
 
 use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
-use super::former::{Former, narrowed};
+use super::former::Former;
 use super::inventory::{InstalledFile, Inventory, above, below};
-use super::mounts;
+use super::origins::{Digest, Origins};
 use super::plan::{Change, ChangeSet, NotInstallable};
 use super::saved::Saved;
 use super::undone::brings_back;
 use super::wanted::{Wanted, WantedFile};
+use super::{adopt, mounts};
 
 /// A reboot empties these, so a missing file there is no edit.
 const VOLATILE: [&str; 2] = ["/run", "/var/run"];
@@ -39,6 +40,7 @@ const VOLATILE: [&str; 2] = ["/run", "/var/run"];
 pub(super) struct Facts<'a> {
     pub(super) wanted: &'a Wanted,
     pub(super) inventory: &'a Inventory,
+    pub(super) origins: &'a Origins,
     pub(super) entries: &'a [InstallEntry],
     /// The agent's directories.
     pub(super) own: &'a [String],
@@ -284,6 +286,12 @@ impl<'a> Decision<'a> {
                 self.set_former(&path, state.as_ref());
             }
         }
+        let is_taken_over = there.as_ref().is_some_and(|there| {
+            adopt::is_same(path, &file.state, there) || self.facts.origins.is_discarded(path, &Digest::of(there))
+        });
+        if let Some(former) = self.plan.inventory.former.get_mut(path) {
+            former.is_taken_over |= is_taken_over;
+        }
         let desired = self.desired(entry, path, file);
         if let Kind::File { mode, .. } = desired.kind
             && desired != file.state
@@ -300,7 +308,7 @@ impl<'a> Decision<'a> {
 
     fn desired(&self, entry: &InstallEntry, path: &str, file: &WantedFile) -> FileState {
         let former = self.plan.inventory.former.get(path).or(self.facts.inventory.former.get(path));
-        former.map_or_else(|| file.state.clone(), |former| narrowed(&file.state, &former.state, entry.own))
+        former.map_or_else(|| file.state.clone(), |former| former.successor(file, entry))
     }
 
     fn set_former(&mut self, path: &str, state: Option<&FileState>) {
@@ -308,7 +316,12 @@ impl<'a> Decision<'a> {
             self.plan.earlier.former.insert(MachinePath::new(path), earlier.clone());
         }
         if let Some(state) = state {
-            let former = Former { state: state.clone(), since: self.facts.revisions.clone(), is_deleted: false };
+            let former = Former {
+                state: state.clone(),
+                since: self.facts.revisions.clone(),
+                is_deleted: false,
+                is_taken_over: false,
+            };
             self.plan.inventory.former.insert(MachinePath::new(path), former);
         }
     }

@@ -59,6 +59,7 @@ impl Installer {
         Known {
             secret: secret.map(|(path, _)| path.clone()).collect(),
             edited: edited.map(accepted).collect(),
+            in_the_way: BTreeSet::new(),
             installed: installed.map(|(path, _)| path.clone()).collect(),
         }
     }
@@ -85,17 +86,20 @@ impl Installer {
         edited
     }
 
-    /// Whether this is an installed file, or a directory with one.
+    /// Whether this is a file that is installed or that a service waits for, or a directory with one.
     pub(crate) fn has_installed(&self, path: &str) -> bool {
-        self.inventory.files.keys().any(|installed| change::is_within(installed, path))
+        let waited_for = self.waiting.values().flat_map(|waiting| waiting.files.keys());
+        self.inventory.files.keys().chain(waited_for).any(|installed| change::is_within(installed, path))
     }
 
     /// Lets the next plan replace edits of these files, or of all below these directories. Returns the edited
     /// files.
     pub(crate) fn discard_edits(&mut self, paths: &[MachinePath]) -> Vec<MachinePath> {
         let mut edited = self.edited();
-        edited.retain(|path| paths.iter().any(|directory| change::is_within(path, directory)));
+        let is_named = |path: &str| paths.iter().any(|directory| change::is_within(path, directory));
+        edited.retain(|path| is_named(path));
         self.discarded.extend(edited.iter().cloned());
+        edited.extend(self.discard_own(|_, path| is_named(path)));
         edited
     }
 }

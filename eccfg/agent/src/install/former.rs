@@ -3,11 +3,13 @@
 //! Invariants: a revert of the commit that displaced such a file brings it back, with its owner and mode. Its
 //! successors are readable for no more users than it was, unless the service's own entry sets `mode`.
 
-use eccfg_agent_core::{OwnKeys, Revisions};
+use cluster_plan::executable_mode;
+use eccfg_agent_core::{InstallEntry, OwnKeys, Revisions};
 use nix::unistd::{Gid, getegid, geteuid, getgroups};
 use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, Kind};
+use super::wanted::WantedFile;
 
 /// A file or link of the machine. Its content is among the [saved](super::saved) files once it was replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,10 +21,34 @@ pub(crate) struct Former {
     /// A plain commit has deleted its successor since then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_deleted: bool,
+    /// It was adopted or discarded. Programs of the machine may depend on its owner and mode.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_taken_over: bool,
+}
+
+impl Former {
+    /// Returns the state of a file that takes its place.
+    pub(super) fn successor(&self, file: &WantedFile, entry: &InstallEntry) -> FileState {
+        let inherited = self.inherited(file, entry);
+        inherited.unwrap_or_else(|| narrowed(&file.state, &self.state, entry.own))
+    }
+
+    /// A file that is taken over keeps its owner and mode, unless the user has chosen others, or it has a secret.
+    fn inherited(&self, file: &WantedFile, entry: &InstallEntry) -> Option<FileState> {
+        let Kind::File { sha256, mode } = &file.state.kind else { return None };
+        let Kind::File { mode: former_mode, .. } = self.state.kind else { return None };
+        let has_rule = ![entry.install.mode.0, executable_mode(entry.install.mode.0)].contains(mode);
+        let is_chosen = entry.own.mode || entry.own.owner || has_rule || !file.secrets.is_empty();
+        // Not the special bits, and not a file that every user may write.
+        let is_plain = former_mode & !0o775 == 0 && former_mode & 0o100 == mode & 0o100;
+        let kind = Kind::File { sha256: sha256.clone(), mode: former_mode };
+        (self.is_taken_over && !is_chosen && is_plain && can_give(&self.state))
+            .then_some(FileState { kind, ..self.state })
+    }
 }
 
 /// The state of a file that takes the place of one which not every user could read.
-pub(super) fn narrowed(wanted: &FileState, former: &FileState, own: OwnKeys) -> FileState {
+fn narrowed(wanted: &FileState, former: &FileState, own: OwnKeys) -> FileState {
     let (Kind::File { sha256, mode }, Kind::File { mode: former_mode, .. }) = (&wanted.kind, &former.kind) else {
         return wanted.clone();
     };

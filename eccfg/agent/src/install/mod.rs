@@ -22,12 +22,15 @@ mod change;
 mod decide;
 mod edits;
 mod former;
+mod hand_work;
 mod inventory;
 mod journal;
 mod kept;
 mod labels;
 pub(crate) mod lost_secrets;
 mod mounts;
+pub(crate) mod origins;
+mod own;
 mod plan;
 pub(crate) mod preview;
 mod saved;
@@ -52,24 +55,32 @@ use eccfg_agent_core::{Revisions, Service, TreePath};
 
 use super::fault;
 use access::{AccessError, Ownership, Stamp};
-pub use adopt::{AdoptedFile, DeletedFile, Found, Selection, deleted, find};
+pub use adopt::{AdoptedFile, DeletedFile, Found, Selection, find_all};
 use change::{Changer, Side};
 use decide::Facts;
 pub(crate) use edits::Returned;
 use inventory::{Inventory, above, below};
 use journal::{Journal, JournalError};
+use origins::Origins;
+use own::Waiting;
 use plan::ChangeSet;
 pub(crate) use plan::NotInstallable;
 use saved::Saved;
 pub(crate) use undone::{ChangedServices, changed_services};
+pub(crate) use wanted::source_entries;
 pub use wanted::wanted_files;
-use wanted::{Selected, Wanted, WantedError};
+use wanted::{Permissions, Selected, Wanted, WantedError};
 
 /// In the data directory: the journal of an installation that is checked, and of one that has begun.
 const NEXT: &str = "install.next";
 const BEGUN: &str = "install.journal";
 /// An empty directory on which checks mount what they need.
 const SCRATCH: &str = "scratch";
+
+/// Whether the agent with this data directory has stopped in the middle of an installation.
+pub fn is_interrupted(data: &Path) -> bool {
+    data.join(BEGUN).exists()
+}
 
 /// The installed files of this machine. Its calls read and write files.
 #[derive(Debug)]
@@ -78,6 +89,9 @@ pub(crate) struct Installer {
     /// The agent's directories, in which nothing is installed, as they are configured and without links.
     own: Vec<String>,
     inventory: Inventory,
+    pub(crate) origins: Origins,
+    /// By service.
+    waiting: BTreeMap<String, Waiting>,
     secrets: secrets::Store,
     /// False after a failed write of the inventory.
     is_stored: bool,
@@ -153,6 +167,8 @@ impl Installer {
             data: data.to_owned(),
             own: others.iter().chain([&data]).flat_map(|path| [path.display().to_string(), real_path(path)]).collect(),
             inventory: Inventory::load(data),
+            origins: Origins::load(data),
+            waiting: BTreeMap::new(),
             secrets: secrets::Store::open(data),
             is_stored: true,
             begun: Journal::load(&data.join(BEGUN))?,
@@ -249,6 +265,20 @@ impl Installer {
 
     /// Returns the desired files of one part, as far as they can differ from the accepted ones.
     fn desire(&self, request: &Request<'_>, part: &Part<'_>) -> Result<Wanted, WantedError> {
+        self.select(request, part, |selected| {
+            let mut wanted = Wanted::of(selected, &part.entries(), Permissions::of)?;
+            self.secrets.reveal(selected, &mut wanted, request.layers.is_hypothetical)?;
+            Ok(wanted)
+        })
+    }
+
+    /// Plans the files of one part that can differ from the accepted ones, and passes them to `read`.
+    fn select<T>(
+        &self,
+        request: &Request<'_>,
+        part: &Part<'_>,
+        read: impl FnOnce(&Selected<'_>) -> Result<T, WantedError>,
+    ) -> Result<T, WantedError> {
         let spec = request.spec.with_only(part.services.iter().map(|service| service.declaration.clone()).collect());
         let templates = wanted::installed_templates(&self.inventory);
         let planner = Planner::on_node(part.files, &spec.name, Some(&spec.subcluster))?.with_templates(&templates);
@@ -264,9 +294,7 @@ impl Installer {
             }
             None => Selected::whole(&planner.plan(&spec))?,
         };
-        let mut wanted = Wanted::of(&selected, &part.entries())?;
-        self.secrets.reveal(&selected, &mut wanted, request.layers.is_hypothetical)?;
-        Ok(wanted)
+        read(&selected)
     }
 
     fn plan_wanted(
@@ -279,7 +307,8 @@ impl Installer {
     ) -> Result<Result<Option<Preview>, NotInstallable>, InstallError> {
         let (inventory, own, discarded, saved) =
             (&self.inventory, &self.own, &self.replaceable, &Saved::new(&self.data));
-        let facts = Facts { wanted: &wanted, inventory, entries, own, discarded, undone, revisions, saved };
+        let origins = &self.origins;
+        let facts = Facts { wanted: &wanted, inventory, origins, entries, own, discarded, undone, revisions, saved };
         let (mut plan, restored) = match decide::decide(facts) {
             Ok(decided) => decided,
             Err(refusal) => return Ok(Err(refusal)),
@@ -312,6 +341,15 @@ impl Installer {
     /// The paths that it changes for each service.
     pub(crate) fn changed_paths(&self) -> BTreeMap<String, BTreeSet<MachinePath>> {
         self.current().map(|plan| plan.services.clone()).unwrap_or_default()
+    }
+
+    /// Returns the changed paths of a service, if all are installed for the first time and are in place already.
+    pub(crate) fn taken_over(&self, service: &str) -> Option<Vec<String>> {
+        let plan = self.current()?;
+        let paths = plan.services.get(service)?;
+        let is_written = plan.changes.iter().any(|change| paths.contains(&change.path));
+        let is_known = paths.iter().any(|path| self.inventory.files.contains_key(path));
+        (!is_written && !is_known).then(|| paths.iter().map(ToString::to_string).collect())
     }
 
     /// An empty directory on which a check that sees no preview can mount something, too.
@@ -428,6 +466,7 @@ impl Installer {
         self.is_stored &= !is_other && plan.changes.is_empty();
         self.inventory.adopted.retain(|path, _| !plan.services.values().any(|paths| paths.contains(path)));
         self.inventory.note_abandoned(plan);
+        self.origins.note_forgotten(plan);
         remove_unused_directories(plan, &mut self.inventory);
         if let Some(journal) = &self.begun {
             fault::point("agent.installing");

@@ -8,7 +8,7 @@ use cluster_documents::schema::agent::Install;
 use cluster_documents::{FileKind, Files};
 use cluster_plan::templates::EXTENSION;
 use cluster_plan::{Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, executable_mode};
-use eccfg_agent_core::{InstallEntry, MachinePath, TreePath};
+use eccfg_agent_core::{InstallEntry, MachinePath, OwnKeys, Service, TreePath};
 use nix::unistd::{getegid, geteuid};
 
 use super::InstallError;
@@ -173,13 +173,19 @@ impl Permissions {
         })
     }
 
+    /// For files that are only compared. Their owner need not exist yet.
+    pub(super) fn without_owner(entry: &InstallEntry) -> Result<Permissions, WantedError> {
+        Ok(Permissions { uid: geteuid().as_raw(), gid: getegid().as_raw(), mode: entry.install.mode.0 })
+    }
+
     /// Those who may read may also enter.
     pub(crate) fn directory_mode(self) -> u32 {
         executable_mode(self.mode)
     }
 }
 
-/// Returns the files that these entries of a node's services get from a tree, by their paths on the machine.
+/// Returns the files that these entries of a node's services get from a tree, by their paths on the machine. It
+/// looks up no owner.
 pub fn wanted_files(
     files: &dyn Files,
     spec: &NodeSpec,
@@ -189,7 +195,13 @@ pub fn wanted_files(
         return Ok(BTreeMap::new());
     }
     let plan = Planner::new(files)?.plan(spec);
-    Ok(Wanted::of(&Selected::whole(&plan)?, entries)?.files)
+    Ok(Wanted::of(&Selected::whole(&plan)?, entries, Permissions::without_owner)?.files)
+}
+
+/// Returns the places of a service's `sources`.
+pub(crate) fn source_entries(service: &Service) -> Vec<InstallEntry> {
+    let entry = |install| InstallEntry { service: service.name.clone(), install, own: OwnKeys::default() };
+    service.prerequisites.source_places().into_iter().map(entry).collect()
 }
 
 /// The files of a plan that an update has to look at.
@@ -232,6 +244,16 @@ impl<'a> Selected<'a> {
         stand_alone(&scope, inventory).then_some(Self { scope: Some(scope), ..selected })
     }
 
+    /// Whether a path was planned.
+    pub(super) fn covers(&self, path: &str) -> bool {
+        self.scope.as_ref().is_none_or(|scope| scope.contains(path))
+    }
+
+    /// Returns the selection of one of these files.
+    pub(super) fn only(&self, path: &MachinePath) -> Self {
+        Self { files: [(path.clone(), self.files[path].clone())].into(), scope: Some([path.clone()].into()) }
+    }
+
     fn add(&mut self, service: &str, file: &Rc<PlannedFile<'a>>) {
         let path = file.path().expect("the agent knows where it installs");
         self.files.insert(MachinePath::new(path), (service.to_owned(), Rc::clone(file)));
@@ -260,7 +282,11 @@ pub(super) fn installed_templates(inventory: &Inventory) -> BTreeSet<String> {
 
 impl Wanted {
     /// Renders the selected files. Their secrets are still placeholders.
-    pub(super) fn of(selected: &Selected<'_>, entries: &[InstallEntry]) -> Result<Self, WantedError> {
+    pub(super) fn of(
+        selected: &Selected<'_>,
+        entries: &[InstallEntry],
+        permissions_of: fn(&InstallEntry) -> Result<Permissions, WantedError>,
+    ) -> Result<Self, WantedError> {
         let mut wanted = Self { scope: selected.scope.clone(), ..Self::default() };
         for entry in entries {
             let Install { from, to, .. } = &entry.install;
@@ -271,7 +297,7 @@ impl Wanted {
             if files.peek().is_none() && selected.scope.is_some() {
                 continue;
             }
-            let permissions = Permissions::of(entry)?;
+            let permissions = permissions_of(entry)?;
             for (path, (_, file)) in files {
                 if file.source.is_absent {
                     wanted.absent.insert(path.clone(), AbsentFile { from: from.clone(), to: to.clone() });

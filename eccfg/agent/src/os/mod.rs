@@ -10,6 +10,7 @@ pub(super) mod directories;
 pub(super) mod enabled;
 pub(super) mod firewall;
 pub(super) mod firewall_reload;
+pub(super) mod packaged;
 pub(super) mod packages;
 pub(super) mod tmpfiles;
 

@@ -37,6 +37,7 @@ use cluster_api::error::Chain;
 
 pub(crate) use error::Error as StepError;
 use error::{Error, Result};
+pub(crate) use logins::{LISTS_OF_PEOPLE, displaced_keys};
 pub(crate) use machine::journal::last_lines;
 pub(crate) use machine::note::notes_directory;
 pub(crate) use machine::processes::from_ticks;
@@ -45,7 +46,7 @@ pub(crate) use machine::program::{attempt as attempt_program, run as run_program
 pub(crate) use nftables::{AddedRules, Rules};
 pub(crate) use proof::has_proof;
 use step::{Kind, Step};
-pub(crate) use systemd::{failed_units, units_of_files};
+pub(crate) use systemd::{failed_units, have_loaded, units_of_files};
 
 /// The hidden command of `eccfg`.
 pub const NAME: &str = cluster_plan::reload::RECIPE_STEP;

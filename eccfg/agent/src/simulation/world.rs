@@ -31,7 +31,7 @@ use super::{Promise, Violation};
 use crate::effects::error::UpdaterError;
 use crate::effects::plans::declarations;
 use crate::fault::crash;
-use crate::install::{Selection, find, wanted_files};
+use crate::install::{Selection, find_all, wanted_files};
 use eccfg_base::trees::CommittedFiles;
 
 const USERS: [&str; 2] = ["alice", "bob"];
@@ -535,9 +535,13 @@ impl World {
         let root = MachinePath::new(node.path("").to_string_lossy().trim_end_matches('/'));
         let known = locked(&node.driver.effects.installer).known(&[root]);
         let named = (self.broken == Some(Promise::Adopt)).then(|| leftover.display().to_string());
-        let selection = Selection { known: Some(known), named: named.into_iter().collect(), layer: "default".into() };
-        let found = targets.iter().filter_map(|target| find(target, &wanted, &selection).unwrap());
-        let files: Vec<_> = found.flat_map(|found| found.files).collect();
+        let selection = Selection {
+            known: Some(known),
+            named: named.into_iter().collect(),
+            layer: "default".into(),
+            is_for_node: false,
+        };
+        let files = find_all(&targets, &wanted, &selection).unwrap().unwrap_or_default().files;
         std::fs::remove_file(leftover).unwrap();
         let (on_disk, etc) = (node.files(), node.path("").display().to_string());
         for file in files {

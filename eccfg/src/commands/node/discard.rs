@@ -14,8 +14,8 @@ use crate::local_agent::RevertedFiles;
 /// Save and drop a node's edits by hand, from any machine
 ///
 /// The node's agent saves the edited files in its data directory, and restores the repository's versions: in the
-/// working copy, and where they are installed. An update that the edits have blocked goes on. It needs the right
-/// `control`.
+/// working copy, and where they are installed. It does the same with the machine's own files that a service waits
+/// for. An update that these have blocked goes on. `eccfg node diff` shows them first. It needs the right `control`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The node
@@ -63,7 +63,10 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
         ));
         return Err(error.or_hint(&format!("`eccfg status --node {}` says why", event.node)));
     }
-    if files.reverted.is_empty() {
+    for path in &files.given_up {
+        cx.ui.note(format!("{} stays until a commit replaces it", printable(path)));
+    }
+    if files.reverted.is_empty() && files.given_up.is_empty() {
         cx.ui.note(format!("nothing was edited by hand on {}", event.node));
     }
     Ok(())

@@ -2,9 +2,11 @@
 
 pub mod approve;
 pub mod demote;
+mod diff;
 pub mod discard;
 pub mod enroll;
 pub mod facts;
+pub mod leave;
 pub mod list;
 pub mod maintain;
 mod move_node;
@@ -84,6 +86,7 @@ enum NodeCommand {
     Remove(remove::Args),
     Replace(replace::Args),
     Retry(retry::Args),
+    Diff(diff::Args),
     Discard(discard::Args),
     Facts(facts::Args),
     Maintain(maintain::Args),
@@ -103,6 +106,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         NodeCommand::Retry(args) => retry::run(args, cx).await,
         NodeCommand::Facts(args) => facts::run(args, cx).await,
         NodeCommand::Maintain(args) => maintain::run(args, cx).await,
+        NodeCommand::Diff(args) => diff::run(args, cx).await,
         NodeCommand::Discard(args) => discard::run(args, cx).await,
     }
 }

@@ -128,7 +128,7 @@ impl Machine {
                 Event::Answer(true)
             }
             Work::Command(command) => Event::Ran(self.run(command, servers)),
-            Work::Node(NodeWork::IsUnready) => Event::Answer(false),
+            Work::Node(NodeWork::IsUnready) | Work::Units(UnitWork::HaveLoaded { .. }) => Event::Answer(false),
             Work::Node(NodeWork::StartDaemons(_) | NodeWork::CheckedByAddresses(_)) => Event::Names(BTreeSet::new()),
             Work::Sources(_) | Work::Accounts(_) | Work::Units(_) | Work::Node(_) | Work::Pass(_) => Event::Done,
         }
@@ -137,6 +137,7 @@ impl Machine {
     fn change_files(&mut self, work: FileWork, servers: Servers<'_>) -> Event {
         match work {
             FileWork::Compare(comparison) => return self.compare(&comparison, servers).into(),
+            FileWork::FindOwn(_) | FileWork::NoteReplaced(_) => return Event::OwnFiles(Vec::new()),
             FileWork::Stage { heads, .. } => self.staged = Some(number(&heads)),
             FileWork::Abandon => drop(self.kill_agent()),
             FileWork::Begin => self.begin(),

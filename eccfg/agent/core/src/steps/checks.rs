@@ -85,7 +85,7 @@ pub(super) fn check_sealed(cx: &mut Context<'_>) -> Vec<Step> {
 }
 
 /// A further try of a trial run repeats checks, whose output the client has already.
-fn report_once(cx: &mut Context<'_>, report: StepReport) {
+pub(super) fn report_once(cx: &mut Context<'_>, report: StepReport) {
     let is_same =
         |known: &StepReport| known.service == report.service && known.ok == report.ok && known.output == report.output;
     if !cx.run.reports.iter().any(is_same) {

@@ -38,7 +38,7 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     vec![Step::of_node(FileWork::Compare(Box::new(comparison))).found(note_changes)]
 }
 
-fn layers(cx: &Context<'_>) -> Layers {
+pub(super) fn layers(cx: &Context<'_>) -> Layers {
     let run = &*cx.run;
     let Transition { course, to, reverted, .. } = &run.transition;
     let mut undone = Undone { after: reverted.after.clone(), ..Undone::default() };

@@ -74,7 +74,8 @@ fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
         let service = Arc::clone(service);
         Step::listing(name, move |cx| list(cx, &service))
     };
-    let reloads = cx.plan().get(name).is_some_and(|declared| declared.reload == service.reload);
+    let has_reload = cx.plan().get(name).is_some_and(|declared| declared.reload == service.reload);
+    let reloads = has_reload && !cx.run.in_force.contains(name);
 
     let mut steps = leave_dormant_alone(service);
     steps.push(command(cx, service, CommandKind::BeginLoading { reloads }));
@@ -138,7 +139,7 @@ fn start_and_reload(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     }
     let name = service.name.clone();
     steps.push(Step::recording(&service.name, move |footprint| footprint.upgraded.retain(|other| *other != name)));
-    if is_reloaded_by_restart(service, &cx.run.loading.upgraded) {
+    if cx.run.in_force.contains(&service.name) || is_reloaded_by_restart(service, &cx.run.loading.upgraded) {
         cx.run.loading.reloaded = named.to_vec();
     } else if !service.reload.is_empty() {
         let was_reloaded = !by_reload.is_empty() || has_reloaded(&cx.run.reports, &service.name);

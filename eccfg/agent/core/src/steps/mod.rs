@@ -29,6 +29,7 @@ mod files;
 mod interim;
 mod last_file;
 mod loading;
+mod own_files;
 mod package_warnings;
 mod packages;
 mod plans;
@@ -61,6 +62,7 @@ const UPDATE: &[Phase] = &[
     last_file::guard_plan,
     repetition::guard_new,
     interim::wait_for_earlier,
+    own_files::guard,
     sources::place,
     packages::complete,
     packages::install,
@@ -78,6 +80,7 @@ const UPDATE: &[Phase] = &[
     checks::set_up_and_check,
     checks::fetch,
     proofs::take_baselines,
+    own_files::find_in_force,
     plans::ask_for_ties,
     files::begin,
     units::find_unstopped,
@@ -85,6 +88,7 @@ const UPDATE: &[Phase] = &[
     files::install,
     loading::load,
     package_warnings::report,
+    own_files::report,
     files::finish,
 ];
 
@@ -92,6 +96,7 @@ const UPDATE: &[Phase] = &[
 const REPAIR: &[Phase] = &[
     plans::read_from,
     plans::read_to,
+    own_files::guard,
     plans::compare,
     directories::restore,
     files::compare,
@@ -105,6 +110,7 @@ const REPAIR: &[Phase] = &[
     files::begin,
     files::install,
     loading::load,
+    own_files::report,
     files::finish,
 ];
 
@@ -133,6 +139,7 @@ const RESUME: &[Phase] = &[
     checks::check_again,
     loading::load,
     package_warnings::report,
+    own_files::report,
     files::finish,
 ];
 
@@ -171,6 +178,7 @@ const TRIAL: &[Phase] = &[
     admission::ask_for_clearance,
     last_file::guard_plan,
     repetition::guard_new,
+    own_files::guard,
     plans::compare,
     checks::leave_out_unprovided,
     repetition::guard_left_out,

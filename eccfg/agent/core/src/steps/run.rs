@@ -99,6 +99,8 @@ pub(crate) struct Run {
     pub(crate) affected: Vec<Arc<Service>>,
     /// The services that were healthy before any has loaded a file.
     pub(crate) healthy: BTreeSet<String>,
+    /// The affected services that run with their new files already.
+    pub(crate) in_force: BTreeSet<String>,
     /// What an update records when it begins.
     pub(crate) entry: Option<Entry>,
     pub(crate) progress: Option<Progress>,

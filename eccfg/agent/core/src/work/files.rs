@@ -12,6 +12,10 @@ use crate::{Heads, InstallEntry, MachinePath, NodeRevisions, Plan, Revisions, Tr
 pub enum FileWork {
     /// Gives a new node its working copy, unless that has edits.
     CheckOut(Heads),
+    /// Answer: the machine's own files that a plan would change or remove.
+    FindOwn(Box<OwnSearch>),
+    /// Records that those have been replaced, except for these held services. Answer: the replaced files.
+    NoteReplaced(BTreeSet<String>),
     /// Compares the desired files with the machine, and lists the changes for the commands. Answer: [`Compared`].
     Compare(Box<Comparison>),
     /// Writes the next working copy beside the present one. No local edit blocks the `reverted` paths.
@@ -69,6 +73,29 @@ pub struct Comparison {
     pub desired: Desired,
     /// The services that get a list of changes even if it is empty.
     pub listed: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub struct OwnSearch {
+    pub from: NodeRevisions,
+    pub to: NodeRevisions,
+    pub plan: Arc<Plan>,
+    pub layers: Layers,
+    /// The files of `sources` that the agent has written.
+    pub sources: BTreeSet<MachinePath>,
+    /// An operator can still adopt or discard the files after a later search has found none.
+    pub outlasts_target: bool,
+}
+
+/// A file that neither the agent nor a package has written.
+#[derive(Clone, Debug)]
+pub struct OwnFile {
+    pub service: String,
+    pub path: MachinePath,
+    /// An operator has agreed that its present content is replaced.
+    pub is_discarded: bool,
+    /// The accepted plan says that it must be absent.
+    pub has_returned: bool,
 }
 
 /// Where the desired files come from.

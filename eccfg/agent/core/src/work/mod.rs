@@ -18,7 +18,7 @@ use cluster_api::changes::NodeChanges;
 use cluster_api::managed::Clearance;
 
 use self::commands::{Command, Ran};
-use self::files::{Compared, FileWork};
+use self::files::{Compared, FileWork, OwnFile};
 use self::node::NodeWork;
 use self::prerequisites::{
     AccountWork, Brought, LackingPackage, Obstacle, PackageWork, Removals, Represented, SourceFile, SourceWork,
@@ -77,6 +77,7 @@ kinds! {
         Clearance(Clearance),
         Removal(Removal),
         Compared(Compared),
+        OwnFiles(Vec<OwnFile>),
         Sources(Vec<SourceFile>),
         Lacking(Vec<LackingPackage>),
         Represented(Represented),

@@ -6,6 +6,11 @@ use crate::plan::is_same_unit;
 pub enum UnitWork {
     /// Answer: their states. It is empty where systemd does not answer.
     Show(Vec<String>),
+    /// Answer: whether the compared files of a service were in place before these units, and those of the files, started.
+    HaveLoaded {
+        service: String,
+        units: Vec<String>,
+    },
     /// Answer: whether it has succeeded.
     Change(Verb, String),
     /// Makes systemd read its files and run its generators, if the installation may have changed a unit.

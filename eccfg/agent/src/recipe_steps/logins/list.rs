@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::recipe_steps::error::{Error, Result, fail};
 use crate::recipe_steps::machine::files;
 
-pub(super) const DIRECTORY: &str = "/etc/logins";
+pub(crate) const DIRECTORY: &str = "/etc/logins";
 
 /// By the names of their accounts.
 pub(super) type People = BTreeMap<String, Person>;

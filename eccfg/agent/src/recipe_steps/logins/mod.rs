@@ -5,6 +5,7 @@
 
 mod account;
 mod admission;
+mod former_keys;
 mod key;
 mod list;
 mod pam;
@@ -18,6 +19,8 @@ use cluster_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
 use self::account::{Access, Account};
+pub(crate) use self::former_keys::displaced_keys;
+pub(crate) use self::list::DIRECTORY as LISTS_OF_PEOPLE;
 use self::list::{People, Person};
 pub(super) use self::proof::{prove, shut_out_by};
 use super::error::{Error, Result, fail, fail_on};

@@ -64,8 +64,8 @@ kinds! {
         "Commit a correction, or run `eccfg revert --commit {REV} --repo {REPO}`. If the cause is on the node, remove \
          it and run `eccfg node retry {NODE}`.");
     UPDATE_BLOCKED_BY_EDITS = bad("update-blocked-by-edits", topic::TARGET,
-        "Edits by hand are in the way of an update",
-        "Commit the edits on the node, or save and drop them with `eccfg node discard {NODE}`.");
+        "Edits by hand, or a machine's own files, are in the way of an update",
+        "`eccfg node diff {NODE}` shows them. Commit them with `eccfg adopt`, or save and drop them with `eccfg node discard {NODE}`.");
     UPDATE_UNWRITABLE = bad("update-unwritable", topic::TARGET,
         "An update has met an immutable file, or a full or read-only disk",
         "Make the file or disk writable, and run `eccfg node retry {NODE}`.");
@@ -144,6 +144,11 @@ kinds! {
     RETIREMENT_UNCONFIRMED = warn("retirement-unconfirmed", topic::SERVICES,
         "A retired service may still run, because the agent knows none of its units",
         "Stop {SUBJECT} on {NODE}. Then run `eccfg node retry {NODE}`, which ends this finding.")
+        .reported();
+    OWN_FILE_REPLACED = warn("own-file-replaced", topic::SERVICES,
+        "An update has replaced a file that neither the agent nor a package had written",
+        "If that was intended, do nothing: the finding ends after seven days. Otherwise commit the original, which is \
+         saved below `/var/lib/eccluster` on {NODE}.")
         .reported();
     AGENT_SETTINGS_REFUSED = bad("agent-settings-refused", topic::TARGET,
         "The agent goes on with its former settings",

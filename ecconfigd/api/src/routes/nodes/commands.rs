@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
+use super::hand_work;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload, Query, accepts, number, preferred_wait_s};
@@ -60,7 +61,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 
 /// The endpoints that may wait for nodes.
 pub(crate) fn waiting_routes() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new().routes(routes!(list, send, flush)).routes(routes!(read, cancel))
+    OpenApiRouter::new().routes(routes!(list, send, flush)).routes(routes!(read, cancel)).merge(hand_work::routes())
 }
 
 /// Sends a command to the programs of nodes.
@@ -244,8 +245,19 @@ async fn list_programs(caller: Caller) -> Result<JsonBody<Vec<ProgramInfo>>, Api
 
 /// Trial runs need less than the other commands of their role. Answers may quote any file.
 fn may_see(caller: &Caller, command: &CommandInfo) -> Result<(), ApiError> {
+    if let Ok(parsed) = delegation::parse(&command.command) {
+        refuse_hand_work(parsed.declaration)?;
+    }
     let needed = if caller.name() == command.user { AccountRole::Reader } else { command.role };
     authorize(caller, Action::Command(needed))
+}
+
+/// Its own route checks the rights for each file.
+fn refuse_hand_work(declaration: &Declaration) -> Result<(), ApiError> {
+    if declaration.name == hand_work::COMMAND {
+        return Err(ApiError::new(Code::Invalid, "only servers use this command").hint("run `eccfg node diff NODE`"));
+    }
+    Ok(())
 }
 
 fn wait(app: &App, headers: &HeaderMap) -> Duration {
@@ -265,6 +277,7 @@ impl App {
     pub(crate) async fn send_command(&self, caller: &Caller, request: CommandRequest) -> Result<CommandId, ApiError> {
         let command = delegation::parse(&request.command).map_err(invalid)?;
         authorize(caller, Action::Command(command.declaration.role))?;
+        refuse_hand_work(command.declaration)?;
         self.core.quorum().ensure_connected()?;
         let timeout = match &request.timeout {
             None => TIMEOUT,
@@ -278,6 +291,9 @@ impl App {
         let nodes = self.select_nodes(caller, &request).await?;
         if std::ptr::eq(command.declaration, &programs::agent::DISCARD) {
             self.may_discard(caller, &nodes)?;
+        }
+        if command.declaration.name == "adopting" {
+            self.may_override(caller, &nodes, Feature::HandWork, "run `eccfg adopt` on the node")?;
         }
         if [&programs::cidr::BLOCK, &programs::cidr::UNBLOCK].contains(&command.declaration) {
             self.may_block(caller, &nodes)?;

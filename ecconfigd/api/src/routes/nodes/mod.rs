@@ -3,6 +3,7 @@
 pub(super) mod authority;
 pub(super) mod commands;
 pub(super) mod effective;
+mod hand_work;
 pub(super) mod join_tokens;
 pub(super) mod maintenance;
 pub(super) mod managed;
@@ -54,6 +55,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(retry))
         .routes(routes!(promote))
         .routes(routes!(demote))
+        .routes(routes!(leave_duravip))
         .routes(routes!(remove))
 }
 
@@ -196,10 +198,13 @@ async fn promote(
     caller: Caller,
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
+    authorize(&caller, Action::ManageNodes)?;
     app.set_voter(&caller, &node, true).await
 }
 
 /// Makes a member a learner. It keeps all data and goes on serving requests.
+///
+/// A member may ask this for itself.
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/demote", tag = "nodes", operation_id = "demoteNode", params(
     ("node" = String, Path, description = "The member"),
 ), responses(
@@ -211,10 +216,33 @@ async fn demote(
     caller: Caller,
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
+    authorize(&caller, Action::RemoveNode(&node))?;
     app.set_voter(&caller, &node, false).await
 }
 
+/// Commits `duravip = false` for a node, so that the other members of DuraVIP drop its vote.
+///
+/// A node may ask this for itself.
+#[utoipa::path(post, path = "/api/v1/nodes/{node}/leave-duravip", tag = "nodes", operation_id = "leaveDuravip", params(
+    ("node" = String, Path, description = "The node"),
+), responses(
+    (status = 204, description = "The node is no member in global/cluster.toml"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn leave_duravip(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+) -> Result<StatusCode, ApiError> {
+    authorize(&caller, Action::RemoveNode(&node))?;
+    app.core.members().require_leaving()?;
+    app.entries.leave_duravip(&app.core, &caller.actor(), &node).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 /// Removes a node for good, whether it runs or not. Its certificate is no longer accepted.
+///
+/// A node may ask this for itself.
 #[utoipa::path(delete, path = "/api/v1/nodes/{node}", tag = "nodes", operation_id = "removeNode", params(
     ("node" = String, Path, description = "The node"),
 ), responses(
@@ -226,7 +254,7 @@ async fn remove(
     caller: Caller,
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
-    authorize(&caller, Action::ManageNodes)?;
+    authorize(&caller, Action::RemoveNode(&node))?;
     app.core.members().remove_node(&caller.actor(), &node).await?;
     app.entries.remove(&app.core, &caller.actor(), &node).await;
     tracing::info!(by = caller.name(), %node, "a node was removed");
@@ -235,7 +263,6 @@ async fn remove(
 
 impl App {
     async fn set_voter(&self, caller: &Caller, node: &NodeName, voter: bool) -> Result<StatusCode, ApiError> {
-        authorize(caller, Action::ManageNodes)?;
         self.core.members().set_voter(&caller.actor(), node, voter).await?;
         tracing::info!(by = caller.name(), %node, voter, "a member's vote was changed");
         Ok(StatusCode::NO_CONTENT)

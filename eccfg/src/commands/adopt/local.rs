@@ -1,7 +1,8 @@
-//! `eccfg adopt`.
+//! Adopts the files of this machine through its working copy. That also works before a service is declared.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cluster_api::error::Chain;
 use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
@@ -10,12 +11,14 @@ use cluster_documents::schema::values::FileMode;
 use cluster_documents::{Checkout, ConfError, DocumentKind, Files, load_local};
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
-use serde_json::json;
 
-use super::commit;
+use super::receivers::{self, Receivers};
+use super::{Args, Proposal, has_committed_nothing, nothing_adopted, preview};
 use crate::agent::install::{
-    AdoptedFile, DeletedFile, Found, InstallEntry, OwnKeys, Selection, deleted, find, wanted_files,
+    AdoptedFile, DeletedFile, Found, InstallEntry, OwnKeys, Selection, find_all, wanted_files,
 };
+use crate::commands::commit;
+use crate::connect::Access;
 use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::local_agent;
@@ -25,43 +28,10 @@ use crate::working_copy::CopyMetadata;
 use cluster_plan::declare_directory;
 use cluster_plan::preview::Content;
 
-/// Commit the files that a service has on this machine
-///
-/// Commits what was edited or deleted by hand in the directories that agent.toml installs for the service, and the
-/// files there that the repository does not have. An edited or deleted file is changed in the layer that it was
-/// installed from, a new one is added to default/. Private keys and files that contain a secret are left out. So are the
-/// leftovers of editors and package managers, and new files that not every user may read, unless you name them.
-#[derive(clap::Args, Debug)]
-#[command(after_help = "Examples:
-  eccfg adopt nginx --dry-run
-  eccfg adopt nginx /etc/nginx/nginx.conf")]
-pub struct Args {
-    /// The service, as agent.toml names it
-    #[arg(value_name = "SERVICE")]
-    service: String,
-    /// Only these files or directories of the machine [default: all]
-    #[arg(value_name = "FILE")]
-    files: Vec<PathBuf>,
-    /// Show what would be committed, and change nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// The directory on this machine [default: those in agent.toml]
-    #[arg(long, value_name = "DIR")]
-    from: Option<PathBuf>,
-    /// The layer for new files: default, global, a group or a node
-    #[arg(long, value_name = "LAYER", default_value = "default")]
-    layer: String,
-    /// The commit message
-    #[arg(short, long, value_name = "TEXT")]
-    message: Option<String>,
-    /// Wait until the commit has arrived on every node, like `eccfg wait`
-    #[arg(long)]
-    wait: bool,
-}
+/// A dry run also works without a server.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy()?;
-    let node = cx.node(Some(&wc))?;
+pub(super) async fn run(args: &Args, wc: WorkingCopy, node: String, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let subcluster = Some(CopyMetadata::load(&wc)?.subcluster).filter(|name| !name.is_empty());
     let file = cx.environment.machine_config().join(DocumentKind::Agent.file_name());
     let mut services = load_local::<Agent>(&file).map_err(SettingsError::File)?.unwrap_or_default().services;
@@ -74,7 +44,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let directories: Vec<&str> = entries.iter().map(|entry| entry.install.to.as_str()).collect();
     let named = args.files.iter().map(|file| named(&cx.environment.absolute(file), &directories));
     let named = named.collect::<Result<_, _>>()?;
-    let selection = Selection { known: local_agent::known(&directories).await, named, layer: args.layer.clone() };
+    let layer = if args.own_layer { &node } else { args.layer.as_deref().unwrap_or("default") }.to_owned();
+    let selection =
+        Selection { known: local_agent::known(&directories).await, named, layer, is_for_node: args.own_layer };
     let (copy, of_node) = (wc.clone(), node.clone());
     let mut found = blocking(move || {
         let all: Vec<InstallEntry> = services.iter().flat_map(all_entries).collect();
@@ -88,14 +60,28 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.ui.note(format!("left out {path}: {why}"));
     }
     if found.files.is_empty() && found.deleted.is_empty() && found.misses_edit {
-        let error = CommandError::failed("nothing was committed: see what was left out");
-        return Err(error.or_hint("`eccfg revert FILE` saves and drops an edit"));
+        return Err(nothing_adopted("`eccfg revert FILE` saves and drops an edit"));
     }
+    let proposals = proposals_of(&found);
+    let receivers = find_receivers(&wc, &node, &proposals, cx).await.unwrap_or_else(|| {
+        cx.ui.note("no server says which other nodes would get the files");
+        Receivers::new()
+    });
+    receivers::announce(&receivers, &node, args, cx)?;
     if args.dry_run {
-        return preview(&found, cx);
+        return preview(&proposals, &receivers, cx);
     }
-    let message = args.message.clone().unwrap_or_else(|| format!("Adopt {} from {node}", args.service));
-    commit_found(found, message, args.wait, &wc, cx).await
+    commit_found(found, args.message_for(&node), args.wait, &wc, cx).await
+}
+
+async fn find_receivers(
+    wc: &WorkingCopy,
+    node: &str,
+    proposals: &[Proposal],
+    cx: &mut Context<'_>,
+) -> Option<Receivers> {
+    let client = cx.connect(Some(wc), Access::Unprompted).await.ok()?;
+    tokio::time::timeout(SERVER_TIMEOUT, receivers::find(&client, node, proposals)).await.ok()?.ok()
 }
 
 /// A file that the user has named, which must be in one of the service's directories.
@@ -107,21 +93,10 @@ fn named(file: &Path, directories: &[&str]) -> Result<String, CommandError> {
     }
 }
 
-fn preview(found: &Found, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let files = found.files.iter().map(|file| (&file.path, &file.layer, false));
-    let all: Vec<_> = files.chain(found.deleted.iter().map(|file| (&file.path, &file.layer, true))).collect();
-    if cx.ui.json() {
-        let files: Vec<_> =
-            all.iter().map(|(path, layer, delete)| json!({ "path": path, "to": layer, "delete": delete })).collect();
-        cx.ui.json_document(&json!({ "files": files }))?;
-        return Ok(0);
-    }
-    for (path, layer, is_deleted) in &all {
-        let line =
-            if *is_deleted { format!("Would delete {layer}") } else { format!("Would commit {path} as {layer}") };
-        cx.ui.line(cluster_api::text::printable(&line))?;
-    }
-    if all.is_empty() { commit::nothing_to_commit(cx) } else { Ok(0) }
+fn proposals_of(found: &Found) -> Vec<Proposal> {
+    let written = found.files.iter().map(|file| (&file.path, &file.layer, false));
+    let all = written.chain(found.deleted.iter().map(|file| (&file.path, &file.layer, true)));
+    all.map(|(path, to, delete)| Proposal { path: path.clone(), to: to.clone(), delete }).collect()
 }
 
 /// Writes the files into the working copy, and commits them. If that is refused, the working copy is as before: an edit
@@ -141,7 +116,7 @@ async fn commit_found(
     local_agent::mark_adopted(&on_machine, true).await;
     let committed = commit::run(&commit::Args::of_files(paths, message, wait), cx).await;
     match committed {
-        Err(error) if matches!(error, CommandError::Conflict { .. } | CommandError::Refused { .. }) => {
+        Err(error) if has_committed_nothing(&error) => {
             local_agent::mark_adopted(&on_machine, false).await;
             let copy = wc.clone();
             blocking(move || write(&copy, &earlier)).await?;
@@ -225,19 +200,13 @@ fn search(
     let spec = NodeSpec::new(node, subcluster.unwrap_or("default"), declarations);
     let wanted = wanted_files(&CommittedFiles::open(wc)?, &spec, &every)
         .map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-    let mut found = Found::of_deleted(deleted(selection, entries, &wanted), &wanted);
-    for entry in entries {
-        let inner = find(entry, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-        let inner = inner.ok_or_else(|| CommandError::failed(format!("there is no directory {}", entry.install.to)))?;
-        found.files.extend(inner.files);
-        found.left_out.extend(inner.left_out);
-        found.misses_edit |= inner.misses_edit;
-    }
-    Ok(found)
+    let found =
+        find_all(entries, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
+    found.ok_or_else(|| CommandError::failed(format!("there is no directory {}", entries[0].install.to)))
 }
 
 fn content(files: &dyn Files, path: &str) -> Result<Option<Content>, CommandError> {
-    Content::of(files, path).map_err(|error| super::effective::refused(ConfError::Files(error)))
+    Content::of(files, path).map_err(|error| crate::commands::effective::refused(ConfError::Files(error)))
 }
 
 /// Leaves out the files of which the working copy has other edits.

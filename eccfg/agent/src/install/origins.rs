@@ -1,0 +1,233 @@
+//! What the agent knows about files that it has not installed: `origins.json` in its data directory.
+//!
+//! Each entry is about one content of a path, and says nothing once the file has changed. Without this record, the files
+//! count as the machine's own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use cluster_api::error::Chain;
+use cluster_api::symptoms::Symptom;
+use eccfg_agent_core::work::files::OwnFile;
+use eccfg_agent_core::{InstallEntry, MachinePath};
+use rustix::fs::FileType;
+use serde::{Deserialize, Serialize};
+
+use super::access::{self, FileState, Kind};
+use super::plan::ChangeSet;
+
+const FILE: &str = "origins.json";
+/// How long a replaced file is a finding.
+const NAMED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The content of a file or the target of a link, without owner and mode.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Digest(String);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Origins {
+    #[serde(skip)]
+    data: PathBuf,
+    /// What packages and set-up commands have made for the agent, and the files of services that it has forgotten.
+    generated: BTreeMap<MachinePath, Digest>,
+    /// By service: the machine's own files that the last update to try it would replace.
+    in_the_way: BTreeMap<String, BTreeMap<MachinePath, Digest>>,
+    /// Those that an operator has given up.
+    discarded: BTreeMap<MachinePath, Digest>,
+    replaced: BTreeMap<MachinePath, Replaced>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Replaced {
+    service: String,
+    former: Digest,
+    /// Since 1970.
+    time_s: u64,
+}
+
+/// The names of the files in some directories, from before a program runs that may add some.
+pub(crate) struct Listing {
+    directories: BTreeSet<String>,
+    paths: BTreeSet<String>,
+}
+
+impl Digest {
+    pub(super) fn of(state: &FileState) -> Self {
+        match &state.kind {
+            Kind::File { sha256, .. } => Self(sha256.clone()),
+            Kind::Link { target } => Self(format!("-> {target}")),
+        }
+    }
+
+    /// `None` if there is no file that the agent can read.
+    pub(super) fn at(path: &str) -> Option<Self> {
+        access::state(path).ok()?.as_ref().map(Self::of)
+    }
+
+    /// Stands for a file that the agent cannot read, as in a home on NFS.
+    pub(super) fn unknown() -> Self {
+        Self(String::new())
+    }
+
+    /// Whether a file still has this content. An unknown one may have any.
+    pub(super) fn is_at(&self, path: &str) -> bool {
+        Self::at(path).unwrap_or_else(Self::unknown) == *self
+    }
+}
+
+impl Origins {
+    pub(crate) fn load(data: &Path) -> Self {
+        let stored = std::fs::read(data.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        Self { data: data.to_owned(), ..stored.unwrap_or_default() }
+    }
+
+    pub(super) fn is_generated(&self, path: &str, digest: &Digest) -> bool {
+        self.generated.get(path) == Some(digest)
+    }
+
+    pub(super) fn is_discarded(&self, path: &str, digest: &Digest) -> bool {
+        self.discarded.get(path) == Some(digest)
+    }
+
+    pub(crate) fn is_in_the_way(&self, path: &str) -> bool {
+        self.in_the_way.values().any(|files| files.contains_key(path))
+    }
+
+    /// Records the files that have appeared since a listing.
+    pub(crate) fn note_generated(&mut self, before: Listing) {
+        for path in Listing::of_directories(before.directories).paths.difference(&before.paths) {
+            self.generated.extend(Digest::at(path).map(|digest| (MachinePath::new(path), digest)));
+        }
+        self.store();
+    }
+
+    /// Records the installed files that an update leaves on the machine, and takes out of the inventory.
+    pub(super) fn note_forgotten(&mut self, plan: &ChangeSet) {
+        let mut has_changed = false;
+        for (path, file) in plan.earlier.files.iter().filter(|(path, _)| !plan.inventory.files.contains_key(*path)) {
+            if !plan.services.values().any(|paths| paths.contains(path)) {
+                self.generated.insert(path.clone(), Digest::of(&file.state));
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.store();
+        }
+    }
+
+    /// Takes the result of a search. It has left the `held` services out.
+    pub(super) fn set_in_the_way(
+        &mut self,
+        mut found: BTreeMap<String, BTreeMap<MachinePath, Digest>>,
+        held: &BTreeSet<String>,
+    ) {
+        found.extend(self.in_the_way.clone().into_iter().filter(|(service, _)| held.contains(service)));
+        if found != self.in_the_way {
+            self.in_the_way = found;
+            self.store();
+        }
+    }
+
+    pub(super) fn discard(&mut self, files: BTreeMap<MachinePath, Digest>) {
+        if !files.is_empty() {
+            self.discarded.extend(files);
+            self.store();
+        }
+    }
+
+    /// Records the files as replaced that were in the way of these services. Returns them.
+    pub(crate) fn note_replaced(&mut self, has_updated: impl Fn(&str) -> bool) -> Vec<OwnFile> {
+        let mut replaced = Vec::new();
+        for (service, files) in self.in_the_way.extract_if(.., |service, _| has_updated(service)) {
+            for (path, former) in files {
+                let is_discarded = self.discarded.remove(&path).is_some();
+                self.replaced.insert(path.clone(), Replaced { service: service.clone(), former, time_s: now_s() });
+                replaced.push(OwnFile { service: service.clone(), path, is_discarded, has_returned: false });
+            }
+        }
+        if !replaced.is_empty() {
+            self.replaced.retain(|_, file| file.is_recent(now_s()));
+            self.store();
+        }
+        replaced
+    }
+
+    /// Names the files that were replaced lately, and have not come back.
+    pub(crate) fn symptoms(&self) -> Vec<Symptom> {
+        self.symptoms_at(now_s())
+    }
+
+    fn symptoms_at(&self, now_s: u64) -> Vec<Symptom> {
+        let mut by_service: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (path, file) in &self.replaced {
+            if file.is_recent(now_s) && Digest::at(path).as_ref() != Some(&file.former) {
+                by_service.entry(&file.service).or_default().push(path);
+            }
+        }
+        let mut symptoms = Vec::new();
+        for (service, paths) in by_service {
+            let names = cluster_api::name_lists::many_names(&paths);
+            let message = format!("{service} has replaced this machine's own {names}");
+            symptoms.push(Symptom::new("own-file-replaced", service, message));
+        }
+        symptoms
+    }
+
+    /// A full disk must not stop a revert, and a lost entry only makes the agent ask again.
+    fn store(&self) {
+        let text = serde_json::to_vec(self).expect("its keys are strings");
+        if let Err(error) = cluster_daemon::os::files::write_atomic(&self.data.join(FILE), &text, 0o600) {
+            tracing::warn!(error = %Chain(&error), "the origins of files are not recorded");
+        }
+    }
+}
+
+impl Replaced {
+    fn is_recent(&self, now_s: u64) -> bool {
+        now_s.abs_diff(self.time_s) < NAMED_FOR.as_secs()
+    }
+}
+
+impl Listing {
+    /// Lists the directories of these entries, and `/etc`, where later services may install. Blocks.
+    pub(crate) fn of(entries: &[InstallEntry]) -> Self {
+        Self::of_directories(entries.iter().map(|entry| entry.install.to.clone()).chain(["/etc".to_owned()]).collect())
+    }
+
+    fn of_directories(directories: BTreeSet<String>) -> Self {
+        let mut paths = BTreeSet::new();
+        let mut open = directories.clone();
+        while let Some(path) = open.pop_first() {
+            let Ok(Some(directory)) = access::directory(&path) else { continue };
+            for (name, kind) in access::entries(directory).unwrap_or_default() {
+                let inner = format!("{path}/{}", name.to_string_lossy());
+                let found = if kind == FileType::Directory { &mut open } else { &mut paths };
+                found.insert(inner);
+            }
+        }
+        Self { directories, paths }
+    }
+}
+
+fn now_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn replaced_file_is_named_for_seven_days() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut origins = Origins::load(dir.path());
+        let files = [(MachinePath::new("/nonexistent/a"), Digest("1".into()))].into();
+        origins.set_in_the_way([("web".to_owned(), files)].into(), &BTreeSet::new());
+        assert_eq!(origins.note_replaced(|_| true).len(), 1);
+        let after_hours = |hours: u64| Origins::load(dir.path()).symptoms_at(now_s() + hours * 3600).len();
+        assert_eq!([0, 167, 169].map(after_hours), [1, 1, 0]);
+    }
+}

@@ -1,0 +1,239 @@
+//! Finds the machine's own files that a plan would change or remove, and remembers them for the operator.
+//!
+//! It runs before the prerequisites, so owners may not exist yet, and a template may lack facts. A file that cannot be
+//! rendered counts as one that differs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use eccfg_agent_core::work::files::{OwnFile, OwnSearch};
+use eccfg_agent_core::{Heads, MachinePath, Plan, Service, TreePath};
+
+use super::inventory::above;
+use super::origins::Digest;
+use super::wanted::{Permissions, Selected, Wanted, WantedError, WantedFile, source_entries, wanted_files};
+use super::{InstallError, Installer, Part, Request, access, adopt};
+use crate::os::packaged;
+use crate::recipe_steps;
+
+/// By service.
+type Collisions = BTreeMap<String, BTreeMap<MachinePath, Digest>>;
+
+/// A service whose update would replace files of the machine.
+#[derive(Clone, Debug)]
+pub(crate) struct Waiting {
+    /// Those of the update.
+    pub(crate) heads: Heads,
+    pub(crate) plan: Arc<Plan>,
+    pub(super) files: BTreeMap<MachinePath, Digest>,
+    outlasts_target: bool,
+    /// The last search was a repair at other revisions, which says nothing about these files.
+    is_passed_over: bool,
+}
+
+impl Installer {
+    pub(crate) fn find_own(&mut self, request: &Request<'_>, search: &OwnSearch) -> Result<Vec<OwnFile>, InstallError> {
+        let mut found = Collisions::new();
+        for part in request.parts {
+            if self.may_reach_further_files(request, part) {
+                self.collide(request, part, &mut found)?;
+                collide_sources(request, part, &search.sources, &mut found);
+            }
+        }
+        self.keep_only_own(&mut found);
+
+        let mut own = Vec::new();
+        for (service, files) in &found {
+            own.extend(files.iter().map(|(path, digest)| OwnFile {
+                service: service.clone(),
+                path: path.clone(),
+                is_discarded: self.origins.is_discarded(path, digest),
+                has_returned: self.inventory.absent.contains_key(path),
+            }));
+        }
+        if !search.layers.is_hypothetical {
+            self.remember(found, search);
+        }
+        Ok(own)
+    }
+
+    /// Returns the services that wait for files of the machine, by name.
+    pub(crate) fn waiting(&mut self) -> &BTreeMap<String, Waiting> {
+        for waiting in self.waiting.values_mut() {
+            waiting.files.retain(|path, _| !self.inventory.files.contains_key(path));
+        }
+        self.waiting.retain(|_, waiting| !waiting.files.is_empty());
+        &self.waiting
+    }
+
+    /// Lets updates replace some of the files that services wait for, as they are now. `selects` gets service and path.
+    pub(crate) fn discard_own(&mut self, selects: impl Fn(&str, &str) -> bool) -> Vec<MachinePath> {
+        let mut files = BTreeMap::new();
+        for (service, waiting) in self.waiting() {
+            for path in waiting.files.keys().filter(|path| selects(service, path)) {
+                files.insert(path.clone(), Digest::at(path).unwrap_or_else(Digest::unknown));
+            }
+        }
+        let paths = files.keys().cloned().collect();
+        self.origins.discard(files);
+        paths
+    }
+
+    pub(crate) fn is_waited_for(&mut self, path: &str) -> bool {
+        self.waiting().values().any(|waiting| waiting.files.contains_key(path))
+    }
+
+    /// Records that the files have been replaced which were in the way of all but the `held` services. Returns them.
+    pub(crate) fn note_replaced(&mut self, held: &BTreeSet<String>) -> Vec<OwnFile> {
+        let held = held | &self.passed_over();
+        let replaced = self.origins.note_replaced(|service| !held.contains(service));
+        self.waiting.retain(|service, _| replaced.iter().all(|file| file.service != *service));
+        replaced
+    }
+
+    /// False for the usual update, which changes only the sources of installed files. That saves it a second plan.
+    fn may_reach_further_files(&self, request: &Request<'_>, part: &Part<'_>) -> bool {
+        let Some(limit) = request.limit else { return true };
+        let is_direct = |path: &str| !path.starts_with(recipe_steps::LISTS_OF_PEOPLE);
+        let mut others: BTreeSet<&TreePath> = limit.changed.iter().collect();
+        for (_, file) in self.inventory.files.iter().filter(|(path, _)| is_direct(path)) {
+            others.remove(&file.layer);
+        }
+        !others.is_empty() || part.services.iter().any(|service| !self.returned_of(service).is_empty())
+    }
+
+    /// Leaves out the services whose plans have mistakes. The comparison reports those.
+    fn collide(&self, request: &Request<'_>, part: &Part<'_>, found: &mut Collisions) -> Result<(), InstallError> {
+        let mut services = part.services.to_vec();
+        loop {
+            let part = Part { files: part.files, services: &services };
+            let mistake = match self.select(request, &part, |selected| self.collisions(selected, request, &part)) {
+                Ok(collisions) => {
+                    found.extend(collisions);
+                    return Ok(());
+                }
+                Err(WantedError::Later(error)) => return Err(*error),
+                Err(mistake) => mistake,
+            };
+            let Some(at) = services.iter().position(|one| Some(one.name.as_str()) == mistake.service()) else {
+                return Ok(());
+            };
+            services.remove(at);
+        }
+    }
+
+    fn collisions(
+        &self,
+        selected: &Selected<'_>,
+        request: &Request<'_>,
+        part: &Part<'_>,
+    ) -> Result<Collisions, WantedError> {
+        let mut found = Collisions::new();
+        for service in part.services {
+            let mut files = self.returned_of(service);
+            files.retain(|path, _| !selected.covers(path));
+            let lists_people = service.reloading_recipe.as_deref() == Some("logins");
+            for (path, _) in selected.files.iter().filter(|(_, (name, _))| *name == service.name) {
+                let render = || self.render(&selected.only(path), request, service);
+                if lists_people && let Some(list) = render()? {
+                    for path in recipe_steps::displaced_keys(&list.data).into_keys() {
+                        files.insert(MachinePath::new(&path), Digest::at(&path).unwrap_or_else(Digest::unknown));
+                    }
+                }
+                if self.inventory.files.contains_key(path) {
+                    continue;
+                }
+                match access::state(path) {
+                    Ok(Some(there)) if render()?.is_none_or(|file| !adopt::is_same(path, &file.state, &there)) => {
+                        files.insert(path.clone(), Digest::of(&there));
+                    }
+                    Ok(_) => {}
+                    Err(_) if selected.files[path].1.source.is_absent => {}
+                    Err(_) => files.extend(self.file_above(path)),
+                }
+            }
+            found.insert(service.name.clone(), files);
+        }
+        Ok(found)
+    }
+
+    /// Returns the one selected file, unless it must be absent or has a mistake.
+    fn render(
+        &self,
+        one: &Selected<'_>,
+        request: &Request<'_>,
+        service: &Service,
+    ) -> Result<Option<WantedFile>, WantedError> {
+        let rendered = Wanted::of(one, &service.install, Permissions::without_owner).and_then(|mut wanted| {
+            self.secrets.reveal(one, &mut wanted, request.layers.is_hypothetical)?;
+            Ok(wanted.files.into_values().next())
+        });
+        match rendered {
+            Err(WantedError::Plan(..)) => Ok(None),
+            rendered => rendered,
+        }
+    }
+
+    /// Returns a regular file that would have to make way for a directory.
+    fn file_above(&self, path: &str) -> Option<(MachinePath, Digest)> {
+        let (outer, state) = above(path).find_map(|outer| Some((outer, access::state(outer).ok()??)))?;
+        let is_foreign = matches!(state.kind, access::Kind::File { .. }) && !self.inventory.files.contains_key(outer);
+        is_foreign.then(|| (MachinePath::new(outer), Digest::of(&state)))
+    }
+
+    /// Returns the files that the accepted plan of a service does not allow.
+    fn returned_of(&self, service: &Service) -> BTreeMap<MachinePath, Digest> {
+        let mut returned = BTreeMap::new();
+        for (path, file) in &self.inventory.absent {
+            if service.install.iter().any(|entry| file.belongs_to(entry) && entry.install.covers(path)) {
+                returned.extend(Digest::at(path).map(|digest| (path.clone(), digest)));
+            }
+        }
+        returned
+    }
+
+    fn keep_only_own(&self, found: &mut Collisions) {
+        for files in found.values_mut() {
+            files.retain(|path, digest| !self.origins.is_generated(path, digest));
+            let unchanged = packaged::unchanged(&files.keys().map(|path| path.as_str()).collect::<Vec<_>>());
+            files.retain(|path, _| !unchanged.contains(path.as_str()));
+        }
+        found.retain(|_, files| !files.is_empty());
+    }
+
+    fn passed_over(&self) -> BTreeSet<String> {
+        self.waiting.iter().filter(|(_, waiting)| waiting.is_passed_over).map(|(service, _)| service.clone()).collect()
+    }
+
+    fn remember(&mut self, found: Collisions, search: &OwnSearch) {
+        for (service, waiting) in &mut self.waiting {
+            waiting.is_passed_over = search.from == search.to && waiting.heads != *search.to.of(service);
+        }
+        let held = &(&search.layers.untouched | &self.passed_over());
+        for waiting in self.waiting.values_mut().filter(|waiting| waiting.outlasts_target) {
+            waiting.files.retain(|path, digest| digest.is_at(path));
+        }
+        self.waiting.retain(|service, waiting| waiting.outlasts_target || held.contains(service));
+        for (service, files) in found.clone() {
+            let heads = search.to.of(&service).clone();
+            let plan = Arc::clone(&search.plan);
+            let outlasts_target = search.outlasts_target;
+            self.waiting.insert(service, Waiting { heads, plan, files, outlasts_target, is_passed_over: false });
+        }
+        self.origins.set_in_the_way(found, held);
+    }
+}
+
+/// `written` are the sources that the agent has on the machine.
+fn collide_sources(request: &Request<'_>, part: &Part<'_>, written: &BTreeSet<MachinePath>, found: &mut Collisions) {
+    for service in part.services {
+        let Some(sources) = service.sources.clone() else { continue };
+        // After a mistake no source is written.
+        let wanted = wanted_files(part.files, &request.spec.with_only(vec![sources]), &source_entries(service));
+        for (path, file) in wanted.unwrap_or_default().into_iter().filter(|(path, _)| !written.contains(path)) {
+            if let Some(there) = Digest::at(&path).filter(|there| *there != Digest::of(&file.state)) {
+                found.entry(service.name.clone()).or_default().insert(path, there);
+            }
+        }
+    }
+}

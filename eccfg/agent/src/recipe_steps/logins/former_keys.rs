@@ -1,0 +1,55 @@
+//! The keys that an account has before a list names it.
+
+use std::collections::BTreeMap;
+
+use super::account::Account;
+use super::key::Key;
+use super::list::People;
+use super::read_record;
+
+/// The files that an account's keys replace.
+const KEY_FILES: [&str; 2] = [".ssh/authorized_keys", ".ssh/authorized_keys2"];
+
+/// Returns the public keys that this list would remove from accounts which no list has named before, by file. The check
+/// refuses a list that cannot be read.
+pub(crate) fn displaced_keys(list: &[u8]) -> BTreeMap<String, Vec<String>> {
+    let people: People = toml::from_str(&String::from_utf8_lossy(list)).unwrap_or_default();
+    let record = read_record().unwrap_or_default();
+    let mut displaced = BTreeMap::new();
+    for (name, person) in people.iter().filter(|(name, _)| !record.contains_key(*name)) {
+        let Ok(Some(account)) = Account::find(name) else { continue };
+        for path in KEY_FILES.map(|file| account.expand(file)) {
+            let lost = unlisted(&account.read(&path), &person.keys);
+            if !lost.is_empty() {
+                displaced.insert(path.display().to_string(), lost);
+            }
+        }
+    }
+    displaced
+}
+
+/// Options stay on the machine: a forced command may have a password.
+fn unlisted(present: &str, listed: &[String]) -> Vec<String> {
+    let mut lost = Vec::new();
+    for line in present.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+        let key = Key::parse(line);
+        if key.base64.starts_with("AAAA") && listed.iter().all(|other| Key::parse(other).base64 != key.base64) {
+            let comment = line.rsplit(key.base64).next().unwrap_or_default();
+            let remark = if line.starts_with(key.kind) { "" } else { " (with options)" };
+            lost.push(format!("\"{} {}{comment}\"{remark}", key.kind, key.base64));
+        }
+    }
+    lost
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unlisted_keys_are_lost() {
+        let present =
+            "# ssh-rsa AAAA0\r\nssh-rsa AAAA1 old\r\n\ncommand=\"x secret\" ssh-ed25519 AAAA2 backup\nno key here\n";
+        assert_eq!(unlisted(present, &["ssh-rsa AAAA1 new".into()]), ["\"ssh-ed25519 AAAA2 backup\" (with options)"]);
+    }
+}

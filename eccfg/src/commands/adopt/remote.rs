@@ -1,0 +1,141 @@
+//! Adopts the files that a node's agent sends. That needs no working copy.
+//!
+//! The commit has the operator's rights. So a node can propose no document, no template and no layer that it does not read.
+
+use std::time::Duration;
+
+use cluster_api::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
+use cluster_api::name_lists::many_names;
+use cluster_api::text::{printable, shell_word};
+use cluster_api::version::Feature;
+use cluster_api::{CommandRequest, GLOBAL, NodeInfo, RevisionSpec};
+use repos::{Mode, RepoPath};
+
+use super::{Args, Proposal, nothing_adopted, preview, receivers};
+use crate::client::ConfigClient;
+use crate::commands::commit::{self, Delivery, RepoPart, Request};
+use crate::commands::stored;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// The agent answers from memory.
+const MARK_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let paths = args.files.iter().map(|file| cx.environment.absolute(file).display().to_string()).collect();
+    let query = HandWorkQuery {
+        service: Some(args.service.clone()),
+        paths,
+        layer: args.layer.clone(),
+        own_layer: args.own_layer,
+    };
+    let work = fetch(&client, node, query).await?.pop().unwrap_or_default();
+    note_others(&work, cx);
+    if work.files.is_empty() && work.misses_edit {
+        return Err(nothing_adopted(&format!("`eccfg node discard {node} {}` saves and replaces it", args.service)));
+    }
+
+    let info = client.node(node).await?;
+    let request = request_of(&work, &info, args)?;
+    let proposals: Vec<Proposal> = work.files.iter().map(proposal_of).collect();
+    let receivers = receivers::find(&client, node, &proposals).await?;
+    receivers::announce(&receivers, node, args, cx)?;
+    if args.dry_run || proposals.is_empty() {
+        return preview(&proposals, &receivers, cx);
+    }
+
+    // Before the commit, whose entry may reach the agent at once.
+    mark_edits(&client, node, &work, "").await;
+    // A node's working copy follows its agent, and may be held back.
+    let delivered =
+        commit::deliver(&Delivery::plain(args.wait), request, args.message_for(node), &client, None, cx).await;
+    if delivered.as_ref().is_err_and(|error| !args.wait || super::has_committed_nothing(error)) {
+        mark_edits(&client, node, &work, " --undo").await;
+    }
+    delivered
+}
+
+/// Asks a node what was done there by hand.
+pub(crate) async fn fetch(
+    client: &ConfigClient,
+    node: &str,
+    mut query: HandWorkQuery,
+) -> Result<Vec<HandWork>, CommandError> {
+    commit::require(client, "reading a node's files", Feature::HandWork).await?;
+    for path in &mut query.paths {
+        *path = std::path::Path::new(path).components().collect::<std::path::PathBuf>().display().to_string();
+    }
+    Ok(client.hand_work(node, &query).await?)
+}
+
+/// Names the files that are neither shown nor adopted.
+pub(crate) fn note_others(work: &HandWork, cx: &mut Context<'_>) {
+    for (path, why) in &work.left_out {
+        cx.ui.note(printable(&format!("left out {path}: {why}")));
+    }
+    if !work.incoming.is_empty() {
+        let paths: Vec<&str> = work.incoming.iter().map(String::as_str).collect();
+        cx.ui.warning(printable(&format!("{} also gets the repository's {}", work.service, many_names(&paths))));
+    }
+}
+
+pub(crate) fn decode(version: &FileVersion) -> Result<(Mode, Vec<u8>), CommandError> {
+    version
+        .mode
+        .parse()
+        .ok()
+        .zip(version.data())
+        .ok_or_else(|| CommandError::failed("the node has sent an invalid file"))
+}
+
+fn proposal_of(file: &HandFile) -> Proposal {
+    Proposal { path: file.path.clone(), to: file.to.clone(), delete: file.on_node.is_none() }
+}
+
+/// The servers merge the files from the revisions that the node has compared them with.
+fn request_of(work: &HandWork, node: &NodeInfo, args: &Args) -> Result<Request, CommandError> {
+    let mut request = Request::default();
+    for file in &work.files {
+        let invalid = || CommandError::failed(printable(&format!("{} cannot be committed as {}", file.path, file.to)));
+        let (repo, path) =
+            file.to.strip_prefix("global/").map_or((&*node.subcluster, &*file.to), |path| (GLOBAL, path));
+        let path = RepoPath::new(path).ok().filter(|_| may_propose(&file.to, node, args)).ok_or_else(invalid)?;
+        let base = RevisionSpec::Number(work.revisions.get(repo).ok_or_else(invalid)?.revision);
+        let (verb, change) = match file.on_node.as_ref().map(decode).transpose()? {
+            None => ("Deleting", stored::deletion(&path)),
+            Some((mode, data)) => {
+                let verb = if file.source.as_ref() == Some(&file.to) { "Sending" } else { "Adding" };
+                (verb, stored::file(path, mode.to_string(), data.into()))
+            }
+        };
+        let part =
+            request.repos.entry(repo.to_owned()).or_insert(RepoPart { base, changes: Vec::new(), lines: Vec::new() });
+        part.changes.push(change);
+        part.lines.push((verb, printable(&file.to)));
+    }
+    Ok(request)
+}
+
+fn may_propose(path: &str, node: &NodeInfo, args: &Args) -> bool {
+    let Some((layer, name)) = path.split_once('/') else { return false };
+    let is_read = node.search_path.iter().chain(&args.layer).any(|read| read == layer);
+    let is_allowed = layer == node.name || (is_read && !args.own_layer);
+    is_allowed && name.contains('/') && !name.ends_with(".j2")
+}
+
+/// Without the mark, the node refuses only a commit that was merged with another one.
+async fn mark_edits(client: &ConfigClient, node: &str, work: &HandWork, option: &str) {
+    let paths: Vec<String> =
+        work.files.iter().filter(|file| file.is_edit).map(|file| shell_word(&file.path).to_string()).collect();
+    if paths.is_empty() {
+        return;
+    }
+    let command = format!("agent adopting{option} {}", paths.join(" "));
+    let request = CommandRequest { command, nodes: vec![node.to_owned()], ..CommandRequest::default() };
+    if let Err(error) = client.ask_nodes(&request, MARK_TIMEOUT).await {
+        tracing::debug!(%error, "the agent does not know of the adopted edits");
+    }
+}
