@@ -1,4 +1,4 @@
-//! Refuses paths, repositories and nodes that do not exist, where a command would otherwise succeed without doing what was meant.
+//! Finds paths, repositories and nodes that do not exist, where a command would otherwise succeed without doing what was meant.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -59,11 +59,10 @@ pub(crate) fn no_such_path(file: &Path, hint: impl Into<String>) -> CommandError
     CommandError::usage(format!("there is no file or directory {}", file.display()), hint)
 }
 
-/// Fails if the servers say that there is no such repository. An account need not have the right to read it.
-pub(crate) async fn require_repo(name: &str, client: &ConfigClient) -> Result<(), CommandError> {
-    match client.head(name).await {
-        Err(error) if error.status() != Some(403) => Err(error.into()),
-        _ => Ok(()),
+/// Explains an empty list. It is no error, because scripts rely on the status 0 for a filter without a match.
+pub(crate) async fn warn_of_unknown_repo(name: &str, client: &ConfigClient, cx: &mut Context<'_>) {
+    if client.head(name).await.is_err_and(|error| error.status() == Some(404)) {
+        cx.ui.warning(format!("there is no repository {name}"));
     }
 }
 
@@ -85,6 +84,13 @@ pub(crate) fn check_previewed_node(name: &str, files: &dyn Files, cx: &mut Conte
         None => format!("if it has just joined, run `eccfg pull`; to preview a new machine, add [node.{name}] there"),
     };
     Err(CommandError::failed(message).or_hint(&hint))
+}
+
+/// Whether a server knows the node. The working copy may be behind, and `cluster.toml` need not name every node.
+pub(crate) async fn is_known_node(name: &str, wc: &WorkingCopy, cx: &mut Context<'_>) -> bool {
+    let Ok(client) = cx.connect(Some(wc), Access::Unprompted).await else { return false };
+    let answer = tokio::time::timeout(SERVER_TIMEOUT, client.node(name)).await;
+    matches!(answer, Ok(Ok(_)))
 }
 
 fn without_digits(name: &str) -> String {

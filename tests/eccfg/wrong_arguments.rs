@@ -45,10 +45,18 @@ fn revisions_count_unless_files_have_their_names() {
 }
 
 #[test]
+fn enrolled_node_needs_no_entry() {
+    let server = Server::start();
+    let mut session = with_two_commits(&server);
+    session.edit("a/global/cluster.toml", "[node.web1]\naddress = \"127.0.0.2\"\n");
+    expect(&mut session, "a", "effective x.toml --node n1", 0, "a = 2");
+}
+
+#[test]
 fn misspelt_names_are_errors() {
     let server = Server::start();
     let mut session = with_two_commits(&server);
-    for command in ["diff", "status", "status --local", "revert", "revert --commit 3", "resolve"] {
+    for command in ["diff", "revert", "revert --commit 3"] {
         expect(&mut session, "a", &format!("{command} default/y.toml"), 2, "no file or directory default/y.toml");
     }
     for command in ["status", "try"] {
@@ -60,7 +68,18 @@ fn misspelt_names_are_errors() {
         expect(&mut session, "a", &format!("{command} --node web1"), 0, "a = 2");
         expect(&mut session, "a", &format!("{command} --node web2"), 0, "warning: there is no node web2");
     }
+    expect(&mut session, "a", "status r3", 2, "`eccfg rollout r3`");
+}
+
+#[test]
+fn filters_without_a_match_still_succeed() {
+    let server = Server::start();
+    let mut session = with_two_commits(&server);
+    for line in ["status default/y.toml", "status --local default/y.toml"] {
+        expect(&mut session, "a", line, 0, "warning: there is no file or directory default/y.toml");
+    }
+    expect(&mut session, "a", "resolve default/y.toml", 0, "no conflict there");
     for line in ["node list --subcluster defualt", "secret list --repo defualt"] {
-        expect(&mut session, "a", line, 1, "no such repository: defualt");
+        expect(&mut session, "a", line, 0, "warning: there is no repository defualt");
     }
 }

@@ -1,4 +1,4 @@
-//! Packages, accounts and units on one booted machine. Each test is a function of `booted.sh`.
+//! Packages, accounts and units on one booted machine. Each test is a function of `booted.sh` or `in_use.sh`.
 
 use lab::machines::{Machines, PACKAGES};
 
@@ -9,8 +9,12 @@ fn play(story: &str, packages: &[&str]) {
 fn play_on(machines: &Machines, story: &str) {
     machines.copy("n1", &tiers::checkout().join("tests/first_steps/helpers.sh"), "/run/helpers.sh");
     machines.copy("n1", &tiers::checkout().join("tests/managed/booted.sh"), "/run/booted.sh");
+    machines.copy("n1", &tiers::checkout().join("tests/managed/in_use.sh"), "/run/in_use.sh");
     let newest = cluster_api::version::NEWEST;
-    machines.run("n1", &format!("NEWEST={newest}; . /run/helpers.sh; . /run/booted.sh; {story} < /dev/null"));
+    machines.run(
+        "n1",
+        &format!("NEWEST={newest}; . /run/helpers.sh; . /run/booted.sh; . /run/in_use.sh; {story} < /dev/null"),
+    );
 }
 
 #[test]
@@ -68,6 +72,30 @@ fn absent_mirror_is_waited_for() {
 #[ignore = "release tier"]
 fn named_versions_are_held_during_a_maintenance() {
     play("named_versions_are_held_during_a_maintenance", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn only_changed_package_files_are_own() {
+    play("only_changed_package_files_are_own", &["openssh-server", "sudo"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn own_source_holds_back_its_packages() {
+    play("own_source_holds_back_its_packages", &["openssh-server", "sudo"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn former_keys_stay_until_discarded() {
+    play("former_keys_stay_until_discarded", &["openssh-server", "sudo"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn only_an_outdated_application_restarts_when_adopted() {
+    play("only_an_outdated_application_restarts_when_adopted", &["openssh-server", "sudo"]);
 }
 
 fn play_patch_day(story: &str) {

@@ -33,11 +33,16 @@ macro_rules! stories {
 
 stories! {
     node_removes_itself_and_no_other,
+    own_removal_waits_for_its_version,
     replaced_or_cut_off_machine_leaves_alone,
     only_managed_nodes_follow_the_layers,
     gate_names_mistakes_of_declarations,
+    #[ignore = "system tier"]
+    wait_names_a_log_input_in_use,
     own_file_waits_until_it_is_adopted,
     discarded_own_file_is_saved_and_named,
+    #[ignore = "system tier"]
+    revert_replaces_only_a_repair_by_hand,
     replacing_node_names_its_own_files,
     #[ignore = "system tier"]
     own_file_in_a_ring_is_discarded_afterwards,

@@ -50,7 +50,7 @@ discarded_own_file_is_saved_and_named() {
   by_hand web/default.conf 'by hand'
   in_use old keep; is old healthy
 
-  fails put default/.files.toml '["web/default.conf"]\nabsent = true' --wait 2>&1 | has "own file $D/m/web/default.conf"
+  fails put default/web/.files.toml '["default.conf"]\nabsent = true' --wait 2>&1 | has "own file $D/m/web/default.conf"
   # Neither a restart nor the revert of a commit that it never had makes it give way.
   stop old; agent old
   put default/web/main.conf two
@@ -71,7 +71,7 @@ replacing_node_names_its_own_files() {
   declare_in_m web
   by_hand web/site.conf 'by hand'
   in_use old replace; is old healthy
-  eccfg pull --wc wc
+  eccfg bootstrap --clustername default --wc wc
   echo committed > wc/default/web/site.conf
   eccfg try --add-all --wc wc | has "own file $D/m/web/site.conf would be saved and replaced"
   eccfg commit --add-all --wc wc -m site --wait 2>&1 | has "saved and replaced this machine's own $D/m/web/site.conf"
@@ -102,7 +102,7 @@ generated_and_forgotten_files_are_not_own() {
   in_use old keep; is old healthy
   put default/web/a committed --wait
 
-  put default/services.toml '' --wait
+  declare_in_m mail; eccfg wait
   put default/web/main.conf two
   declare_in_m web; eccfg wait
   has two < m/web/main.conf
@@ -151,4 +151,20 @@ own_files_are_shown_only_with_control() {
   fails as_dev eccfg node diff old 2>&1 | has 'may not change what runs commands'
   fails eccfg unicast old agent hand-work '{}' 2>&1 | has 'only servers use this command'
   fails grep -ra "hunter\|$(echo hunter1 | base64)" n1
+}
+
+revert_replaces_only_a_repair_by_hand() {
+  server
+  for name in main early late; do put default/web/$name.conf committed; done
+  declare_in_m web
+  eccfg delete default/web/early.conf -m 'Before the node has joined'
+  by_hand web/early.conf 'the shop'
+  in_use old keep; is old healthy
+
+  eccfg delete default/web/late.conf -m 'By mistake' --wait
+  by_hand web/late.conf repaired
+  revert "$(eccfg log | grep -om1 '^r[0-9]*')"
+  has committed < m/web/late.conf
+  fails revert 6 | has "own file $D/m/web/early.conf"
+  has 'the shop' < m/web/early.conf
 }

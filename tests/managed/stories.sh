@@ -40,6 +40,16 @@ only_managed_nodes_follow_the_layers() {
   is b healthy
 }
 
+wait_names_a_log_input_in_use() {
+  server
+  node a
+  put default/logd.toml '[log.app]' --wait 2>&1 | has 'warning: logd on a: it does not answer yet'
+  ECCLUSTER_CONFIG=$D/a/etc ECCLUSTER_RUN=$D/a/run "$E" logd run --conf "$D/a/conf" --data "$D/a/logd" --listen 127.0.0.1:0 >> a/log 2>&1 &
+  eventually "ECCLUSTER_RUN='$D/a/run' '$E' logd logs"
+  put default/logd.toml "[log.app]\ninput = 'syslog:tcp://$LISTEN'" --wait > said 2>&1
+  has "warning: logd on a: app: the input tcp://$LISTEN cannot be opened" < said
+}
+
 gate_names_mistakes_of_declarations() {
   server
   node a --managed

@@ -15,6 +15,7 @@ use repos::{Content, Mode, Oid, TreeChange};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::log_warnings;
 use super::served_addresses::ServedAddresses;
 use crate::client::ConfigClient;
 use crate::connect::Access;
@@ -166,6 +167,7 @@ pub(super) async fn deliver(
     if !cx.ui.json() {
         announce(&request, cx)?;
     }
+    let changes_logd = delivery.wait && configures_logd(&request);
     let served = if delivery.wait { ServedAddresses::before(&request, client).await } else { Default::default() };
     let mut uploads = Uploads::default();
     let mut contents = HashSet::new();
@@ -215,8 +217,16 @@ pub(super) async fn deliver(
     }
     waited?;
     served.verify(&rollouts, client, until.deadline, cx.ui).await?;
+    if changes_logd {
+        log_warnings::show(&rollouts, client, until.deadline, cx.ui).await;
+    }
     super::wait::conclude(&rollouts, false, cx)?;
     Ok(0)
+}
+
+fn configures_logd(request: &Request) -> bool {
+    let mut changes = request.repos.values().flat_map(|part| &part.changes);
+    changes.any(|change| log_warnings::configures_logd(&change.request.path))
 }
 
 /// Refuses an option before the commit is made. Servers that do not know confirmations would never revert it.

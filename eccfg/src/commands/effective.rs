@@ -11,7 +11,7 @@ use cluster_documents::{
 use repos::worktree::WorkingCopy;
 use serde_json::{Map, Value};
 
-use crate::arguments::check_previewed_node;
+use crate::arguments::{check_previewed_node, is_known_node};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -57,7 +57,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         None => cx.node(wc.as_ref())?,
     };
     let found = match &wc {
-        Some(wc) if !args.committed => in_working_copy(args, &node, wc, cx)?,
+        Some(wc) if !args.committed => {
+            check_named_node(args, wc, cx).await?;
+            in_working_copy(args, &node, wc, cx)?
+        }
         _ => from_server(args, &node, wc.as_ref(), cx).await?,
     };
     show(args, &node, found, cx)
@@ -86,15 +89,21 @@ fn show(args: &Args, node: &str, found: Found, cx: &mut Context<'_>) -> Result<u
     Ok(0)
 }
 
+async fn check_named_node(args: &Args, wc: &WorkingCopy, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    let Some(node) = &args.node else { return Ok(()) };
+    let verdict = check_previewed_node(node, &DirFiles::new(wc.root()), cx);
+    if verdict.is_err() && is_known_node(node, wc, cx).await {
+        return Ok(());
+    }
+    verdict
+}
+
 /// Merges the local files, with the same code as the server and the daemons.
-fn in_working_copy(args: &Args, node: &str, wc: &WorkingCopy, cx: &mut Context<'_>) -> Result<Found, CommandError> {
+fn in_working_copy(args: &Args, node: &str, wc: &WorkingCopy, cx: &Context<'_>) -> Result<Found, CommandError> {
     let info = CopyMetadata::load(wc)?;
     let files = DirFiles::new(wc.root());
     let subcluster = args.subcluster.clone().or(Some(info.subcluster).filter(|name| !name.is_empty()));
     let conf = NodeConf::read(&files, node, None).map_err(refused)?;
-    if args.node.is_some() {
-        check_previewed_node(node, &files, cx)?;
-    }
     let search_path = match cx.environment.text(SEARCH_PATH_VARIABLE) {
         Some(text) => {
             SearchPath::parse(text, node).map_err(|error| CommandError::caused_by(SEARCH_PATH_VARIABLE, error))?

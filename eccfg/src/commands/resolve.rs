@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use repos::RepoPath;
 use repos::worktree::{ResolveTo, WorkingCopy, WorktreeError};
 
-use crate::arguments::{no_such_path, unknown_paths};
 use crate::commands::note_no_match;
 use crate::context::{Context, blocking};
 use crate::error::CommandError;
@@ -45,9 +44,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let paths = working_copy::relative_paths(&wc, &cx.environment, &args.files)?;
     if args.put_aside {
         return drop_saved(wc, paths, cx).await;
-    }
-    if let Some(file) = unknown_paths(&args.files, Some(&wc), cx).await?.first() {
-        return Err(no_such_path(file, "`eccfg status` lists the conflicts"));
     }
     if args.revert.is_none() && !args.force {
         refuse_markers(&wc, &paths).await?;

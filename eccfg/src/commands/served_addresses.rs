@@ -11,28 +11,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_api::daemons::duravip::{AddressState, Overview, Ownership, Vip};
-use cluster_api::{ClientError, CommandEvent, CommandRequest, DiffEntry, NodeHealth, Rollout};
-use cluster_daemon::client::Incoming;
+use cluster_api::{DiffEntry, NodeHealth, Rollout};
 use serde::Deserialize;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::commit::Request;
+use super::daemon_queries::{self, POLL_INTERVAL, STARTING_FOR};
 use super::wait::has_rings_to_come;
 use crate::client::ConfigClient;
 use crate::error::CommandError;
 use crate::output::Ui;
 
-/// The blank keeps the command out of the servers' log and list, like those of the console's pages.
-const SHOW: &str = " duravip show";
 const ADDRESSES_FILE: &str = "duravip.toml";
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// For how long all has to be well. A daemon without inotify reads new files every two seconds.
 const WELL_FOR: Duration = Duration::from_millis(2_500);
 /// For how long an address has to be without service. A move or an election takes less.
 const LOST_FOR: Duration = Duration::from_secs(3);
-/// How long agents may take to start the first members, and how long these may take to serve their addresses.
-const STARTING_FOR: Duration = Duration::from_secs(5);
+/// How long the first members may take to serve their addresses.
 const ELECTING_FOR: Duration = Duration::from_secs(20);
 /// Thousands of addresses usually fail for one reason.
 const MAX_LINES: usize = 10;
@@ -246,13 +241,7 @@ impl ServedAddresses {
 
 /// Waits for the first members, and returns warnings. All their addresses are new, and may wait for a later commit.
 async fn follow_start(rollouts: &[Rollout], client: &ConfigClient, deadline: Instant) -> Vec<String> {
-    let mut members = Vec::new();
-    for node in client.nodes().await.unwrap_or_default() {
-        let has_commit = rollouts.iter().any(|rollout| rollout.nodes.contains_key(&node.name));
-        if has_commit && node.needs.iter().any(|daemon| daemon == "duravip") {
-            members.push(node.name);
-        }
-    }
+    let members = daemon_queries::nodes_with("duravip", rollouts, client).await;
     if members.is_empty() {
         return Vec::new();
     }
@@ -342,35 +331,8 @@ fn failure(what: &str, mut lines: Vec<String>, hint: &str) -> CommandError {
     }
 }
 
-/// Returns the answers that arrive in time, or why the account may not ask. Most nodes run no DuraVIP, and former servers
-/// send no commands.
 async fn ask(client: &ConfigClient, subcluster: Option<String>, nodes: Vec<String>) -> Result<Answers, String> {
-    let limit = Some(format!("{}s", ANSWER_TIMEOUT.as_secs()));
-    let request = CommandRequest { command: SHOW.into(), nodes, subcluster, label: None, timeout: limit };
-    let mut answers = Answers::new();
-    match timeout(2 * ANSWER_TIMEOUT, collect(client, &request, &mut answers)).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) if matches!(error.status(), Some(401 | 403)) => return Err(error.to_string()),
-        Err(_) if answers.is_empty() => return Err("the servers have not answered in time".to_owned()),
-        outcome => tracing::debug!(?outcome, "not all members of DuraVIP could be asked"),
-    }
-    Ok(answers)
-}
-
-async fn collect(client: &ConfigClient, request: &CommandRequest, answers: &mut Answers) -> Result<(), ClientError> {
-    let sent = client.send_command(request, false).await?;
-    let mut events = client.command_events(&sent.id);
-    loop {
-        let Incoming::Event(event) = events.next().await? else { continue };
-        if event.event == "end" {
-            return Ok(());
-        }
-        if let Ok(CommandEvent { node, ok: Some(answer), .. }) = serde_json::from_str(&event.data)
-            && let Ok(answer) = serde_json::from_value(answer)
-        {
-            answers.insert(node, answer);
-        }
-    }
+    daemon_queries::ask(client, "duravip show", subcluster, nodes).await
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
         found => found?,
     };
-    require_known_files(args, wc.as_ref(), cx).await?;
+    check_named_files(args, wc.as_ref(), cx).await?;
     let local = match &wc {
         Some(wc) => {
             crate::pulled::note(wc, cx)?;
@@ -109,18 +109,21 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     Ok(0)
 }
 
-async fn require_known_files(args: &Args, wc: Option<&WorkingCopy>, cx: &mut Context<'_>) -> Result<(), CommandError> {
+/// An unknown path gets only a warning, because a script may ask about a file before it creates that file.
+async fn check_named_files(args: &Args, wc: Option<&WorkingCopy>, cx: &mut Context<'_>) -> Result<(), CommandError> {
     let unknown = if args.local {
         locally_unknown_paths(&args.files, wc, cx).await?
     } else {
         unknown_paths(&args.files, wc, cx).await?
     };
-    match unknown.first() {
-        Some(file) => {
-            Err(no_such_path(file, "`eccfg status --node NAME` shows a node, and `eccfg rollout REV` a revision"))
+    for file in &unknown {
+        let name = file.display();
+        if super::is_revision(file) {
+            return Err(no_such_path(file, format!("`eccfg rollout {name}` shows the state of that revision")));
         }
-        None => Ok(()),
+        cx.ui.warning(format!("there is no file or directory {name}; `eccfg status --node NAME` shows a node"));
     }
+    Ok(())
 }
 
 /// A team that deploys from a git host needs no working copies. Without any source, the error is `missing`.

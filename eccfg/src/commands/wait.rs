@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use self::activity::Activity;
 use self::underway::Underway;
+use super::log_warnings;
 use super::served_addresses::ServedAddresses;
 use crate::client::ConfigClient;
 use crate::connect::Access;
@@ -166,6 +167,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let rollouts = [rollout];
     served.verify(&rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await?;
+    if changes.iter().any(|change| log_warnings::configures_logd(&change.path)) {
+        log_warnings::show(&rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await;
+    }
     conclude(&rollouts, args.all_rings, cx)?;
     Ok(0)
 }

@@ -138,7 +138,7 @@ fn manager(scrape: &mut Scrape, metrics: &ManagerMetrics) {
         ("logd_manager_lines", "Lines written to aggregated files", &metrics.lines),
         ("logd_manager_bytes", "Their bytes", &metrics.bytes),
         ("logd_manager_commits", "Commits", &metrics.commits),
-        ("logd_manager_late_lines", "Lines that came after their file was compressed", &metrics.late_lines),
+        ("logd_manager_late_lines", "Lines that went to a .late file", &metrics.late_lines),
         ("logd_manager_missing_records", "Records that nodes reported as missing", &metrics.missing_records),
     ];
     for (name, help, value) in counters {

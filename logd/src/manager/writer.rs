@@ -102,7 +102,7 @@ pub struct ManagerMetrics {
     pub lines: AtomicU64,
     pub bytes: AtomicU64,
     pub commits: AtomicU64,
-    /// Lines that arrived after their file was compressed.
+    /// Lines that went to a `.late` file.
     pub late_lines: AtomicU64,
     /// Records that nodes reported as missing.
     pub missing_records: AtomicU64,

@@ -65,6 +65,8 @@ pub struct Service {
     /// The units that the agent starts and enables.
     pub units: Vec<String>,
     pub prerequisites: Prerequisites,
+    /// Its `directories` are those of a built-in recipe, so no user has chosen their owner and mode.
+    pub has_default_directories: bool,
     /// What the planner knows of its `sources`.
     pub sources: Option<DeclaredService>,
     /// `on_removal = "retire"`.
@@ -203,7 +205,9 @@ impl Service {
 
     /// Whether it needs the same of the machine.
     pub(crate) fn needs_like(&self, other: &Self) -> bool {
-        self.packages == other.packages && self.prerequisites == other.prerequisites && self.is_idle == other.is_idle
+        let has_same_prerequisites =
+            self.prerequisites == other.prerequisites && self.has_default_directories == other.has_default_directories;
+        self.packages == other.packages && has_same_prerequisites && self.is_idle == other.is_idle
     }
 
     /// Whether its recipe downloads images before an update, and has to tell its files from the machine's.

@@ -18,6 +18,9 @@ pub(super) async fn perform(work: AccountWork) -> Result<Event, Obstacle> {
             AccountWork::Join { user, group } => accounts::set_member(&user, &group, true)?,
             AccountWork::Leave { user, group } => accounts::set_member(&user, &group, false)?,
             AccountWork::Directories(declared) => declared.iter().try_for_each(directories::provide)?,
+            AccountWork::UnusedDirectories(declared) => {
+                declared.iter().filter(|one| !directories::is_in_use(&one.path)).try_for_each(directories::provide)?;
+            }
             AccountWork::ReadPermissions(path) => return Ok(Event::Permissions(directories::permissions(&path))),
             AccountWork::SetPermissions(path, permissions) => directories::reset(&path, permissions)?,
             AccountWork::Tmpfiles(_, _) if !os::has_systemd() => {}

@@ -160,7 +160,9 @@ impl Effects {
             Work::Query(query) => self.answer(query, servers).await?,
             Work::Files(work) => self.change_files(work, servers).await?,
             Work::Sources(work) => self.change_sources(work).await.unwrap_or_else(Event::Obstacle),
-            Work::Packages(work @ (PackageWork::Install { .. } | PackageWork::Complete)) => {
+            Work::Packages(
+                work @ (PackageWork::Install { .. } | PackageWork::Reinstall(_) | PackageWork::Complete),
+            ) => {
                 let installing = packages::perform(work, self.package_time);
                 self.generating(self.underway.entries.clone(), installing).await.unwrap_or_else(Event::Obstacle)
             }

@@ -238,7 +238,13 @@ fn find(
     if access::directory(to)?.is_none() {
         return Ok(None);
     }
-    let mut search = Search { entry, wanted, selection, is_shared: is_shared(to), found: Found::default() };
+    let mut search = Search {
+        entry,
+        wanted,
+        selection,
+        is_shared: is_shared(to) || has_only_own_units(entry),
+        found: Found::default(),
+    };
     let mut is_open = true;
     for (end, _) in to.match_indices('/').skip(1) {
         is_open &= is_enterable(&to[..end])?;
@@ -268,6 +274,18 @@ fn deleted(
 /// True if many programs have their files in the directory.
 fn is_shared(directory: &str) -> bool {
     directory.matches('/').count() < 2 || matches!(directory, "/etc/default" | "/etc/sysconfig")
+}
+
+/// True for an application's units, as opposed to a service that has all units of the machine.
+fn has_only_own_units(entry: &InstallEntry) -> bool {
+    entry.install.to == "/etc/systemd/system" && entry.install.from == format!("{}/systemd", entry.service)
+}
+
+/// True for the directory of an application's units, and for those there that have its name, such as `shop-clean.timer`.
+fn leads_to_own_unit(entry: &InstallEntry, path: &str) -> bool {
+    let rest = path.strip_prefix(&format!("{}/{}", entry.install.to, entry.service));
+    has_only_own_units(entry)
+        && (path == entry.install.to || rest.is_some_and(|rest| rest.starts_with(['.', '@', '-'])))
 }
 
 /// True if every user may enter the directory.
@@ -320,6 +338,7 @@ impl Search<'_> {
     fn is_given(&self, path: &str) -> bool {
         let mut given = self.wanted.get(path).into_iter().chain(below(self.wanted, path).map(|(_, file)| file));
         given.any(|file| file.service == self.entry.service)
+            || leads_to_own_unit(self.entry, path)
             || self.selection.known.iter().flat_map(|known| &known.in_the_way).any(|own| is_within(own, path))
             || self.selection.named.iter().any(|named| is_within(named, path))
     }
@@ -444,7 +463,9 @@ impl Search<'_> {
             }
             (None, None) if is_leftover(access::split(path).1) => "an editor or a package manager has left it behind",
             (_, None) if is_local => "it is generated, or belongs to a package or to this host",
-            (_, None) if is_private => "not every user may read it; name it to commit it",
+            (_, None) if is_private => {
+                "not every user may read it; name it to commit it for all readers of the repository"
+            }
             (_, None) => return Origin::ByHand,
         };
         Origin::Doubtful(why)

@@ -287,7 +287,11 @@ impl<'a> Decision<'a> {
             }
         }
         let is_taken_over = there.as_ref().is_some_and(|there| {
-            adopt::is_same(path, &file.state, there) || self.facts.origins.is_discarded(path, &Digest::of(there))
+            let is_agreed =
+                adopt::is_same(path, &file.state, there) || self.facts.origins.is_discarded(path, &Digest::of(there));
+            let has_other_writers =
+                there.uid != file.state.uid || matches!(there.kind, Kind::File { mode, .. } if mode & 0o020 != 0);
+            is_agreed && (self.facts.wanted.keeps_owners || !has_other_writers)
         });
         if let Some(former) = self.plan.inventory.former.get_mut(path) {
             former.is_taken_over |= is_taken_over;

@@ -236,7 +236,7 @@ impl Installer {
             self.replaceable.append(&mut self.discarded);
         }
         let lost = request.layers.only_lost.then(|| self.lost());
-        let mut wanted = Wanted::default();
+        let mut wanted = Wanted { keeps_owners: request.layers.keeps_own_files, ..Wanted::default() };
         for part in request.parts {
             // A mistake of another service must not keep lost files away.
             let mut services = part.services.to_vec();
@@ -466,7 +466,8 @@ impl Installer {
         self.is_stored &= !is_other && plan.changes.is_empty();
         self.inventory.adopted.retain(|path, _| !plan.services.values().any(|paths| paths.contains(path)));
         self.inventory.note_abandoned(plan);
-        self.origins.note_forgotten(plan);
+        self.origins.note_leaving(plan);
+        self.waiting.retain(|service, waiting| !waiting.outlasts_target || !plan.services.contains_key(service));
         remove_unused_directories(plan, &mut self.inventory);
         if let Some(journal) = &self.begun {
             fault::point("agent.installing");

@@ -1,6 +1,6 @@
 //! What the agent knows about files that it has not installed: `origins.json` in its data directory.
 //!
-//! Each entry is about one content of a path, and says nothing once the file has changed. Without this record, the files
+//! An entry with a digest says nothing once the file has changed. Without this record, the files
 //! count as the machine's own.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +32,8 @@ pub(crate) struct Origins {
     data: PathBuf,
     /// What packages and set-up commands have made for the agent, and the files of services that it has forgotten.
     generated: BTreeMap<MachinePath, Digest>,
+    /// The paths of installed files that were deleted or forgotten.
+    left: BTreeSet<MachinePath>,
     /// By service: the machine's own files that the last update to try it would replace.
     in_the_way: BTreeMap<String, BTreeMap<MachinePath, Digest>>,
     /// Those that an operator has given up.
@@ -50,7 +52,7 @@ struct Replaced {
 /// The names of the files in some directories, from before a program runs that may add some.
 pub(crate) struct Listing {
     directories: BTreeSet<String>,
-    paths: BTreeSet<String>,
+    pub(super) paths: BTreeSet<String>,
 }
 
 impl Digest {
@@ -87,6 +89,10 @@ impl Origins {
         self.generated.get(path) == Some(digest)
     }
 
+    pub(super) fn was_installed(&self, path: &str) -> bool {
+        self.left.contains(path)
+    }
+
     pub(super) fn is_discarded(&self, path: &str, digest: &Digest) -> bool {
         self.discarded.get(path) == Some(digest)
     }
@@ -103,12 +109,17 @@ impl Origins {
         self.store();
     }
 
-    /// Records the installed files that an update leaves on the machine, and takes out of the inventory.
-    pub(super) fn note_forgotten(&mut self, plan: &ChangeSet) {
+    /// Records the files that an update takes out of the inventory.
+    pub(super) fn note_leaving(&mut self, plan: &ChangeSet) {
         let mut has_changed = false;
         for (path, file) in plan.earlier.files.iter().filter(|(path, _)| !plan.inventory.files.contains_key(*path)) {
-            if !plan.services.values().any(|paths| paths.contains(path)) {
+            let is_forgotten = !plan.services.values().any(|paths| paths.contains(path));
+            if is_forgotten {
                 self.generated.insert(path.clone(), Digest::of(&file.state));
+            }
+            // Otherwise the machine's former file is back.
+            if is_forgotten || Digest::at(path).is_none() {
+                self.left.insert(path.clone());
                 has_changed = true;
             }
         }
@@ -144,7 +155,13 @@ impl Origins {
             for (path, former) in files {
                 let is_discarded = self.discarded.remove(&path).is_some();
                 self.replaced.insert(path.clone(), Replaced { service: service.clone(), former, time_s: now_s() });
-                replaced.push(OwnFile { service: service.clone(), path, is_discarded, has_returned: false });
+                replaced.push(OwnFile {
+                    service: service.clone(),
+                    path,
+                    is_discarded,
+                    has_returned: false,
+                    was_installed: false,
+                });
             }
         }
         if !replaced.is_empty() {
@@ -196,7 +213,7 @@ impl Listing {
         Self::of_directories(entries.iter().map(|entry| entry.install.to.clone()).chain(["/etc".to_owned()]).collect())
     }
 
-    fn of_directories(directories: BTreeSet<String>) -> Self {
+    pub(super) fn of_directories(directories: BTreeSet<String>) -> Self {
         let mut paths = BTreeSet::new();
         let mut open = directories.clone();
         while let Some(path) = open.pop_first() {

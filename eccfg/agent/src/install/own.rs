@@ -10,7 +10,7 @@ use eccfg_agent_core::work::files::{OwnFile, OwnSearch};
 use eccfg_agent_core::{Heads, MachinePath, Plan, Service, TreePath};
 
 use super::inventory::above;
-use super::origins::Digest;
+use super::origins::{Digest, Listing};
 use super::wanted::{Permissions, Selected, Wanted, WantedError, WantedFile, source_entries, wanted_files};
 use super::{InstallError, Installer, Part, Request, access, adopt};
 use crate::os::packaged;
@@ -26,9 +26,7 @@ pub(crate) struct Waiting {
     pub(crate) heads: Heads,
     pub(crate) plan: Arc<Plan>,
     pub(super) files: BTreeMap<MachinePath, Digest>,
-    outlasts_target: bool,
-    /// The last search was a repair at other revisions, which says nothing about these files.
-    is_passed_over: bool,
+    pub(super) outlasts_target: bool,
 }
 
 impl Installer {
@@ -49,9 +47,10 @@ impl Installer {
                 path: path.clone(),
                 is_discarded: self.origins.is_discarded(path, digest),
                 has_returned: self.inventory.absent.contains_key(path),
+                was_installed: self.origins.was_installed(path),
             }));
         }
-        if !search.layers.is_hypothetical {
+        if search.is_remembered {
             self.remember(found, search);
         }
         Ok(own)
@@ -85,7 +84,6 @@ impl Installer {
 
     /// Records that the files have been replaced which were in the way of all but the `held` services. Returns them.
     pub(crate) fn note_replaced(&mut self, held: &BTreeSet<String>) -> Vec<OwnFile> {
-        let held = held | &self.passed_over();
         let replaced = self.origins.note_replaced(|service| !held.contains(service));
         self.waiting.retain(|service, _| replaced.iter().all(|file| file.service != *service));
         replaced
@@ -149,7 +147,7 @@ impl Installer {
                     }
                     Ok(_) => {}
                     Err(_) if selected.files[path].1.source.is_absent => {}
-                    Err(_) => files.extend(self.file_above(path)),
+                    Err(_) => files.extend(self.obstacles(path, request.layers.undone.covers(path))),
                 }
             }
             found.insert(service.name.clone(), files);
@@ -174,11 +172,18 @@ impl Installer {
         }
     }
 
-    /// Returns a regular file that would have to make way for a directory.
-    fn file_above(&self, path: &str) -> Option<(MachinePath, Digest)> {
-        let (outer, state) = above(path).find_map(|outer| Some((outer, access::state(outer).ok()??)))?;
-        let is_foreign = matches!(state.kind, access::Kind::File { .. }) && !self.inventory.files.contains_key(outer);
-        is_foreign.then(|| (MachinePath::new(outer), Digest::of(&state)))
+    /// Returns what would have to make way for a file: a regular file above it. A revert also removes a link there, and
+    /// the files of a directory in its place.
+    fn obstacles(&self, path: &str, is_revert: bool) -> BTreeMap<MachinePath, Digest> {
+        let mut paths =
+            if is_revert { Listing::of_directories([path.to_owned()].into()).paths } else { BTreeSet::new() };
+        if let Some((outer, state)) = above(path).find_map(|outer| Some((outer, access::state(outer).ok()??)))
+            && (is_revert || matches!(state.kind, access::Kind::File { .. }))
+        {
+            paths.insert(outer.to_owned());
+        }
+        paths.retain(|other| !self.inventory.files.contains_key(other.as_str()));
+        paths.iter().filter_map(|other| Some((MachinePath::new(other), Digest::at(other)?))).collect()
     }
 
     /// Returns the files that the accepted plan of a service does not allow.
@@ -201,24 +206,17 @@ impl Installer {
         found.retain(|_, files| !files.is_empty());
     }
 
-    fn passed_over(&self) -> BTreeSet<String> {
-        self.waiting.iter().filter(|(_, waiting)| waiting.is_passed_over).map(|(service, _)| service.clone()).collect()
-    }
-
     fn remember(&mut self, found: Collisions, search: &OwnSearch) {
-        for (service, waiting) in &mut self.waiting {
-            waiting.is_passed_over = search.from == search.to && waiting.heads != *search.to.of(service);
-        }
-        let held = &(&search.layers.untouched | &self.passed_over());
+        let held = &search.layers.untouched;
         for waiting in self.waiting.values_mut().filter(|waiting| waiting.outlasts_target) {
             waiting.files.retain(|path, digest| digest.is_at(path));
         }
         self.waiting.retain(|service, waiting| waiting.outlasts_target || held.contains(service));
-        for (service, files) in found.clone() {
+        for (service, files) in found.clone().into_iter().filter(|_| search.layers.keeps_own_files) {
             let heads = search.to.of(&service).clone();
             let plan = Arc::clone(&search.plan);
             let outlasts_target = search.outlasts_target;
-            self.waiting.insert(service, Waiting { heads, plan, files, outlasts_target, is_passed_over: false });
+            self.waiting.insert(service, Waiting { heads, plan, files, outlasts_target });
         }
         self.origins.set_in_the_way(found, held);
     }

@@ -26,6 +26,8 @@ pub(crate) struct Wanted {
     pub(crate) absent: BTreeMap<MachinePath, AbsentFile>,
     /// The paths that were planned. At all others the accepted plan holds. `None`: all paths.
     pub(crate) scope: Option<BTreeSet<MachinePath>>,
+    /// A file that is taken over may keep an owner, or a writing group, that its service does not give it.
+    pub(crate) keeps_owners: bool,
     /// Entries that return to the inventory, while their files stay as they are.
     pub(crate) recalled: BTreeMap<MachinePath, InstalledFile>,
 }

@@ -28,6 +28,12 @@ pub(crate) fn provide(directory: &Directory) -> Result<(), Obstacle> {
     set_permissions(&opened, owner.uid, owner.gid, mode).map_err(|error| failed(&error))
 }
 
+/// An empty directory of root may come from a package, or be a mount point.
+pub(crate) fn is_in_use(path: &str) -> bool {
+    let mut entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
+    permissions(path).is_some_and(|found| found.uid != 0) || entries.any(|entry| entry.file_name() != "lost+found")
+}
+
 pub(crate) fn permissions(path: &str) -> Option<Permissions> {
     let stat = rustix::fs::fstat(open(path).ok()?).ok()?;
     Some(Permissions { uid: stat.st_uid, gid: stat.st_gid, mode: stat.st_mode & 0o7777 })

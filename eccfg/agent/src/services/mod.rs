@@ -39,6 +39,7 @@ pub(crate) fn service_of_entry(Entry { service: document, written }: &Entry, dec
         packages: document.packages.clone(),
         units: managed_units(document.units.as_deref(), &service.reload),
         prerequisites: document.prerequisites.clone(),
+        has_default_directories: written.directories.is_none() && written.r#use.as_deref() == Some("application"),
         retires: document.on_removal == OnRemoval::Retire,
         ..service
     }

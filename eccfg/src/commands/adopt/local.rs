@@ -40,7 +40,7 @@ pub(super) async fn run(args: &Args, wc: WorkingCopy, node: String, cx: &mut Con
     managed.retain(|service| services.iter().all(|own| own.name != service.name));
     services.extend(managed);
     let from = args.from.as_ref().map(|dir| cx.environment.absolute(dir));
-    let entries = entries(args, &services, from.as_deref(), &file)?;
+    let entries = entries(args, &services, from.as_deref())?;
     let directories: Vec<&str> = entries.iter().map(|entry| entry.install.to.as_str()).collect();
     let named = args.files.iter().map(|file| named(&cx.environment.absolute(file), &directories));
     let named = named.collect::<Result<_, _>>()?;
@@ -133,17 +133,12 @@ async fn commit_found(
 }
 
 /// The directories to read.
-fn entries(
-    args: &Args,
-    services: &[Service],
-    from: Option<&Path>,
-    file: &Path,
-) -> Result<Vec<InstallEntry>, CommandError> {
+fn entries(args: &Args, services: &[Service], from: Option<&Path>) -> Result<Vec<InstallEntry>, CommandError> {
     let service = services.iter().find(|service| service.name == args.service);
     let configured: Vec<InstallEntry> = service.map(all_entries).unwrap_or_default();
     let Some(from) = from else {
         if configured.is_empty() {
-            let message = format!("{} has no service {} that installs files", file.display(), args.service);
+            let message = format!("this node has no service {} that installs files", args.service);
             return Err(CommandError::failed(message).or_hint("name the directory with --from, such as /etc/nginx"));
         }
         return Ok(configured);
@@ -202,6 +197,13 @@ fn search(
         .map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
     let found =
         find_all(entries, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
+    let is_known = |path: &&String| {
+        Path::new(path).symlink_metadata().is_ok()
+            || wanted.keys().any(|file| Path::new(file.as_str()).starts_with(path))
+    };
+    if let Some(path) = selection.named.iter().find(|path| !is_known(path)) {
+        return Err(CommandError::failed(format!("there is no file {path}")));
+    }
     found.ok_or_else(|| CommandError::failed(format!("there is no directory {}", entries[0].install.to)))
 }
 

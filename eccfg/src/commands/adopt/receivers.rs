@@ -61,7 +61,7 @@ pub(super) fn announce(
     for (nodes, paths) in &by_nodes {
         cx.ui.warning(printable(&format!("{} would also get {}", many_names(nodes), names(paths))));
     }
-    cx.ui.note(format!("with --own-layer, only {node} gets the files"));
+    cx.ui.note(format!("that reloads or restarts the service there; with --own-layer, only {node} gets the files"));
     let asks = !args.dry_run && args.layer.is_none() && cx.ui.terminal().is_some();
     if asks && !commit::ask("Commit them for these nodes too?", cx)? {
         return Err(CommandError::failed("nothing was committed"));

@@ -76,6 +76,12 @@ pub(crate) fn note_others(work: &HandWork, cx: &mut Context<'_>) {
     for (path, why) in &work.left_out {
         cx.ui.note(printable(&format!("left out {path}: {why}")));
     }
+    if work.misses_edit {
+        let service = &work.service;
+        cx.ui.warning(printable(&format!(
+            "a file that is left out can block {service}; to name one, append its path to this command"
+        )));
+    }
     if !work.incoming.is_empty() {
         let paths: Vec<&str> = work.incoming.iter().map(String::as_str).collect();
         cx.ui.warning(printable(&format!("{} also gets the repository's {}", work.service, many_names(&paths))));

@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use self::checkout::{Checkout, SourceCommit};
 use super::commit::{self, PendingChange, RepoPart};
+use super::log_warnings;
 use super::served_addresses::ServedAddresses;
 use super::stored::{self, StoredFile};
 use super::wait::{self, Origin, Until};
@@ -185,6 +186,9 @@ async fn deploy(
     }
     let rollouts = [rollout?];
     served.verify(&rollouts, client, until.deadline, cx.ui).await?;
+    if changes.iter().any(|change| log_warnings::configures_logd(&change.path)) {
+        log_warnings::show(&rollouts, client, until.deadline, cx.ui).await;
+    }
     wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
 
     let status = status?;

@@ -67,7 +67,7 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
         cx.ui.note(format!("{} stays until a commit replaces it", printable(path)));
     }
     if files.reverted.is_empty() && files.given_up.is_empty() {
-        cx.ui.note(format!("nothing was edited by hand on {}", event.node));
+        cx.ui.note(format!("there was nothing to discard on {}", event.node));
     }
     Ok(())
 }

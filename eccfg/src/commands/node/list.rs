@@ -38,7 +38,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let leaving = leaving(&nodes, &states);
     nodes.retain(|node| args.subcluster.as_ref().is_none_or(|wanted| &node.subcluster == wanted));
     if let Some(subcluster) = args.subcluster.as_ref().filter(|_| nodes.is_empty()) {
-        crate::arguments::require_repo(subcluster, &client).await?;
+        crate::arguments::warn_of_unknown_repo(subcluster, &client, cx).await;
     }
     if cx.ui.json() {
         let shown: Vec<_> =

@@ -31,7 +31,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     super::require_secrets(&client).await?;
     let all = secrets(&client, args.repo.as_deref(), args.name.as_deref()).await?;
     if let Some(repo) = args.repo.as_ref().filter(|_| all.is_empty()) {
-        crate::arguments::require_repo(repo, &client).await?;
+        crate::arguments::warn_of_unknown_repo(repo, &client, cx).await;
     }
     if cx.ui.json() {
         cx.ui.json_document(&all)?;

@@ -23,7 +23,7 @@ pub(super) fn provide(cx: &mut Context<'_>) -> Vec<Step> {
         let is_new = |directory: &&Directory| declared(&cx.run.from).all(|known| known != *directory);
         let new = service.prerequisites.directories.iter().filter(is_new);
         steps.extend(new.map(|directory| note_former(&service.name, directory.clone())));
-        steps.extend(directories_of(service));
+        steps.extend(directories_of(cx, service));
     }
     steps
 }
@@ -54,7 +54,7 @@ pub(crate) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
         }
     };
     let mut steps = reset_undone(cx);
-    steps.extend(cx.run.to.running().filter_map(|service| directories_of(service)));
+    steps.extend(cx.run.to.running().filter_map(|service| directories_of(cx, service)));
     steps.into_iter().map(|step| step.on_any_answer(log)).collect()
 }
 
@@ -104,9 +104,14 @@ fn is_of(taken: &TakenDirectory, directory: &Directory) -> bool {
     directory.path == taken.path.as_str() && directory.owner == taken.owner && mode == taken.mode
 }
 
-fn directories_of(service: &Service) -> Option<Step> {
-    let directories = &service.prerequisites.directories;
-    (!directories.is_empty()).then(|| Step::of(&service.name, AccountWork::Directories(directories.clone())))
+fn directories_of(cx: &Context<'_>, service: &Service) -> Option<Step> {
+    let directories = Some(service.prerequisites.directories.clone()).filter(|all| !all.is_empty())?;
+    let work = if cx.memory.settings.keeps_own_files && service.has_default_directories {
+        AccountWork::UnusedDirectories(directories)
+    } else {
+        AccountWork::Directories(directories)
+    };
+    Some(Step::of(&service.name, work))
 }
 
 /// Lets a boot make the directories of the accepted services, and of those that the machine has kept, before it starts

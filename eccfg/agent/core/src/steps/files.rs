@@ -60,6 +60,7 @@ pub(super) fn layers(cx: &Context<'_>) -> Layers {
         is_limited: run.transition.is_limited && !run.difference.is_redeclared,
         only_lost: *course == Course::Restore,
         is_hypothetical: *course == Course::Trial,
+        keeps_own_files: cx.memory.settings.keeps_own_files,
         undone,
         keep_as: run.transition.way_back,
     }

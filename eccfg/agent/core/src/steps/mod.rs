@@ -70,6 +70,7 @@ const UPDATE: &[Phase] = &[
     directories::provide,
     prerequisites::conclude,
     admission::send_facts,
+    own_files::guard_again,
     admission::choose_removals,
     plans::compare,
     files::compare,
@@ -110,7 +111,6 @@ const REPAIR: &[Phase] = &[
     files::begin,
     files::install,
     loading::load,
-    own_files::report,
     files::finish,
 ];
 

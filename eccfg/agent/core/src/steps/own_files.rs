@@ -28,10 +28,17 @@ pub(super) fn guard(cx: &mut Context<'_>) -> Vec<Step> {
         plan: Arc::clone(&cx.run.to),
         layers,
         sources: cx.ledger.footprint.sources.keys().cloned().collect(),
+        // A repair says nothing about the target that waits.
+        is_remembered: cx.run.course() == Course::Update,
         // A refusal in a ring reverts the commit, and the operator decides afterwards.
         outlasts_target: cx.run.transition.in_rings,
     };
     vec![Step::of_node(FileWork::FindOwn(Box::new(search))).found(judge)]
+}
+
+/// An installation of packages may have taken minutes.
+pub(super) fn guard_again(cx: &mut Context<'_>) -> Vec<Step> {
+    if cx.memory.got_packages.is_empty() { Vec::new() } else { guard(cx) }
 }
 
 fn judge(cx: &mut Context<'_>, found: Vec<OwnFile>) {
@@ -45,10 +52,11 @@ fn judge(cx: &mut Context<'_>, found: Vec<OwnFile>) {
     cx.refuse(Refusal::new(why, blame(service, FailureCause::Edits)).transient());
 }
 
-/// Like an edit, such a file does not block a revert.
+/// A repair by hand does not block a revert. A file from before the node joined does, also if the reverted commit is older.
 fn is_kept(cx: &Context<'_>, file: &OwnFile) -> bool {
     let revert = cx.run.transition.reverted.services.get(&file.service);
-    let is_reverted = revert.is_some_and(|revert| file.has_returned || revert.files.contains(&file.path));
+    let is_reverted =
+        revert.is_some_and(|revert| file.has_returned || (file.was_installed && revert.files.contains(&file.path)));
     cx.memory.settings.keeps_own_files && !file.is_discarded && !is_reverted
 }
 
@@ -79,7 +87,7 @@ fn by_service<'f>(files: impl Iterator<Item = &'f OwnFile>) -> BTreeMap<&'f str,
     paths
 }
 
-/// Finds the new services whose units run with the very files already. Taking those over needs no restart.
+/// Finds the services whose units run with the very files already. Taking those over needs no restart.
 pub(super) fn find_in_force(cx: &mut Context<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     for service in cx.run.affected.iter().filter(|service| may_be_in_force(cx, service)) {
@@ -98,5 +106,6 @@ fn may_be_in_force(cx: &Context<'_>, service: &Service) -> bool {
     let has_set_up = cx.run.reports.iter().any(|report| report.service == *name && report.step == "setup");
     let has_other_causes =
         has_set_up || !service.paths.is_empty() || cx.ledger.footprint.memberships.contains_key(name);
-    service.only_restarts() && !has_other_causes && !cx.ledger.activated.contains(name)
+    let is_redeclared = cx.run.from.runs(name) && cx.run.difference.redeclared.contains(name);
+    service.only_restarts() && !has_other_causes && !is_redeclared && !cx.ledger.unverified.contains_key(name)
 }

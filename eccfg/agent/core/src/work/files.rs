@@ -83,6 +83,8 @@ pub struct OwnSearch {
     pub layers: Layers,
     /// The files of `sources` that the agent has written.
     pub sources: BTreeSet<MachinePath>,
+    /// The result replaces the files that an operator can adopt or discard.
+    pub is_remembered: bool,
     /// An operator can still adopt or discard the files after a later search has found none.
     pub outlasts_target: bool,
 }
@@ -96,6 +98,8 @@ pub struct OwnFile {
     pub is_discarded: bool,
     /// The accepted plan says that it must be absent.
     pub has_returned: bool,
+    /// An update has deleted or forgotten an installed file at its path.
+    pub was_installed: bool,
 }
 
 /// Where the desired files come from.
@@ -123,6 +127,8 @@ pub struct Layers {
     pub only_lost: bool,
     /// The files are never installed, so the comparison fetches no secret and evaluates no new expression with one.
     pub is_hypothetical: bool,
+    /// `existing = "keep"`.
+    pub keeps_own_files: bool,
     pub undone: Undone,
     /// The number under which the journal is kept for a way back.
     pub keep_as: Option<u64>,

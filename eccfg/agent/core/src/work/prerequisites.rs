@@ -147,6 +147,8 @@ pub enum AccountWork {
         group: String,
     },
     Directories(Vec<Directory>),
+    /// The same, but a directory stays as it is if it has files, or another owner than root.
+    UnusedDirectories(Vec<Directory>),
     /// Answer: those of the directory, if there is one.
     ReadPermissions(MachinePath),
     /// Creates no directory.

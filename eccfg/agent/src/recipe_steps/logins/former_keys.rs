@@ -33,8 +33,13 @@ fn unlisted(present: &str, listed: &[String]) -> Vec<String> {
     let mut lost = Vec::new();
     for line in present.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
         let key = Key::parse(line);
-        if key.base64.starts_with("AAAA") && listed.iter().all(|other| Key::parse(other).base64 != key.base64) {
-            let comment = line.rsplit(key.base64).next().unwrap_or_default();
+        let Some((start, comment)) = line.rsplit_once(key.base64) else { continue };
+        // With other options, the key could do more or less than before.
+        let is_same = |other: &String| {
+            let other_start = other.rsplit_once(key.base64).map(|(start, _)| start.trim());
+            other_start == Some(start.trim())
+        };
+        if key.base64.starts_with("AAAA") && !listed.iter().any(is_same) {
             let remark = if line.starts_with(key.kind) { "" } else { " (with options)" };
             lost.push(format!("\"{} {}{comment}\"{remark}", key.kind, key.base64));
         }
@@ -50,6 +55,9 @@ mod tests {
     fn only_unlisted_keys_are_lost() {
         let present =
             "# ssh-rsa AAAA0\r\nssh-rsa AAAA1 old\r\n\ncommand=\"x secret\" ssh-ed25519 AAAA2 backup\nno key here\n";
-        assert_eq!(unlisted(present, &["ssh-rsa AAAA1 new".into()]), ["\"ssh-ed25519 AAAA2 backup\" (with options)"]);
+        assert_eq!(
+            unlisted(present, &["ssh-rsa AAAA1 new".into(), "ssh-ed25519 AAAA2".into()]),
+            ["\"ssh-ed25519 AAAA2 backup\" (with options)"]
+        );
     }
 }

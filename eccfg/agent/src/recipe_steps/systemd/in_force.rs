@@ -34,7 +34,8 @@ fn has_loaded(name: &String, must_run: bool, paths: &[String]) -> bool {
 /// Returns a time that [`start_of`] reaches only for a start in a later second. A copy can keep its time of modification,
 /// but not this one.
 fn change_of(path: &str) -> SystemTime {
-    let seconds = std::fs::metadata(path).ok().and_then(|found| u64::try_from(found.ctime()).ok());
+    let both = std::fs::metadata(path).ok().zip(std::fs::symlink_metadata(path).ok());
+    let seconds = both.and_then(|(file, link)| u64::try_from(file.ctime().max(link.ctime())).ok());
     seconds.map_or_else(SystemTime::now, |seconds| UNIX_EPOCH + Duration::from_secs(seconds)) + Duration::from_secs(2)
 }
 

@@ -37,7 +37,7 @@ use utoipa_axum::router::OpenApiRouter;
 use super::nodes::effective::named_nodes;
 use super::repos::MinRevision;
 use super::repos::read::with_revision;
-use crate::accounts::{Action, Caller, authorize};
+use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
 use crate::app::required_daemons::RequiredDaemons;
 use crate::extract::{Path, Query};
@@ -216,7 +216,7 @@ async fn demote(
     caller: Caller,
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
-    authorize(&caller, Action::RemoveNode(&node))?;
+    app.may_remove_node(&caller, &node)?;
     app.set_voter(&caller, &node, false).await
 }
 
@@ -254,7 +254,7 @@ async fn remove(
     caller: Caller,
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
-    authorize(&caller, Action::RemoveNode(&node))?;
+    app.may_remove_node(&caller, &node)?;
     app.core.members().remove_node(&caller.actor(), &node).await?;
     app.entries.remove(&app.core, &caller.actor(), &node).await;
     tracing::info!(by = caller.name(), %node, "a node was removed");
@@ -262,6 +262,15 @@ async fn remove(
 }
 
 impl App {
+    /// A node gets this right over itself with a cluster version, so that all servers give the same answer.
+    fn may_remove_node(&self, caller: &Caller, node: &NodeName) -> Result<(), ApiError> {
+        authorize(caller, Action::RemoveNode(node))?;
+        if matches!(caller.principal, Principal::Node { .. }) {
+            self.core.members().require_leaving()?;
+        }
+        Ok(())
+    }
+
     async fn set_voter(&self, caller: &Caller, node: &NodeName, voter: bool) -> Result<StatusCode, ApiError> {
         self.core.members().set_voter(&caller.actor(), node, voter).await?;
         tracing::info!(by = caller.name(), %node, voter, "a member's vote was changed");
