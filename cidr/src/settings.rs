@@ -58,6 +58,8 @@ pub struct Settings {
     pub file_inputs: BTreeMap<String, String>,
     /// The logs of journald that have the key `container`.
     pub mixed_logs: BTreeSet<String>,
+    /// All logs that have the key `container`, for `cidr test`.
+    pub container_logs: BTreeSet<String>,
     /// The nodes that store windows and serve queries.
     pub servers: Vec<String>,
     /// The addresses of the other nodes of the subcluster, and of servers elsewhere.
@@ -142,6 +144,7 @@ impl Settings {
             rules,
             file_inputs: file_inputs(&logd_document),
             mixed_logs: mixed_logs(&logd_document),
+            container_logs: container_logs(&logd_document),
             neighbours: neighbours.filter(|node| peers.contains_key(node)).collect(),
             cluster_ports: vec![ecconfigd, logd, duravip, own_port],
             cidr,
@@ -210,6 +213,7 @@ impl Settings {
             rules: Vec::new(),
             file_inputs: BTreeMap::new(),
             mixed_logs: BTreeSet::new(),
+            container_logs: BTreeSet::new(),
             neighbours: Vec::new(),
             cluster_ports: Vec::new(),
             servers: Vec::new(),
@@ -292,6 +296,11 @@ fn virtual_addresses(layer: &[u8]) -> Vec<IpAddr> {
     };
     let Some(Value::Table(vips)) = document.root.entries.get("vip").map(|item| &item.value) else { return Vec::new() };
     vips.entries.keys().filter_map(|address| address.parse().ok()).collect()
+}
+
+pub(crate) fn container_logs(logd: &serde_json::Value) -> BTreeSet<String> {
+    let logs = logd["log"].as_object().into_iter().flatten();
+    logs.filter(|(_, log)| log["container"].is_string()).map(|(name, _)| name.clone()).collect()
 }
 
 fn mixed_logs(logd: &serde_json::Value) -> BTreeSet<String> {

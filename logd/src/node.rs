@@ -66,7 +66,10 @@ impl Logs {
                 None => self.open_log(name, Some(settings))?,
             }
         }
-        for name in self.names() {
+        // Removed logs come first, so that a renamed log finds its socket free.
+        let mut names = self.names();
+        names.sort_by_key(|name| configured.contains_key(name));
+        for name in names {
             let settings = configured.get(&name);
             if settings.is_none()
                 && let Some(log) = self.get(&name)
@@ -99,7 +102,9 @@ impl Logs {
             // to wait for that, nor do sockets.
             let _ = tokio::time::timeout(STOP_TIMEOUT, running.stop()).await;
         }
-        let (Some(settings), Some(log)) = (settings, self.get(name)) else { return };
+        let Some(log) = self.get(name) else { return };
+        log.problems.clear();
+        let Some(settings) = settings else { return };
         let running = input::start(&log, settings, &self.context);
         if let Some(entry) = self.lock().get_mut(name) {
             entry.inputs = Some((settings.clone(), running));

@@ -190,3 +190,25 @@ fn container_cannot_forge_lines_of_the_host() {
         assert_eq!(ok(&mut node.cidr(&["count", "all in ssh"])), "1\n");
     }
 }
+
+#[test]
+fn trial_refuses_wrapped_lines_of_container_logs() {
+    let top = tempfile::tempdir().unwrap();
+    let series = "[series.boxed]\nlog = 'boxed'\nuse = 'sshd'\n[series.raw]\nlog = 'raw'\nuse = 'sshd'\n";
+    let logs = "[log.boxed]\ninput = 'file:/nonexistent/*.log'\ncontainer = 'docker'\n[log.raw]\n";
+    let conf = write_conf(&top, &[("default/cidr.toml", series), ("default/logd.toml", logs)]);
+    let file = top.path().join("id-json.log");
+    let trial = |series: &str| {
+        let mut command = std::process::Command::new(lab::binary());
+        command.env("ECCLUSTER_CONFIG", top.path()).env("ECCLUSTER_RUN", top.path());
+        command.args(["cidr", "test", series]).arg(&file).arg("--conf").arg(&conf);
+        command
+    };
+    for wrapped in [r#"{"log":"x\n","stream":"stdout"}"#, "2024-05-06T01:00:00Z stdout F x"] {
+        std::fs::write(&file, wrapped).unwrap();
+        assert!(fails(&mut trial("boxed")).contains("logd cat boxed | cidr test boxed -"));
+        assert_eq!(ok(&mut trial("raw")), "lines: 1, matched: 0, blocks: 0\n");
+    }
+    std::fs::write(&file, "x\n").unwrap();
+    assert_eq!(ok(&mut trial("boxed")), "lines: 1, matched: 0, blocks: 0\n");
+}

@@ -86,6 +86,7 @@ fn file_of_another_program_is_not_written() {
         lab.start("n1");
         lab.wait_committed("n1", 1);
         assert_eq!(ok(lab.command("n1").args(["grep", "own", "a"])).lines().count(), step);
+        wait_for_note(&lab, "another program has begun");
         lab.stop("n1");
     }
     assert_eq!(lab.lines("a"), ["foreign 1", "foreign 2"]);
@@ -107,4 +108,25 @@ fn text_appended_to_own_file_is_kept() {
     lab.wait_committed("n1", 1);
     assert_eq!(lab.lines("a"), ["own 1", "foreign 1", "own 2", "own 3"]);
     assert_eq!(lab.lines(".a.cut"), ["foreign 2"]);
+}
+
+#[test]
+fn tail_stays_until_it_is_saved() {
+    let mut lab = Lab::new(&["n1"], FOLLOWING);
+    lab.start("n1");
+    append(&lab.path("in"), "own\n");
+    lab.wait_committed("n1", 1);
+    lab.stop("n1");
+    append(&lab.path("out/a"), "foreign\n");
+    fs::create_dir(lab.path("out/.a.cut")).unwrap();
+    lab.start("n1");
+    wait_for_note(&lab, "cannot save uncommitted text");
+    assert_eq!(lab.lines("a"), ["own", "foreign"]);
+    fs::remove_dir(lab.path("out/.a.cut")).unwrap();
+    eventually("the truncation", || (lab.lines("a") == ["own"]).then_some(()));
+    assert_eq!(lab.lines(".a.cut"), ["foreign"]);
+}
+
+fn wait_for_note(lab: &Lab, note: &str) {
+    eventually(note, || lab::logs::text(&lab.run("n1", &["logs"])).contains(note).then_some(()));
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::net::{TcpStream, UdpSocket};
-use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 
 use lab::eventually;
 use lab::logs::{Lab, check_exactly_once, free_port, text};
@@ -111,6 +111,51 @@ fn problems_of_inputs_are_reported_once() {
     for (text, times) in expected.iter().zip([1, 1, 2, 2]) {
         assert_eq!(log.lines().filter(|line| line.contains(text)).count(), times, "{text}\n{log}");
     }
+}
+
+const SOCKETS: &str = "[log.s]\ninput = 'unix:{dir}/stream'\n[log.t]\ninput = 'syslog:unix:{dir}/datagram'\n";
+
+fn wait_for_refusals(lab: &Lab, count: usize) {
+    eventually(&format!("{count} sockets are refused"), || {
+        let notes = text(&lab.run("n1", &["logs"]));
+        (notes.matches("listens on the socket").count() == count).then_some(())
+    });
+}
+
+fn wait_for_listeners(lab: &Lab) {
+    eventually("the stream socket listens", || UnixStream::connect(lab.path("stream")).ok());
+    eventually("the datagram socket listens", || UnixDatagram::unbound().unwrap().connect(lab.path("datagram")).ok());
+}
+
+#[test]
+fn live_sockets_are_refused_until_log_removal() {
+    let mut lab = Lab::new(&["n1"], SOCKETS);
+    let _stream = UnixListener::bind(lab.path("stream")).unwrap();
+    let _datagram = UnixDatagram::bind(lab.path("datagram")).unwrap();
+    lab.start("n1");
+    wait_for_refusals(&lab, 2);
+    lab.configure("[log.other]\n");
+    wait_for_refusals(&lab, 0);
+    lab.stop("n1");
+    wait_for_listeners(&lab);
+}
+
+#[test]
+fn only_stale_and_own_sockets_are_removed() {
+    let mut lab = Lab::new(&["n1"], SOCKETS);
+    lab.start("n1");
+    wait_for_listeners(&lab);
+    lab.kill("n1");
+    lab.start("n1");
+    wait_for_listeners(&lab);
+    lab.configure(&SOCKETS.replace("log.s", "log.a"));
+    eventually("the log is renamed", || lab.socket("n1", "a").exists().then_some(()));
+    wait_for_listeners(&lab);
+    fs::remove_file(lab.path("datagram")).unwrap();
+    let _foreign = UnixDatagram::bind(lab.path("datagram")).unwrap();
+    lab.stop("n1");
+    assert!(lab.path("datagram").exists());
+    assert!(!lab.path("stream").exists());
 }
 
 /// A program that writes `a 1`, `a 2`, … to a log file. Every line takes two writes, so that readers see

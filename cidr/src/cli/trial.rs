@@ -13,7 +13,7 @@ use cluster_api::daemons::cidr::BlockInfo;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::control;
 use cluster_documents::schema::cidr::{Cidr, Series};
-use cluster_documents::{DirFiles, Files, MemoryFiles, NodeConf};
+use cluster_documents::{DirFiles, DocumentKind, Files, MemoryFiles, NodeConf};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ use crate::lines::{Matcher, Rule, without_origin};
 use crate::log_reports::Found;
 use crate::service::blocks::info;
 use crate::service::interfaces::{block_of, own_addresses};
-use crate::settings::{LISTS, protected};
+use crate::settings::{LISTS, container_logs, protected};
 
 /// How the files of gzip, zstd and xz begin.
 const COMPRESSED: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ"];
@@ -82,6 +82,8 @@ impl Test {
     pub async fn run(self, options: &ClientOptions) -> Result<(), Failure> {
         options.require_local()?;
         let mut trial = self.prepare().await?;
+        let log = trial.matcher.rules[0].log.clone();
+        let is_container_log = self.container_logs().await.is_some_and(|logs| logs.contains(&log));
         let unreadable = |error| Failure::new(format!("cannot read {}: {error}", self.file.display()));
         let mut input: Box<dyn BufRead> = match self.file.to_str() {
             Some("-") => Box::new(std::io::stdin().lock()),
@@ -91,6 +93,11 @@ impl Test {
         if COMPRESSED.iter().any(|magic| begin.starts_with(magic)) {
             return Err(Failure::new(format!("{} is compressed", self.file.display()))
                 .hint("pass its text on standard input, as with zcat FILE | cidr test SERIES -"));
+        }
+        if is_container_log && is_wrapped(begin) {
+            let message = format!("{} has the format of a container runtime, which logd unwraps", self.file.display());
+            let hint = format!("pass the plain lines, as with logd cat {log} | cidr test {} -", self.series);
+            return Err(Failure::new(message).hint(hint));
         }
         let mut events = Vec::new();
         for (number, line) in (1..).zip(input.split(b'\n')) {
@@ -129,6 +136,15 @@ impl Test {
         Ok(out.flush()?)
     }
 
+    /// Returns the logs that have the key `container`, or `None` without a configuration.
+    async fn container_logs(&self) -> Option<Vec<String>> {
+        let Some(dir) = &self.conf else { return Some(daemon_rules().await.ok()?.container_logs) };
+        let files = DirFiles::new(dir.as_path());
+        let conf = NodeConf::read(&files, self.node.as_deref().unwrap_or("default"), None).ok()?;
+        let logd = conf.document(DocumentKind::Logd).ok()?.to_json();
+        Some(container_logs(&logd).into_iter().collect())
+    }
+
     async fn prepare(&self) -> Result<Trial, Failure> {
         let configured = match &self.conf {
             Some(dir) => read_working_copy(dir, self.node.as_deref()),
@@ -163,11 +179,22 @@ impl Test {
 
 /// The settings, the addresses that they protect, and the addresses on the nodes' interfaces.
 async fn ask_daemon() -> Result<(Cidr, Vec<Block>, BlockSet), Failure> {
-    let rules = control::call(local_socket(), "rules", Value::Null).await?;
-    let Rules { document, never, interfaces } = serde_json::from_value(rules).map_err(|error| Failure::of(&error))?;
+    let Rules { document, never, interfaces, .. } = daemon_rules().await?;
     let never = never.iter().filter_map(|block| block.parse::<Block>().ok()).collect();
     let interfaces = interfaces.iter().filter_map(|block| block.parse::<Block>().ok()).collect();
     Ok((load(&document)?, never, interfaces))
+}
+
+async fn daemon_rules() -> Result<Rules, Failure> {
+    let rules = control::call(local_socket(), "rules", Value::Null).await?;
+    serde_json::from_value(rules).map_err(|error| Failure::of(&error))
+}
+
+/// True if a file begins with a record of Docker's `json-file`, or of CRI.
+fn is_wrapped(begin: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(begin);
+    let words: Vec<&str> = text.split_whitespace().take(3).collect();
+    text.starts_with("{\"log\":\"") || matches!(words.as_slice(), [_, "stdout" | "stderr", "F" | "P"])
 }
 
 fn load(document: &str) -> Result<Cidr, Failure> {

@@ -87,6 +87,9 @@ pub struct Rules {
     /// The addresses on the interfaces of all nodes.
     #[serde(default)]
     pub interfaces: Vec<String>,
+    /// The logs that have the key `container`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub container_logs: Vec<String>,
 }
 
 /// The arguments of `export`.
@@ -267,7 +270,8 @@ async fn rules(service: Arc<Service>) -> Result<Value, Failure> {
         let interfaces = service.with_alarms(|alarms, _| alarms.interfaces());
         let never = settings.protected().blocks().iter().map(Block::to_string).collect();
         let interfaces = interfaces.blocks().iter().map(Block::to_string).collect();
-        Ok(json!(Rules { document: settings.document.clone(), never, interfaces }))
+        let container_logs = settings.container_logs.iter().cloned().collect();
+        Ok(json!(Rules { document: settings.document.clone(), never, interfaces, container_logs }))
     })
     .await
 }

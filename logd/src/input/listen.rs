@@ -1,7 +1,9 @@
 //! Listening sockets: retries of binding, removal of stale ones, and the limit of connections.
 
 use std::io;
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -68,7 +70,7 @@ pub(super) fn prepare_path(path: &Path) -> io::Result<()> {
         std::fs::create_dir_all(dir)?;
     }
     match std::fs::symlink_metadata(path) {
-        Ok(found) if found.file_type().is_socket() => std::fs::remove_file(path),
+        Ok(found) if found.file_type().is_socket() => remove_stale(path),
         Ok(_) => Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
@@ -78,4 +80,37 @@ pub(super) fn prepare_path(path: &Path) -> io::Result<()> {
 /// Makes a socket writable for all users, as /dev/log is, because services of every user write logs.
 pub(super) fn allow_all_users(path: &Path) -> io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
+}
+
+/// Removes the file of a newly bound socket when the input stops, unless another file has replaced it.
+///
+/// This is a separate task, because on a full disk an input outlasts its stop, and its successor needs the path.
+pub(super) fn remove_at_stop(feed: &Feed, path: &Path, socket: &impl AsFd) -> io::Result<()> {
+    // While the socket is open, no other file can get the number of its inode.
+    let socket = socket.as_fd().try_clone_to_owned()?;
+    let bound = inode(path)?;
+    let path = path.to_owned();
+    let stop = feed.stop.clone();
+    feed.spawn(async move {
+        stop.cancelled().await;
+        if inode(&path).is_ok_and(|found| found == bound) {
+            let _ = std::fs::remove_file(&path);
+        }
+        drop(socket);
+    });
+    Ok(())
+}
+
+fn inode(path: &Path) -> io::Result<(u64, u64)> {
+    std::fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
+}
+
+/// Removes the file of a socket, or fails if a process is bound to it.
+fn remove_stale(path: &Path) -> io::Result<()> {
+    // A datagram probe never blocks, and the listener does not notice it. A live stream socket yields EPROTOTYPE.
+    match UnixDatagram::unbound()?.connect(path) {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => std::fs::remove_file(path),
+        Err(error) if error.raw_os_error() != Some(libc::EPROTOTYPE) => Err(error),
+        _ => Err(io::Error::new(io::ErrorKind::AddrInUse, "another program or log listens on the socket")),
+    }
 }

@@ -110,7 +110,6 @@ pub fn start(log: &Arc<Log>, settings: &Settings, context: &Context) -> Running 
         stop: stop.clone(),
         tasks: tasks.clone(),
     };
-    log.problems.clear();
     let names = Names { log: log.name().into(), ..context.names.clone() };
     let own = context.sockets.join(log.name());
     let path = |pattern| render_now(pattern, &names);

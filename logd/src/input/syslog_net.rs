@@ -129,6 +129,7 @@ pub(super) fn start_unix(feed: &Feed, path: PathBuf, node: &str) {
             listen::prepare_path(&path)?;
             let socket = UnixDatagram::bind(&path)?;
             listen::allow_all_users(&path)?;
+            listen::remove_at_stop(&feed, &path, &socket)?;
             let _ = setsockopt(&socket, sockopt::RcvBuf, &SOCKET_BUFFER_BYTES);
             Ok(socket)
         };
@@ -146,7 +147,6 @@ pub(super) fn start_unix(feed: &Feed, path: PathBuf, node: &str) {
             }
         }
         messages.finish().await;
-        let _ = std::fs::remove_file(&path);
     });
 }
 

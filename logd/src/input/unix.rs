@@ -80,6 +80,7 @@ pub(super) fn start(feed: &Feed, path: PathBuf, clients: Clients) {
             listen::prepare_path(&path)?;
             let listener = UnixListener::bind(&path)?;
             listen::allow_all_users(&path)?;
+            listen::remove_at_stop(&feed, &path, &listener)?;
             Ok(listener)
         };
         let Some(listener) = listen::until_bound(&feed, &what, bind).await else { return };
@@ -104,7 +105,6 @@ pub(super) fn start(feed: &Feed, path: PathBuf, clients: Clients) {
                 }
             }
         }
-        let _ = std::fs::remove_file(&path);
     });
 }
 

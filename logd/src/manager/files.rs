@@ -85,6 +85,8 @@ impl Claims {
 struct OpenFile {
     /// The actual path: the requested one, or the `.late` file beside it.
     path: PathBuf,
+    /// Another program has begun the requested file.
+    is_diverted: bool,
     file: File,
     times: Option<TimeIndex>,
     committed: FileState,
@@ -174,11 +176,16 @@ impl Files {
         late.map(|file| file.lines).sum()
     }
 
+    /// Returns the first file of another program whose `.late` file is open.
+    pub(super) fn first_diverted(&self) -> Option<&Path> {
+        self.open.iter().filter(|(_, open)| open.is_diverted).map(|(wanted, _)| wanted.as_path()).min()
+    }
+
     fn open_one(&self, root: &Path, wanted: &Path, state: &State, options: FileOptions) -> Result<OpenFile, FileError> {
         let compressed =
             |path: &Path| COMPRESSED_EXTENSIONS.iter().any(|extension| with_extension(path, extension).exists());
-        let is_foreign = state.file(wanted).is_none() && foreign::has_begun(root, wanted);
-        let late = is_foreign || compressed(wanted) || !self.claims.claim_for_writer(wanted);
+        let is_diverted = state.file(wanted).is_none() && foreign::has_begun(root, wanted);
+        let late = is_diverted || compressed(wanted) || !self.claims.claim_for_writer(wanted);
         let path = if late { with_extension(wanted, LATE_EXTENSION) } else { wanted.to_path_buf() };
         if late && !self.claims.claim_for_writer(&path) {
             // The late file is being removed because of its age. That is rare enough to retry as on a full
@@ -218,14 +225,15 @@ impl Files {
         if let Some(known) =
             state.file(&path).filter(|known| known.inode == committed.inode && known.length < committed.length)
         {
-            foreign::save_tail(&path, known.length);
+            foreign::save_tail(&path, known.length)?;
             file.set_len(known.length).map_err(FileError::new("truncate", &path))?;
             committed = known;
         }
         // Without times the lines are readable all the same.
         let times = TimeIndex::open(&path, committed.length, options.file).ok();
         let now = Instant::now();
-        Ok(OpenFile { path, file, times, committed, pending: Vec::new(), lines: 0, used: now, checked: now })
+        let pending = Vec::new();
+        Ok(OpenFile { path, is_diverted, file, times, committed, pending, lines: 0, used: now, checked: now })
     }
 
     /// Writes and syncs the lines of this commit, and returns the new lengths. After an error the call can be
@@ -404,7 +412,7 @@ pub fn truncate_uncommitted(state: &State) -> Result<u64, FileError> {
         }
         if found.len() > committed.length {
             let file = OpenOptions::new().write(true).open(path).map_err(FileError::new("open", path))?;
-            foreign::save_tail(path, committed.length);
+            foreign::save_tail(path, committed.length)?;
             file.set_len(committed.length).map_err(FileError::new("truncate", path))?;
             file.sync_all().map_err(FileError::new("fsync", path))?;
             removed += found.len() - committed.length;

@@ -10,6 +10,7 @@ use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use super::files::FileError;
 use super::record::{self, Status};
 use super::time_index;
 
@@ -20,13 +21,14 @@ pub(super) fn has_begun(root: &Path, path: &Path) -> bool {
 }
 
 /// Saves what follows `length`, before a truncation. Uncommitted lines cannot be distinguished from those that another
-/// program has appended. A failure is only logged, because a manager has to start on a full disk.
-pub(super) fn save_tail(path: &Path, length: u64) {
+/// program has appended. After an error, the caller must not truncate the file.
+pub(super) fn save_tail(path: &Path, length: u64) -> Result<(), FileError> {
     let saved = tail_path(path);
-    match append_tail(path, length, &saved) {
-        Ok(()) => tracing::info!(path = %saved.display(), "saved the text behind the last commit"),
-        Err(error) => tracing::warn!(path = %saved.display(), %error, "the text behind the last commit is not saved"),
+    if let Err(source) = append_tail(path, length, &saved) {
+        return Err(FileError { action: "save uncommitted text in", path: saved, source });
     }
+    tracing::warn!(path = %saved.display(), "saved the text behind the last commit");
+    Ok(())
 }
 
 pub(super) fn tail_path(path: &Path) -> PathBuf {
@@ -41,6 +43,12 @@ fn append_tail(path: &Path, length: u64, saved: &Path) -> io::Result<()> {
     // The directory may belong to another user.
     let mut output =
         OpenOptions::new().append(true).create(true).mode(mode).custom_flags(libc::O_NOFOLLOW).open(saved)?;
-    io::copy(&mut input, &mut output)?;
-    output.sync_data()
+    let before = output.metadata()?.len();
+    if let Err(error) = io::copy(&mut input, &mut output).and_then(|_| output.sync_data()) {
+        // The next attempt copies the whole tail again.
+        let _ = output.set_len(before);
+        return Err(error);
+    }
+    let Some(dir) = saved.parent() else { return Ok(()) };
+    File::open(dir)?.sync_all()
 }

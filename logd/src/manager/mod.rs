@@ -235,7 +235,7 @@ impl Manager {
         self.tasks.wait().await;
         self.stop_writer.cancel();
         let _ = blocking(move || self.thread.join()).await;
-        [MOUNT, UNLISTED, writer::ARCHIVE, writer::DISK, losses::LOST_LINES, survey::UNRECORDED]
+        [MOUNT, UNLISTED, writer::ARCHIVE, writer::DISK, writer::DIVERTED, losses::LOST_LINES, survey::UNRECORDED]
             .iter()
             .for_each(|about| self.notes.clear(about));
     }

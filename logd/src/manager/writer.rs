@@ -49,6 +49,8 @@ const FULL_FOR: Duration = Duration::from_secs(3);
 pub(crate) const ARCHIVE: &str = "the archive";
 /// What the note about a full disk is about.
 pub(crate) const DISK: &str = "the disk of the aggregated files";
+/// What the note about a file that another program has begun is about.
+pub(super) const DIVERTED: &str = "late files";
 
 #[derive(Debug)]
 pub struct Work {
@@ -262,12 +264,18 @@ impl Writer {
         // The same manager may still run on another machine, or the network file system may think so. The streams
         // report that.
         if !self.is_recovered && self.ownership.lock(&output.pattern).is_ok() {
-            if let Err(error) = self.truncate_uncommitted() {
-                self.notes.set(ARCHIVE, &format!("lines wait at their nodes: {}", Chain(&error)));
-                return None;
+            match self.truncate_uncommitted() {
+                Ok(()) => {
+                    self.is_recovered = true;
+                    self.check_losses(&output);
+                }
+                // The archive still counts as present, so that the janitor starts and can free space.
+                Err(WriterError::File(error)) if error.is_full() => self.report_full(&root(&output.pattern)),
+                Err(error) => {
+                    self.notes.set(ARCHIVE, &format!("lines wait at their nodes: {}", Chain(&error)));
+                    return None;
+                }
             }
-            self.is_recovered = true;
-            self.check_losses(&output);
         }
         self.note_unmounted();
         if self.present.borrow().as_ref() != Some(&output.pattern) {
@@ -281,6 +289,12 @@ impl Writer {
         let Some(mount) = self.unmounted.first() else { return self.notes.clear(ARCHIVE) };
         let error = ArchiveError::NotMounted { mount: mount.clone() };
         self.notes.set(ARCHIVE, &format!("lines wait at their nodes: {error}"));
+    }
+
+    fn note_diverted(&self) {
+        let Some(path) = self.files.first_diverted() else { return self.notes.clear(DIVERTED) };
+        let path = path.display();
+        self.notes.set(DIVERTED, &format!("another program has begun {path}, so lines go to {path}.late"));
     }
 
     fn is_unmounted(&self, path: &Path) -> bool {
@@ -371,6 +385,7 @@ impl Writer {
                 checked = Instant::now();
                 self.check_losses(&output);
                 self.files.close_idle(output.options);
+                self.note_diverted();
                 self.release_closed()?;
                 self.release_unread();
                 self.metrics.open_files.store(self.files.count() as u64, Ordering::Relaxed);
