@@ -5,7 +5,7 @@
 //! A check that replaces another one for an address counts as a change of that one.
 //!
 //! A trial ends when the check passes on this member, or when another member *vouches* for it. A member vouches for an
-//! address only if it could own it under the new checks. A voucher for all addresses of a check lasts, and is passed on.
+//! address only if it could serve it under the new checks. A voucher for all addresses of a check lasts, and is passed on.
 //! One for only some of them holds just for the moment, or a later change could give it an effect when it is outdated.
 //!
 //! Invariants:

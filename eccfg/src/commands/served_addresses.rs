@@ -155,6 +155,9 @@ impl ServedAddresses {
             match verdict {
                 Verdict::Well if is_late || since.elapsed() >= WELL_FOR => {
                     self.new_warnings(&answers).into_iter().for_each(|warning| ui.warning(warning));
+                    if let Some(warning) = self.lost_failover(&answers) {
+                        ui.warning(warning);
+                    }
                     standing_warnings(&answers).into_iter().for_each(|warning| ui.warning(warning));
                     return Ok(());
                 }
@@ -190,6 +193,19 @@ impl ServedAddresses {
             }
         }
         nodes_of.into_iter().map(|(warning, nodes)| format!("duravip on {}: {warning}", nodes.join(", "))).collect()
+    }
+
+    /// Names the served addresses that have lost their last candidate besides the owner, if there are any.
+    fn lost_failover(&self, answers: &Answers) -> Option<String> {
+        let members = || answers.values().filter(|answer| !answer.is_deleted && answer.overview.ownership.complete);
+        let alone = &served(members()) - &with_failover(members());
+        let lost = &alone & &with_failover(self.before.values());
+        let first = lost.first()?;
+        let others = if lost.len() > 1 { format!(", like {} more", lost.len() - 1) } else { String::new() };
+        Some(format!(
+            "the virtual address {first} has no other healthy member left to fail over to{others}; \
+             `duravip explain {first}` on a member says why"
+        ))
     }
 
     fn judge(&self, answers: &Answers, is_strict: bool) -> Verdict {
@@ -307,6 +323,14 @@ fn served<'a>(answers: impl Iterator<Item = &'a Answer>) -> BTreeSet<&'a str> {
     answers.flat_map(|answer| served_in(&answer.overview.ownership)).collect()
 }
 
+/// The addresses that have an owner and another candidate according to any of these answers.
+fn with_failover<'a>(answers: impl Iterator<Item = &'a Answer>) -> BTreeSet<&'a str> {
+    let vips = answers.flat_map(|answer| &answer.overview.ownership.vips);
+    vips.filter(|vip| vip.owner.as_ref().is_some_and(|owner| vip.candidates.iter().any(|other| other != owner)))
+        .map(|vip| vip.address.as_str())
+        .collect()
+}
+
 /// The addresses whose clients get an answer.
 pub(super) fn served_in(ownership: &Ownership) -> BTreeSet<&str> {
     let is_served = |vip: &&Vip| {
@@ -342,6 +366,32 @@ mod tests {
     fn with_unpassed(version: &str) -> Answers {
         let unpassed_checks = [("web".to_owned(), version.to_owned())].into();
         [("n1".to_owned(), Answer { unpassed_checks, ..Answer::default() })].into()
+    }
+
+    /// The first candidate is the owner.
+    fn with_candidates(candidates: &[&str]) -> Answers {
+        let mut answer = Answer::default();
+        answer.overview.ownership.complete = true;
+        answer.overview.ownership.vips.push(Vip {
+            address: "192.0.2.1".to_owned(),
+            owner: Some(candidates[0].to_owned()),
+            state: AddressState::Safe,
+            candidates: candidates.iter().copied().map(str::to_owned).collect(),
+            ..Vip::default()
+        });
+        [("n1".to_owned(), answer)].into()
+    }
+
+    #[test]
+    fn losing_the_last_failover_is_a_warning() {
+        let warning = |before: &[&str], after: &[&str]| {
+            let served = ServedAddresses { before: with_candidates(before), ..ServedAddresses::default() };
+            served.lost_failover(&with_candidates(after))
+        };
+        let said = warning(&["n1", "n2", "n3"], &["n3"]).unwrap_or_default();
+        assert!(said.contains("192.0.2.1 has no other healthy member left to fail over to;"), "{said}");
+        assert_eq!(warning(&["n1", "n2", "n3"], &["n2", "n3"]), None);
+        assert_eq!(warning(&["n1"], &["n3"]), None);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::Member;
 use crate::assign::{ClusterState, Eligibility};
+use crate::config::Placement;
 use crate::explain::{self, Change, Explanation, Problem};
 use crate::ids::{ConfigId, Incarnation, MemberId, Term, Version};
 use crate::message::Report;
@@ -111,8 +112,22 @@ impl Member {
         self.held.is_kept(address)
     }
 
+    /// The addresses that only a check could keep this member from serving. Addresses that share an owner move together,
+    /// so none of them counts if clients would not reach one of them here.
+    pub fn servable(&self) -> BTreeSet<IpAddr> {
+        let vips = &self.config.spec.vips;
+        let primary = |address: &IpAddr| match vips[address].placement {
+            Placement::Follows(primary) => primary,
+            _ => *address,
+        };
+        let ownable: Vec<IpAddr> = vips.keys().copied().filter(|address| self.may_own(*address)).collect();
+        let is_dark = |address: IpAddr| self.report.blocked_port(address).is_some() || self.report.is_cut_off(address);
+        let dark: BTreeSet<IpAddr> = ownable.iter().filter(|address| is_dark(**address)).map(primary).collect();
+        ownable.into_iter().filter(|address| !dark.contains(&primary(address))).collect()
+    }
+
     /// Whether nothing but a check could exclude this member from the address.
-    pub fn may_own(&self, address: IpAddr) -> bool {
+    fn may_own(&self, address: IpAddr) -> bool {
         let is_draining = self.leaving || self.table().header.admin.drained.contains(&self.me);
         let is_servable = self.config.allows(self.me, address) && !self.report.unservable.contains_key(&address);
         is_servable && !is_draining && self.lease().is_some()

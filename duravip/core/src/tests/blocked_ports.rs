@@ -90,3 +90,18 @@ fn address_returns_to_its_preferred_member_first() {
     assert_eq!(owners_after(&mut world, 0, Event::AdminCommand(1, AdminCommand::Move(address(1), MemberId(3)))), [2]);
     assert_eq!(report(&mut world, 2, blocked()), [1]);
 }
+
+#[test]
+fn unreachable_member_vouches_for_no_address_of_the_unit() {
+    let mut config = config(1, 3, 0, 3, timing(200, 25));
+    config.spec.vips.get_mut(&address(2)).unwrap().placement = Placement::Follows(address(1));
+    let mut world = World::new(1, 3, Arc::new(config));
+    (0..3).for_each(|node| world.start(node));
+    world.run_ms(3_000);
+    report(&mut world, 0, blocked());
+    owners_after(&mut world, 1, silent());
+    let servable = |node: usize| Vec::from_iter(world.hosts[node].core.as_ref().unwrap().servable());
+    assert_eq!(servable(0), [address(3)]);
+    assert_eq!(servable(1), [address(3)]);
+    assert_eq!(servable(2), [address(1), address(2), address(3)]);
+}

@@ -87,7 +87,8 @@ impl Site {
             passing.insert(name.clone());
         }
         let core = self.world.hosts[node].core.as_ref().unwrap();
-        record.vouch(&passing, |address| core.may_own(address));
+        let servable = core.servable();
+        record.vouch(&passing, |address| servable.contains(&address));
         record.learn(&vouchers);
         self.report(node, |command| Some(command & bit != 0));
     }

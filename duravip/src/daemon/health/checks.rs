@@ -118,7 +118,8 @@ impl Checks {
     pub fn vouch(&mut self, member: &Member) {
         let passing = self.configured().filter(|(_, running)| running.seen.verdict == Verdict::Passing);
         let passing: BTreeSet<String> = passing.map(|((name, _), _)| name.clone()).collect();
-        if self.record.vouch(&passing, |address| member.may_own(address)) {
+        let servable = member.servable();
+        if self.record.vouch(&passing, |address| servable.contains(&address)) {
             self.follow_record(None);
         }
     }
