@@ -100,6 +100,7 @@ const COMMANDS: &[&[&str]] = &[
     &["audit", "verify"],
     &["audit", "export"],
     &["node", "retry"],
+    &["node", "diff"],
     &["node", "discard"],
     &["node", "facts"],
     &["node", "maintain"],

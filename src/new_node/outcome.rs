@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::columns::columns;
-use cluster_api::report::HeldService;
+use cluster_api::report::{HeldService, WARNING_MARK};
 use cluster_api::text::{printable, shell_word};
 use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ServiceHealth, ServiceState};
 use cluster_daemon::command_line::Failure;
@@ -23,6 +23,8 @@ struct Service {
     state: State,
     #[serde(skip_serializing_if = "String::is_empty")]
     reason: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     #[serde(skip)]
     failure: Option<NodeFailure>,
 }
@@ -58,6 +60,13 @@ impl Outcome {
             }
             services.insert(name, Service::refused(failure, info.reason.as_deref().unwrap_or_default()));
         }
+        for step in status.report.iter().flat_map(|report| &report.steps).filter(|step| step.ok) {
+            if let Some(service) = services.get_mut(&step.service) {
+                service
+                    .warnings
+                    .extend(step.output.lines().filter_map(|line| line.strip_prefix(WARNING_MARK)).map(printable));
+            }
+        }
         Self(services)
     }
 
@@ -69,6 +78,9 @@ impl Outcome {
         let rows: Vec<_> = self.0.iter().map(|(name, service)| vec![printable(name), service.text()]).collect();
         let mut lines = vec![format!("Services of {node}:")];
         lines.extend(indented(&rows));
+        for (name, service) in &self.0 {
+            lines.extend(service.warnings.iter().map(|warning| format!("warning: {}: {warning}", printable(name))));
+        }
         lines.extend(self.choices(node));
         if self.refused_for(FailureCause::Unreviewed).next().is_some() {
             lines.push(format!("Read these files, then run `eccfg service accept {node}`."));
@@ -112,7 +124,12 @@ impl Outcome {
 
 impl Service {
     fn new(state: State, reason: &str) -> Self {
-        Self { state, reason: reason.lines().next().unwrap_or_default().to_owned(), failure: None }
+        Self {
+            state,
+            reason: reason.lines().next().unwrap_or_default().to_owned(),
+            warnings: Vec::new(),
+            failure: None,
+        }
     }
 
     fn observed(found: &ServiceState) -> Self {

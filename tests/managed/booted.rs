@@ -98,6 +98,12 @@ fn only_an_outdated_application_restarts_when_adopted() {
     play("only_an_outdated_application_restarts_when_adopted", &["openssh-server", "sudo"]);
 }
 
+#[test]
+#[ignore = "release tier"]
+fn failed_takeover_restarts_the_unit_or_says_so() {
+    play("failed_takeover_restarts_the_unit_or_says_so", PACKAGES);
+}
+
 fn play_patch_day(story: &str) {
     let machines = Machines::boot(&["n1"], &["needrestart"]);
     machines.copy("n1", &tiers::checkout().join("docs/guides/maintenance.md"), "/run/maintenance.md");

@@ -74,3 +74,28 @@ only_an_outdated_application_restarts_when_adopted() {
   has "$(systemctl show -p InvocationID current)" <<< "$before"
   fails has "$(systemctl show -p InvocationID outdated)" <<< "$before"
 }
+
+failed_takeover_restarts_the_unit_or_says_so() {
+  mkdir /etc/shop; echo 'exit 0' > /etc/shop/a.sh
+  unit /etc/systemd/system shop.service '[Service]\nExecStartPre=sh -c "cat /etc/shop/* | sh"'
+  systemctl start shop
+  start_keeping
+  file services.toml "[service.shop]\nuse = 'application'"
+  file shop/etc/0.sh 'exit 1'
+  fails commit
+  state shop | has '<active'
+  undo
+
+  echo 'exit 1' > /etc/shop/a.sh
+  file services.toml "[service.shop]\nuse = 'application'"
+  file shop/etc/a.sh 'exit 1'
+  fails commit
+  undo
+  has_finding takeover-failed
+  echo 'exit 0' > /etc/shop/a.sh; systemctl start shop
+  eventually '! finding takeover-failed'
+
+  file services.toml "[service.shop]\nuse = 'application'"
+  file shop/etc/0.sh true
+  commit | has "shop ran here before, and now has the repository's /etc/shop/0.sh"
+}

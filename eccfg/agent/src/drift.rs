@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::install::Installer;
 use super::os::packages::{self, Database, Manager};
-use super::recipe_steps::run_program;
+use super::recipe_steps::{is_down, run_program};
 
 /// Each look may start a few programs.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -62,6 +62,11 @@ impl Watched {
                     format!("{service} was removed and has lost its files with secrets, but {unit} is enabled");
                 found.push(Symptom::new("service-abandoned", service, message));
             }
+        }
+        for unit in self.expected.given_back.iter().filter(|unit| is_down(unit)) {
+            let message =
+                format!("{unit} ran before the agent took it over, and fails with the machine's former files");
+            found.push(Symptom::new("takeover-failed", unit, message));
         }
         for service in &self.expected.unstopped {
             let message = format!("{service} was retired and may still run, because it had no `units`");

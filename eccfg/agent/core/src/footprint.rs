@@ -63,6 +63,9 @@ pub struct Footprint {
     /// The retired services of which the agent knew no unit to stop.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unstopped: BTreeSet<String>,
+    /// The units that ran before a first installation which was taken back, for as long as they have failed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) given_back: BTreeSet<String>,
     /// The services whose last update was a revert, or has begun while their programs refused a file or gave no answer.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) excused: BTreeSet<String>,

@@ -27,6 +27,9 @@ impl Effects {
                 let ask = move || Ok(paths.is_some_and(|paths| crate::recipe_steps::have_loaded(&units, &paths)));
                 Event::Answer(os::perform(ask).await.unwrap_or(false))
             }
+            UnitWork::HasFailed(unit) => {
+                Event::Answer(os::perform(move || Ok(crate::recipe_steps::is_down(&unit))).await.unwrap_or(true))
+            }
             UnitWork::Change(verb, unit) => self.change_unit(verb, &unit).await,
             UnitWork::ReadFiles(units) => {
                 self.read_unit_files(&units).await;
@@ -97,6 +100,7 @@ pub(super) async fn states(names: &[String]) -> Vec<UnitState> {
         states.push(UnitState {
             id: unit.get("Id").to_owned(),
             is_running,
+            has_failed: unit.get("ActiveState") == "failed",
             is_masked: unit.get("LoadState") == "masked",
             is_enabled: unit.get("UnitFileState") == "enabled" || is_script_enabled == Some(true),
             is_disabled: unit.get("UnitFileState") == "disabled" || is_script_enabled == Some(false),

@@ -223,7 +223,9 @@ pub fn find_all(
         found.misses_edit |= inner.misses_edit;
     }
     for file in found.deleted.extract_if(.., |file| selection.overrides(&file.layer)) {
-        found.left_out.push((file.path, format!("it was deleted, and {} is not in the node's layer", file.layer)));
+        found
+            .left_out
+            .push((file.path, "it was deleted; make it `absent` in a .files.toml of the node's layer".to_owned()));
         found.misses_edit = true;
     }
     Ok(exists.then_some(found))
@@ -463,9 +465,7 @@ impl Search<'_> {
             }
             (None, None) if is_leftover(access::split(path).1) => "an editor or a package manager has left it behind",
             (_, None) if is_local => "it is generated, or belongs to a package or to this host",
-            (_, None) if is_private => {
-                "not every user may read it; name it to commit it for all readers of the repository"
-            }
+            (_, None) if is_private => "not every user may read it; name it to commit it for all users of all nodes",
             (_, None) => return Origin::ByHand,
         };
         Origin::Doubtful(why)

@@ -20,7 +20,14 @@ impl Installer {
             shares_paths.entry(other.to_owned()).or_default().insert(one.to_owned());
         }
         let installed = plan.services.keys().cloned().collect();
-        Compared { installed, emptied: plan.emptied.clone(), shares_paths, ..Compared::default() }
+        let mut added: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        for change in plan.changes.iter().filter(|change| !plan.earlier.files.contains_key(&change.path)) {
+            let file = plan.inventory.files.get(&change.path);
+            if let Some(service) = file.and_then(|file| service_of(&change.path, file, entries)) {
+                added.entry(service.to_owned()).or_default().push(change.path.clone());
+            }
+        }
+        Compared { installed, added, emptied: plan.emptied.clone(), shares_paths, ..Compared::default() }
     }
 
     /// Takes the restored files of these entries out of the installation. Idempotent.

@@ -46,7 +46,7 @@ pub(crate) use machine::program::{attempt as attempt_program, run as run_program
 pub(crate) use nftables::{AddedRules, Rules};
 pub(crate) use proof::has_proof;
 use step::{Kind, Step};
-pub(crate) use systemd::{failed_units, have_loaded, units_of_files};
+pub(crate) use systemd::{failed_units, have_loaded, is_down, units_of_files};
 
 /// The hidden command of `eccfg`.
 pub const NAME: &str = cluster_plan::reload::RECIPE_STEP;

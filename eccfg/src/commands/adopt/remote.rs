@@ -79,7 +79,7 @@ pub(crate) fn note_others(work: &HandWork, cx: &mut Context<'_>) {
     if work.misses_edit {
         let service = &work.service;
         cx.ui.warning(printable(&format!(
-            "a file that is left out can block {service}; to name one, append its path to this command"
+            "a file that is left out can block {service}, until you adopt it by its path, move it away or discard it"
         )));
     }
     if !work.incoming.is_empty() {

@@ -128,7 +128,9 @@ impl Machine {
                 Event::Answer(true)
             }
             Work::Command(command) => Event::Ran(self.run(command, servers)),
-            Work::Node(NodeWork::IsUnready) | Work::Units(UnitWork::HaveLoaded { .. }) => Event::Answer(false),
+            Work::Node(NodeWork::IsUnready) | Work::Units(UnitWork::HaveLoaded { .. } | UnitWork::HasFailed(_)) => {
+                Event::Answer(false)
+            }
             Work::Node(NodeWork::StartDaemons(_) | NodeWork::CheckedByAddresses(_)) => Event::Names(BTreeSet::new()),
             Work::Sources(_) | Work::Accounts(_) | Work::Units(_) | Work::Node(_) | Work::Pass(_) => Event::Done,
         }

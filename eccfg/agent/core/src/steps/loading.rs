@@ -100,14 +100,15 @@ fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     steps
 }
 
-/// A reload must not start a service that has no files.
+/// A reload must not start a service that has no files, unless it ran before its first installation and has failed since.
 fn leave_dormant_alone(service: &Service) -> Vec<Step> {
     if !service.is_idle || service.units.is_empty() {
         return Vec::new();
     }
     let name = service.name.clone();
     vec![Step::of(&service.name, UnitWork::Show(service.units.clone())).found(move |cx, units: Vec<UnitState>| {
-        if !units.iter().any(|unit| unit.is_running) {
+        let is_owed = |unit: &UnitState| unit.has_failed && cx.ledger.footprint.given_back.contains(&unit.name);
+        if !units.iter().any(|unit| unit.is_running || is_owed(unit)) {
             conclude(cx, &name, Extent::SomeSteps);
         }
     })]

@@ -201,8 +201,14 @@ pub(crate) const CLEAN_UP: &[Phase] = &[
 ];
 
 /// After that, and after every attempt: makes the machine follow the accepted plan.
-pub(crate) const UPKEEP: &[Phase] =
-    &[directories::place_tmpfiles, units::enable, upkeep::start_daemons, upkeep::serve_metrics, upkeep::expect];
+pub(crate) const UPKEEP: &[Phase] = &[
+    directories::place_tmpfiles,
+    units::enable,
+    units::review_given_back,
+    upkeep::start_daemons,
+    upkeep::serve_metrics,
+    upkeep::expect,
+];
 
 /// Returns the steps of a transition.
 pub(crate) fn of(course: Course) -> Vec<Step> {

@@ -13,7 +13,7 @@ use super::{Context, Step, checks, files};
 use crate::refusal::{blame, warning_step};
 use crate::transition::Course;
 use crate::work::files::{FileWork, OwnFile, OwnSearch};
-use crate::work::units::UnitWork;
+use crate::work::units::{UnitState, UnitWork};
 use crate::{Refusal, Service};
 
 /// The files that one warning names. Servers shorten long warnings.
@@ -77,6 +77,33 @@ pub(super) fn report(cx: &mut Context<'_>) -> Vec<Step> {
             cx.run.reports.push(warning_step(service, "files", &warnings));
         }
     })]
+}
+
+/// Says how a first installation changes units that the machine had. Added files can do that as much as replaced ones.
+pub(super) fn warn_of_takeover(cx: &mut Context<'_>, service: &str, units: &[UnitState]) {
+    if !cx.memory.settings.keeps_own_files || cx.run.from.runs(service) {
+        return;
+    }
+    let added: Vec<&str> = cx.run.compared.added.get(service).into_iter().flatten().map(|path| path.as_str()).collect();
+    let mut warnings = Vec::new();
+    for unit in units.iter().filter(|unit| !cx.ledger.footprint.units.contains_key(&unit.name)) {
+        if unit.is_running && !added.is_empty() {
+            warnings.push(format!(
+                "{} ran here before, and now has the repository's {}",
+                unit.name,
+                many_names(&added)
+            ));
+        } else if unit.is_disabled
+            && !unit.is_running
+            && added.is_empty()
+            && cx.run.compared.installed.contains(service)
+        {
+            warnings.push(format!("{} was stopped and disabled here, and is started", unit.name));
+        }
+    }
+    if !warnings.is_empty() {
+        cx.run.reports.push(warning_step(service, "files", &warnings));
+    }
 }
 
 fn by_service<'f>(files: impl Iterator<Item = &'f OwnFile>) -> BTreeMap<&'f str, Vec<&'f str>> {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Context, Step, addresses};
+use super::{Context, Step, addresses, own_files};
 use crate::footprint::ClaimedUnit;
 use crate::plan::is_same_unit;
 use crate::refusal::warning_step;
@@ -29,6 +29,7 @@ pub(super) fn claim(cx: &mut Context<'_>, service: &Service) -> Vec<Step> {
     }
     let name = service.name.clone();
     vec![Step::of(&service.name, UnitWork::Show(units)).then(move |cx, units: Vec<UnitState>| {
+        own_files::warn_of_takeover(cx, &name, &units);
         // Stopping a firewall would remove the rules of all programs.
         let outdated = units.iter().filter(|unit| is_upgraded && unit.is_running && !is_firewall(&unit.name));
         cx.run.loading.upgraded = outdated.map(|unit| unit.name.clone()).collect();
@@ -148,7 +149,9 @@ fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
     for (name, ClaimedUnit { service, was_running, enables, .. }) in leaving {
         tracing::info!(service, unit = name, "the unit leaves with its service");
         steps.extend(for_firewall(&service, &name, FirewallWork::SaveOthers));
-        if !was_running {
+        if was_running {
+            cx.ledger.footprint.given_back.insert(name.clone());
+        } else {
             steps.push(Step::of(&service, UnitWork::Change(Verb::Stop, name.clone())));
         }
         if enables {
@@ -156,6 +159,19 @@ fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
         }
         steps.extend(for_firewall(&service, &name, FirewallWork::Restore));
         steps.push(Step::recording(&service, move |footprint| drop(footprint.units.remove(&name))));
+    }
+    steps
+}
+
+/// Forgets the units that were given back to the machine, once they work or a service has them again.
+pub(super) fn review_given_back(cx: &mut Context<'_>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for unit in cx.ledger.footprint.given_back.clone() {
+        steps.push(Step::of_node(UnitWork::HasFailed(unit.clone())).found(move |cx, has_failed: bool| {
+            if !has_failed || cx.ledger.footprint.units.contains_key(&unit) {
+                cx.ledger.footprint.given_back.remove(&unit);
+            }
+        }));
     }
     steps
 }

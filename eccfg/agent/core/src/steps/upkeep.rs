@@ -66,6 +66,7 @@ fn expected(cx: &Context<'_>) -> Expected {
         failing_sources: cx.memory.failing_sources.clone(),
         abandoned,
         unstopped: footprint.unstopped.clone(),
+        given_back: footprint.given_back.clone(),
         proofs: Vec::new(),
     }
 }

@@ -168,6 +168,8 @@ impl Undone {
 pub struct Compared {
     /// The services whose installed files change.
     pub installed: BTreeSet<String>,
+    /// By service: the files that are written for the first time.
+    pub added: BTreeMap<String, Vec<MachinePath>>,
     /// The services that read a changed path of the working copy.
     pub readers: BTreeSet<String>,
     /// The services that lose their last installed file.

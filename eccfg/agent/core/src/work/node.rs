@@ -69,5 +69,7 @@ pub struct Expected {
     pub abandoned: BTreeMap<String, Vec<String>>,
     /// The retired services that may still run.
     pub unstopped: BTreeSet<String>,
+    /// The units that ran before a first installation which was taken back.
+    pub given_back: BTreeSet<String>,
     pub proofs: Vec<Proof>,
 }

@@ -11,6 +11,8 @@ pub enum UnitWork {
         service: String,
         units: Vec<String>,
     },
+    /// Answer: whether this unit, or one that it wraps, has failed.
+    HasFailed(String),
     /// Answer: whether it has succeeded.
     Change(Verb, String),
     /// Makes systemd read its files and run its generators, if the installation may have changed a unit.
@@ -58,6 +60,7 @@ pub struct UnitState {
     /// As systemd calls it.
     pub id: String,
     pub is_running: bool,
+    pub has_failed: bool,
     pub is_masked: bool,
     pub is_enabled: bool,
     pub is_disabled: bool,

@@ -135,11 +135,10 @@ fn only_public_differences_are_found() {
         [
             ".edited.swp: an editor or a package manager has left it behind".to_owned(),
             "edited.dpkg-dist: an editor or a package manager has left it behind".to_owned(),
-            "hidden/file: not every user may read it; name it to commit it for all readers of the repository"
-                .to_owned(),
+            "hidden/file: not every user may read it; name it to commit it for all users of all nodes".to_owned(),
             format!("outside: the link to /etc/passwd leads out of {to}"),
             "packaged: the repository's version was never installed here; name it to commit this one".to_owned(),
-            "passwords: not every user may read it; name it to commit it for all readers of the repository".to_owned(),
+            "passwords: not every user may read it; name it to commit it for all users of all nodes".to_owned(),
             "rendered: default/app/rendered.j2 is a template; change it there".to_owned(),
             "ssl/key.pem: it has a private key".to_owned(),
         ]

@@ -119,6 +119,12 @@ fn admit(name: &str, person: &Person, record: &mut Record, step: &Step) -> Resul
             Some(account) => account.access(&account.shadow()?)?,
             None => Access::none(),
         };
+        if !person.sudo && !former.admin_groups.is_empty() {
+            print(&format!(
+                "warning: {name} leaves {}, because the list gives no sudo",
+                former.admin_groups.join(" and ")
+            ));
+        }
         record.insert(name.to_owned(), Given { former, since: step.revision, has_left: false });
     }
     record.entry(name.to_owned()).and_modify(|given| given.has_left = false);

@@ -103,6 +103,11 @@ pub(crate) fn failed_units(names: &[String]) -> Vec<String> {
     units.iter().map(|unit| unit.get("Id").to_owned()).collect()
 }
 
+/// Whether a unit, or one that it wraps, has failed.
+pub(crate) fn is_down(name: &str) -> bool {
+    with_instances(&[name.to_owned()]).unwrap_or_default().iter().any(is_failing)
+}
+
 fn is_failing(unit: &Unit) -> bool {
     unit.get("ActiveState") == "failed" || unit.get("SubState").starts_with("auto-restart")
 }

@@ -112,7 +112,7 @@ async fn run(args: &Args, cx: &mut Context<'_>) -> Result<(), CommandError> {
         let contact = leave.contact(client).await?;
         outcome.dependents = leave.admit(contact.standing()).await?;
         if !args.dry_run {
-            leave.confirm(contact.standing())?;
+            let contact = leave.confirm(contact).await?;
             leave.departure.ending = Some(leave.quit_cluster(contact).await?);
             leave.departure.store()?;
         }
@@ -167,7 +167,12 @@ impl Leave<'_> {
         for dependent in &dependents {
             self.ui.progress(format!("  {}", printable(&dependent.message)))?;
         }
-        let Some(standing) = standing else { return Ok(dependents) };
+        self.hear_objections(standing).await?;
+        Ok(dependents)
+    }
+
+    async fn hear_objections(&mut self, standing: Option<&Standing>) -> Result<(), CommandError> {
+        let Some(standing) = standing else { return Ok(()) };
         for objection in objections::find(standing, &self.programs).await? {
             if !(self.args.force && objection.yields_to_force) {
                 let message = format!("{} cannot leave: {}", standing.node, objection.why);
@@ -175,21 +180,27 @@ impl Leave<'_> {
             }
             self.ui.warning(objection.why);
         }
-        Ok(dependents)
+        Ok(())
     }
 
-    /// Asks on a terminal. Scripts are not asked.
-    fn confirm(&mut self, standing: Option<&Standing>) -> Result<(), CommandError> {
-        let Some(terminal) = self.ui.terminal().filter(|_| !self.args.yes) else { return Ok(()) };
+    /// Asks on a terminal. Scripts are not asked. Returns what the servers say after the answer, which may take hours.
+    async fn confirm(&mut self, contact: Contact) -> Result<Contact, CommandError> {
+        let Some(terminal) = self.ui.terminal().filter(|_| !self.args.yes) else { return Ok(contact) };
         let node = &self.departure.node;
-        let question = if standing.is_some_and(Standing::is_last) {
+        let question = if contact.standing().is_some_and(Standing::is_last) {
             format!("{node} is the last node. End the cluster?")
         } else {
             format!("Take {node} out of its cluster?")
         };
         let agrees =
             yes_or_no(terminal, &question, false).map_err(|error| CommandError::caused_by("no answer", error))?;
-        if agrees { Ok(()) } else { Err(CommandError::failed(format!("{node} has not left"))) }
+        if !agrees {
+            return Err(CommandError::failed(format!("{node} has not left")));
+        }
+        let Contact::Registered(earlier) = contact else { return Ok(contact) };
+        let contact = self.contact(earlier.client).await?;
+        self.hear_objections(contact.standing()).await?;
+        Ok(contact)
     }
 
     async fn quit_cluster(&mut self, contact: Contact) -> Result<Ending, CommandError> {

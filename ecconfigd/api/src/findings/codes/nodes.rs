@@ -145,6 +145,10 @@ kinds! {
         "A retired service may still run, because the agent knows none of its units",
         "Stop {SUBJECT} on {NODE}. Then run `eccfg node retry {NODE}`, which ends this finding.")
         .reported();
+    TAKEOVER_FAILED = bad("takeover-failed", topic::SERVICES,
+        "A unit that ran before its first installation is down, although that was taken back",
+        "Its files may have had a mistake that it had not loaded yet. Repair {SUBJECT} on {NODE}, and start it.")
+        .reported();
     OWN_FILE_REPLACED = warn("own-file-replaced", topic::SERVICES,
         "An update has replaced a file that neither the agent nor a package had written",
         "If that was intended, do nothing: the finding ends after seven days. Otherwise commit the original, which is \
