@@ -157,11 +157,12 @@ revert_replaces_only_a_repair_by_hand() {
   server
   for name in main early late; do put default/web/$name.conf committed; done
   declare_in_m web
-  eccfg delete default/web/early.conf -m 'Before the node has joined'
+  eccfg bootstrap --clustername default --wc wc
+  rm wc/default/web/early.conf; eccfg commit --wc wc --delete-all -m 'Before the node has joined'
   by_hand web/early.conf 'the shop'
   in_use old keep; is old healthy
 
-  eccfg delete default/web/late.conf -m 'By mistake' --wait
+  rm wc/default/web/late.conf; eccfg commit --wc wc --delete-all -m 'By mistake' --wait
   by_hand web/late.conf repaired
   revert "$(eccfg log | grep -om1 '^r[0-9]*')"
   has committed < m/web/late.conf
