@@ -124,6 +124,12 @@ pub enum Feature {
     HandWork,
     /// A node gives up its votes and removes itself, with its own certificate.
     Leaving,
+    /// Accounts and logins that come from an OpenID provider.
+    ProviderLogins,
+    /// Late deployments, absent nodes, accounts that are limited to files, the last use of tokens, and `private_keys`.
+    TeamDeployments,
+    /// Pools, their tokens and their members.
+    Pools,
 }
 
 impl Feature {
@@ -177,6 +183,9 @@ impl Feature {
             | Self::AddressEvidence
             | Self::ProtectedAddresses
             | Self::Leaving
+            | Self::ProviderLogins
+            | Self::TeamDeployments
+            | Self::Pools
             | Self::ContainerLogs => 5,
         }
     }
