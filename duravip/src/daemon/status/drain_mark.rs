@@ -1,4 +1,4 @@
-//! Remembers that a maintenance has drained this member. Such a drain is a symptom, which the servers excuse while the
+//! Remembers that a maintenance or a departure has drained this member. Such a drain is a symptom, which the servers excuse while the
 //! maintenance lasts. An operator's own drain is none.
 //!
 //! The mark is the empty file `maintenance` in the data directory, because the table keeps its released format.
@@ -54,7 +54,7 @@ impl ControlService {
         Some(Symptom::new(
             "node-drained",
             "",
-            "a maintenance has left this node drained, so it gets no virtual address",
+            "a maintenance or `eccluster leave` has left this node drained, so it gets no virtual address",
         ))
     }
 }

@@ -62,19 +62,35 @@ pub(super) fn cost_of_silence(ownership: &Ownership, node: &str) -> Option<Strin
     outage::lost_majority(outage::DURAVIP, &outage::voting_members(ownership), node, true)
 }
 
-/// Returns when other nodes serve the addresses.
+/// Returns when other nodes serve the addresses. If they do not, the node may own addresses again.
 async fn drain(node: &str, programs: &Programs, timeout: Duration) -> Result<(), Setback> {
     let before = within(timeout, || ownership(programs)).await?;
-    if !before.members.iter().any(|member| member.name == node && !member.witness) {
+    let Some(member) = before.members.iter().find(|member| member.name == node && !member.witness) else {
         return Ok(());
-    }
-    within(timeout, || programs.ask::<Value>(Program::Duravip, "drain", json!({ "node": node }))).await?;
-    let is_drained = || async {
-        let now = ownership(programs).await?;
-        let unfinished = outage::kept_addresses(&now, node).or_else(|| outage::unserved_address(&before, &now));
-        unfinished.map_or(Ok(()), |why| Err(Setback::NotYet(why)))
     };
-    within(timeout, is_drained).await
+    // The mark makes a finding of a drain that an interrupted departure leaves behind.
+    let order = json!({ "node": node, "maintenance": true });
+    let drained = async {
+        within(timeout, || programs.ask::<Value>(Program::Duravip, "drain", order.clone())).await?;
+        within(timeout, || async { judge_drain(&before, &ownership(programs).await?, node) }).await
+    };
+    let drained = drained.await;
+    if drained.is_err() && !member.drained {
+        // If this fails too, the finding names the drain.
+        let _ = programs.ask::<Value>(Program::Duravip, "undrain", json!({ "node": node })).await;
+    }
+    drained
+}
+
+fn judge_drain(before: &Ownership, now: &Ownership, node: &str) -> Result<(), Setback> {
+    // Another member may have begun to leave at the same time.
+    let as_if_undrained = Ownership { members: now.members.clone(), ..before.clone() };
+    let lost = outage::lost_address(&as_if_undrained, node).filter(|_| outage::lost_address(before, node).is_none());
+    if let Some(why) = lost {
+        return Err(Setback::Failed(why));
+    }
+    let unfinished = outage::kept_addresses(now, node).or_else(|| outage::unserved_address(before, now));
+    unfinished.map_or(Ok(()), |why| Err(Setback::NotYet(why)))
 }
 
 /// A daemon may still vote although the servers do not require it, as after an interrupted departure.
@@ -92,4 +108,23 @@ async fn has_no_vote(programs: &Programs) -> Result<(), Setback> {
         return Err(Setback::NotYet("the other members still need its vote".to_owned()));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_api::daemons::duravip::{Member, Vip};
+
+    use super::*;
+
+    #[test]
+    fn drain_fails_once_the_successor_leaves_too() {
+        let member = |name: &str, drained| Member { name: name.into(), present: true, drained, ..Member::default() };
+        let candidates = vec!["a".to_owned(), "b".to_owned()];
+        let vip = Vip { address: "192.0.2.1".into(), owner: Some("a".into()), candidates, ..Vip::default() };
+        let members = vec![member("a", false), member("b", false)];
+        let before = Ownership { members, vips: vec![vip], ..Ownership::default() };
+        let now = Ownership { members: vec![member("a", true), member("b", true)], ..Ownership::default() };
+        let verdict = judge_drain(&before, &now, "a");
+        assert!(matches!(verdict, Err(Setback::Failed(why)) if why == "no other node can serve the address 192.0.2.1"));
+    }
 }

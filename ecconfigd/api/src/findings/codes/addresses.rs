@@ -27,7 +27,7 @@ kinds! {
          says why it fails.")
         .reported_by(Reporter::Group);
     NODE_DRAINED = warn("node-drained", topic::ADDRESSES,
-        "An aborted maintenance has left a node drained",
+        "An aborted maintenance or departure has left a node drained",
         "When {NODE} can serve again, run `duravip undrain {NODE}` on a member.")
         .reported().shown_after(10);
     ADDRESS_DISPUTED = warn("address-disputed", topic::ADDRESSES,
