@@ -136,6 +136,17 @@ impl Account {
         attempt(&argv).map(|output| output.stdout).unwrap_or_default()
     }
 
+    /// Reads one file with the person's rights. Empty if there is none, and `None` if it cannot be read.
+    pub(super) fn read_file(&self, path: &Path) -> Option<String> {
+        let mut argv = self.as_owner(r#"! [ -e "$1" ] || head -c 16M -- "$1""#).to_vec();
+        argv.push(path.display().to_string());
+        let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
+        let text = run(&argv).ok()?.stdout;
+        // The person cannot see into a directory that belongs to root.
+        let is_hidden = text.is_empty() && path.metadata().is_ok_and(|found| found.len() > 0);
+        (!is_hidden).then_some(text)
+    }
+
     pub(super) fn access(&self, shadow: &Shadow) -> Result<Access> {
         let name = &self.0.name;
         let is_member =

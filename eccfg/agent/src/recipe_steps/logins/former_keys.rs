@@ -19,7 +19,10 @@ pub(crate) fn displaced_keys(list: &[u8]) -> BTreeMap<String, Vec<String>> {
     for (name, person) in people.iter().filter(|(name, _)| !record.contains_key(*name)) {
         let Ok(Some(account)) = Account::find(name) else { continue };
         for path in KEY_FILES.map(|file| account.expand(file)) {
-            let lost = unlisted(&account.read(&path), &person.keys);
+            let lost = match account.read_file(&path) {
+                Some(present) => unlisted(&present, &person.keys),
+                None => vec![format!("those in this file, which {name} cannot read")],
+            };
             if !lost.is_empty() {
                 displaced.insert(path.display().to_string(), lost);
             }
