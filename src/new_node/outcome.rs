@@ -110,7 +110,10 @@ impl Outcome {
         for service in waiting.iter().filter_map(|failure| failure.service.as_deref()) {
             rows.push(vec![format!("eccfg adopt {} --node {node}", shell_word(service)), "commits them".into()]);
         }
-        rows.push(vec![format!("eccfg node discard {node}"), "saves them, and installs the repository's".into()]);
+        rows.push(vec![
+            format!("eccfg node discard {node}"),
+            "agrees to the update, and saves what it replaces".into(),
+        ]);
         let mut lines =
             vec!["This machine's own files stay as they are until you decide, from any machine:".to_owned()];
         lines.extend(indented(&rows));

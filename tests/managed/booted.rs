@@ -104,6 +104,24 @@ fn failed_takeover_restarts_the_unit_or_says_so() {
     play("failed_takeover_restarts_the_unit_or_says_so", PACKAGES);
 }
 
+#[test]
+#[ignore = "system tier"]
+fn joining_changes_no_service_in_use() {
+    play("joining_changes_no_service_in_use", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn unreadable_keys_are_own() {
+    play("unreadable_keys_are_own", &["openssh-server", "sudo"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn postgresql_restarts_for_no_unloaded_edit() {
+    play("postgresql_restarts_for_no_unloaded_edit", &["postgresql"]);
+}
+
 fn play_patch_day(story: &str) {
     let machines = Machines::boot(&["n1"], &["needrestart"]);
     machines.copy("n1", &tiers::checkout().join("docs/guides/maintenance.md"), "/run/maintenance.md");

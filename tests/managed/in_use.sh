@@ -50,6 +50,74 @@ former_keys_stay_until_discarded() {
   cmp ~/listed.pub ~ann/.ssh/authorized_keys
 }
 
+next_second() { local now; now=$(date +%s); eventually "[ \$(date +%s) -gt $now ]"; }
+invocation() { systemctl show --value -p InvocationID "$1"; }
+
+# application NAME: a unit with a file of the machine.
+application() { unit /etc/systemd/system "$1.service"; mkdir "/etc/$1"; echo one > "/etc/$1/conf"; systemctl daemon-reload; }
+
+joining_changes_no_service_in_use() {
+  local name before
+  for name in kept accepted off; do application $name; done
+  next_second
+  systemctl start kept accepted
+  before=$(invocation kept)
+  # The agent starts when the repository has services already.
+  mkdir /etc/systemd/system/eccfg-agent.service.d
+  printf '[Service]\nExecStart=\nType=simple\nExecStart=sleep infinity\n' > /etc/systemd/system/eccfg-agent.service.d/late.conf
+  start_keeping
+  for name in kept accepted off; do
+    file $name/etc/added.conf.j2 'for {{ node.name }}'
+    printf "[service.$name]\nuse = 'application'\n" >> ~/conf/default/services.toml
+  done
+  (cd ~/conf; eccfg commit --add-all -m Services)
+  rm -r /etc/systemd/system/eccfg-agent.service.d; systemctl daemon-reload; systemctl restart eccfg-agent
+
+  status() { eccfg status --node n1 || :; }
+  eventually "status | has \"own files, and would get the repository's /etc/kept/added.conf\""
+  eventually "status | has \"it is disabled here, and would start with this machine's own files /etc/off/conf\""
+  fails ls /etc/*/added.conf
+  state off | has '<inactive disabled>'
+  eccfg node diff n1 kept | has '-for n1'
+
+  eccfg adopt kept --node n1
+  eccfg node discard n1 accepted | has 'Accepted  /etc/accepted/added.conf'
+  eccfg node discard n1 off
+  eccfg wait
+  ls /etc/*/added.conf | xargs | has '/etc/accepted/added.conf /etc/off/added.conf'
+  fails test -e /etc/kept/added.conf
+  test "$(invocation kept)" = "$before"
+  eventually "state off | has '<active enabled>'"
+  cat /etc/{kept,accepted,off}/conf | xargs | has 'one one one'
+  fails finding own-file-replaced
+}
+
+unreadable_keys_are_own() {
+  ssh-keygen -q -t ed25519 -N '' -f ~/listed
+  useradd --create-home --password '*' ann
+  install -d -o ann ~ann/.ssh; install -m 600 /etc/issue ~ann/.ssh/authorized_keys
+  start_keeping
+  file logins/people.toml "[ann]\nkeys = ['$(cat ~/listed.pub)']"
+  file services.toml "[service.logins]\nuse = 'logins'"
+  fails commit | has 'own file /home/ann/.ssh/authorized_keys'
+  cmp /etc/issue ~ann/.ssh/authorized_keys
+}
+
+postgresql_restarts_for_no_unloaded_edit() {
+  local before
+  systemctl start postgresql
+  before=$(invocation postgresql@15-main)
+  echo 'shared_buffers = 64MB' > /etc/postgresql/15/main/conf.d/memory.conf
+  start_keeping
+  file services.toml "[service.postgresql]\nuse = 'postgresql'"
+  commit
+  fails eccfg adopt postgresql --wait | has "a restart would load this machine's own file /etc/postgresql/15/main/conf.d/memory.conf"
+  test "$(invocation postgresql@15-main)" = "$before"
+  systemctl restart postgresql
+  eccfg node retry n1
+  eccfg wait
+}
+
 only_an_outdated_application_restarts_when_adopted() {
   local name before
   for name in current outdated; do unit /etc/systemd/system $name.service; mkdir /etc/$name; echo one > /etc/$name/conf; done
@@ -59,6 +127,7 @@ only_an_outdated_application_restarts_when_adopted() {
   start_keeping
   eventually '[ "$(date +%s)" -gt "$(stat -c %Z /etc/current/later)" ]'
   systemctl daemon-reload; systemctl start current outdated
+  next_second
   echo two > /etc/outdated/conf
   for name in current outdated; do
     file $name/systemd/$name.service "$(cat /etc/systemd/system/$name.service)"
@@ -66,7 +135,11 @@ only_an_outdated_application_restarts_when_adopted() {
   done
   file services.toml "[service.current]\nuse = 'application'\n[service.outdated]\nuse = 'application'"
   before=$(systemctl show -p InvocationID current outdated)
-  commit
+  fails commit | has "a restart would load this machine's own file /etc/outdated/conf for the first time"
+  has "$(systemctl show -p InvocationID outdated)" <<< "$before"
+  eccfg node diff n1 outdated 2>&1 | has 'the running service has not loaded it'
+  eccfg node discard n1 outdated | has 'Accepted  /etc/outdated/conf'
+  eccfg wait
   eccfg adopt current --wait | has default/current/etc/later
   fails test -e /etc/eccluster/conf/default/current/systemd/unrelated.service
   fails eccfg adopt current /etc/current/typo | has 'there is no file /etc/current/typo'
@@ -86,11 +159,14 @@ failed_takeover_restarts_the_unit_or_says_so() {
   state shop | has '<active'
   undo
 
+  next_second
   echo 'exit 1' > /etc/shop/a.sh
   file services.toml "[service.shop]\nuse = 'application'"
   file shop/etc/a.sh 'exit 1'
-  fails commit
-  undo
+  fails commit | has 'a restart would load'
+  state shop | has '<active'
+  fails eccfg node discard n1 shop
+  undo 2>&1 | has 'warning: n1: shop: it ran before the agent took it over, and fails'
   has_finding takeover-failed
   echo 'exit 0' > /etc/shop/a.sh; systemctl start shop
   eventually '! finding takeover-failed'

@@ -59,9 +59,9 @@ pub const CLUSTER_FILE: &str = "global/cluster.toml";
 /// What programs need to know about templates, apart from rendering them.
 pub mod templates {
     pub use cluster_templates::{
-        ANSIBLE_RULES, Dialect, EXTENSION, Edition, LayerFile, Limits, NEWEST_RULES, PlannedContent, ROLES_KEY,
-        RULES_FILE, Rules, VARIABLES, WORKER_ARGUMENT, YAML_VARIABLES, end_idle_workers, facts, rendered_name,
-        use_workers, yaml,
+        ANSIBLE_RULES, Dialect, EXTENSION, Edition, FILE_RULES, LayerFile, Limits, NEWEST_RULES, PlannedContent,
+        ROLES_KEY, RULES_FILE, Rules, VARIABLES, WORKER_ARGUMENT, YAML_VARIABLES, end_idle_workers, facts,
+        rendered_name, use_workers, yaml,
     };
 }
 

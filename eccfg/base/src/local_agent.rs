@@ -57,6 +57,9 @@ pub struct RevertedFiles {
     /// The machine's own files that the present target leaves alone. A later one may replace them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub given_up: Vec<String>,
+    /// The other files that a first installation has waited for. None of the machine's own is lost through them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accepted: Vec<String>,
 }
 
 /// Restores installed files, or all below directories. Returns when their services have loaded them, which

@@ -221,7 +221,7 @@ impl Service {
     }
 
     /// Whether `reload` does nothing but restart units.
-    pub(crate) fn only_restarts(&self) -> bool {
+    pub fn only_restarts(&self) -> bool {
         let is_plain = matches!(self.reload.as_slice(), [_, verb, units @ ..] if verb.ends_with("restart") && units == self.reloaded_units);
         (is_plain && !self.reloaded_units.is_empty()) || self.reloading_recipe.as_deref() == Some("systemd")
     }

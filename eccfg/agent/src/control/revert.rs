@@ -144,10 +144,14 @@ impl Edits {
 
     async fn discard(self, arguments: Value) -> Result<Value, Failure> {
         let service = parse::<Option<OfService>>(arguments)?.and_then(|arguments| arguments.service);
+        let accepted = with(&self.installer, Installer::waited_for_otherwise).await?;
         let (answer, answered) = oneshot::channel();
         self.attempt(Some(Discard { service, answer })).await?;
         let (in_copy, installed) = answered.await.map_err(|_| Failure::new("the agent has no working copy yet"))??;
         let mut result = self.result(installed).await?;
+        for paths in [&mut result.reverted, &mut result.given_up] {
+            result.accepted.extend(paths.extract_if(.., |path| accepted.contains(path.as_str())));
+        }
         result.reverted.extend(in_copy);
         Ok(json!(result))
     }

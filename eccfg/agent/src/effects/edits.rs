@@ -45,7 +45,7 @@ impl Driver {
     pub(crate) async fn discard_edits(&mut self, name: Option<String>) -> Discarded {
         let failed = |error: UpdaterError| Failure::new(error.explain());
         let only = name.clone();
-        let selects = move |service: &str, _: &str| only.as_ref().is_none_or(|only| only == service);
+        let selects = move |service: &str, _: &str, _| only.as_ref().is_none_or(|only| only == service);
         let own = self.effects.with_installer(|installer| installer.discard_own(selects)).await.map_err(failed)?;
 
         let plan = Arc::clone(self.agent().plan());

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{self, AccessError, FileState, Kind, NewDirectory, Ownership};
 use super::change::is_within;
 use super::inventory::below;
+use super::origins::Listing;
 use super::wanted::WantedFile;
 use cluster_plan::preview::Content;
 use cluster_plan::stays_inside;
@@ -273,6 +274,24 @@ fn deleted(
     missing.map(|(path, file)| DeletedFile { path: path.to_string(), layer: file.layer.to_string() }).collect()
 }
 
+/// Returns the files below `/etc` that belong to an entry's service alone, and that an operator may have written.
+pub(super) fn settings_of(entry: &InstallEntry) -> BTreeSet<String> {
+    let install = &entry.install;
+    let is_of_all_units = install.to == "/etc/systemd/system" && !has_only_own_units(entry);
+    if !is_within(&install.to, "/etc") || is_shared(&install.to) || is_of_all_units {
+        return BTreeSet::new();
+    }
+    let mut paths = Listing::of_directories([install.to.clone()].into()).paths;
+    paths.retain(|path| install.covers(path) && !is_local(entry, path) && !is_leftover(access::split(path).1));
+    paths.retain(|path| !has_only_own_units(entry) || leads_to_own_unit(entry, path));
+    paths
+}
+
+/// True if the recipe says that a file below the entry's directory is generated, or belongs to a package or to the host.
+fn is_local(entry: &InstallEntry, path: &str) -> bool {
+    entry.install.local.iter().any(|glob| glob.matches(&path[entry.install.to.len() + 1..]))
+}
+
 /// True if many programs have their files in the directory.
 fn is_shared(directory: &str) -> bool {
     directory.matches('/').count() < 2 || matches!(directory, "/etc/default" | "/etc/sysconfig")
@@ -446,8 +465,6 @@ impl Search<'_> {
         let accepted = known.and_then(|known| known.edited.get(path));
         let is_installed = known.is_some_and(|known| known.installed.contains(path));
         let is_private = matches!(state.kind, Kind::File { mode, .. } if !is_open || mode & 0o004 == 0);
-        let install = &self.entry.install;
-        let is_local = install.local.iter().any(|glob| glob.matches(&path[install.to.len() + 1..]));
         let why = match (wanted, accepted) {
             (Some(wanted), Some(accepted)) if is_same(path, &wanted.state, state) && is_same(path, accepted, state) => {
                 "only its owner or mode was changed, and agent.toml decides those"
@@ -464,7 +481,7 @@ impl Search<'_> {
                 "the repository's version was never installed here; name it to commit this one"
             }
             (None, None) if is_leftover(access::split(path).1) => "an editor or a package manager has left it behind",
-            (_, None) if is_local => "it is generated, or belongs to a package or to this host",
+            (_, None) if is_local(self.entry, path) => "it is generated, or belongs to a package or to this host",
             (_, None) if is_private => "not every user may read it; name it to commit it for all users of all nodes",
             (_, None) => return Origin::ByHand,
         };

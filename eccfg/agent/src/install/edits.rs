@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use eccfg_agent_core::work::files::Clash;
 use eccfg_agent_core::{InstallEntry, MachinePath};
 
 use super::adopt::Known;
@@ -88,7 +89,7 @@ impl Installer {
 
     /// Whether this is a file that is installed or that a service waits for, or a directory with one.
     pub(crate) fn has_installed(&self, path: &str) -> bool {
-        let waited_for = self.waiting.values().flat_map(|waiting| waiting.files.keys());
+        let waited_for = self.waiting.values().flat_map(|waiting| waiting.paths(Clash::Replaced));
         self.inventory.files.keys().chain(waited_for).any(|installed| change::is_within(installed, path))
     }
 
@@ -99,7 +100,7 @@ impl Installer {
         let is_named = |path: &str| paths.iter().any(|directory| change::is_within(path, directory));
         edited.retain(|path| is_named(path));
         self.discarded.extend(edited.iter().cloned());
-        edited.extend(self.discard_own(|_, path| is_named(path)));
+        edited.extend(self.discard_own(|_, path, clash| clash == Clash::Replaced && is_named(path)));
         edited
     }
 }

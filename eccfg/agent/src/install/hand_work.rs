@@ -9,6 +9,8 @@ use cluster_api::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
 use cluster_api::spec::NodeSpec;
 use cluster_documents::Files;
 use cluster_plan::preview::Content;
+use cluster_plan::templates::FILE_RULES;
+use eccfg_agent_core::work::files::Clash;
 use eccfg_agent_core::{InstallEntry, MachinePath, Plan, Service};
 use repos::Mode;
 
@@ -16,6 +18,7 @@ use super::Installer;
 use super::access::{self, Kind};
 use super::adopt::{self, Found, Known, Selection, find_all};
 use super::change::is_within;
+use super::own::Waiting;
 use super::wanted::{WantedFile, source_entries, wanted_files};
 use crate::recipe_steps;
 
@@ -60,7 +63,11 @@ impl Installer {
         if service.reloading_recipe.as_deref() == Some("logins") {
             leave_out_keys(&mut found, &wanted);
         }
-        Ok(self.describe_found(&service.name, found, &wanted, &in_the_way))
+        let mut work = self.describe_found(&service.name, found, &wanted, &in_the_way);
+        if let Some(waiting) = self.waiting().get(&service.name).filter(|_| query.paths.is_empty()) {
+            describe_takeover(&mut work, waiting, &wanted, &spec.name);
+        }
+        Ok(work)
     }
 
     fn selection(
@@ -71,7 +78,8 @@ impl Installer {
         wanted: &WantedFiles,
     ) -> Result<Selection, Failure> {
         let waiting = self.waiting().get(&service.name);
-        let in_the_way: BTreeSet<MachinePath> = waiting.iter().flat_map(|one| one.files.keys().cloned()).collect();
+        let changed = waiting.iter().flat_map(|one| one.paths(Clash::Replaced).chain(one.paths(Clash::Reconfigured)));
+        let in_the_way: BTreeSet<MachinePath> = changed.cloned().collect();
         let directories: Vec<_> = service.install.iter().map(|entry| MachinePath::new(&entry.install.to)).collect();
         for path in query.paths.iter().filter(|path| !in_the_way.contains(path.as_str())) {
             if !directories.iter().any(|directory| is_within(path, directory)) {
@@ -126,6 +134,32 @@ impl Installer {
             }
         }
         work
+    }
+}
+
+/// Adds what a first installation waits for, and no file of the machine shows.
+fn describe_takeover(work: &mut HandWork, waiting: &Waiting, wanted: &WantedFiles, node: &str) {
+    for path in waiting.paths(Clash::Reconfigured).filter(|path| matches!(access::state(path), Ok(None))) {
+        let Some(file) = wanted.get(path) else { continue };
+        work.files.push(HandFile {
+            path: path.to_string(),
+            to: format!("{node}/{}/{FILE_RULES}", file.from),
+            source: Some(file.layer.to_string()),
+            is_rendered: file.is_template,
+            is_edit: false,
+            is_in_the_way: true,
+            on_node: None,
+            committed: Some(version_of(&content_of(file))),
+        });
+    }
+    let agree = format!("agree with `eccfg node discard {node} {}`, which keeps this file", work.service);
+    for path in waiting.paths(Clash::Unloaded) {
+        let why = format!("the running service has not loaded it; restart the service yourself, or {agree}");
+        work.left_out.insert(path.to_string(), why);
+    }
+    for path in waiting.paths(Clash::Started) {
+        let why = format!("the service is stopped and disabled; start it yourself, or {agree}");
+        work.left_out.insert(path.to_string(), why);
     }
 }
 

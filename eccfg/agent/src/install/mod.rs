@@ -37,6 +37,7 @@ mod saved;
 pub(crate) mod sealed;
 mod secrets;
 mod share;
+mod takeover;
 mod undone;
 mod wanted;
 mod whole;
@@ -349,7 +350,9 @@ impl Installer {
         let paths = plan.services.get(service)?;
         let is_written = plan.changes.iter().any(|change| paths.contains(&change.path));
         let is_known = paths.iter().any(|path| self.inventory.files.contains_key(path));
-        (!is_written && !is_known).then(|| paths.iter().map(ToString::to_string).collect())
+        // The others must be absent, and are.
+        let present = paths.iter().filter(|path| plan.inventory.files.contains_key(*path));
+        (!is_written && !is_known).then(|| present.map(ToString::to_string).collect())
     }
 
     /// An empty directory on which a check that sees no preview can mount something, too.

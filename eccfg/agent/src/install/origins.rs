@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use cluster_api::error::Chain;
 use cluster_api::symptoms::Symptom;
-use eccfg_agent_core::work::files::OwnFile;
+use eccfg_agent_core::work::files::{Clash, OwnFile};
 use eccfg_agent_core::{InstallEntry, MachinePath};
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,16 @@ const NAMED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Digest(String);
 
+/// A file that an update needs consent for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Collision {
+    pub(super) clash: Clash,
+    /// Unknown if the machine has no such file.
+    pub(super) digest: Digest,
+}
+
+pub(super) type Collisions = BTreeMap<MachinePath, Collision>;
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Origins {
@@ -34,10 +44,10 @@ pub(crate) struct Origins {
     generated: BTreeMap<MachinePath, Digest>,
     /// The paths of installed files that were deleted or forgotten.
     left: BTreeSet<MachinePath>,
-    /// By service: the machine's own files that the last update to try it would replace.
-    in_the_way: BTreeMap<String, BTreeMap<MachinePath, Digest>>,
-    /// Those that an operator has given up.
-    discarded: BTreeMap<MachinePath, Digest>,
+    /// By service: the files that the last update to try it has needed consent for.
+    in_the_way: BTreeMap<String, Collisions>,
+    /// Those for which an operator has given it.
+    discarded: Collisions,
     replaced: BTreeMap<MachinePath, Replaced>,
 }
 
@@ -94,7 +104,15 @@ impl Origins {
     }
 
     pub(super) fn is_discarded(&self, path: &str, digest: &Digest) -> bool {
-        self.discarded.get(path) == Some(digest)
+        self.has_consent(path, &Collision { clash: Clash::Replaced, digest: digest.clone() })
+    }
+
+    pub(super) fn has_consent(&self, path: &str, collision: &Collision) -> bool {
+        self.discarded.get(path) == Some(collision)
+    }
+
+    pub(super) fn holds_up(&self, service: &str) -> bool {
+        self.in_the_way.contains_key(service)
     }
 
     pub(crate) fn is_in_the_way(&self, path: &str) -> bool {
@@ -111,7 +129,9 @@ impl Origins {
 
     /// Records the files that an update takes out of the inventory.
     pub(super) fn note_leaving(&mut self, plan: &ChangeSet) {
-        let mut has_changed = false;
+        let count = self.left.len();
+        self.left.retain(|path| !plan.inventory.files.contains_key(path));
+        let mut has_changed = self.left.len() != count;
         for (path, file) in plan.earlier.files.iter().filter(|(path, _)| !plan.inventory.files.contains_key(*path)) {
             let is_forgotten = !plan.services.values().any(|paths| paths.contains(path));
             if is_forgotten {
@@ -129,11 +149,7 @@ impl Origins {
     }
 
     /// Takes the result of a search. It has left the `held` services out.
-    pub(super) fn set_in_the_way(
-        &mut self,
-        mut found: BTreeMap<String, BTreeMap<MachinePath, Digest>>,
-        held: &BTreeSet<String>,
-    ) {
+    pub(super) fn set_in_the_way(&mut self, mut found: BTreeMap<String, Collisions>, held: &BTreeSet<String>) {
         found.extend(self.in_the_way.clone().into_iter().filter(|(service, _)| held.contains(service)));
         if found != self.in_the_way {
             self.in_the_way = found;
@@ -141,7 +157,7 @@ impl Origins {
         }
     }
 
-    pub(super) fn discard(&mut self, files: BTreeMap<MachinePath, Digest>) {
+    pub(super) fn discard(&mut self, files: Collisions) {
         if !files.is_empty() {
             self.discarded.extend(files);
             self.store();
@@ -150,21 +166,27 @@ impl Origins {
 
     /// Records the files as replaced that were in the way of these services. Returns them.
     pub(crate) fn note_replaced(&mut self, has_updated: impl Fn(&str) -> bool) -> Vec<OwnFile> {
+        let updated: Vec<_> = self.in_the_way.extract_if(.., |service, _| has_updated(service)).collect();
+        let has_changed = !updated.is_empty();
         let mut replaced = Vec::new();
-        for (service, files) in self.in_the_way.extract_if(.., |service, _| has_updated(service)) {
-            for (path, former) in files {
+        for (service, files) in updated {
+            for (path, Collision { clash, digest: former }) in files {
                 let is_discarded = self.discarded.remove(&path).is_some();
+                if clash != Clash::Replaced {
+                    continue;
+                }
                 self.replaced.insert(path.clone(), Replaced { service: service.clone(), former, time_s: now_s() });
                 replaced.push(OwnFile {
                     service: service.clone(),
                     path,
+                    clash,
                     is_discarded,
                     has_returned: false,
                     was_installed: false,
                 });
             }
         }
-        if !replaced.is_empty() {
+        if has_changed {
             self.replaced.retain(|_, file| file.is_recent(now_s()));
             self.store();
         }
@@ -241,7 +263,9 @@ mod tests {
     fn replaced_file_is_named_for_seven_days() {
         let dir = tempfile::tempdir().unwrap();
         let mut origins = Origins::load(dir.path());
-        let files = [(MachinePath::new("/nonexistent/a"), Digest("1".into()))].into();
+        let files =
+            [(MachinePath::new("/nonexistent/a"), Collision { clash: Clash::Replaced, digest: Digest("1".into()) })]
+                .into();
         origins.set_in_the_way([("web".to_owned(), files)].into(), &BTreeSet::new());
         assert_eq!(origins.note_replaced(|_| true).len(), 1);
         let after_hours = |hours: u64| Origins::load(dir.path()).symptoms_at(now_s() + hours * 3600).len();

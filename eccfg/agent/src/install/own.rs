@@ -6,46 +6,72 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use eccfg_agent_core::work::files::{OwnFile, OwnSearch};
+use eccfg_agent_core::work::files::{Clash, OwnFile, OwnSearch};
 use eccfg_agent_core::{Heads, MachinePath, Plan, Service, TreePath};
 
 use super::inventory::above;
-use super::origins::{Digest, Listing};
+use super::origins::{Collision, Collisions, Digest, Listing};
 use super::wanted::{Permissions, Selected, Wanted, WantedError, WantedFile, source_entries, wanted_files};
 use super::{InstallError, Installer, Part, Request, access, adopt};
 use crate::os::packaged;
 use crate::recipe_steps;
 
 /// By service.
-type Collisions = BTreeMap<String, BTreeMap<MachinePath, Digest>>;
+type Surveys = BTreeMap<String, Survey>;
 
-/// A service whose update would replace files of the machine.
+/// What the plan of a service meets on the machine, apart from the installed files.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The files that it would change or remove.
+    pub(super) differing: BTreeMap<MachinePath, Digest>,
+    /// The paths at which it has files.
+    pub(super) planned: BTreeSet<MachinePath>,
+}
+
+/// A service whose update needs an operator's consent.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
     /// Those of the update.
     pub(crate) heads: Heads,
     pub(crate) plan: Arc<Plan>,
-    pub(super) files: BTreeMap<MachinePath, Digest>,
+    pub(super) files: Collisions,
     pub(super) outlasts_target: bool,
+}
+
+impl Waiting {
+    pub(super) fn paths(&self, clash: Clash) -> impl Iterator<Item = &MachinePath> {
+        self.files.iter().filter(move |(_, collision)| collision.clash == clash).map(|(path, _)| path)
+    }
 }
 
 impl Installer {
     pub(crate) fn find_own(&mut self, request: &Request<'_>, search: &OwnSearch) -> Result<Vec<OwnFile>, InstallError> {
-        let mut found = Collisions::new();
+        let mut surveys = Surveys::new();
         for part in request.parts {
             if self.may_reach_further_files(request, part) {
-                self.collide(request, part, &mut found)?;
-                collide_sources(request, part, &search.sources, &mut found);
+                self.collide(request, part, &mut surveys)?;
+                collide_sources(request, part, &search.sources, &mut surveys);
             }
         }
-        self.keep_only_own(&mut found);
+        let mut found = BTreeMap::new();
+        for (name, survey) in surveys {
+            let mut files = Collisions::new();
+            if let Some((service, takeover)) = search.plan.get(&name).zip(search.takeovers.get(&name)) {
+                files = self.disturbed_by(*takeover, service, &survey);
+            }
+            files.extend(as_collisions(Clash::Replaced, self.only_own(survey.differing)));
+            if !files.is_empty() {
+                found.insert(name, files);
+            }
+        }
 
         let mut own = Vec::new();
         for (service, files) in &found {
-            own.extend(files.iter().map(|(path, digest)| OwnFile {
+            own.extend(files.iter().map(|(path, collision)| OwnFile {
                 service: service.clone(),
                 path: path.clone(),
-                is_discarded: self.origins.is_discarded(path, digest),
+                clash: collision.clash,
+                is_discarded: self.origins.has_consent(path, collision),
                 has_returned: self.inventory.absent.contains_key(path),
                 was_installed: self.origins.was_installed(path),
             }));
@@ -65,12 +91,21 @@ impl Installer {
         &self.waiting
     }
 
-    /// Lets updates replace some of the files that services wait for, as they are now. `selects` gets service and path.
-    pub(crate) fn discard_own(&mut self, selects: impl Fn(&str, &str) -> bool) -> Vec<MachinePath> {
-        let mut files = BTreeMap::new();
+    /// Returns the files that services wait for, and that are not the machine's own files which an update replaces.
+    pub(crate) fn waited_for_otherwise(&mut self) -> BTreeSet<MachinePath> {
+        let files = self.waiting().values().flat_map(|waiting| &waiting.files);
+        files.filter(|(_, collision)| collision.clash != Clash::Replaced).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Gives consent for some of the files that services wait for, as they are now. `selects` gets service and path.
+    pub(crate) fn discard_own(&mut self, selects: impl Fn(&str, &str, Clash) -> bool) -> Vec<MachinePath> {
+        let mut files = Collisions::new();
         for (service, waiting) in self.waiting() {
-            for path in waiting.files.keys().filter(|path| selects(service, path)) {
-                files.insert(path.clone(), Digest::at(path).unwrap_or_else(Digest::unknown));
+            for (path, Collision { clash, .. }) in &waiting.files {
+                if selects(service, path, *clash) {
+                    let digest = Digest::at(path).unwrap_or_else(Digest::unknown);
+                    files.insert(path.clone(), Collision { clash: *clash, digest });
+                }
             }
         }
         let paths = files.keys().cloned().collect();
@@ -84,9 +119,8 @@ impl Installer {
 
     /// Records that the files have been replaced which were in the way of all but the `held` services. Returns them.
     pub(crate) fn note_replaced(&mut self, held: &BTreeSet<String>) -> Vec<OwnFile> {
-        let replaced = self.origins.note_replaced(|service| !held.contains(service));
-        self.waiting.retain(|service, _| replaced.iter().all(|file| file.service != *service));
-        replaced
+        self.waiting.retain(|service, _| held.contains(service) || !self.origins.holds_up(service));
+        self.origins.note_replaced(|service| !held.contains(service))
     }
 
     /// False for the usual update, which changes only the sources of installed files. That saves it a second plan.
@@ -101,13 +135,13 @@ impl Installer {
     }
 
     /// Leaves out the services whose plans have mistakes. The comparison reports those.
-    fn collide(&self, request: &Request<'_>, part: &Part<'_>, found: &mut Collisions) -> Result<(), InstallError> {
+    fn collide(&self, request: &Request<'_>, part: &Part<'_>, found: &mut Surveys) -> Result<(), InstallError> {
         let mut services = part.services.to_vec();
         loop {
             let part = Part { files: part.files, services: &services };
-            let mistake = match self.select(request, &part, |selected| self.collisions(selected, request, &part)) {
-                Ok(collisions) => {
-                    found.extend(collisions);
+            let mistake = match self.select(request, &part, |selected| self.survey(selected, request, &part)) {
+                Ok(surveys) => {
+                    found.extend(surveys);
                     return Ok(());
                 }
                 Err(WantedError::Later(error)) => return Err(*error),
@@ -120,16 +154,12 @@ impl Installer {
         }
     }
 
-    fn collisions(
-        &self,
-        selected: &Selected<'_>,
-        request: &Request<'_>,
-        part: &Part<'_>,
-    ) -> Result<Collisions, WantedError> {
-        let mut found = Collisions::new();
+    fn survey(&self, selected: &Selected<'_>, request: &Request<'_>, part: &Part<'_>) -> Result<Surveys, WantedError> {
+        let mut found = Surveys::new();
         for service in part.services {
             let mut files = self.returned_of(service);
             files.retain(|path, _| !selected.covers(path));
+            let mut planned = BTreeSet::new();
             let lists_people = service.reloading_recipe.as_deref() == Some("logins");
             for (path, _) in selected.files.iter().filter(|(_, (name, _))| *name == service.name) {
                 let render = || self.render(&selected.only(path), request, service);
@@ -141,16 +171,20 @@ impl Installer {
                 if self.inventory.files.contains_key(path) {
                     continue;
                 }
+                let is_absent = selected.files[path].1.source.is_absent;
+                if !is_absent {
+                    planned.insert(path.clone());
+                }
                 match access::state(path) {
                     Ok(Some(there)) if render()?.is_none_or(|file| !adopt::is_same(path, &file.state, &there)) => {
                         files.insert(path.clone(), Digest::of(&there));
                     }
                     Ok(_) => {}
-                    Err(_) if selected.files[path].1.source.is_absent => {}
+                    Err(_) if is_absent => {}
                     Err(_) => files.extend(self.obstacles(path, request.layers.undone.covers(path))),
                 }
             }
-            found.insert(service.name.clone(), files);
+            found.insert(service.name.clone(), Survey { differing: files, planned });
         }
         Ok(found)
     }
@@ -197,19 +231,18 @@ impl Installer {
         returned
     }
 
-    fn keep_only_own(&self, found: &mut Collisions) {
-        for files in found.values_mut() {
-            files.retain(|path, digest| !self.origins.is_generated(path, digest));
-            let unchanged = packaged::unchanged(&files.keys().map(|path| path.as_str()).collect::<Vec<_>>());
-            files.retain(|path, _| !unchanged.contains(path.as_str()));
-        }
-        found.retain(|_, files| !files.is_empty());
+    /// Leaves out the files of packages, and those that were generated for the agent.
+    pub(super) fn only_own(&self, mut files: BTreeMap<MachinePath, Digest>) -> BTreeMap<MachinePath, Digest> {
+        files.retain(|path, digest| !self.origins.is_generated(path, digest));
+        let unchanged = packaged::unchanged(&files.keys().map(|path| path.as_str()).collect::<Vec<_>>());
+        files.retain(|path, _| !unchanged.contains(path.as_str()));
+        files
     }
 
-    fn remember(&mut self, found: Collisions, search: &OwnSearch) {
+    fn remember(&mut self, found: BTreeMap<String, Collisions>, search: &OwnSearch) {
         let held = &search.layers.untouched;
         for waiting in self.waiting.values_mut().filter(|waiting| waiting.outlasts_target) {
-            waiting.files.retain(|path, digest| digest.is_at(path));
+            waiting.files.retain(|path, collision| collision.digest.is_at(path));
         }
         self.waiting.retain(|service, waiting| waiting.outlasts_target || held.contains(service));
         for (service, files) in found.clone().into_iter().filter(|_| search.layers.keeps_own_files) {
@@ -222,15 +255,19 @@ impl Installer {
     }
 }
 
+pub(super) fn as_collisions(clash: Clash, files: BTreeMap<MachinePath, Digest>) -> Collisions {
+    files.into_iter().map(|(path, digest)| (path, Collision { clash, digest })).collect()
+}
+
 /// `written` are the sources that the agent has on the machine.
-fn collide_sources(request: &Request<'_>, part: &Part<'_>, written: &BTreeSet<MachinePath>, found: &mut Collisions) {
+fn collide_sources(request: &Request<'_>, part: &Part<'_>, written: &BTreeSet<MachinePath>, found: &mut Surveys) {
     for service in part.services {
         let Some(sources) = service.sources.clone() else { continue };
         // After a mistake no source is written.
         let wanted = wanted_files(part.files, &request.spec.with_only(vec![sources]), &source_entries(service));
         for (path, file) in wanted.unwrap_or_default().into_iter().filter(|(path, _)| !written.contains(path)) {
             if let Some(there) = Digest::at(&path).filter(|there| *there != Digest::of(&file.state)) {
-                found.entry(service.name.clone()).or_default().insert(path, there);
+                found.entry(service.name.clone()).or_default().differing.insert(path, there);
             }
         }
     }

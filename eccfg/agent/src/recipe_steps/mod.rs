@@ -44,9 +44,10 @@ pub(crate) use machine::processes::from_ticks;
 use machine::program::print;
 pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};
 pub(crate) use nftables::{AddedRules, Rules};
+pub(crate) use postgresql::files_awaiting_restart;
 pub(crate) use proof::has_proof;
 use step::{Kind, Step};
-pub(crate) use systemd::{failed_units, have_loaded, is_down, units_of_files};
+pub(crate) use systemd::{changed_since_start, failed_units, have_loaded, is_down, units_of_files};
 
 /// The hidden command of `eccfg`.
 pub const NAME: &str = cluster_plan::reload::RECIPE_STEP;

@@ -1,5 +1,6 @@
 //! `eccfg adopt`.
 
+mod absence;
 mod local;
 mod receivers;
 pub(super) mod remote;

@@ -11,7 +11,7 @@ use cluster_api::version::Feature;
 use cluster_api::{CommandRequest, GLOBAL, NodeInfo, RevisionSpec};
 use repos::{Mode, RepoPath};
 
-use super::{Args, Proposal, nothing_adopted, preview, receivers};
+use super::{Args, Proposal, absence, nothing_adopted, preview, receivers};
 use crate::client::ConfigClient;
 use crate::commands::commit::{self, Delivery, RepoPart, Request};
 use crate::commands::stored;
@@ -32,13 +32,14 @@ pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result
         layer: args.layer.clone(),
         own_layer: args.own_layer,
     };
-    let work = fetch(&client, node, query).await?.pop().unwrap_or_default();
+    let mut work = fetch(&client, node, query).await?.pop().unwrap_or_default();
     note_others(&work, cx);
     if work.files.is_empty() && work.misses_edit {
         return Err(nothing_adopted(&format!("`eccfg node discard {node} {}` saves and replaces it", args.service)));
     }
 
     let info = client.node(node).await?;
+    absence::turn_into_rules(&mut work, &info.subcluster, &client, cx).await?;
     let request = request_of(&work, &info, args)?;
     let proposals: Vec<Proposal> = work.files.iter().map(proposal_of).collect();
     let receivers = receivers::find(&client, node, &proposals).await?;

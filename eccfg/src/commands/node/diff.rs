@@ -71,7 +71,11 @@ fn print(work: &HandWork, args: &Args, cx: &mut Context<'_>) -> Result<(), Comma
 }
 
 fn item_of(file: &HandFile, service: &str, node: &str) -> Result<Item, CommandError> {
-    let kind = if file.is_edit { "was edited by hand" } else { "is the machine's own" };
+    let kind = match (file.is_edit, &file.on_node) {
+        (true, _) => "was edited by hand",
+        (false, Some(_)) => "is the machine's own",
+        (false, None) => "would be added",
+    };
     Ok(Item {
         name: file.path.trim_start_matches('/').to_owned(),
         before: file.committed.as_ref().map(content_of).transpose()?,

@@ -15,7 +15,8 @@ use crate::local_agent::RevertedFiles;
 ///
 /// The node's agent saves the edited files in its data directory, and restores the repository's versions: in the
 /// working copy, and where they are installed. It does the same with the machine's own files that a service waits
-/// for. An update that these have blocked goes on. `eccfg node diff` shows them first. It needs the right `control`.
+/// for, and agrees to whatever else the first installation of that service waits for. An update that these have blocked
+/// goes on. `eccfg node diff` shows them first. It needs the right `control`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The node
@@ -55,6 +56,7 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
         cx.ui.json_document(&files)?;
     } else {
         files.reverted.iter().try_for_each(|path| cx.ui.line(format!("Discarded {}", printable(path))))?;
+        files.accepted.iter().try_for_each(|path| cx.ui.line(format!("Accepted  {}", printable(path))))?;
     }
     if !files.left.is_empty() {
         let error = CommandError::failed(format!(
@@ -66,7 +68,7 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
     for path in &files.given_up {
         cx.ui.note(format!("{} stays until a commit replaces it", printable(path)));
     }
-    if files.reverted.is_empty() && files.given_up.is_empty() {
+    if files.reverted.is_empty() && files.given_up.is_empty() && files.accepted.is_empty() {
         cx.ui.note(format!("there was nothing to discard on {}", event.node));
     }
     Ok(())

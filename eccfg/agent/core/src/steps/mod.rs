@@ -39,6 +39,7 @@ mod repetition;
 mod replaced;
 mod run;
 mod sources;
+mod takeover;
 mod units;
 mod upkeep;
 
@@ -81,7 +82,7 @@ const UPDATE: &[Phase] = &[
     checks::set_up_and_check,
     checks::fetch,
     proofs::take_baselines,
-    own_files::find_in_force,
+    takeover::find_in_force,
     plans::ask_for_ties,
     files::begin,
     units::find_unstopped,
@@ -90,6 +91,7 @@ const UPDATE: &[Phase] = &[
     loading::load,
     package_warnings::report,
     own_files::report,
+    units::warn_of_given_back,
     files::finish,
 ];
 

@@ -16,7 +16,7 @@ use crate::difference::Difference;
 use crate::failed_plans::FailedPlans;
 use crate::ties::Survey;
 use crate::transition::{Course, Transition};
-use crate::work::files::{Compared, FileWork};
+use crate::work::files::{Compared, FileWork, Takeover};
 use crate::{
     Discrepancy, Entry, Event, Failure, Footprint, Ledger, NodeRevisions, Observed, Plan, Progress, Refusal, Service,
     Settings, Work,
@@ -94,6 +94,8 @@ pub(crate) struct Run {
     pub(crate) may_empty: BTreeSet<String>,
     /// The services that an interim may have to bring first.
     pub(crate) changed_earlier: BTreeSet<String>,
+    /// By service: the first installations, where the machine's own files are kept.
+    pub(crate) takeovers: BTreeMap<String, Takeover>,
     pub(crate) compared: Compared,
     /// In the order of their reloads.
     pub(crate) affected: Vec<Arc<Service>>,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Context, Step, addresses, own_files};
+use super::{Context, Step, addresses, takeover};
 use crate::footprint::ClaimedUnit;
 use crate::plan::is_same_unit;
 use crate::refusal::warning_step;
@@ -29,7 +29,7 @@ pub(super) fn claim(cx: &mut Context<'_>, service: &Service) -> Vec<Step> {
     }
     let name = service.name.clone();
     vec![Step::of(&service.name, UnitWork::Show(units)).then(move |cx, units: Vec<UnitState>| {
-        own_files::warn_of_takeover(cx, &name, &units);
+        takeover::warn(cx, &name, &units);
         // Stopping a firewall would remove the rules of all programs.
         let outdated = units.iter().filter(|unit| is_upgraded && unit.is_running && !is_firewall(&unit.name));
         cx.run.loading.upgraded = outdated.map(|unit| unit.name.clone()).collect();
@@ -159,6 +159,20 @@ fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
         }
         steps.extend(for_firewall(&service, &name, FirewallWork::Restore));
         steps.push(Step::recording(&service, move |footprint| drop(footprint.units.remove(&name))));
+    }
+    steps
+}
+
+/// The revert of a failed first installation changes no file, and may leave its unit down all the same.
+pub(super) fn warn_of_given_back(cx: &mut Context<'_>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for unit in cx.ledger.footprint.given_back.clone() {
+        steps.push(Step::of_node(UnitWork::HasFailed(unit.clone())).found(move |cx, has_failed: bool| {
+            if has_failed {
+                let warning = "it ran before the agent took it over, and fails with the machine's former files";
+                cx.run.reports.push(warning_step(&unit, "files", &[warning.to_owned()]));
+            }
+        }));
     }
     steps
 }

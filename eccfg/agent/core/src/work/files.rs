@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{Heads, InstallEntry, MachinePath, NodeRevisions, Plan, Revisions, TreePath};
 
 #[derive(Debug)]
@@ -83,18 +85,45 @@ pub struct OwnSearch {
     pub layers: Layers,
     /// The files of `sources` that the agent has written.
     pub sources: BTreeSet<MachinePath>,
+    /// By service.
+    pub takeovers: BTreeMap<String, Takeover>,
     /// The result replaces the files that an operator can adopt or discard.
     pub is_remembered: bool,
     /// An operator can still adopt or discard the files after a later search has found none.
     pub outlasts_target: bool,
 }
 
-/// A file that neither the agent nor a package has written.
+/// What the first installation of a service finds on the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Takeover {
+    /// A commit has asked for the service's files on this node, or the service does not run.
+    Asked,
+    /// The service runs, and the node is joining.
+    Unasked,
+    /// The service is stopped and disabled.
+    Dormant,
+}
+
+/// How an update would disturb what the machine has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Clash {
+    /// It changes or removes a file of the machine.
+    Replaced,
+    /// It adds, changes or removes another file, while the service runs with files of the machine.
+    Reconfigured,
+    /// It restarts a service that has not loaded a file of the machine.
+    Unloaded,
+    /// It starts a disabled service with a file of the machine.
+    Started,
+}
+
+/// A file that neither the agent nor a package has written, or a change of a service that has such files.
 #[derive(Clone, Debug)]
 pub struct OwnFile {
     pub service: String,
     pub path: MachinePath,
-    /// An operator has agreed that its present content is replaced.
+    pub clash: Clash,
+    /// An operator has agreed, and the file has not changed since.
     pub is_discarded: bool,
     /// The accepted plan says that it must be absent.
     pub has_returned: bool,

@@ -89,6 +89,18 @@ pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     Ok(found)
 }
 
+/// Returns those of these files that have a setting for which a running cluster needs a restart.
+pub(crate) fn files_awaiting_restart<'p>(paths: impl Iterator<Item = &'p str>) -> BTreeSet<String> {
+    let paths: BTreeSet<PathBuf> = paths.map(PathBuf::from).collect();
+    let mut found = BTreeSet::new();
+    for cluster in Cluster::all().iter().filter(|cluster| cluster.is_automatic) {
+        let Ok(Some(server)) = cluster.server() else { continue };
+        let Ok(settings) = Settings::of(&server) else { continue };
+        found.extend(settings.pending().iter().flat_map(|pending| pending.causes_among(&paths)));
+    }
+    found.iter().map(|path| path.display().to_string()).collect()
+}
+
 fn is_changed(cluster: &Cluster, step: &Step) -> bool {
     step.changed.as_ref().is_none_or(|changed| changed.is_empty() || uses_any(cluster, changed))
 }

@@ -62,7 +62,11 @@ pub(super) struct Pending<'a> {
 
 impl Pending<'_> {
     pub(super) fn is_caused_by(&self, paths: &BTreeSet<PathBuf>) -> bool {
-        !files::leading_to(paths, &self.files).is_empty()
+        !self.causes_among(paths).is_empty()
+    }
+
+    pub(super) fn causes_among(&self, paths: &BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+        files::leading_to(paths, &self.files)
     }
 
     pub(super) fn is_of_alter_system(&self) -> bool {

@@ -1,6 +1,8 @@
 //! Whether units run with files that the agent only takes over.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::proof::start_of;
@@ -16,13 +18,30 @@ pub(crate) fn have_loaded(units: &[String], paths: &[String]) -> bool {
     !names.is_empty() && names.iter().all(|name| has_loaded(name, units.contains(name), paths))
 }
 
+/// Returns the files that have changed in a later second than that in which a running service has started. The services
+/// are these units, and those of the files.
+pub(crate) fn changed_since_start(units: &[String], paths: &[String]) -> BTreeSet<String> {
+    let mut names = units_of_files(paths);
+    names.extend(units.iter().cloned());
+    let mut changed = BTreeSet::new();
+    for name in &names {
+        let mut running = with_instances(std::slice::from_ref(name)).unwrap_or_default();
+        running.retain(|unit| unit.get("SubState") == "running" && unit.get("Id").ends_with(".service"));
+        let Some(start) = running.iter().filter_map(start_of).min() else { continue };
+        let is_later = |path: &&String| Path::new(path).exists() && change_of(path) > start + Duration::from_secs(1);
+        changed.extend(paths.iter().filter(|path| may_read(name, path)).filter(is_later).cloned());
+    }
+    changed
+}
+
+/// Any unit may read a file that belongs to none. A link that enables a unit is not read.
+fn may_read(unit: &str, path: &String) -> bool {
+    let owners = units_of_files(std::slice::from_ref(path));
+    !path.contains(".wants/") && (owners.is_empty() || owners.contains(unit))
+}
+
 fn has_loaded(name: &String, must_run: bool, paths: &[String]) -> bool {
-    // Any unit may read a file that belongs to none. A link that enables a unit is not read.
-    let is_its = |path: &&String| {
-        let owners = units_of_files(std::slice::from_ref(path));
-        !path.contains(".wants/") && (owners.is_empty() || owners.contains(name))
-    };
-    let changed = paths.iter().filter(is_its).map(|path| change_of(path)).max();
+    let changed = paths.iter().filter(|path| may_read(name, path)).map(|path| change_of(path)).max();
     let is_current = |unit: &Unit| match unit.get("ActiveState") {
         "active" => start_of(unit) >= changed && knows_files(unit),
         "inactive" => !must_run && unit.get("WantedBy").is_empty() && unit.get("RequiredBy").is_empty(),

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(super) use check::check;
-pub(crate) use in_force::have_loaded;
+pub(crate) use in_force::{changed_since_start, have_loaded};
 pub(super) use proof::prove;
 
 use super::error::{Result, fail_on};
