@@ -58,6 +58,7 @@ pub struct RevertedFiles {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub given_up: Vec<String>,
     /// The other files that a first installation has waited for. None of the machine's own is lost through them.
+    /// They are also in `left` or `given_up` if that installation has not succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accepted: Vec<String>,
 }

@@ -149,9 +149,9 @@ impl Edits {
         self.attempt(Some(Discard { service, answer })).await?;
         let (in_copy, installed) = answered.await.map_err(|_| Failure::new("the agent has no working copy yet"))??;
         let mut result = self.result(installed).await?;
-        for paths in [&mut result.reverted, &mut result.given_up] {
-            result.accepted.extend(paths.extract_if(.., |path| accepted.contains(path.as_str())));
-        }
+        let all = result.reverted.iter().chain(&result.given_up).chain(&result.left);
+        result.accepted = all.filter(|path| accepted.contains(path.as_str())).cloned().collect();
+        result.reverted.retain(|path| !accepted.contains(path.as_str()));
         result.reverted.extend(in_copy);
         Ok(json!(result))
     }

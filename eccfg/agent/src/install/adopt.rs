@@ -277,8 +277,9 @@ fn deleted(
 /// Returns the files below `/etc` that belong to an entry's service alone, and that an operator may have written.
 pub(super) fn settings_of(entry: &InstallEntry) -> BTreeSet<String> {
     let install = &entry.install;
-    let is_of_all_units = install.to == "/etc/systemd/system" && !has_only_own_units(entry);
-    if !is_within(&install.to, "/etc") || is_shared(&install.to) || is_of_all_units {
+    let has_all_units = install.to == "/etc/systemd/system" && !has_only_own_units(entry);
+    let has_other_programs = is_shared(&install.to) && install.files.is_none();
+    if !is_within(&install.to, "/etc") || has_other_programs || has_all_units {
         return BTreeSet::new();
     }
     let mut paths = Listing::of_directories([install.to.clone()].into()).paths;

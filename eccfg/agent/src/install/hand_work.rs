@@ -97,7 +97,7 @@ impl Installer {
         }
         // The other nodes run the repository's versions of the files that are in the way.
         let is_for_node =
-            query.own_layer || (!in_the_way.is_empty() && query.layer.as_ref().is_none_or(|layer| layer == node));
+            query.own_layer || (waiting.is_some() && query.layer.as_ref().is_none_or(|layer| layer == node));
         let layer = if is_for_node { node } else { query.layer.as_deref().unwrap_or("default") };
         let known = Known { in_the_way, ..self.known(&directories) };
         Ok(Selection { known: Some(known), named: query.paths.clone(), layer: layer.to_owned(), is_for_node })
@@ -153,13 +153,13 @@ fn describe_takeover(work: &mut HandWork, waiting: &Waiting, wanted: &WantedFile
         });
     }
     let agree = format!("agree with `eccfg node discard {node} {}`, which keeps this file", work.service);
-    for path in waiting.paths(Clash::Unloaded) {
-        let why = format!("the running service has not loaded it; restart the service yourself, or {agree}");
-        work.left_out.insert(path.to_string(), why);
-    }
-    for path in waiting.paths(Clash::Started) {
-        let why = format!("the service is stopped and disabled; start it yourself, or {agree}");
-        work.left_out.insert(path.to_string(), why);
+    for (clash, remedy) in [
+        (Clash::Unloaded, "the running service has not loaded it; restart the service yourself"),
+        (Clash::Started, "the service is stopped and disabled; start it yourself"),
+    ] {
+        for path in waiting.paths(clash).filter(|path| work.files.iter().all(|file| file.path != path.as_str())) {
+            work.left_out.insert(path.to_string(), format!("{remedy}, or {agree}"));
+        }
     }
 }
 

@@ -22,11 +22,11 @@ const FILE: &str = "origins.json";
 const NAMED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The content of a file or the target of a link, without owner and mode.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Digest(String);
 
 /// A file that an update needs consent for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Collision {
     pub(super) clash: Clash,
     /// Unknown if the machine has no such file.
@@ -34,6 +34,7 @@ pub(super) struct Collision {
 }
 
 pub(super) type Collisions = BTreeMap<MachinePath, Collision>;
+pub(super) type Consents = BTreeSet<(MachinePath, Collision)>;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -46,8 +47,8 @@ pub(crate) struct Origins {
     left: BTreeSet<MachinePath>,
     /// By service: the files that the last update to try it has needed consent for.
     in_the_way: BTreeMap<String, Collisions>,
-    /// Those for which an operator has given it.
-    discarded: Collisions,
+    /// Those for which an operator has given it. Two services can wait for one file, each for another reason.
+    consents: Consents,
     replaced: BTreeMap<MachinePath, Replaced>,
 }
 
@@ -108,10 +109,10 @@ impl Origins {
     }
 
     pub(super) fn has_consent(&self, path: &str, collision: &Collision) -> bool {
-        self.discarded.get(path) == Some(collision)
+        self.consents.contains(&(MachinePath::new(path), collision.clone()))
     }
 
-    pub(super) fn holds_up(&self, service: &str) -> bool {
+    pub(super) fn has_in_the_way(&self, service: &str) -> bool {
         self.in_the_way.contains_key(service)
     }
 
@@ -157,9 +158,9 @@ impl Origins {
         }
     }
 
-    pub(super) fn discard(&mut self, files: Collisions) {
+    pub(super) fn consent(&mut self, files: Consents) {
         if !files.is_empty() {
-            self.discarded.extend(files);
+            self.consents.extend(files);
             self.store();
         }
     }
@@ -171,7 +172,9 @@ impl Origins {
         let mut replaced = Vec::new();
         for (service, files) in updated {
             for (path, Collision { clash, digest: former }) in files {
-                let is_discarded = self.discarded.remove(&path).is_some();
+                let count = self.consents.len();
+                self.consents.retain(|(other, given)| *other != path || given.clash != clash);
+                let is_discarded = self.consents.len() < count;
                 if clash != Clash::Replaced {
                     continue;
                 }

@@ -10,7 +10,7 @@ use eccfg_agent_core::work::files::{Clash, OwnFile, OwnSearch};
 use eccfg_agent_core::{Heads, MachinePath, Plan, Service, TreePath};
 
 use super::inventory::above;
-use super::origins::{Collision, Collisions, Digest, Listing};
+use super::origins::{Collision, Collisions, Consents, Digest, Listing};
 use super::wanted::{Permissions, Selected, Wanted, WantedError, WantedFile, source_entries, wanted_files};
 use super::{InstallError, Installer, Part, Request, access, adopt};
 use crate::os::packaged;
@@ -97,20 +97,21 @@ impl Installer {
         files.filter(|(_, collision)| collision.clash != Clash::Replaced).map(|(path, _)| path.clone()).collect()
     }
 
-    /// Gives consent for some of the files that services wait for, as they are now. `selects` gets service and path.
+    /// Gives consent for some of the files that services wait for, as they are now. `selects` gets service, path
+    /// and clash.
     pub(crate) fn discard_own(&mut self, selects: impl Fn(&str, &str, Clash) -> bool) -> Vec<MachinePath> {
-        let mut files = Collisions::new();
+        let mut files = Consents::new();
         for (service, waiting) in self.waiting() {
             for (path, Collision { clash, .. }) in &waiting.files {
                 if selects(service, path, *clash) {
                     let digest = Digest::at(path).unwrap_or_else(Digest::unknown);
-                    files.insert(path.clone(), Collision { clash: *clash, digest });
+                    files.insert((path.clone(), Collision { clash: *clash, digest }));
                 }
             }
         }
-        let paths = files.keys().cloned().collect();
-        self.origins.discard(files);
-        paths
+        let paths: BTreeSet<MachinePath> = files.iter().map(|(path, _)| path.clone()).collect();
+        self.origins.consent(files);
+        Vec::from_iter(paths)
     }
 
     pub(crate) fn is_waited_for(&mut self, path: &str) -> bool {
@@ -119,7 +120,7 @@ impl Installer {
 
     /// Records that the files have been replaced which were in the way of all but the `held` services. Returns them.
     pub(crate) fn note_replaced(&mut self, held: &BTreeSet<String>) -> Vec<OwnFile> {
-        self.waiting.retain(|service, _| held.contains(service) || !self.origins.holds_up(service));
+        self.waiting.retain(|service, _| held.contains(service) || !self.origins.has_in_the_way(service));
         self.origins.note_replaced(|service| !held.contains(service))
     }
 
@@ -241,6 +242,8 @@ impl Installer {
 
     fn remember(&mut self, found: BTreeMap<String, Collisions>, search: &OwnSearch) {
         let held = &search.layers.untouched;
+        // A first installation is judged whole, so its result replaces that of an earlier commit.
+        self.waiting.retain(|service, _| !search.takeovers.contains_key(service));
         for waiting in self.waiting.values_mut().filter(|waiting| waiting.outlasts_target) {
             waiting.files.retain(|path, collision| collision.digest.is_at(path));
         }

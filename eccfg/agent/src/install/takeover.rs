@@ -15,15 +15,19 @@ use crate::recipe_steps;
 
 impl Installer {
     pub(super) fn disturbed_by(&self, takeover: Takeover, service: &Service, survey: &Survey) -> Collisions {
-        if takeover == Takeover::Dormant {
-            return as_collisions(Clash::Started, self.own_among(&configuration(service, survey)));
-        }
         let mut found = as_collisions(Clash::Unloaded, self.own_among(&unloaded(service, survey)));
-        if takeover == Takeover::Unasked && !self.own_among(&configuration(service, survey)).is_empty() {
+        if !takeover.is_unasked && !takeover.starts_disabled_unit {
+            return found;
+        }
+        let own = self.own_among(&configuration(service, survey));
+        if takeover.is_unasked && !own.is_empty() {
             let missing = survey.planned.iter().filter(|path| matches!(access::state(path), Ok(None)));
             let mut changed = survey.differing.clone();
             changed.extend(missing.map(|path| (path.clone(), Digest::unknown())));
             found.extend(as_collisions(Clash::Reconfigured, changed));
+        }
+        if takeover.starts_disabled_unit {
+            found.extend(as_collisions(Clash::Started, own));
         }
         found
     }
@@ -53,7 +57,7 @@ fn configuration(service: &Service, survey: &Survey) -> BTreeSet<String> {
 /// Returns the files that come into force only by a restart, if the service's `reload` makes one.
 fn unloaded(service: &Service, survey: &Survey) -> BTreeSet<String> {
     if service.reloading_recipe.as_deref() == Some("postgresql") {
-        recipe_steps::files_awaiting_restart(survey.planned.iter().map(|path| path.as_str()))
+        recipe_steps::files_awaiting_restart(&configuration(service, survey))
     } else if service.only_restarts() {
         recipe_steps::changed_since_start(&service.reloaded_units, &Vec::from_iter(configuration(service, survey)))
     } else {

@@ -59,14 +59,21 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
         files.accepted.iter().try_for_each(|path| cx.ui.line(format!("Accepted  {}", printable(path))))?;
     }
     if !files.left.is_empty() {
-        let error = CommandError::failed(format!(
-            "{} could not be restored, and stays as it is",
-            printable(&files.left.join(", "))
-        ));
+        let message = if files.left.iter().all(|path| files.accepted.contains(path)) {
+            "the update has not succeeded".to_owned()
+        } else {
+            format!("{} could not be restored, and stays as it is", printable(&files.left.join(", ")))
+        };
+        let error = CommandError::failed(message);
         return Err(error.or_hint(&format!("`eccfg status --node {}` says why", event.node)));
     }
     for path in &files.given_up {
-        cx.ui.note(format!("{} stays until a commit replaces it", printable(path)));
+        let fate = if files.accepted.contains(path) {
+            "is accepted for the next commit of its service"
+        } else {
+            "stays until a commit replaces it"
+        };
+        cx.ui.note(format!("{} {fate}", printable(path)));
     }
     if files.reverted.is_empty() && files.given_up.is_empty() && files.accepted.is_empty() {
         cx.ui.note(format!("there was nothing to discard on {}", event.node));

@@ -44,7 +44,7 @@ fn search(cx: &mut Context<'_>) -> Vec<Step> {
 
 /// An installation of packages may have taken minutes.
 pub(super) fn guard_again(cx: &mut Context<'_>) -> Vec<Step> {
-    if cx.memory.got_packages.is_empty() { Vec::new() } else { guard(cx) }
+    if cx.memory.got_packages.is_empty() { Vec::new() } else { search(cx) }
 }
 
 fn judge(cx: &mut Context<'_>, found: Vec<OwnFile>) {

@@ -1,10 +1,10 @@
 //! The first installation of a service that the machine has already.
 //!
-//! Invariant: with `existing = "keep"`, it puts none of the machine's own files into force without an operator's consent,
-//! because no rollback could undo that. On a node that joins, it changes no file of a service that runs with such files,
-//! because no commit was made for that node.
-
-use std::collections::BTreeMap;
+//! Invariants, with `existing = "keep"` and without an operator's consent: it starts or restarts no unit with a file of the
+//! machine that is not in force, because no rollback could undo that. On a node that joins, it changes no file of a
+//! service that runs with files of the machine, because no commit was made for that node.
+//!
+//! Non-goals: reloads, after which a program runs on in any case, and services that name no unit.
 
 use cluster_api::name_lists::many_names;
 
@@ -17,7 +17,6 @@ use crate::work::units::{UnitState, UnitWork};
 
 /// Finds what each first installation of the list takes over.
 pub(super) fn classify(cx: &mut Context<'_>) -> Vec<Step> {
-    cx.run.takeovers = BTreeMap::new();
     let mut steps = Vec::new();
     for service in cx.run.to.running().filter(|service| is_first_installation(cx, service)) {
         let mut units = cx.ledger.footprint.known_units(service);
@@ -25,7 +24,11 @@ pub(super) fn classify(cx: &mut Context<'_>) -> Vec<Step> {
         let name = service.name.clone();
         let show = Step::of(&service.name, UnitWork::Show(Vec::from_iter(units)));
         steps.push(show.found(move |cx, units: Vec<UnitState>| {
-            let takeover = takeover_of(&units, cx.run.transition.from.of(&name).is_empty());
+            let is_joining = cx.run.transition.from.of(&name).is_empty();
+            let takeover = Takeover {
+                is_unasked: is_joining && units.iter().any(serves),
+                starts_disabled_unit: units.iter().any(is_switched_off),
+            };
             cx.run.takeovers.insert(name, takeover);
         }));
     }
@@ -36,21 +39,22 @@ fn is_first_installation(cx: &Context<'_>, service: &Service) -> bool {
     let name = &service.name;
     let is_known = cx.run.from.runs(name) || cx.ledger.footprint.settled.contains(name);
     let is_reverted = cx.run.transition.reverted.services.contains_key(name);
-    cx.memory.settings.keeps_own_files && !is_known && !is_reverted && !cx.memory.got_packages.contains(name)
+    cx.memory.settings.keeps_own_files && !is_known && !is_reverted
 }
 
 /// Whether the agent has started the unit for a service, or has installed its package.
 fn is_of_agent(cx: &Context<'_>, unit: &str) -> bool {
     let footprint = &cx.ledger.footprint;
-    footprint.units.keys().chain(footprint.brought.values().flatten()).any(|known| is_same_unit(known, unit))
+    let started = footprint.units.iter().filter(|(_, claimed)| !claimed.was_running).map(|(name, _)| name);
+    started.chain(footprint.brought.values().flatten()).any(|known| is_same_unit(known, unit))
 }
 
-fn takeover_of(units: &[UnitState], is_joining: bool) -> Takeover {
-    let serves = |unit: &UnitState| unit.is_running || (!unit.triggers.is_empty() && !unit.needs_enabling);
-    if units.iter().any(serves) {
-        return if is_joining { Takeover::Unasked } else { Takeover::Asked };
-    }
-    if units.iter().any(|unit| unit.is_disabled && unit.needs_enabling) { Takeover::Dormant } else { Takeover::Asked }
+fn serves(unit: &UnitState) -> bool {
+    unit.is_running || (!unit.triggers.is_empty() && !unit.needs_enabling)
+}
+
+fn is_switched_off(unit: &UnitState) -> bool {
+    !unit.is_running && unit.is_disabled && unit.needs_enabling
 }
 
 /// Says how a first installation changes units that the machine had. Added files can do that as much as replaced ones.
@@ -59,7 +63,8 @@ pub(super) fn warn(cx: &mut Context<'_>, service: &str, units: &[UnitState]) {
         return;
     }
     let added: Vec<&str> = cx.run.compared.added.get(service).into_iter().flatten().map(|path| path.as_str()).collect();
-    let was_dormant = cx.run.takeovers.get(service) == Some(&Takeover::Dormant);
+    // The units of a package that the agent has just installed are disabled too.
+    let had_disabled = cx.run.takeovers.get(service).is_some_and(|takeover| takeover.starts_disabled_unit);
     let mut warnings = Vec::new();
     for unit in units.iter().filter(|unit| !cx.ledger.footprint.units.contains_key(&unit.name)) {
         if unit.is_running && !added.is_empty() {
@@ -68,7 +73,7 @@ pub(super) fn warn(cx: &mut Context<'_>, service: &str, units: &[UnitState]) {
                 unit.name,
                 many_names(&added)
             ));
-        } else if was_dormant && unit.is_disabled {
+        } else if had_disabled && is_switched_off(unit) {
             warnings.push(format!("{} was stopped and disabled here, and is started", unit.name));
         }
     }

@@ -94,14 +94,12 @@ pub struct OwnSearch {
 }
 
 /// What the first installation of a service finds on the machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Takeover {
-    /// A commit has asked for the service's files on this node, or the service does not run.
-    Asked,
-    /// The service runs, and the node is joining.
-    Unasked,
-    /// The service is stopped and disabled.
-    Dormant,
+#[derive(Clone, Copy, Debug)]
+pub struct Takeover {
+    /// The service runs, and no commit has asked for its files on this node, because the node is joining.
+    pub is_unasked: bool,
+    /// It would start a unit that is stopped and disabled.
+    pub starts_disabled_unit: bool,
 }
 
 /// How an update would disturb what the machine has.

@@ -90,8 +90,8 @@ pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
 }
 
 /// Returns those of these files that have a setting for which a running cluster needs a restart.
-pub(crate) fn files_awaiting_restart<'p>(paths: impl Iterator<Item = &'p str>) -> BTreeSet<String> {
-    let paths: BTreeSet<PathBuf> = paths.map(PathBuf::from).collect();
+pub(crate) fn files_awaiting_restart(paths: &BTreeSet<String>) -> BTreeSet<String> {
+    let paths: BTreeSet<PathBuf> = paths.iter().map(PathBuf::from).collect();
     let mut found = BTreeSet::new();
     for cluster in Cluster::all().iter().filter(|cluster| cluster.is_automatic) {
         let Ok(Some(server)) = cluster.server() else { continue };
