@@ -112,6 +112,12 @@ fn joining_changes_no_service_in_use() {
 
 #[test]
 #[ignore = "release tier"]
+fn new_group_and_reverted_adoption_wait() {
+    play("new_group_and_reverted_adoption_wait", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn unreadable_keys_are_own() {
     play("unreadable_keys_are_own", &["openssh-server", "sudo"]);
 }

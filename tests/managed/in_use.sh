@@ -92,6 +92,36 @@ joining_changes_no_service_in_use() {
   fails finding own-file-replaced
 }
 
+new_group_and_reverted_adoption_wait() {
+  local before
+  application shop
+  unit /usr/local/lib/systemd/system local.service; systemctl daemon-reload
+  next_second
+  systemctl start shop local
+  before=$(invocation shop)
+  start_keeping
+  file ../web/services.toml "[service.shop]\nuse = 'application'\n[service.local]\nuse = 'application'"
+  file ../web/shop/etc/conf two
+  file ../web/shop/etc/added two
+  unit ~/conf/web/local/systemd local.service
+  (cd ~/conf; eccfg pull)
+  commit
+  sed -i '/^\[node.n1\]/a groups = ["web"]' ~/conf/global/cluster.toml
+  fails commit | has "would get the repository's /etc/systemd/system/local.service"
+  eccfg node discard n1 local
+  eccfg adopt shop --node n1 --wait
+
+  revert_last() { eccfg revert --commit "$(revision)" --repo default --wait; }
+  fails revert_last | has "own file /etc/shop/conf, and it runs with this machine's own files, and would get the repository's /etc/shop/added"
+  eccfg node diff n1 shop | has $'-two\n+one'
+  eccfg adopt shop --node n1 --wait
+  cat /etc/shop/* /etc/systemd/system/shop.service | has $'one\n[Unit]'
+  fails revert_last
+  test "$(cat /etc/shop/*)" = one -a "$(invocation shop)" = "$before"
+  eccfg node discard n1 shop
+  cat /etc/shop/* | xargs | has 'two two'
+}
+
 unreadable_keys_are_own() {
   ssh-keygen -q -t ed25519 -N '' -f ~/listed
   useradd --create-home --password '*' ann

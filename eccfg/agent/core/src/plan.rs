@@ -1,7 +1,7 @@
 //! What a node gets from its revisions, as far as the steps depend on it. The planner makes it from the node's spec. The
 //! contents of files stay with the installer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ pub struct Plan {
     services: Vec<Arc<Service>>,
     /// The node's layers in each tree that a service of `services.toml` comes from.
     pub layers: BTreeSet<Vec<String>>,
+    /// By held service that its own tree does not declare: the node's layers in that tree.
+    former_layers: BTreeMap<String, BTreeSet<Vec<String>>>,
     pub metrics: Metrics,
     pub maintenance: Option<MaintenanceCommand>,
 }
@@ -127,8 +129,16 @@ impl Plan {
         let mut plan = self.with_services(services);
         if other.get(name).is_some() {
             plan.layers.extend(other.layers.iter().cloned());
+        } else {
+            plan.former_layers.insert(name.to_owned(), other.layers.clone());
         }
         plan
+    }
+
+    /// Whether the node reads a layer in `later` that it has not read when this plan was made for a service.
+    pub(crate) fn gains_layer(&self, service: &str, later: &Self) -> bool {
+        let read = self.former_layers.get(service).unwrap_or(&self.layers);
+        later.layers.iter().flatten().any(|layer| !read.iter().flatten().any(|known| known == layer))
     }
 
     pub(crate) fn with_services(&self, services: Vec<Arc<Service>>) -> Self {

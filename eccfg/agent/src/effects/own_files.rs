@@ -79,7 +79,7 @@ impl Driver {
                 let (plan, heads) =
                     waiting.get(&name).map_or((&accepted_plan, accepted.of(&name)), |one| (&one.plan, &one.heads));
                 let Some(service) = plan.get(&name).filter(|_| !heads.is_empty()) else {
-                    return Err(Failure::new(format!("this node runs no service {name}")));
+                    return Err(Failure::new(format!("this node runs no service {name}, or has not installed it yet")));
                 };
                 let files = tree.files_at(heads).map_err(|error| Failure::new(error.explain()))?;
                 let work = installer.hand_work(service, plan, &files, &spec, &query)?;

@@ -99,6 +99,7 @@ pub(super) async fn states(names: &[String]) -> Vec<UnitState> {
         let is_script_enabled = enabled::is_script_enabled(unit.get("Id"));
         states.push(UnitState {
             id: unit.get("Id").to_owned(),
+            file: unit.get("FragmentPath").to_owned(),
             is_running,
             has_failed: unit.get("ActiveState") == "failed",
             is_masked: unit.get("LoadState") == "masked",

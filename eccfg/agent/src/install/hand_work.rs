@@ -99,7 +99,10 @@ impl Installer {
         let is_for_node =
             query.own_layer || (waiting.is_some() && query.layer.as_ref().is_none_or(|layer| layer == node));
         let layer = if is_for_node { node } else { query.layer.as_deref().unwrap_or("default") };
-        let known = Known { in_the_way, ..self.known(&directories) };
+        let is_waiting = waiting.is_some();
+        let mut known = Known { in_the_way, ..self.known(&directories) };
+        // The update that waits may revert their adoption.
+        known.installed.retain(|path| !(is_waiting && self.is_adopted(path, node)));
         Ok(Selection { known: Some(known), named: query.paths.clone(), layer: layer.to_owned(), is_for_node })
     }
 
@@ -118,7 +121,7 @@ impl Installer {
             work.files.push(HandFile {
                 source: committed.map(|file| file.layer.to_string()),
                 is_rendered: committed.is_some_and(|file| file.is_template),
-                is_edit: self.inventory.files.contains_key(path.as_str()),
+                is_edit: self.inventory.files.contains_key(path.as_str()) && !in_the_way.contains(path.as_str()),
                 is_in_the_way: in_the_way.contains(path.as_str()),
                 committed: committed.map(|file| version_of(&content_of(file))),
                 path,
@@ -159,6 +162,7 @@ fn describe_takeover(work: &mut HandWork, waiting: &Waiting, wanted: &WantedFile
     ] {
         for path in waiting.paths(clash).filter(|path| work.files.iter().all(|file| file.path != path.as_str())) {
             work.left_out.insert(path.to_string(), format!("{remedy}, or {agree}"));
+            work.misses_edit = true;
         }
     }
 }

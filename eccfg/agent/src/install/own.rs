@@ -12,7 +12,7 @@ use eccfg_agent_core::{Heads, MachinePath, Plan, Service, TreePath};
 use super::inventory::above;
 use super::origins::{Collision, Collisions, Consents, Digest, Listing};
 use super::wanted::{Permissions, Selected, Wanted, WantedError, WantedFile, source_entries, wanted_files};
-use super::{InstallError, Installer, Part, Request, access, adopt};
+use super::{InstallError, Installer, Part, Request, access, adopt, takeover};
 use crate::os::packaged;
 use crate::recipe_steps;
 
@@ -26,6 +26,8 @@ pub(super) struct Survey {
     pub(super) differing: BTreeMap<MachinePath, Digest>,
     /// The paths at which it has files.
     pub(super) planned: BTreeSet<MachinePath>,
+    /// The adopted files then count as not installed.
+    reverts_adoption: bool,
 }
 
 /// A service whose update needs an operator's consent.
@@ -57,7 +59,9 @@ impl Installer {
         for (name, survey) in surveys {
             let mut files = Collisions::new();
             if let Some((service, takeover)) = search.plan.get(&name).zip(search.takeovers.get(&name)) {
-                files = self.disturbed_by(*takeover, service, &survey);
+                files = self.disturbed_by(takeover, service, &survey);
+            } else if survey.reverts_adoption {
+                files = takeover::reconfigured(&survey);
             }
             files.extend(as_collisions(Clash::Replaced, self.only_own(survey.differing)));
             if !files.is_empty() {
@@ -72,7 +76,7 @@ impl Installer {
                 path: path.clone(),
                 clash: collision.clash,
                 is_discarded: self.origins.has_consent(path, collision),
-                has_returned: self.inventory.absent.contains_key(path),
+                has_returned: collision.clash == Clash::Replaced && self.inventory.absent.contains_key(path),
                 was_installed: self.origins.was_installed(path),
             }));
         }
@@ -84,8 +88,12 @@ impl Installer {
 
     /// Returns the services that wait for files of the machine, by name.
     pub(crate) fn waiting(&mut self) -> &BTreeMap<String, Waiting> {
+        let is_open = |path: &MachinePath| {
+            let Some(installed) = self.inventory.files.get(path) else { return true };
+            self.origins.is_in_the_way(path) && Digest::of(&installed.state).is_at(path)
+        };
         for waiting in self.waiting.values_mut() {
-            waiting.files.retain(|path, _| !self.inventory.files.contains_key(path));
+            waiting.files.retain(|path, _| is_open(path));
         }
         self.waiting.retain(|_, waiting| !waiting.files.is_empty());
         &self.waiting
@@ -132,7 +140,8 @@ impl Installer {
         for (_, file) in self.inventory.files.iter().filter(|(path, _)| is_direct(path)) {
             others.remove(&file.layer);
         }
-        !others.is_empty() || part.services.iter().any(|service| !self.returned_of(service).is_empty())
+        let is_revert = !request.layers.undone.paths.is_empty();
+        is_revert || !others.is_empty() || part.services.iter().any(|service| !self.returned_of(service).is_empty())
     }
 
     /// Leaves out the services whose plans have mistakes. The comparison reports those.
@@ -161,6 +170,7 @@ impl Installer {
             let mut files = self.returned_of(service);
             files.retain(|path, _| !selected.covers(path));
             let mut planned = BTreeSet::new();
+            let unadopted = self.unadopted(service, request);
             let lists_people = service.reloading_recipe.as_deref() == Some("logins");
             for (path, _) in selected.files.iter().filter(|(_, (name, _))| *name == service.name) {
                 let render = || self.render(&selected.only(path), request, service);
@@ -169,7 +179,7 @@ impl Installer {
                         files.insert(MachinePath::new(&path), Digest::at(&path).unwrap_or_else(Digest::unknown));
                     }
                 }
-                if self.inventory.files.contains_key(path) {
+                if self.inventory.files.contains_key(path) && !unadopted.contains(path) {
                     continue;
                 }
                 let is_absent = selected.files[path].1.source.is_absent;
@@ -185,7 +195,8 @@ impl Installer {
                     Err(_) => files.extend(self.obstacles(path, request.layers.undone.covers(path))),
                 }
             }
-            found.insert(service.name.clone(), Survey { differing: files, planned });
+            let reverts_adoption = request.layers.keeps_own_files && !unadopted.is_empty();
+            found.insert(service.name.clone(), Survey { differing: files, planned, reverts_adoption });
         }
         Ok(found)
     }

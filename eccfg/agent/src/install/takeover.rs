@@ -8,28 +8,51 @@ use std::collections::{BTreeMap, BTreeSet};
 use eccfg_agent_core::work::files::{Clash, Takeover};
 use eccfg_agent_core::{MachinePath, Service};
 
+use super::change::is_within;
 use super::origins::{Collisions, Digest};
 use super::own::{Survey, as_collisions};
-use super::{Installer, access, adopt};
+use super::undone::reaches;
+use super::{Installer, Request, access, adopt};
 use crate::recipe_steps;
 
+/// Where packages and generators have their units. dpkg knows a file by only one of the first two names.
+const SYSTEM_UNITS: [&str; 3] = ["/lib", "/usr/lib", "/run"];
+
 impl Installer {
-    pub(super) fn disturbed_by(&self, takeover: Takeover, service: &Service, survey: &Survey) -> Collisions {
-        let mut found = as_collisions(Clash::Unloaded, self.own_among(&unloaded(service, survey)));
+    pub(super) fn disturbed_by(&self, takeover: &Takeover, service: &Service, survey: &Survey) -> Collisions {
+        let configuration = configuration(takeover, service, survey);
+        let mut found = as_collisions(Clash::Unloaded, self.own_among(&unloaded(service, &configuration)));
         if !takeover.is_unasked && !takeover.starts_disabled_unit {
             return found;
         }
-        let own = self.own_among(&configuration(service, survey));
+        let own = self.own_among(&configuration);
         if takeover.is_unasked && !own.is_empty() {
-            let missing = survey.planned.iter().filter(|path| matches!(access::state(path), Ok(None)));
-            let mut changed = survey.differing.clone();
-            changed.extend(missing.map(|path| (path.clone(), Digest::unknown())));
-            found.extend(as_collisions(Clash::Reconfigured, changed));
+            found.extend(reconfigured(survey));
         }
         if takeover.starts_disabled_unit {
             found.extend(as_collisions(Clash::Started, own));
         }
         found
+    }
+
+    /// Whether an installed file is still the machine's own, which was adopted into the node's layer.
+    pub(super) fn is_adopted(&self, path: &str, node: &str) -> bool {
+        let Some((installed, former)) = self.inventory.files.get(path).zip(self.inventory.former.get(path)) else {
+            return false;
+        };
+        is_within(&installed.layer, node) && Digest::of(&installed.state) == Digest::of(&former.state)
+    }
+
+    /// Returns the files of a service whose adoption the update reverts. They are the machine's own again.
+    pub(super) fn unadopted(&self, service: &Service, request: &Request<'_>) -> BTreeSet<MachinePath> {
+        let undone = &request.layers.undone;
+        let mut paths = BTreeSet::new();
+        for path in undone.paths.iter().filter(|path| service.install.iter().any(|entry| entry.install.covers(path))) {
+            if self.is_adopted(path, &request.spec.name) && reaches(undone, &self.inventory.former[path]) {
+                paths.insert(path.clone());
+            }
+        }
+        paths
     }
 
     /// A link counts as the file that it leads to: packages make links without recording them.
@@ -48,18 +71,27 @@ impl Installer {
     }
 }
 
+/// Returns all files that a plan adds, changes or removes.
+pub(super) fn reconfigured(survey: &Survey) -> Collisions {
+    let missing = survey.planned.iter().filter(|path| matches!(access::state(path), Ok(None)));
+    let mut changed = survey.differing.clone();
+    changed.extend(missing.map(|path| (path.clone(), Digest::unknown())));
+    as_collisions(Clash::Reconfigured, changed)
+}
+
 /// Returns the paths at which a service may read its settings.
-fn configuration(service: &Service, survey: &Survey) -> BTreeSet<String> {
+fn configuration(takeover: &Takeover, service: &Service, survey: &Survey) -> BTreeSet<String> {
     let planned = survey.planned.iter().chain(survey.differing.keys()).map(ToString::to_string);
-    planned.chain(service.install.iter().flat_map(adopt::settings_of)).collect()
+    let units = takeover.unit_files.iter().filter(|file| !SYSTEM_UNITS.iter().any(|system| is_within(file, system)));
+    planned.chain(units.cloned()).chain(service.install.iter().flat_map(adopt::settings_of)).collect()
 }
 
 /// Returns the files that come into force only by a restart, if the service's `reload` makes one.
-fn unloaded(service: &Service, survey: &Survey) -> BTreeSet<String> {
+fn unloaded(service: &Service, configuration: &BTreeSet<String>) -> BTreeSet<String> {
     if service.reloading_recipe.as_deref() == Some("postgresql") {
-        recipe_steps::files_awaiting_restart(&configuration(service, survey))
+        recipe_steps::files_awaiting_restart(configuration)
     } else if service.only_restarts() {
-        recipe_steps::changed_since_start(&service.reloaded_units, &Vec::from_iter(configuration(service, survey)))
+        recipe_steps::changed_since_start(&service.reloaded_units, &Vec::from_iter(configuration.clone()))
     } else {
         BTreeSet::new()
     }

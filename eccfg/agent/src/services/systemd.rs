@@ -224,6 +224,7 @@ const PROPERTIES: &[&str] = &[
     "Job",
     "NeedDaemonReload",
     "SourcePath",
+    "FragmentPath",
     "InvocationID",
     "MainPID",
     "TriggeredBy",

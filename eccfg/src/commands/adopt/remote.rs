@@ -35,7 +35,10 @@ pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result
     let mut work = fetch(&client, node, query).await?.pop().unwrap_or_default();
     note_others(&work, cx);
     if work.files.is_empty() && work.misses_edit {
-        return Err(nothing_adopted(&format!("`eccfg node discard {node} {}` saves and replaces it", args.service)));
+        return Err(nothing_adopted(&format!(
+            "`eccfg node discard {node} {}` agrees to the update, and saves what it replaces",
+            args.service
+        )));
     }
 
     let info = client.node(node).await?;

@@ -3,7 +3,7 @@
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::columns::columns;
 use cluster_api::text::printable;
-use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
+use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
 use serde::Serialize;
 
 use crate::connect::Access;
@@ -81,8 +81,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 fn rows_of(node: &NodeInfo) -> Vec<Row> {
     let mut services = node.services.clone();
-    if let Some(name) = node.failure.as_ref().and_then(|failure| failure.service.clone()) {
-        let reason = Some("its installation has failed".to_owned());
+    if let Some(NodeFailure { service: Some(name), cause, .. }) = node.failure.clone() {
+        let fate = if cause == FailureCause::Edits { "waits for your decision" } else { "has failed" };
+        let reason = Some(format!("its installation {fate}"));
         services.entry(name).or_insert(ServiceState {
             state: ServiceHealth::Failing,
             reason,

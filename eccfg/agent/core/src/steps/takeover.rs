@@ -1,8 +1,8 @@
 //! The first installation of a service that the machine has already.
 //!
 //! Invariants, with `existing = "keep"` and without an operator's consent: it starts or restarts no unit with a file of the
-//! machine that is not in force, because no rollback could undo that. On a node that joins, it changes no file of a
-//! service that runs with files of the machine, because no commit was made for that node.
+//! machine that is not in force, because no rollback could undo that. On a node that joins the cluster or a group, it
+//! changes no file of a service that runs with files of the machine, because those commits were made for other nodes.
 //!
 //! Non-goals: reloads, after which a program runs on in any case, and services that name no unit.
 
@@ -25,9 +25,11 @@ pub(super) fn classify(cx: &mut Context<'_>) -> Vec<Step> {
         let show = Step::of(&service.name, UnitWork::Show(Vec::from_iter(units)));
         steps.push(show.found(move |cx, units: Vec<UnitState>| {
             let is_joining = cx.run.transition.from.of(&name).is_empty();
+            let is_newcomer = is_joining || cx.run.from.gains_layer(&name, &cx.run.to);
             let takeover = Takeover {
-                is_unasked: is_joining && units.iter().any(serves),
+                is_unasked: is_newcomer && units.iter().any(serves),
                 starts_disabled_unit: units.iter().any(is_switched_off),
+                unit_files: units.into_iter().map(|unit| unit.file).collect(),
             };
             cx.run.takeovers.insert(name, takeover);
         }));

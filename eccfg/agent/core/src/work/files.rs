@@ -94,12 +94,14 @@ pub struct OwnSearch {
 }
 
 /// What the first installation of a service finds on the machine.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Takeover {
-    /// The service runs, and no commit has asked for its files on this node, because the node is joining.
+    /// The service runs, and its files were committed for other nodes: this one joins the cluster, or a group.
     pub is_unasked: bool,
     /// It would start a unit that is stopped and disabled.
     pub starts_disabled_unit: bool,
+    /// The files that define its units now.
+    pub unit_files: Vec<String>,
 }
 
 /// How an update would disturb what the machine has.

@@ -59,6 +59,8 @@ pub struct UnitState {
     pub name: String,
     /// As systemd calls it.
     pub id: String,
+    /// The file that defines it. Empty if there is none.
+    pub file: String,
     pub is_running: bool,
     pub has_failed: bool,
     pub is_masked: bool,
