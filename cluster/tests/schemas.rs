@@ -616,7 +616,7 @@ fn every_key_is_documented_and_in_sample() {
         ),
         (DocumentKind::Boot, vec![""]),
         (DocumentKind::Agent, vec!["", "[[service]]", "[[service]]\n[[service.install]]"]),
-        (DocumentKind::Ecconfigd, vec!["", "[outbound]", "[webhook]", "[backup]", "[console_certificate]"]),
+        (DocumentKind::Ecconfigd, vec!["", "[outbound]", "[webhook]", "[oidc]", "[backup]", "[console_certificate]"]),
         (DocumentKind::Eccfg, vec![""]),
     ];
     for (kind, tables) in tables {

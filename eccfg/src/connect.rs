@@ -39,6 +39,8 @@ pub enum Access {
     User,
     /// A user's login with the password: a token does not count.
     Password,
+    /// No identity, also where one is stored.
+    Anonymous,
 }
 
 impl Access {
@@ -72,7 +74,7 @@ impl Context<'_> {
             return Ok(ConfigClient::new(client, ca_pem));
         }
         let known = known_ca(&settings, wc, identity.as_deref())?;
-        let ca_pem = match newest_ca(known, &self.environment) {
+        let ca_pem = match newest_ca(known, &self.environment).or_else(|| self.typed_ca.clone()) {
             Some(pem) => pem,
             None if !access.may_prompt() => return Err(unknown_ca()),
             None => self.prompt_for_ca(&servers).await?,
@@ -94,6 +96,9 @@ impl Context<'_> {
         access: Access,
         ca_pem: &str,
     ) -> Result<Credentials, CommandError> {
+        if access == Access::Anonymous {
+            return Ok(Credentials::None);
+        }
         let username = settings.username.clone().or_else(|| metadata.username.clone());
         if let Some(credentials) = of_login(&settings.login, username.as_ref(), access) {
             return Ok(credentials);
@@ -131,7 +136,8 @@ impl Context<'_> {
             answer.trim().parse().map_err(|error| CommandError::caused_by("this is not a fingerprint", error))?;
         let (client, pinned) = ApiClient::pinned(servers.to_vec(), fingerprint)?;
         client.get_bytes("/api/v1/ca", 1 << 20).await?;
-        pinned.ca_pem().ok_or_else(|| CommandError::failed("the server sent no CA certificate"))
+        self.typed_ca = pinned.ca_pem();
+        self.typed_ca.clone().ok_or_else(|| CommandError::failed("the server sent no CA certificate"))
     }
 
     /// The node that a command is about when no option names one.

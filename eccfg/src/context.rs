@@ -22,6 +22,8 @@ pub struct Context<'a> {
     pub ui: &'a mut Ui,
     /// `None` until a command needs them.
     pub(crate) settings: Option<Settings>,
+    /// The CA whose fingerprint the user has typed, so that a second connection does not ask again.
+    pub(crate) typed_ca: Option<String>,
 }
 
 /// The subcluster where none is configured.
@@ -29,7 +31,7 @@ pub(crate) const DEFAULT_SUBCLUSTER: &str = "default";
 
 impl<'a> Context<'a> {
     pub(crate) fn new(environment: Environment, options: CommonOptions, ui: &'a mut Ui) -> Self {
-        Self { environment, options, ui, settings: None }
+        Self { environment, options, ui, settings: None, typed_ca: None }
     }
 
     /// The settings from options, environment and the user's file. They are resolved once, and their warnings

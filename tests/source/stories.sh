@@ -564,7 +564,8 @@ auditor_reads_the_ids_of_deployments() {
   commit=$(sed -n 's/^  "commit": "\(.*\)",$/\1/p' result)
   as_dev eccfg audit list --action commit | has "commit $commit, source $(git -C project rev-parse HEAD)"
   as_dev eccfg audit verify
-  fails as_dev eccfg user list
+  as_dev eccfg user list | has admin
+  fails as_dev eccfg user set dev --role admin | has 'may not'
 
   eccfg user set dev --role reader --path default:default/a 2>&1 | has 'only if it may read all files'
   fails as_dev eccfg audit list | has 'may not'

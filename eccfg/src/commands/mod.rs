@@ -27,10 +27,12 @@ mod import;
 mod log;
 mod log_warnings;
 mod login;
+mod logout;
 mod man;
 pub(crate) mod node;
 mod overlay;
 mod password;
+mod provider;
 mod pull;
 mod put;
 mod recipes;
@@ -126,6 +128,8 @@ pub enum Command {
     Token(token::Args),
     Password(password::Args),
     Login(login::Args),
+    Logout(logout::Args),
+    Provider(provider::Args),
     Audit(audit::Args),
     Agent(agent::Args),
     Completions(completions::Args),
@@ -199,6 +203,8 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Token(args) => token::run(&args, cx).await,
         Command::Password(args) => password::run(&args, cx).await,
         Command::Login(args) => login::run(&args, cx).await,
+        Command::Logout(args) => logout::run(&args, cx).await,
+        Command::Provider(args) => provider::run(&args, cx).await,
         Command::Audit(args) => audit::run(&args, cx).await,
         Command::Agent(args) => agent::run(&args, cx).await,
         Command::Completions(args) => completions::run(&args, cx),

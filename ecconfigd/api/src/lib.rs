@@ -18,6 +18,7 @@ pub mod findings;
 pub mod limits;
 pub mod outbound;
 pub mod problem;
+pub mod provider;
 pub mod routes;
 pub mod transport;
 pub mod web;

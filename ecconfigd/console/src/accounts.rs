@@ -1,4 +1,4 @@
-//! Accounts: one's own with its tokens, and for administrators all accounts and groups.
+//! Accounts: one's own with its tokens, and for administrators and auditors all accounts, groups and mappings.
 
 mod grant;
 mod group;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
+use cluster_api::logins::{MappingInfo, is_provider_account};
 use cluster_api::{AccountRights, GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami};
 use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::password::Secret;
@@ -45,7 +46,7 @@ struct Accounts {
     own: Whoami,
     rights: AccountRights,
     tokens: Vec<TokenInfo>,
-    /// For administrators.
+    /// For administrators and auditors.
     #[serde(flatten)]
     all: Option<All>,
     /// Shown once.
@@ -57,6 +58,7 @@ struct Accounts {
 struct All {
     users: Vec<UserInfo>,
     groups: Vec<GroupInfo>,
+    mappings: Vec<MappingInfo>,
 }
 
 async fn page(visit: Visit) -> Result<Response, ApiError> {
@@ -112,9 +114,9 @@ async fn revoke_token(Path(id): Path<String>, Submission { visit, fields }: Subm
 impl Accounts {
     async fn read(visit: &Visit) -> Result<Self, ApiError> {
         let (own, tokens) = tokio::join!(visit.get("/api/v1/whoami"), visit.get("/api/v1/tokens"));
-        let all = if authorize(&visit.caller, Action::AllAccounts).is_ok() {
+        let all = if authorize(&visit.caller, Action::ListAccounts).is_ok() {
             let (users, groups) = tokio::join!(visit.get("/api/v1/users"), visit.get("/api/v1/groups"));
-            Some(All { users: users?, groups: groups? })
+            Some(All { users: users?, groups: groups?, mappings: visit.get("/api/v1/mappings").await? })
         } else {
             None
         };
@@ -150,11 +152,11 @@ impl Page for Accounts {
                     p { "Valid until " (day(&created.expires)) ". A program sends it as " code { "Authorization: Bearer TOKEN" } "." }
                 }
             }
-            @if let Some(all) = &self.all { (users(visit, &all.users)) (groups(&all.groups)) }
+            @if let Some(all) = &self.all { (users(visit, &all.users)) (groups(visit, &all.groups)) (mappings(&all.mappings)) }
             (rights::section("Your rights", &self.rights))
             (self.tokens(visit))
             (new_token(visit))
-            (new_password(visit))
+            @if !is_provider_account(&self.own.name) { (new_password(visit)) }
         }
     }
 }
@@ -181,12 +183,12 @@ fn users(visit: &Visit, users: &[UserInfo]) -> Markup {
                 }
             }
             (pager)
-            p { a.button href="/accounts/users" { "New account" } }
+            @if manages(visit) { p { a.button href="/accounts/users" { "New account" } } }
         }
     }
 }
 
-fn groups(groups: &[GroupInfo]) -> Markup {
+fn groups(visit: &Visit, groups: &[GroupInfo]) -> Markup {
     html! {
         section {
             h2 { "Groups" }
@@ -205,9 +207,37 @@ fn groups(groups: &[GroupInfo]) -> Markup {
                     }
                 }
             }
-            p { a.button href="/accounts/groups" { "New group" } }
+            @if manages(visit) { p { a.button href="/accounts/groups" { "New group" } } }
         }
     }
+}
+
+fn mappings(mappings: &[MappingInfo]) -> Markup {
+    html! {
+        @if !mappings.is_empty() {
+            section {
+                h2 { "Mappings of the provider" }
+                table.rows {
+                    thead { tr { th { "People with" } th { "Rights" } th { "Bound to" } th { "Set by" } } }
+                    tbody {
+                        @for mapping in mappings {
+                            tr {
+                                th scope="row" { (mapping.kind.as_str()) " " (mapping.value) }
+                                td { (mapping.rights()) }
+                                td data-label="Bound to" { (mapping.bound_to.as_deref().unwrap_or_default()) }
+                                td data-label="Set by" { (mapping.set_by) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Whether the user may change accounts. An auditor only lists them.
+fn manages(visit: &Visit) -> bool {
+    authorize(&visit.caller, Action::AllAccounts).is_ok()
 }
 
 impl Accounts {
@@ -235,7 +265,7 @@ impl Accounts {
                                     @if let Some(parent) = self.parent_of(token) { ", or with " (parent.name) }
                                 }
                                 td {
-                                    @if visit.session.is_some() {
+                                    @if visit.session.is_some() && (token.user == self.own.name || manages(visit)) {
                                         form.inline method="post" action={ "/accounts/tokens/" (escape(&token.id)) "/revoke" } {
                                             input type="hidden" name="csrf" value=(visit.csrf());
                                             button aria-label={ "Revoke " (token.name) " of " (token.user) } { "Revoke…" }

@@ -4,6 +4,8 @@
 //! work in a foreign account, is recognized by the headers that browsers add. A new login ends the session
 //! before it.
 
+pub(super) mod provider;
+
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -59,10 +61,13 @@ pub(super) fn session_ended(console: &Console, parts: &Parts, fields: &Fields) -
     if !is_same_origin(parts) && !is_check(parts, fields) {
         return foreign().into_response();
     }
+    session_ended_form(console, parts.uri.path(), fields.without_secrets())
+}
+
+fn session_ended_form(console: &Console, next: &str, kept: Fields) -> Response {
     let problem = ApiError::new(Code::Unauthorized, "your session has ended")
         .hint("log in to continue; what you have written is kept");
-    let kept = fields.without_secrets();
-    show(console, StatusCode::UNAUTHORIZED, &Form { next: parts.uri.path(), problem: Some(&problem), kept, user: "" })
+    show(console, StatusCode::UNAUTHORIZED, &Form { next, problem: Some(&problem), kept, user: "" })
 }
 
 pub(super) async fn log_in(State(console): State<Arc<Console>>, request: Request) -> Response {
@@ -72,6 +77,13 @@ pub(super) async fn log_in(State(console): State<Arc<Console>>, request: Request
     };
     let (user, next) = (fields.get("username"), fields.get("next"));
     let kept = fields.kept();
+    // The user has logged in through the provider in another tab.
+    if fields.get("step") == "continue" {
+        return match console.app.session(&parts).await {
+            Ok(Some(session)) => resume(&console, &session.csrf, next, &kept),
+            _ => session_ended_form(&console, next, kept),
+        };
+    }
     let secret = Secret::new(fields.get("password").to_owned());
     match console.app.log_in(&parts, user, secret).await {
         Ok(session) => enter(&console, &parts, &session, next, &kept).await,
@@ -144,11 +156,16 @@ async fn enter(console: &Console, parts: &Parts, secret: &Secret, next: &str, ke
         drop(accounts.log_out(&former.caller).await);
     }
     let cookie = [(header::SET_COOKIE, console.app.set_session(Some(secret)))];
-    if kept.iter().next().is_none() {
+    if kept.is_empty() {
         return (cookie, Redirect::to(local(next))).into_response();
     }
     let session = async { accounts.session(secret.expose(), connection(&parts.extensions)?.remote.ip()).await };
     let csrf = session.await.ok().flatten().map(|session| session.csrf).unwrap_or_default();
+    (cookie, resume(console, &csrf, next, kept)).into_response()
+}
+
+/// The page that sends an interrupted form on.
+fn resume(console: &Console, csrf: &str, next: &str, kept: &Fields) -> Response {
     let main = html! {
         h1 { "You are logged in again" }
         form method="post" action=(local(next)) {
@@ -158,7 +175,7 @@ async fn enter(console: &Console, parts: &Parts, secret: &Secret, next: &str, ke
             button.primary autofocus { "Continue" }
         }
     };
-    (cookie, html_response(console, document(console, None, "Continue", main))).into_response()
+    html_response(console, document(console, None, "Continue", main))
 }
 
 fn hidden(prefix: &str, fields: &Fields) -> Markup {
@@ -172,18 +189,15 @@ fn local(next: &str) -> &str {
 }
 
 fn show(console: &Console, status: StatusCode, form: &Form<'_>) -> Response {
+    let provider_host = console.app.provider_host();
     let main = html! {
         form.login method="post" action="/login" {
             h1 { "Log in" }
-            @if let Some(problem) = form.problem {
-                div.problem role="alert" {
-                    p { (problem.problem().detail) }
-                    @if let Some(hint) = &problem.problem().hint { p.hint { (hint) } }
-                }
-            }
+            @if let Some(error) = form.problem { (problem(error)) }
+            @if let Some(host) = &provider_host { (provider::offer(host, form)) }
             label for="username" { "User" }
             input #username name="username" value=(form.user) autocomplete="username" autocapitalize="none"
-                required autofocus[form.user.is_empty()];
+                required autofocus[form.user.is_empty() && provider_host.is_none()];
             label for="password" { "Password" }
             input #password name="password" type="password" autocomplete="current-password" required
                 autofocus[!form.user.is_empty()];
@@ -191,8 +205,29 @@ fn show(console: &Console, status: StatusCode, form: &Form<'_>) -> Response {
             (hidden(KEPT, &form.kept))
             button.primary { "Log in" }
         }
+        @if provider_host.is_some() && !form.kept.is_empty() {
+            // A form of its own, so that Enter in the password field still logs in.
+            form id="continue" method="post" action="/login" {
+                input type="hidden" name="next" value=(form.next);
+                (hidden(KEPT, &form.kept))
+            }
+        }
     };
-    let mut response = html_response(console, document(console, None, "Log in", main));
+    uncached(console, status, "Log in", main)
+}
+
+fn problem(error: &ApiError) -> Markup {
+    html! {
+        div.problem role="alert" {
+            p { (error.problem().detail) }
+            @if let Some(hint) = &error.problem().hint { p.hint { (hint) } }
+        }
+    }
+}
+
+/// A page without a user, which no cache keeps.
+fn uncached(console: &Console, status: StatusCode, title: &str, main: Markup) -> Response {
+    let mut response = html_response(console, document(console, None, title, main));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response

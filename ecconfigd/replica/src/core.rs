@@ -39,6 +39,7 @@ mod large_commit;
 mod last_heard;
 mod leadership;
 mod lifecycle;
+mod login_codes;
 mod maintenance;
 mod maintenance_lock;
 mod members;
@@ -47,6 +48,7 @@ mod node_notes;
 mod nodes;
 mod options;
 mod peers;
+mod people;
 mod rate;
 mod readiness;
 mod rebuild;
@@ -100,12 +102,14 @@ pub use self::health::{Disagreement, SelfCheck};
 pub use self::idempotency::RequestKey;
 pub use self::join_tokens::{JoinTokens, UnusedToken};
 pub use self::lifecycle::FIRST_RAFT_ID;
+pub use self::login_codes::{CODE_LIFE, LoginCodes, WaitingLogin};
 pub use self::members::{JoinMember, Members};
 pub use self::nodes::Nodes;
 pub use self::options::{
     Bootstrap, CoreFigures, CoreLimits, CoreOptions, Group, Member, Readiness, RegisterNode, Resolved,
 };
 pub use self::peers::MemberAnswer;
+pub use self::people::People;
 pub use self::rate::RateLimit;
 pub use self::reports::Reports;
 pub use self::repositories::Repos;
@@ -165,6 +169,7 @@ struct Inner {
     guard: Arc<crate::continuity::Guard>,
     /// When the nodes' agents were last heard.
     contacts: contacts::ContactBook,
+    login_codes: login_codes::CodeBook,
     /// Commands to nodes.
     delegation: delegation::Delegation,
     tasks: tokio::sync::Mutex<Option<lifecycle::Tasks>>,

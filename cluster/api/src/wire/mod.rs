@@ -22,6 +22,7 @@ mod documents;
 mod effect;
 pub mod epoch;
 mod join_tokens;
+pub mod logins;
 pub mod managed;
 pub mod moves;
 mod node_state;

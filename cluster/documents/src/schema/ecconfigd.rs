@@ -7,6 +7,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::boot::{MIN_TEMPLATE_MEMORY, MIN_TEMPLATE_TIME, TEMPLATE_MEMORY, TEMPLATE_TIME};
 use super::console_certificate::{ConsoleCertificate, RawConsoleCertificate};
+use super::oidc::{Oidc, RawOidc};
 use super::outbound::{Outbound, RawOutbound, RawWebhook, Webhook};
 use super::values::{Host, HostPort, OneOrMany};
 use super::{Checker, Context, DocumentKind, Schema};
@@ -31,6 +32,7 @@ pub struct RawEcconfigd {
     pub outbound: Option<RawOutbound>,
     pub webhook: Option<RawWebhook>,
     pub console_certificate: Option<RawConsoleCertificate>,
+    pub oidc: Option<RawOidc>,
 }
 
 /// `[backup]` as written.
@@ -65,6 +67,8 @@ pub struct Ecconfigd {
     pub webhook: Option<Webhook>,
     /// The operator's own certificate, for browsers.
     pub console_certificate: Option<ConsoleCertificate>,
+    /// The OpenID provider through which people log in, if any.
+    pub oidc: Option<Oidc>,
 }
 
 /// Backups that the servers make by themselves, one server at a time.
@@ -317,6 +321,7 @@ impl Schema for Ecconfigd {
             limits: Limits::resolve(raw.limits.unwrap_or_default(), check),
             backup: raw.backup.and_then(|backup| BackupSchedule::resolve(backup, check)),
             webhook: raw.webhook.map(|webhook| Webhook::resolve(webhook, &outbound, check)),
+            oidc: raw.oidc.map(|oidc| Oidc::resolve(oidc, &outbound, check)),
             outbound,
             console_certificate: raw.console_certificate.map(|table| ConsoleCertificate::resolve(table, check)),
         }

@@ -17,6 +17,7 @@ pub mod log_input;
 pub mod log_sink;
 pub mod logd;
 pub mod logd_notes;
+pub mod oidc;
 pub mod outbound;
 pub mod path_pattern;
 mod patterns;

@@ -10,7 +10,7 @@ use crate::error::CommandError;
 
 /// List API tokens, without their secrets
 ///
-/// Administrators see those of all users. A token ends with its parent, the token that has created it.
+/// Administrators and auditors see those of all users. A token ends with its parent, the token that has created it.
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 

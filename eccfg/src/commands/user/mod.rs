@@ -2,6 +2,7 @@
 
 pub mod add;
 pub mod list;
+pub mod made;
 pub mod remove;
 pub mod set;
 pub mod show;
@@ -24,6 +25,7 @@ enum UserCommand {
     Set(set::Args),
     List(list::Args),
     Show(show::Args),
+    Made(made::Args),
     Remove(remove::Args),
 }
 
@@ -33,6 +35,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         UserCommand::Set(args) => set::run(args, cx).await,
         UserCommand::List(args) => list::run(args, cx).await,
         UserCommand::Show(args) => show::run(args, cx).await,
+        UserCommand::Made(args) => made::run(args, cx).await,
         UserCommand::Remove(args) => remove::run(args, cx).await,
     }
 }

@@ -10,7 +10,8 @@ use crate::error::CommandError;
 
 /// Show an account's effective rights, and where each comes from
 ///
-/// An account has the rights of its own role and those of all its groups. Only administrators see other accounts.
+/// An account has the rights of its own role and those of all its groups. Only administrators and auditors see
+/// other accounts.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The login name [default: yours]

@@ -23,8 +23,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use cluster_api::logins::is_provider_account;
 use cluster_api::{AccountRole, CallerKind, NodeRole, Whoami};
 use cluster_daemon::identity::Peer;
 use ecconfigd_replica::actor::Actor;
@@ -117,6 +119,10 @@ impl Caller {
     pub fn actor(&self) -> Actor {
         match (&self.principal, &self.authentication) {
             (Principal::User { name, .. }, Authentication::Token { id }) => Actor::user(name, Some(id), self.address),
+            // The session becomes the parent of the tokens that it creates.
+            (Principal::User { name, .. }, Authentication::Session { id, .. }) if is_provider_account(name) => {
+                Actor::user(name, Some(id), self.address)
+            }
             (Principal::User { name, .. }, _) => Actor::user(name, None, self.address),
             (Principal::Node { name, .. }, _) => Actor::node(name.as_str(), self.address),
         }
@@ -195,6 +201,8 @@ pub struct Accounts {
     core: Core,
     logins: Logins,
     sessions: session::LocalSessions,
+    /// The only accounts that may log in with a password, if `ecconfigd.toml` names them.
+    password_accounts: ArcSwapOption<Vec<String>>,
     pub key_uses: key_uses::KeyUses,
 }
 
@@ -210,8 +218,14 @@ impl Accounts {
             core,
             logins: Logins::new(password_checks)?,
             sessions: session::LocalSessions::default(),
+            password_accounts: ArcSwapOption::empty(),
             key_uses: key_uses::KeyUses::default(),
         })
+    }
+
+    /// Limits logins by password to these accounts. `None` allows all local ones.
+    pub(crate) fn set_password_accounts(&self, accounts: Option<Vec<String>>) {
+        self.password_accounts.store(accounts.map(Arc::new));
     }
 
     /// Identifies the caller: `None` for a request without credentials, an error for credentials that are not
@@ -237,7 +251,7 @@ impl Accounts {
     /// account, token or node that is not known here may already exist elsewhere, because this server may
     /// have just started or lag behind. So no credentials are rejected before this has succeeded; where it
     /// cannot, the response is 503.
-    async fn catch_up(&self) -> Result<(), ApiError> {
+    pub(crate) async fn catch_up(&self) -> Result<(), ApiError> {
         let caught_up = self.core.timing().within(CATCH_UP_TIMEOUT, self.core.linearize()).await;
         caught_up.map_err(|_| ()).and_then(|done| done.map_err(drop)).map_err(|()| {
             let message = "credentials cannot be checked: this server has not caught up with the majority";
@@ -250,7 +264,7 @@ impl Accounts {
     pub fn revalidate(&self, caller: &Caller) -> bool {
         match (&caller.principal, &caller.authentication) {
             (Principal::User { name, rights, .. }, Authentication::Password { generation }) => {
-                matches!(self.core.accounts().user(name), Ok(Some(record)) if record.generation == *generation)
+                matches!(self.user_with_password(name), Ok(Some(record)) if record.generation == *generation)
                     && self.has_rights(name, None, rights)
             }
             (Principal::User { name, rights, .. }, Authentication::Token { id }) => {
@@ -290,6 +304,14 @@ impl Accounts {
         if is_known { claimed.to_owned() } else { NO_ACCOUNT.to_owned() }
     }
 
+    /// Refuses a further token of a user who has too many.
+    pub(crate) fn check_token_count(&self, user: &str) -> Result<(), ApiError> {
+        if self.core.accounts().tokens(Some(user))?.len() < token::MAX_PER_USER {
+            return Ok(());
+        }
+        Err(ApiError::new(Code::TooMany, format!("{user} has {} tokens", token::MAX_PER_USER)).hint("revoke some"))
+    }
+
     /// Number of argon2 runs since the start.
     pub fn password_runs(&self) -> u64 {
         self.logins.runs()
@@ -299,14 +321,14 @@ impl Accounts {
         if token::split(password.expose()).is_some() {
             return self.bearer(&password, Some(&user), address).await;
         }
-        let record = self.core.accounts().user(&user)?;
+        let record = self.user_with_password(&user)?;
         let stored = hash_of(&record);
         let record = match self.logins.check(&user, &password, stored, address).await {
             Err(LoginError::Wrong) => {
                 self.catch_up().await?;
-                let current = self.core.accounts().user(&user)?;
+                let current = self.user_with_password(&user)?;
                 if hash_of(&current) == stored {
-                    return Err(login_error(LoginError::Wrong));
+                    return Err(self.wrong_password());
                 }
                 self.logins.check(&user, &password, hash_of(&current), address).await.map_err(login_error)?;
                 current
@@ -317,6 +339,25 @@ impl Accounts {
         let generation = record.generation;
         let caller = self.user(record, Authentication::Password { generation }, address)?;
         caller.ok_or_else(|| login_error(LoginError::Wrong))
+    }
+
+    /// An account that may not log in with a password is treated like one that does not exist, so that the answer
+    /// reveals neither its password nor which accounts may.
+    fn user_with_password(&self, name: &str) -> Result<Option<UserRecord>, ApiError> {
+        let allowed = self.password_accounts.load_full();
+        let is_allowed = allowed.is_none_or(|accounts| accounts.iter().any(|account| account == name));
+        if !is_allowed || is_provider_account(name) {
+            return Ok(None);
+        }
+        Ok(self.core.accounts().user(name)?)
+    }
+
+    fn wrong_password(&self) -> ApiError {
+        let error = login_error(LoginError::Wrong);
+        if self.password_accounts.load().is_none() {
+            return error;
+        }
+        error.hint("only some accounts may log in with a password; people log in through the provider")
     }
 
     /// Authenticates a token as its owner. A user name that came with it must be the owner's, empty, or one
@@ -340,7 +381,7 @@ impl Accounts {
         self.user(owner, Authentication::Token { id: token.id }, address)
     }
 
-    fn find_token(&self, text: &Secret) -> Result<Option<TokenRecord>, ApiError> {
+    pub(crate) fn find_token(&self, text: &Secret) -> Result<Option<TokenRecord>, ApiError> {
         let Some((id, secret)) = token::split(text.expose()) else { return Ok(None) };
         let record = self.core.accounts().token(id)?;
         Ok(record.filter(|record| token::matches(secret, &record.secret_sha256)))

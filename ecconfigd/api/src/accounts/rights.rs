@@ -47,6 +47,7 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         | Action::MoveNode
         | Action::OwnAccount
         | Action::AllAccounts
+        | Action::ListAccounts
         | Action::ReadAudit
         | Action::RotateCa
         | Action::Backup => false,
@@ -147,6 +148,7 @@ mod tests {
             (Action::MoveNode, [true, false, false, false, false]),
             (Action::OwnAccount, [true, true, true, false, false]),
             (Action::AllAccounts, [true, false, false, false, false]),
+            (Action::ListAccounts, [true, false, false, false, false]),
             (Action::ResetPassword, [true, false, false, false, false]),
             (Action::ReadAudit, [true, false, false, false, false]),
             (Action::Renew, [false, false, false, true, true]),

@@ -194,6 +194,12 @@ impl Accounts {
         self.begin_session(&actor, &user.name, user.generation).await
     }
 
+    /// Makes the record and the secret of a session, which the login through the provider then stores. Such an account
+    /// has no password, so its generation stays 0.
+    pub(crate) fn new_provider_session(&self, user: &str, ttl: Duration) -> Result<(TokenRecord, Secret), ApiError> {
+        self.new_record(Purpose::Session, user, 0, ttl)
+    }
+
     /// The record of a session that has not ended.
     pub(super) fn session_record(&self, id: &str) -> Result<Option<TokenRecord>, ApiError> {
         let now = self.core.now();
@@ -264,7 +270,7 @@ impl Accounts {
     }
 
     /// A script that logs in again and again must not fill the replicated state.
-    async fn end_oldest_session(&self, actor: &Actor, user: &str) {
+    pub(crate) async fn end_oldest_session(&self, actor: &Actor, user: &str) {
         let Ok(mut sessions) = self.core.accounts().tokens(Some(user)) else { return };
         sessions.retain(|record| record.id.starts_with(Purpose::Session.letter()));
         if sessions.len() > SESSIONS_MAX

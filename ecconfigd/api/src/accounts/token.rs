@@ -13,6 +13,8 @@ use super::password::Secret;
 /// Prefix of every API token, so that secret scanners recognise a leaked one, and the server one in a
 /// password field.
 pub const PREFIX: &str = "ect_";
+/// Live tokens per user. Stops a script that creates one per run and never revokes any.
+pub(super) const MAX_PER_USER: usize = 500;
 
 /// A new token with the parts that are stored.
 #[derive(Debug)]

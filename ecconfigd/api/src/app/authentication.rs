@@ -67,7 +67,7 @@ impl App {
 
     /// The session of a request; `None` without a cookie, or with that of a session that has ended.
     pub async fn session(&self, parts: &Parts) -> Result<Option<Session>, ApiError> {
-        let Some(secret) = self.session_cookie(&parts.headers) else { return Ok(None) };
+        let Some(secret) = cookie(&parts.headers, &self.cookie_name()) else { return Ok(None) };
         let session = self.accounts.session(secret, connection(&parts.extensions)?.remote.ip()).await?;
         if let Some(session) = &session {
             Sender::identify(&parts.extensions, session.caller.actor());
@@ -91,15 +91,8 @@ impl App {
         logged_in
     }
 
-    fn session_cookie<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        let name = self.cookie_name();
-        let values = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let mut cookies = values.flat_map(|value| value.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
-        cookies.find(|(known, _)| *known == name).map(|(_, secret)| secret)
-    }
-
     /// Browsers send a host's cookies to all of its ports, so clusters on one machine need different names.
-    fn cookie_name(&self) -> String {
+    pub(super) fn cookie_name(&self) -> String {
         let ca = self.identity.current().default_ca_fingerprint().to_string();
         format!("__Host-eccluster-{}", &ca[..8])
     }
@@ -140,6 +133,13 @@ impl App {
             if parts.headers.contains_key(header::COOKIE) { error.without_challenge() } else { error }
         })
     }
+}
+
+/// The value of a request's cookie.
+pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let values = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
+    let mut cookies = values.flat_map(|value| value.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
+    cookies.find(|(known, _)| *known == name).map(|(_, value)| value)
 }
 
 impl Session {

@@ -5,10 +5,12 @@ pub(crate) mod authority;
 mod certified_addresses;
 pub(crate) mod certify;
 mod client_names;
+mod login_codes;
 pub mod metrics;
 mod node_address;
 pub(crate) mod node_repos;
 mod program_trust;
+mod provider_logins;
 pub(crate) mod required_daemons;
 mod server_list;
 pub(crate) mod virtual_addresses;
@@ -31,6 +33,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::certify::{CertificateRequest, Issued};
 use self::metrics::Metrics;
+pub use self::provider_logins::{LoggedIn, ProviderLink, ProviderReply};
 use self::required_daemons::RequiredDaemonsCache;
 use crate::accounts::Accounts;
 use crate::accounts::password::PasswordError;
@@ -40,6 +43,7 @@ use crate::findings::Board;
 use crate::limits::{ConnectionLimiter, Limits, LiveLimits, Permits};
 use crate::outbound::Outbound;
 use crate::problem::ApiError;
+use crate::provider::Provider;
 use crate::transport::console_certificate::ConsoleCertificate;
 
 /// The state that all handlers share.
@@ -71,6 +75,9 @@ pub struct App {
     pub outbound: Outbound,
     /// Where alerts are sent.
     pub webhook: ArcSwapOption<Webhook>,
+    /// The OpenID provider through which people log in.
+    provider: ArcSwapOption<Provider>,
+    code_throttles: login_codes::CodeThrottles,
     /// Logins and denials on their way into the audit log.
     pub(crate) events: Arc<Events>,
     pub(crate) required_daemons: RequiredDaemonsCache,
@@ -105,10 +112,13 @@ impl App {
             virtual_addresses: Arc::default(),
             outbound,
             webhook: ArcSwapOption::from_pointee(config.webhook.clone()),
+            provider: ArcSwapOption::empty(),
+            code_throttles: login_codes::CodeThrottles::default(),
             events: Arc::default(),
             required_daemons: RequiredDaemonsCache::default(),
             findings: Board::default(),
         });
+        app.set_provider(config);
         let certifier: Arc<dyn Certifier> = app.clone();
         app.core.set_certifier(Arc::downgrade(&certifier));
         Ok(app)
@@ -130,9 +140,19 @@ impl App {
         self.backups.set(config.backup.clone());
         self.outbound.set(below(self.core.data_dir(), config.outbound.clone()));
         self.webhook.store(config.webhook.clone().map(Arc::new));
+        self.set_provider(config);
         self.console_certificate.set(config.console_certificate.clone());
         self.limits.set(Limits::from(&config.limits));
         self.findings.has_refused_settings.store(false, Ordering::Relaxed);
+    }
+
+    fn set_provider(&self, config: &Ecconfigd) {
+        let mut settings = config.oidc.clone();
+        if let Some(settings) = &mut settings {
+            settings.secret_file = self.core.data_dir().join(&settings.secret_file);
+        }
+        self.accounts.set_password_accounts(settings.as_ref().and_then(|oidc| oidc.password_accounts.clone()));
+        self.provider.store(settings.map(Provider::new).map(Arc::new));
     }
 
     /// Makes an invalid `ecconfigd.toml` a finding, until a valid one is applied.

@@ -20,7 +20,7 @@ use bytes::{Bytes, BytesMut};
 use cluster_api::error::{Chain, root_cause};
 use cluster_documents::schema::outbound::Outbound as Settings;
 use cluster_documents::schema::values::Network;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls_platform_verifier::Verifier;
 
@@ -83,6 +83,21 @@ impl Outbound {
 
     /// Sends a body to a URL.
     pub async fn post(&self, url: &str, headers: HeaderMap, body: Bytes) -> Result<Answer, OutboundError> {
+        self.request(Method::POST, url, headers, Some(body)).await
+    }
+
+    /// Reads what a URL names.
+    pub async fn get(&self, url: &str, headers: HeaderMap) -> Result<Answer, OutboundError> {
+        self.request(Method::GET, url, headers, None).await
+    }
+
+    async fn request(
+        &self,
+        method: Method,
+        url: &str,
+        headers: HeaderMap,
+        body: Option<Bytes>,
+    ) -> Result<Answer, OutboundError> {
         let current = self.current.load_full();
         if let Some(why) = current.settings.refusal(url) {
             return Err(OutboundError::Refused(why));
@@ -100,7 +115,11 @@ impl Outbound {
             let why = if error.is_timeout() { "it took too long".into() } else { cause_of(error.without_url()) };
             OutboundError::Failed { host: host.clone(), why }
         };
-        let mut response = client.post(url).headers(headers).body(body).send().await.map_err(failed)?;
+        let mut request = client.request(method, url).headers(headers);
+        if let Some(body) = body {
+            request = request.body(body);
+        }
+        let mut response = request.send().await.map_err(failed)?;
         let limit = usize::try_from(current.settings.answer_size.bytes()).unwrap_or(usize::MAX);
         let mut body = BytesMut::new();
         while body.len() < limit

@@ -70,6 +70,8 @@ const PRINTABLE: &str = r"^[^\u0000-\u001f\u007f-\u009f]*$";
 /// Part of a commit's author.
 const SIGNATURE: &str = r"^[^<>\u0000-\u001f\u007f-\u009f]*$";
 const PROGRAM: &str = "^[a-z0-9-]{1,32}$";
+/// Of an account, which may be the provider's, or of a group.
+const ACCOUNT: &str = "^[a-z0-9][a-z0-9._-]{0,62}(@sso)?$";
 
 /// What the texts of requests and responses look like: `Type.field` → keywords of JSON Schema.
 fn texts() -> Vec<(&'static [&'static str], Value)> {
@@ -125,6 +127,9 @@ fn texts() -> Vec<(&'static [&'static str], Value)> {
         (&["UserRequest.password"], json!({ "minLength": 8, "maxLength": 256, "format": "password" })),
         (&["UserRequest.full_name", "UserRequest.email"], json!({ "pattern": SIGNATURE, "maxLength": 200 })),
         (&["AuditEntry.time"], json!({ "format": "date-time" })),
+        (&["LoginCodeRequest.host"], pattern("^[A-Za-z0-9._-]{1,64}$")),
+        (&["LoginCodeRequest.ttl"], pattern(DURATION)),
+        (&["LoginPollRequest.token"], json!({ "format": "password" })),
         (&["TokenRequest.name"], json!({ "pattern": PRINTABLE, "minLength": 1, "maxLength": 200 })),
     ]
 }
@@ -134,7 +139,9 @@ fn parameter_texts() -> Vec<(&'static [&'static str], Value)> {
     let pattern = |pattern: &str| json!({ "pattern": pattern });
     vec![
         (&["repo", "subcluster"], pattern(REPO)),
-        (&["node", "name"], pattern(NODE)),
+        (&["node"], pattern(NODE)),
+        (&["name"], pattern(ACCOUNT)),
+        (&["value"], json!({ "pattern": PRINTABLE, "minLength": 1, "maxLength": 320 })),
         (&["revision", "from", "to"], pattern(REVISION)),
         (&["secret"], pattern("^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$")),
         (&["confirm"], pattern(DURATION)),

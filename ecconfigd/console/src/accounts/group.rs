@@ -10,8 +10,8 @@ use http::Method;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::grant;
 use super::user::removal;
+use super::{grant, manages};
 use crate::frame::{Page, Section};
 use crate::submission::Submission;
 use crate::visit::Visit;
@@ -71,6 +71,15 @@ impl Page for Group {
             nav.path aria-label="Accounts" { a href="/accounts" { "accounts" } " / " b { (self.title()) } }
             h1 { (self.title()) }
             @if !info.members.is_empty() { p { "Members: " (info.members.join(", ")) } }
+            @if manages(visit) { (self.form(visit)) } @else { p { "Rights: " (grant::summary(&info.grant)) } }
+        }
+    }
+}
+
+impl Group {
+    fn form(&self, visit: &Visit) -> Markup {
+        let info = &self.info;
+        html! {
             form.fields method="post" action="/accounts/groups" {
                 input type="hidden" name="csrf" value=(visit.csrf());
                 label for="name" { "Name" }

@@ -1,15 +1,17 @@
 //! The form for an account.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster_api::logins::is_provider_account;
 use cluster_api::{AccountRights, AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
 use cluster_daemon::client::escape;
+use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;
 use http::Method;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::{grant, rights};
+use super::{grant, manages, rights};
 use crate::frame::{Page, Section};
 use crate::submission::Submission;
 use crate::visit::Visit;
@@ -30,6 +32,7 @@ struct User {
 }
 
 pub(super) async fn new(visit: Visit) -> Result<Response, ApiError> {
+    authorize(&visit.caller, Action::AllAccounts)?;
     let info = UserInfo {
         name: String::new(),
         grant: Grant { role: AccountRole::Committer, paths: Vec::new(), read: Vec::new(), control: false },
@@ -44,8 +47,9 @@ pub(super) async fn new(visit: Visit) -> Result<Response, ApiError> {
 
 pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Result<Response, ApiError> {
     let users: Vec<UserInfo> = visit.get("/api/v1/users").await?;
-    // The cluster keeps its last administrator.
-    let is_removable = users.iter().any(|other| other.name != name && other.grant.role == AccountRole::Admin);
+    // The cluster keeps its last local administrator.
+    let mut local = users.iter().filter(|other| !is_provider_account(&other.name));
+    let is_removable = local.any(|other| other.name != name && other.grant.role == AccountRole::Admin);
     let info = users.into_iter().find(|user| user.name == name);
     show(&visit, info.ok_or_else(|| ApiError::not_found(format!("no such user: {name}")))?, false, is_removable).await
 }
@@ -67,6 +71,10 @@ pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<R
     let address = format!("/api/v1/users/{}", escape(name));
     if fields.get("step") == "remove" {
         visit.order(Method::DELETE, &address).await?;
+        return Ok(Redirect::to("/accounts").into_response());
+    }
+    if fields.get("step") == "end" {
+        visit.send(Method::PATCH, &address, &UserRequest { end_tokens: true, ..UserRequest::default() }).await?;
         return Ok(Redirect::to("/accounts").into_response());
     }
     let Grant { role, paths, read, control } = grant::from_form(&fields)?;
@@ -108,6 +116,18 @@ impl Page for User {
                 @for warning in &effective.warnings { div.note role="alert" { p { b { "Warning: " } (warning) } } }
                 (rights::section("Effective rights", effective))
             }
+            @if manages(visit) {
+                @if is_provider_account(&info.name) { (end_of_logins(visit, &info.name)) } @else { (self.form(visit)) }
+                @if self.is_removable { (removal(visit, "/accounts/users", &info.name, "The tokens and sessions of this account end at once.")) }
+            }
+        }
+    }
+}
+
+impl User {
+    fn form(&self, visit: &Visit) -> Markup {
+        let info = &self.info;
+        html! {
             form.fields method="post" action="/accounts/users" {
                 input type="hidden" name="csrf" value=(visit.csrf());
                 label for="name" { "Login name" }
@@ -136,7 +156,17 @@ impl Page for User {
                     button.primary name="step" value="change" { "Save" }
                 }
             }
-            @if self.is_removable { (removal(visit, "/accounts/users", &info.name, "The tokens and sessions of this account end at once.")) }
+        }
+    }
+}
+
+fn end_of_logins(visit: &Visit, name: &str) -> Markup {
+    html! {
+        form method="post" action="/accounts/users" {
+            input type="hidden" name="csrf" value=(visit.csrf());
+            input type="hidden" name="name" value=(name);
+            p { "This person logs in through the provider, and gets these rights from its mappings." }
+            button name="step" value="end" { "End all logins and tokens" }
         }
     }
 }

@@ -233,6 +233,7 @@ impl Core {
             keeping_up: Default::default(),
             guard,
             contacts: contacts::ContactBook::default(),
+            login_codes: super::login_codes::CodeBook::default(),
             delegation: delegation::Delegation::default(),
             tasks: tokio::sync::Mutex::new(None),
         });

@@ -548,6 +548,7 @@ impl Service for PeerService {
             Method::SETTINGS => async move { self.core()?.backups().serve_settings(caller.raft_id).await }.boxed(),
             Method::CONTACTS => async move { self.core()?.agents().serve_contacts() }.boxed(),
             Method::RETRY_TARGET => async move { self.core()?.agents().serve_retry_target(&body) }.boxed(),
+            Method::LOGIN_CODE => async move { self.core()?.login_codes().serve(&body) }.boxed(),
             Method::COMMANDS => async move { self.core()?.commands().serve(&body).await }.boxed(),
             Method::AUDIT_PART => async move { self.core()?.audit().serve_part(&body).await }.boxed(),
             Method::CERTIFY => async move { self.core()?.serve_certify(&caller, body).await }.boxed(),

@@ -312,6 +312,8 @@ pub enum Op {
         expected: u64,
         record: Box<super::CarriedRecord>,
     },
+    /// Changes a mapping, or stores a login through the OpenID provider.
+    People(super::PeopleChange),
 }
 
 impl Op {
@@ -323,6 +325,7 @@ impl Op {
             Op::Trust(_) => Feature::Trust.version(),
             Op::Authority(_) => Feature::Authority.version(),
             Op::Secret(_) => Feature::Secrets.version(),
+            Op::People(_) => Feature::ProviderLogins.version(),
             Op::SetMaintenance { .. } => Feature::Maintenance.version(),
             Op::MoveNode { .. } => Feature::NodeMoves.version(),
             Op::Source(_) | Op::SetAuditor { .. } => Feature::Sources.version(),

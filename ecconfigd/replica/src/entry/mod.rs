@@ -18,6 +18,7 @@ mod moment;
 mod names;
 mod paths;
 mod paused;
+mod people;
 mod rebuild;
 mod rollout;
 mod secrets;
@@ -47,7 +48,9 @@ pub use model::{
 };
 pub use moment::Moment;
 pub use names::{BadName, NodeName, RepoName};
+pub(crate) use paths::NO_FILES;
 pub use paths::{BadPattern, PathSet};
+pub use people::{Claim, MakerRecord, MappingRecord, PeopleChange, PersonRecord, ProviderLogin};
 pub use rebuild::RebuildRecord;
 pub use rollout::{
     CarriedRecord, ConfirmationRecord, CorrectionRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord,

@@ -93,6 +93,8 @@ impl Method {
     pub const CONTACTS: Method = Method(20);
     /// An agent that is connected to the node is to try its target again.
     pub const RETRY_TARGET: Method = Method(21);
+    /// The login that waits for a code: see `core/login_codes.rs`.
+    pub const LOGIN_CODE: Method = Method(60);
     /// Commands for nodes, and their answers: see `core/delegation.rs`.
     pub const COMMANDS: Method = Method(31);
     /// An older part of the audit log, by the number of its first entry.
@@ -122,6 +124,7 @@ impl fmt::Display for Method {
             Method::SETTINGS => "settings",
             Method::CONTACTS => "contacts",
             Method::RETRY_TARGET => "retry-target",
+            Method::LOGIN_CODE => "login-code",
             Method::COMMANDS => "commands",
             Method::AUDIT_PART => "audit-part",
             Method(number) => return write!(f, "method {number}"),

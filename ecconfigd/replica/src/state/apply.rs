@@ -21,6 +21,7 @@ mod join_tokens;
 mod maintenance;
 mod node_keys;
 mod nodes;
+mod people;
 mod rollouts;
 mod secrets;
 mod sources;
@@ -348,6 +349,7 @@ impl Applying<'_, '_> {
             Op::SetPassword { user, password_hash } => self.set_password(user, password_hash),
             Op::PutGroup { name, grant } => self.put_group(name, grant),
             Op::DeleteGroup { name } => self.delete_group(name),
+            Op::People(change) => self.change_people(change),
             Op::PutLimitedToken { token, limit } => self.put_limited_token(token, limit),
             Op::BeginBackup { node, every_ms, retry } => self.begin_backup(node, *every_ms, *retry),
             Op::EndBackup { node, failure } => self.end_backup(node, failure),

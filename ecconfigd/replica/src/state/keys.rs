@@ -21,6 +21,9 @@
 //! ancestors/<repo>                 the newest ancestors of the commit that was deployed last
 //! auditor/<name>                   whether an account has the permission to read the audit log
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
+//! person/<name>                    the issuer and subject of a provider's account, and the claims that gave it rights
+//! mapping/<kind> <value>           the rights that a claim or a mail address gives
+//! maker/<name>                     who has created a local account, and who has set its password
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
 //! ntokenterms/<id>                 the date and the scope of a one-time token
 //! parent/<id>                      the id of the API token that created this API token or one-time token
@@ -52,7 +55,7 @@ use std::ops::Range;
 
 use repos::{Oid, RefName};
 
-use crate::entry::{NodeName, RepoName, SecretId, Selector, UploadId};
+use crate::entry::{Claim, NodeName, RepoName, SecretId, Selector, UploadId};
 
 /// The format of the records, which is the cluster version.
 pub(super) const FORMAT: &[u8] = b"m/format";
@@ -130,6 +133,9 @@ pub(super) const COMMANDS: &[u8] = b"command/";
 /// What accounts have beside the records under [`USERS`].
 pub(super) const ACCOUNT_RECORDS: &[u8] = b"account/";
 pub(super) const GROUPS: &[u8] = b"group/";
+pub(super) const PEOPLE: &[u8] = b"person/";
+pub(super) const MAPPINGS: &[u8] = b"mapping/";
+pub(super) const MAKERS: &[u8] = b"maker/";
 /// What tokens are limited to.
 pub(super) const TOKEN_LIMITS: &[u8] = b"tokenlimit/";
 pub(super) const TOKEN_PARENTS: &[u8] = b"parent/";
@@ -242,6 +248,18 @@ pub(super) fn token(id: &str) -> Vec<u8> {
 
 pub(super) fn account(user: &str) -> Vec<u8> {
     join(&[ACCOUNT_RECORDS, user.as_bytes()])
+}
+
+pub(super) fn person(account: &str) -> Vec<u8> {
+    join(&[PEOPLE, account.as_bytes()])
+}
+
+pub(super) fn mapping(claim: &Claim) -> Vec<u8> {
+    join(&[MAPPINGS, claim.to_string().as_bytes()])
+}
+
+pub(super) fn maker(account: &str) -> Vec<u8> {
+    join(&[MAKERS, account.as_bytes()])
 }
 
 pub(super) fn group(name: &str) -> Vec<u8> {

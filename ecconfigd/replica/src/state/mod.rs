@@ -20,6 +20,7 @@ mod keys;
 mod late_growth;
 mod load;
 mod machine;
+mod people;
 pub(crate) mod quarantine;
 mod rebuilds;
 mod records;

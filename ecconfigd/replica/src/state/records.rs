@@ -49,7 +49,7 @@ impl State {
         table.get(key)?.map(|value| decode(key, value.value())).transpose()
     }
 
-    fn scan<T: DeserializeOwned>(&self, prefix: &[u8]) -> Result<Vec<T>, StateError> {
+    pub(super) fn scan<T: DeserializeOwned>(&self, prefix: &[u8]) -> Result<Vec<T>, StateError> {
         let table = self.db.load().begin_read()?.open_table(TABLE)?;
         scan_table(&table, prefix, |key, value| decode(key, value))
     }

@@ -18,7 +18,7 @@ use crate::setup::data_dir::{CONFIG_FILE, FORMER_SETTINGS_DIR};
 /// The command line gives these.
 const ADDRESSES: [&str; 2] = ["listen", "advertise"];
 /// The work that any server does for the whole cluster, each with the tables that it needs.
-const DUTIES: [&[&str]; 2] = [&["backup"], &["webhook", "outbound"]];
+const DUTIES: [&[&str]; 3] = [&["backup"], &["webhook", "outbound"], &["oidc", "outbound"]];
 /// The keys that name a file which no backup has.
 const FILES: [&str; 5] = ["passphrase_file", "secret_file", "ca", "certificate_file", "key_file"];
 
@@ -80,10 +80,24 @@ fn choose(data: &Path, servers: &[(&str, Table)]) -> Table {
     for keys in DUTIES {
         let applies = |table: &&Table| table.contains_key(keys[0]) && obstacle(data, table, keys[0]).is_none();
         if let Some(table) = servers.iter().map(|(_, table)| table).find(applies) {
+            let former = chosen.get("outbound").cloned();
             chosen.extend(table.clone().into_iter().filter(|(key, _)| keys.contains(&key.as_str())));
+            if let (Some(former), Some(outbound)) = (former, chosen.get_mut("outbound")) {
+                keep_hosts(&former, outbound);
+            }
         }
     }
     chosen
+}
+
+/// Two duties may come from different servers, and each is invalid without its host.
+fn keep_hosts(former: &Value, outbound: &mut Value) {
+    let Some(hosts) = outbound.get_mut("hosts").and_then(Value::as_array_mut) else { return };
+    for host in former.get("hosts").and_then(Value::as_array).into_iter().flatten() {
+        if !hosts.contains(host) {
+            hosts.push(host.clone());
+        }
+    }
 }
 
 /// Why a key of a server's settings cannot work on this machine.

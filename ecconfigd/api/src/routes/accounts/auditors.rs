@@ -1,4 +1,4 @@
-//! Auditors: accounts that read the audit log without being administrators.
+//! Auditors: accounts that read the audit log, and list accounts, without being administrators.
 
 use std::sync::Arc;
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
+use cluster_api::logins::is_provider_account;
 use cluster_api::{AccountRights, EffectiveRight, Problem};
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role};
 use ecconfigd_replica::state::Grant;
@@ -33,7 +34,7 @@ async fn account_rights(
     Path(name): Path<String>,
 ) -> Result<JsonBody<AccountRights>, ApiError> {
     if !matches!(&caller.principal, Principal::User { name: own, .. } if *own == name) {
-        authorize(&caller, Action::AllAccounts)?;
+        authorize(&caller, Action::ListAccounts)?;
     }
     let limit = match caller.actor().record().token {
         Some(id) => app.core.accounts().token_limit(&id)?,
@@ -88,6 +89,11 @@ fn explain(
             let further = further.join(", ");
             warnings.push(format!("the group {group} lets {name} read more than its own limits allow: {further}"));
         }
+    }
+    if is_provider_account(&name) {
+        // Its own role allows no file, unless it is an administrator. Its groups are meant to add to that.
+        rights.retain(|right| right.group.is_some() || own.role == Role::Admin);
+        warnings.clear();
     }
     if let Some(limit) = token_limit {
         let allowed = rights_of(limit, &compile(limit)?, None);

@@ -3,7 +3,10 @@
 pub(super) mod audit;
 mod auditors;
 mod effective;
+mod login_codes;
 pub(super) mod login_links;
+mod made;
+mod mappings;
 pub(super) mod own;
 
 use std::sync::Arc;
@@ -39,6 +42,9 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(reset_password))
         .merge(auditors::routes())
         .merge(effective::routes())
+        .merge(login_codes::routes())
+        .merge(made::routes())
+        .merge(mappings::routes())
         .routes(routes!(list_groups))
         .routes(routes!(put_group, remove_group))
 }
@@ -49,7 +55,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list_users(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<UserInfo>>, ApiError> {
-    authorize(&caller, Action::AllAccounts)?;
+    authorize(&caller, Action::ListAccounts)?;
     let users = app.core.accounts().users()?.into_iter().map(|user| {
         let account = app.core.accounts().account(&user.name)?;
         info(&app, user, account)
@@ -178,7 +184,7 @@ async fn reset_password(
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list_groups(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<GroupInfo>>, ApiError> {
-    authorize(&caller, Action::AllAccounts)?;
+    authorize(&caller, Action::ListAccounts)?;
     let mut members: Vec<(String, Vec<String>)> = Vec::new();
     for user in app.core.accounts().users()? {
         let groups = app.core.accounts().account(&user.name)?.groups;

@@ -24,9 +24,7 @@ use crate::routes::nodes::trust::ttl;
 /// Lifetime of an API token unless the request names one.
 const TOKEN_TTL: Duration = Duration::from_secs(90 * 24 * 3600);
 /// The longest lifetime that a request may ask for.
-const TOKEN_TTL_MAX: Duration = Duration::from_secs(3660 * 24 * 3600);
-/// Live tokens per user. Stops a script that creates one per run and never revokes any.
-const TOKENS_MAX: usize = 500;
+pub(super) const TOKEN_TTL_MAX: Duration = Duration::from_secs(3660 * 24 * 3600);
 
 impl Payload for TokenRequest {}
 impl Payload for PasswordRequest {}
@@ -48,20 +46,20 @@ async fn whoami(caller: Caller) -> JsonBody<Whoami> {
     JsonBody(caller.whoami())
 }
 
-/// Lists the caller's API tokens, without their secrets; administrators get the tokens of all users.
+/// Lists the caller's API tokens, without their secrets; administrators and auditors get the tokens of all users.
 #[utoipa::path(get, path = "/api/v1/tokens", tag = "account", operation_id = "listTokens", responses(
     (status = 200, description = "The tokens", body = Vec<TokenInfo>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<TokenInfo>>, ApiError> {
     let user = account_name(&caller)?;
-    let all = authorize(&caller, Action::AllAccounts).is_ok();
+    let all = authorize(&caller, Action::ListAccounts).is_ok();
     let tokens = app.core.accounts().tokens(if all { None } else { Some(user) })?;
     tokens.into_iter().map(|token| token_info(&app, token)).collect::<Result<_, _>>().map(JsonBody)
 }
 
 /// Creates an API token for the caller. If the caller is a token other than that of `eccfg login`, the new one ends
-/// with it.
+/// with it. It also ends with any login through the provider.
 #[utoipa::path(post, path = "/api/v1/tokens", tag = "account", operation_id = "createToken",
     request_body = TokenRequest, responses(
     (status = 201, description = "The token, shown once", body = TokenCreated),
@@ -79,9 +77,7 @@ async fn create(
         return Err(invalid("a token's name must have 1 to 200 printable characters"));
     }
     // Not atomic with the creation below, so concurrent requests may exceed the limit by a few.
-    if app.core.accounts().tokens(Some(user))?.len() >= TOKENS_MAX {
-        return Err(ApiError::new(Code::TooMany, format!("{user} has {TOKENS_MAX} tokens")).hint("revoke some"));
-    }
+    app.accounts.check_token_count(user)?;
     let limit = match (limit(&request, app.core.version().version)?, &caller.principal) {
         (Some(_), _) if !request.secrets.is_empty() => return Err(invalid("a token for secrets has no other limits")),
         (None, _) if !request.secrets.is_empty() => {

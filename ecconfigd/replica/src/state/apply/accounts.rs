@@ -1,8 +1,9 @@
 //! Accounts, their groups and tokens.
 //!
 //! Invariants: what an entry of the first release does, and which writes it hashes, stays as it was; a cluster of
-//! accounts always has an administrator.
+//! accounts always has a local administrator.
 
+use cluster_api::logins::is_provider_account;
 use cluster_api::version::Feature;
 
 use super::Applying;
@@ -33,6 +34,9 @@ impl Applying<'_, '_> {
         account: &AccountRecord,
         create: bool,
     ) -> Result<Outcome, StateError> {
+        if is_provider_account(&user.name) {
+            return Ok(not_local(&user.name));
+        }
         let before: Option<UserRecord> = self.table.get(&keys::user(&user.name))?;
         let password_hash = match before {
             Some(_) if create => return Ok(Outcome::Exists),
@@ -48,12 +52,19 @@ impl Applying<'_, '_> {
         if user.role != Role::Admin {
             self.end_join_tokens(&user.name)?;
         }
+        if create {
+            self.record_creator(&user.name)?;
+        }
         self.table.put_record(&keys::account(&user.name), account)?;
         self.put_user(&UserRecord { password_hash, ..user.clone() })
     }
 
     pub(super) fn set_password(&mut self, user: &str, password_hash: &str) -> Result<Outcome, StateError> {
         let Some(before) = self.table.get::<UserRecord>(&keys::user(user))? else { return Ok(Outcome::NotFound) };
+        if is_provider_account(user) {
+            return Ok(not_local(user));
+        }
+        self.record_password_setter(user)?;
         self.put_user(&UserRecord { password_hash: password_hash.to_owned(), ..before })
     }
 
@@ -94,7 +105,9 @@ impl Applying<'_, '_> {
     }
 
     fn is_last_admin(&self, name: &str) -> Result<bool, StateError> {
-        let users = self.table.scan::<UserRecord>(keys::USERS)?;
+        let mut users = self.table.scan::<UserRecord>(keys::USERS)?;
+        // The provider may be down, or stop admitting them.
+        users.retain(|(_, user)| !is_provider_account(&user.name));
         let mut admins = users.iter().filter(|(_, user)| user.role == Role::Admin).map(|(_, user)| &user.name);
         Ok(admins.next().is_some_and(|first| first == name) && admins.next().is_none())
     }
@@ -116,6 +129,7 @@ impl Applying<'_, '_> {
                 self.table.put_record(&key, &account)?;
             }
         }
+        self.unmap_group(name)?;
         self.accounts_changed()?;
         Ok(Outcome::Done)
     }
@@ -189,6 +203,10 @@ impl Applying<'_, '_> {
         }
         Ok(())
     }
+}
+
+fn not_local(name: &str) -> Outcome {
+    Outcome::Refused(format!("{name} has no password, and gets its rights and its name from the provider's mappings"))
 }
 
 fn last_admin(name: &str) -> Outcome {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Applying;
 use crate::entry::{
     ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, JoinTokenChange, Limits, Op,
-    Outcome, Role, SecretChange, SourceChange, TrustChange, rfc3339,
+    Outcome, PeopleChange, Role, SecretChange, SourceChange, TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -246,6 +246,7 @@ fn describe(op: &Op) -> Option<Description> {
             Some(Description { action: "group.set", on: name.clone(), detail })
         }
         Op::DeleteGroup { name } => description("group.remove", name),
+        Op::People(change) => Some(describe_people(change)),
         Op::PutToken(token) => {
             Some(Description { action: "token.create", on: token.id.clone(), detail: format!("of {}", token.user) })
         }
@@ -290,6 +291,31 @@ fn describe(op: &Op) -> Option<Description> {
         }
         _ => None,
     }
+}
+
+fn describe_people(change: &PeopleChange) -> Description {
+    let (action, on, details) = match change {
+        PeopleChange::Map { claim, groups, is_admin } => {
+            let mut rights: Vec<String> = groups.iter().map(|group| format!("group {group}")).collect();
+            rights.extend(is_admin.then(|| "role admin".to_owned()));
+            ("mapping.set", claim.to_string(), rights)
+        }
+        PeopleChange::Unmap { claim } => ("mapping.remove", claim.to_string(), Vec::new()),
+        PeopleChange::LogIn(login) => {
+            let person = &login.person;
+            let mut details = vec![
+                format!("{} <{}>", login.full_name, login.email).trim_start().to_owned(),
+                format!("subject {} of {}", person.subject, person.issuer),
+                format!("token {}", login.token.id),
+            ];
+            details.extend(person.claims.iter().map(ToString::to_string));
+            ("login", person.account.clone(), details)
+        }
+        PeopleChange::Exclude { account } => {
+            ("token.revoke-all", account.clone(), vec!["no mapping admits it any more".to_owned()])
+        }
+    };
+    Description { action, on, detail: truncated(details.join(", ")) }
 }
 
 fn describe_source(change: &SourceChange) -> Option<Description> {

@@ -2,11 +2,13 @@
 //!
 //! The parent is the token of the operation's actor, so no route can forget to name it. This holds for API tokens and
 //! for the one-time tokens of nodes. A token of `eccfg login` is no parent: it stands for a person, whose next login
-//! must not end the tokens of programs.
+//! must not end the tokens of programs. A login through the provider is a parent, also as a session: what it creates
+//! must not outlast the provider's word.
 
 use std::collections::BTreeMap;
 
 use cluster_api::LOGIN_TOKEN_PREFIX;
+use cluster_api::logins::is_provider_account;
 
 use super::Applying;
 use crate::entry::{NodeTokenRecord, Outcome, TokenRecord};
@@ -23,7 +25,7 @@ impl Applying<'_, '_> {
         };
         // A token with a parent never counts as a login, whatever its name is.
         let is_child = self.table.get::<String>(&keys::token_parent(&creator.id))?.is_some();
-        if !is_child && creator.name.starts_with(LOGIN_TOKEN_PREFIX) {
+        if !is_child && creator.name.starts_with(LOGIN_TOKEN_PREFIX) && !is_provider_account(&creator.user) {
             return Ok(Ok(None));
         }
         self.table.put_record(&keys::token_parent(id), &creator.id)?;

@@ -62,8 +62,10 @@ pub enum Action<'a> {
     MoveNode,
     /// Manage one's own API tokens and password.
     OwnAccount,
-    /// Manage accounts and groups; list and revoke the API tokens of all users.
+    /// Manage accounts, groups and mappings; revoke the API tokens of all users.
     AllAccounts,
+    /// List accounts, groups, mappings, and the API tokens of all users.
+    ListAccounts,
     /// Set a lost password, as root of a voter.
     ResetPassword,
     /// Read the audit log.
@@ -84,7 +86,7 @@ pub fn refusal(caller: &str, action: Action<'_>) -> String {
 impl Rights {
     /// Whether an account may do something. [`authorize`] asks this for requests, and the Committer for changes.
     pub fn allow(&self, action: Action<'_>) -> bool {
-        if action == Action::ReadAudit && self.audits() {
+        if matches!(action, Action::ReadAudit | Action::ListAccounts) && self.audits() {
             return true;
         }
         self.grants.iter().any(|grant| grant.allows(action))
@@ -103,6 +105,7 @@ fn needs_whole_login(action: Action<'_>) -> bool {
         action,
         Action::OwnAccount
             | Action::AllAccounts
+            | Action::ListAccounts
             | Action::ManageJoinTokens
             | Action::ResetPassword
             | Action::Backup
@@ -140,6 +143,7 @@ impl Grant {
             | Action::RemoveNode(_)
             | Action::MoveNode
             | Action::AllAccounts
+            | Action::ListAccounts
             | Action::ResetPassword
             | Action::ReadAudit
             | Action::Backup
@@ -177,7 +181,7 @@ fn describe(action: Action<'_>) -> String {
         Action::ManageNodes | Action::RemoveNode(_) => "manage nodes".into(),
         Action::MoveNode => "move nodes, which only an administrator without limits may".into(),
         Action::OwnAccount => "manage an account".into(),
-        Action::AllAccounts => "manage other accounts".into(),
+        Action::AllAccounts | Action::ListAccounts => "manage other accounts".into(),
         Action::ResetPassword => {
             "set a lost password, which only root of a voting server or an administrator may".into()
         }

@@ -1,5 +1,7 @@
 //! `eccfg login`.
 
+mod browser;
+
 use std::path::Path;
 
 use cluster_api::units::HumanDuration;
@@ -9,7 +11,7 @@ use cluster_daemon::os::files;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::settings::Settings;
+use crate::settings::{Login, Settings};
 
 /// The files beside `eccfg.toml`.
 const TOKEN: &str = "token";
@@ -17,12 +19,16 @@ const CA: &str = "ca.pem";
 
 /// Log in on this machine, so that eccfg asks for no password
 ///
-/// Creates an API token and keeps it in ~/.config/eccluster, readable for you alone. `eccfg token revoke` ends it.
+/// Creates an API token and keeps it in ~/.config/eccluster, readable for you alone. `eccfg logout` ends it.
+///
+/// If the cluster has an OpenID provider and you give neither a user name nor a password, it prints a link and a code.
+/// You then log in with a browser, on any machine.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
-  eccfg login --server https://n1.example.com:2027 --ca ca.pem --username alice")]
+  eccfg login --server https://n1.example.com:2027 --ca ca.pem --username alice
+  eccfg login --server https://n1.example.com:2027 --ca ca.pem")]
 pub struct Args {
-    /// How long the login is valid, such as 30d [default: 90d]
+    /// How long the login is valid, such as 30d [default: 90d; through the provider, at most what the servers allow]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
 }
@@ -34,10 +40,23 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     // Before a token is created that could not be kept.
     let keep = Keep::of(&config)?;
     let wc = cx.working_copy_if_any()?;
+    let ttl = args.ttl.map(|ttl| ttl.to_string());
+    if !asks_for_password(cx.settings()?) {
+        let client = cx.connect(wc.as_ref(), Access::Anonymous).await?;
+        if let Some(code) = browser::begin(&client, cx.environment.short_host_name(), ttl.clone()).await? {
+            let login = browser::complete(&client, &code, cx).await?;
+            keep.store(&config, &code.token, &client.preferred_server(), client.ca_pem())?;
+            if cx.ui.json() {
+                cx.ui.json_document(&login)?;
+            }
+            cx.ui.progress(format!("Logged in as {} until {}", login.user, login.expires))?;
+            return Ok(0);
+        }
+    }
     let client = cx.connect(wc.as_ref(), Access::Password).await?;
     let request = TokenRequest {
         name: format!("{LOGIN_TOKEN_PREFIX}{}", cx.environment.short_host_name()),
-        ttl: args.ttl.map(|ttl| ttl.to_string()),
+        ttl,
         role: None,
         paths: Vec::new(),
         read: Vec::new(),
@@ -47,6 +66,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     keep.store(&config, &created.token, &client.preferred_server(), client.ca_pem())?;
     cx.ui.progress(format!("Logged in until {}", created.expires))?;
     Ok(0)
+}
+
+fn asks_for_password(settings: &Settings) -> bool {
+    settings.username.is_some() || matches!(settings.login, Login::Password(_))
 }
 
 /// What is left to write beside the token.

@@ -1,0 +1,37 @@
+//! `eccfg provider list`.
+
+use cluster_api::columns::columns;
+use cluster_api::logins::MappingInfo;
+use cluster_api::version::Feature;
+
+use crate::commands::commit::require;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// List the mappings with their rights
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg provider list")]
+pub struct Args {}
+
+pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    require(&client, "a mapping", Feature::ProviderLogins).await?;
+    let mappings: Vec<MappingInfo> = client.api().get_json("/api/v1/mappings").await?;
+    if cx.ui.json() {
+        cx.ui.json_document(&mappings)?;
+        return Ok(0);
+    }
+    let mut rows = vec![["KIND", "VALUE", "BOUND TO", "RIGHTS"].map(str::to_owned).to_vec()];
+    for mapping in mappings {
+        let rights = mapping.rights();
+        let bound_to = mapping.bound_to.unwrap_or_else(|| "-".to_owned());
+        rows.push(vec![mapping.kind.as_str().to_owned(), mapping.value, bound_to, rights]);
+    }
+    for line in columns(&rows) {
+        cx.ui.line(line)?;
+    }
+    Ok(0)
+}

@@ -1,0 +1,40 @@
+//! `eccfg provider map`.
+
+use cluster_api::logins::MappingRequest;
+use cluster_api::version::Feature;
+use cluster_daemon::client::Call;
+
+use super::People;
+use crate::commands::commit::require;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// Create a mapping, or replace its rights
+///
+/// People get a new mapping's rights at their next login. Replaced rights hold at once.
+#[derive(clap::Args, Debug)]
+#[command(group = clap::ArgGroup::new("rights").required(true).multiple(true).args(["groups", "admin"]))]
+#[command(after_help = "Examples:
+  eccfg provider map --claim web-team --group web
+  eccfg provider map --mail alice@example.com --admin")]
+pub struct Args {
+    #[command(flatten)]
+    people: People,
+    /// Give them the rights of this group of the cluster
+    #[arg(long = "group", value_name = "GROUP")]
+    groups: Vec<String>,
+    /// Make them administrators
+    #[arg(long)]
+    admin: bool,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    require(&client, "a mapping", Feature::ProviderLogins).await?;
+    let request = MappingRequest { groups: args.groups.clone(), admin: args.admin };
+    client.api().send(Call::put(&args.people.path()).json(&request)?).await?;
+    cx.ui.progress(format!("Mapped the {}", args.people.describe()))?;
+    Ok(0)
+}

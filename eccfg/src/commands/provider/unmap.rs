@@ -1,0 +1,30 @@
+//! `eccfg provider unmap`.
+
+use cluster_api::version::Feature;
+use cluster_daemon::client::Call;
+
+use super::People;
+use crate::commands::commit::require;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// Remove a mapping, with immediate effect
+///
+/// Its people lose its rights. Their logins end unless another mapping admits them.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg provider unmap --mail alice@example.com")]
+pub struct Args {
+    #[command(flatten)]
+    people: People,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    require(&client, "a mapping", Feature::ProviderLogins).await?;
+    client.api().send(Call::delete(&args.people.path())).await?;
+    cx.ui.progress(format!("Removed the mapping of the {}", args.people.describe()))?;
+    Ok(0)
+}

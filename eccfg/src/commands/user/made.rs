@@ -1,0 +1,41 @@
+//! `eccfg user made`.
+
+use cluster_api::columns::columns;
+use cluster_api::logins::MadeItem;
+use cluster_api::version::Feature;
+use cluster_daemon::client::escape;
+
+use crate::commands::commit::require;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// List the ways in that an account has made, and that outlast its logins
+///
+/// These are the accounts that it has created, the passwords that it has set, and its mappings. The list includes
+/// what those accounts have made.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg user made alice@sso")]
+pub struct Args {
+    /// The login name
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    require(&client, "this list", Feature::ProviderLogins).await?;
+    let items: Vec<MadeItem> = client.api().get_json(&format!("/api/v1/users/{}/made", escape(&args.name))).await?;
+    if cx.ui.json() {
+        cx.ui.json_document(&items)?;
+        return Ok(0);
+    }
+    let mut rows = vec![["KIND", "NAME", "MADE BY"].map(str::to_owned).to_vec()];
+    rows.extend(items.into_iter().map(|item| vec![item.kind, item.name, item.by]));
+    for line in columns(&rows) {
+        cx.ui.line(line)?;
+    }
+    Ok(0)
+}

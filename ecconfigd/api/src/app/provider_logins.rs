@@ -1,0 +1,197 @@
+//! Logins through the provider, from the browser's first request to the session or token.
+//!
+//! Invariant: nothing is proposed to the log before the provider has identified a person. Refusals reach the audit log
+//! within the budget of all denials.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_api::LOGIN_TOKEN_PREFIX;
+use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::core::WaitingLogin;
+use ecconfigd_replica::entry::{PersonRecord, ProviderLogin, TokenRecord};
+use ecconfigd_replica::environment::now_ms;
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderValue, header};
+use serde::Deserialize;
+
+use super::App;
+use super::authentication::cookie;
+use super::login_codes::unknown_code;
+use crate::accounts::NO_ACCOUNT;
+use crate::accounts::password::Secret;
+use crate::problem::{ApiError, Code};
+use crate::provider::{Attempt, Identity, LoginFor, Provider, ProviderError, excerpt};
+use crate::transport::activity::connection;
+
+/// How long a person may take at the provider.
+const ATTEMPT_LIFE: Duration = Duration::from_secs(600);
+
+/// The way to the provider.
+pub struct ProviderLink {
+    pub url: String,
+    /// For the header `Set-Cookie`. Without that cookie, the login cannot be completed.
+    pub cookie: HeaderValue,
+}
+
+/// The query with which the provider sends the browser back.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct ProviderReply {
+    state: String,
+    code: String,
+    error: Option<String>,
+    error_description: String,
+}
+
+/// A completed login.
+pub enum LoggedIn {
+    Console { session: Secret, next: String },
+    Eccfg { account: String, host: String },
+}
+
+impl App {
+    /// The provider's host name, if this server has `[oidc]`.
+    pub fn provider_host(&self) -> Option<String> {
+        self.provider.load_full().map(|provider| provider.host())
+    }
+
+    /// Begins a login in the browser that has sent this request.
+    pub async fn begin_provider_login(&self, parts: &Parts, target: LoginFor) -> Result<ProviderLink, ApiError> {
+        let provider = self.require_provider()?;
+        let attempt = Attempt::new(target).map_err(|error| ApiError::internal_text(&error.to_string()))?;
+        let url = provider.link(&self.outbound, &attempt, &way_back(parts)?).await?;
+        Ok(ProviderLink { url, cookie: self.attempt_cookie(&attempt.cookie, ATTEMPT_LIFE) })
+    }
+
+    /// Completes a login, or records its refusal.
+    pub async fn finish_provider_login(&self, parts: &Parts, reply: ProviderReply) -> Result<LoggedIn, ApiError> {
+        let address = connection(&parts.extensions)?.remote.ip();
+        let provider = self.require_provider()?;
+        let (target, identity) = match self.identify(&provider, parts, reply).await {
+            Ok(identified) => identified,
+            Err(error) => return Err(self.refuse_login(address, NO_ACCOUNT, error)),
+        };
+        let person = self.admit(&provider, &identity, address).await?;
+        let account = person.account.clone();
+        let (token, logged_in) = match target {
+            LoginFor::Console { next } => {
+                let (token, session) =
+                    self.accounts.new_provider_session(&account, provider.settings.login_life.get())?;
+                (token, LoggedIn::Console { session, next })
+            }
+            LoginFor::Eccfg { code } => {
+                let waiting = self.core.login_codes().take(&code).await?.ok_or_else(unknown_code)?;
+                let token = self.token_of(&account, &waiting)?;
+                (token, LoggedIn::Eccfg { account: account.clone(), host: waiting.host })
+            }
+        };
+        let email = identity.author_address().unwrap_or_else(|| format!("{account}.{}", self.cluster));
+        let login = ProviderLogin { person, full_name: identity.author_name(), email, token };
+        let actor = Actor::user(&account, None, address);
+        self.core.people().log_in(&actor, login).await?;
+        self.accounts.end_oldest_session(&actor, &account).await;
+        tracing::info!(user = account, "a user logged in through the provider");
+        Ok(logged_in)
+    }
+
+    /// The header that removes the cookie of a [`ProviderLink`].
+    pub fn end_provider_attempt(&self) -> HeaderValue {
+        self.attempt_cookie("", Duration::ZERO)
+    }
+
+    pub(super) fn require_provider(&self) -> Result<Arc<Provider>, ApiError> {
+        let Some(provider) = self.provider.load_full() else {
+            return Err(ApiError::not_found("this server has no [oidc] in its ecconfigd.toml"));
+        };
+        self.core.people().require()?;
+        Ok(provider)
+    }
+
+    /// Records a failed login, and returns its error.
+    pub(super) fn refuse_login(&self, address: IpAddr, account: &str, error: ApiError) -> ApiError {
+        let client = Actor::anonymous(address).record();
+        self.events.denied(&client, "login", account.to_owned(), error.problem().detail.clone());
+        error
+    }
+
+    async fn identify(
+        &self,
+        provider: &Provider,
+        parts: &Parts,
+        reply: ProviderReply,
+    ) -> Result<(LoginFor, Identity), ApiError> {
+        let sent = cookie(&parts.headers, &self.attempt_cookie_name());
+        let Some(attempt) = sent.and_then(|sent| Attempt::resume(sent, &reply.state)) else {
+            let message = "this browser has not begun this login, or that was too long ago";
+            return Err(ApiError::new(Code::Forbidden, message).hint("log in again"));
+        };
+        if let Some(error) = reply.error {
+            let reason = excerpt(format!("{error} {}", reply.error_description).trim());
+            return Err(ProviderError::Refused(reason).into());
+        }
+        let identity = provider.identify(&self.outbound, &attempt, &way_back(parts)?, &reply.code).await?;
+        Ok((attempt.target, identity))
+    }
+
+    /// Returns the person with the claims that a mapping admits. A known person without any loses all logins.
+    async fn admit(&self, provider: &Provider, identity: &Identity, address: IpAddr) -> Result<PersonRecord, ApiError> {
+        // Another server may have stored a mapping, or this person, a moment ago.
+        self.accounts.catch_up().await?;
+        let issuer = &provider.settings.issuer;
+        let people = self.core.people().all()?;
+        let known = people.iter().find(|person| person.is(issuer, &identity.subject));
+        let account = known.map_or_else(|| identity.new_account(&people), |person| person.account.clone());
+        let sent = identity.claims();
+        let mut mappings = self.core.people().mappings()?;
+        mappings.retain(|mapping| mapping.admits(&account, &sent));
+        if !mappings.is_empty() {
+            let claims = mappings.into_iter().map(|mapping| mapping.claim).collect();
+            return Ok(PersonRecord { account, issuer: issuer.clone(), subject: identity.subject.clone(), claims });
+        }
+        if known.is_some_and(|person| !person.claims.is_empty()) {
+            self.core.people().exclude(&Actor::user(&account, None, address), &account).await?;
+        }
+        let sent = identity.describe(&provider.settings.groups_claim);
+        let error = ApiError::new(Code::Forbidden, format!("no mapping admits you. The provider has sent {sent}"))
+            .hint("ask an administrator of this cluster to map one of your groups, or your mail address");
+        Err(self.refuse_login(address, if known.is_some() { &account } else { NO_ACCOUNT }, error))
+    }
+
+    /// The record that makes the token of a waiting `eccfg login` valid.
+    fn token_of(&self, account: &str, waiting: &WaitingLogin) -> Result<TokenRecord, ApiError> {
+        self.accounts.check_token_count(account)?;
+        Ok(TokenRecord {
+            id: waiting.token_id.clone(),
+            secret_sha256: waiting.secret_sha256,
+            user: account.to_owned(),
+            name: format!("{LOGIN_TOKEN_PREFIX}{}", waiting.host),
+            created_time_ms: now_ms(),
+            expires_time_ms: now_ms() + waiting.life_ms,
+            expires_clock_ms: self.core.clock_ms() + waiting.life_ms,
+        })
+    }
+
+    fn attempt_cookie_name(&self) -> String {
+        format!("{}-login", self.cookie_name())
+    }
+
+    fn attempt_cookie(&self, value: &str, life: Duration) -> HeaderValue {
+        let name = self.attempt_cookie_name();
+        let text = format!("{name}={value}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={}", life.as_secs());
+        let mut header = HeaderValue::from_str(&text).expect("name, value and attributes are printable");
+        header.set_sensitive(true);
+        header
+    }
+}
+
+/// The redirect URI: under the name by which the browser has reached this server, because that name has the cookie.
+/// The provider accepts only the URIs that are registered there.
+fn way_back(parts: &Parts) -> Result<String, ApiError> {
+    let of_header = parts.headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let host = parts.uri.authority().cloned().or(of_header);
+    let host = host.ok_or_else(|| ApiError::bad_request("the request names no host"))?;
+    Ok(format!("https://{host}/login/back"))
+}

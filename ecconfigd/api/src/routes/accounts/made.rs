@@ -1,0 +1,95 @@
+//! What an account has made that outlasts its logins, for the day on which its owner leaves.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use cluster_api::Problem;
+use cluster_api::logins::MadeItem;
+use ecconfigd_replica::core::Core;
+use ecconfigd_replica::entry::MakerRecord;
+use utoipa_axum::router::OpenApiRouter;
+
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::extract::Path;
+use crate::problem::ApiError;
+use crate::routes::erased::routes;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(made))
+}
+
+/// Lists the accounts, passwords and mappings that an account has made, also through those accounts. The account
+/// itself may be removed. Needs cluster version 5.
+#[utoipa::path(get, path = "/api/v1/users/{name}/made", tag = "accounts", operation_id = "listMade", params(
+    ("name" = String, Path, description = "The login name"),
+), responses(
+    (status = 200, description = "What still exists", body = Vec<MadeItem>),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn made(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(name): Path<String>,
+) -> Result<JsonBody<Vec<MadeItem>>, ApiError> {
+    authorize(&caller, Action::ListAccounts)?;
+    app.core.people().require()?;
+    app.core.linearize().await?;
+    let core = app.core.clone();
+    app.blocking(move || made_by(&core, name)).await.map(JsonBody)
+}
+
+/// Blocks.
+fn made_by(core: &Core, name: String) -> Result<Vec<MadeItem>, ApiError> {
+    let makers = core.people().makers()?;
+    let reached = reached_from(&name, &makers);
+    let mut items = existing_items(core, &makers)?;
+    items.retain(|item| reached.contains(item.by.as_str()));
+    // A misspelt name must not look like a person who has made nothing.
+    if items.is_empty() && !has_existed(core, &name, &makers)? {
+        return Err(ApiError::not_found(format!("no such user: {name}")));
+    }
+    Ok(items)
+}
+
+/// The account, and all accounts whose passwords its owner may know.
+fn reached_from<'a>(name: &'a str, makers: &'a [MakerRecord]) -> BTreeSet<&'a str> {
+    let mut reached = BTreeSet::from([name]);
+    let mut waiting = vec![name];
+    while let Some(maker) = waiting.pop() {
+        for record in makers {
+            let is_made = [record.created_by.as_deref(), record.password_by.as_deref()].contains(&Some(maker));
+            if is_made && reached.insert(&record.account) {
+                waiting.push(&record.account);
+            }
+        }
+    }
+    reached
+}
+
+/// What any account has made.
+fn existing_items(core: &Core, makers: &[MakerRecord]) -> Result<Vec<MadeItem>, ApiError> {
+    let mut items = Vec::new();
+    for record in makers {
+        if core.accounts().user(&record.account)?.is_some() {
+            items.extend(record.created_by.as_ref().map(|by| item("account", &record.account, by)));
+            items.extend(record.password_by.as_ref().map(|by| item("password", &record.account, by)));
+        }
+    }
+    for mapping in core.people().mappings()? {
+        items.push(item("mapping", &mapping.claim.to_string(), &mapping.set_by));
+    }
+    Ok(items)
+}
+
+fn item(kind: &str, name: &str, by: &str) -> MadeItem {
+    MadeItem { kind: kind.to_owned(), name: name.to_owned(), by: by.to_owned() }
+}
+
+fn has_existed(core: &Core, name: &str, makers: &[MakerRecord]) -> Result<bool, ApiError> {
+    Ok(core.accounts().user(name)?.is_some()
+        || makers.iter().any(|record| record.account == name)
+        || core.people().all()?.iter().any(|person| person.account == name))
+}

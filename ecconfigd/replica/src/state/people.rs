@@ -1,0 +1,19 @@
+//! Reading the records of people and mappings.
+
+use super::db::{State, StateError};
+use super::keys;
+use crate::entry::{MakerRecord, MappingRecord, PersonRecord};
+
+impl State {
+    pub(crate) fn people(&self) -> Result<Vec<PersonRecord>, StateError> {
+        self.scan(keys::PEOPLE)
+    }
+
+    pub(crate) fn mappings(&self) -> Result<Vec<MappingRecord>, StateError> {
+        self.scan(keys::MAPPINGS)
+    }
+
+    pub(crate) fn makers(&self) -> Result<Vec<MakerRecord>, StateError> {
+        self.scan(keys::MAKERS)
+    }
+}
