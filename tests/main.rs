@@ -24,6 +24,7 @@ mod join;
 mod kernels;
 mod layout;
 mod logd;
+mod logins;
 mod managed;
 mod plan;
 mod recipes;

@@ -125,6 +125,11 @@ impl Browser {
         self.call("POST", "/url", &json!({ "url": address }));
     }
 
+    /// Ends the sessions of all sites in this browser.
+    pub fn forget_cookies(&self) {
+        self.devtools("Network.clearBrowserCookies", &json!({}));
+    }
+
     pub fn address(&self) -> String {
         self.call("GET", "/url", &Value::Null).as_str().unwrap().to_owned()
     }

@@ -4,8 +4,8 @@
 //! Cluster and browser are in a network namespace without a way out, so that the browser reaches no other
 //! host.
 
-mod browser;
+pub mod browser;
 mod editing;
 mod operations;
-mod tour;
+pub mod tour;
 mod unused;

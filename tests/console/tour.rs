@@ -41,7 +41,7 @@ const PAGES: [&str; 27] = [
 ];
 
 /// Runs axe-core on the page. Its file is that of the npm package.
-pub(super) fn check_accessibility(browser: &Browser, screen: Screen) {
+pub fn check_accessibility(browser: &Browser, screen: Screen) {
     let axe = lab::node_modules().join("axe-core/axe.min.js");
     browser.run(&std::fs::read_to_string(axe).unwrap(), &[]);
     let found = browser.run(
@@ -52,7 +52,7 @@ pub(super) fn check_accessibility(browser: &Browser, screen: Screen) {
 }
 
 /// A page that is wider than the screen has to be moved to be read.
-pub(super) fn check_width(browser: &Browser, screen: Screen) {
+pub fn check_width(browser: &Browser, screen: Screen) {
     // On a phone, `innerWidth` grows with the page.
     let excess = browser.run("return document.documentElement.scrollWidth - arguments[0]", &[json!(screen.width)]);
     assert!(excess.as_i64().unwrap() <= 0, "{screen:?} {}: {excess} pixels too wide", browser.address());

@@ -73,7 +73,7 @@ impl Ecconfigd {
         home
     }
 
-    fn data(&self, number: usize) -> PathBuf {
+    pub fn data(&self, number: usize) -> PathBuf {
         self.home(number).join("data")
     }
 
@@ -81,7 +81,7 @@ impl Ecconfigd {
         format!("127.0.0.1:{}", self.ports[number])
     }
 
-    fn url(&self, number: usize) -> String {
+    pub fn url(&self, number: usize) -> String {
         format!("https://{}", self.listen(number))
     }
 

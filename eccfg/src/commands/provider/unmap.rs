@@ -25,6 +25,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     require(&client, "a mapping", Feature::ProviderLogins).await?;
     client.api().send(Call::delete(&args.people.path())).await?;
-    cx.ui.progress(format!("Removed the mapping of the {}", args.people.describe()))?;
+    cx.ui.progress(format!("Unmapped the {}", args.people.describe()))?;
     Ok(0)
 }

@@ -29,6 +29,7 @@ use base64::engine::general_purpose::STANDARD;
 use cluster_api::logins::is_provider_account;
 use cluster_api::{AccountRole, CallerKind, NodeRole, Whoami};
 use cluster_daemon::identity::Peer;
+use cluster_documents::schema::oidc::Oidc;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Author, NodeKind, NodeName, NodeRecord, RepoName, Role, TokenRecord, UserRecord};
@@ -201,8 +202,8 @@ pub struct Accounts {
     core: Core,
     logins: Logins,
     sessions: session::LocalSessions,
-    /// The only accounts that may log in with a password, if `ecconfigd.toml` names them.
-    password_accounts: ArcSwapOption<Vec<String>>,
+    /// It may limit logins by password.
+    oidc: ArcSwapOption<Oidc>,
     pub key_uses: key_uses::KeyUses,
 }
 
@@ -218,14 +219,13 @@ impl Accounts {
             core,
             logins: Logins::new(password_checks)?,
             sessions: session::LocalSessions::default(),
-            password_accounts: ArcSwapOption::empty(),
+            oidc: ArcSwapOption::empty(),
             key_uses: key_uses::KeyUses::default(),
         })
     }
 
-    /// Limits logins by password to these accounts. `None` allows all local ones.
-    pub(crate) fn set_password_accounts(&self, accounts: Option<Vec<String>>) {
-        self.password_accounts.store(accounts.map(Arc::new));
+    pub(crate) fn set_oidc(&self, oidc: Option<Oidc>) {
+        self.oidc.store(oidc.map(Arc::new));
     }
 
     /// Identifies the caller: `None` for a request without credentials, an error for credentials that are not
@@ -344,7 +344,8 @@ impl Accounts {
     /// An account that may not log in with a password is treated like one that does not exist, so that the answer
     /// reveals neither its password nor which accounts may.
     fn user_with_password(&self, name: &str) -> Result<Option<UserRecord>, ApiError> {
-        let allowed = self.password_accounts.load_full();
+        let oidc = self.oidc.load();
+        let allowed = oidc.as_ref().and_then(|oidc| oidc.password_accounts.as_ref());
         let is_allowed = allowed.is_none_or(|accounts| accounts.iter().any(|account| account == name));
         if !is_allowed || is_provider_account(name) {
             return Ok(None);
@@ -354,7 +355,7 @@ impl Accounts {
 
     fn wrong_password(&self) -> ApiError {
         let error = login_error(LoginError::Wrong);
-        if self.password_accounts.load().is_none() {
+        if self.oidc.load().as_ref().is_none_or(|oidc| oidc.password_accounts.is_none()) {
             return error;
         }
         error.hint("only some accounts may log in with a password; people log in through the provider")
@@ -368,7 +369,15 @@ impl Accounts {
         }
         self.logins.check_throttle(address).map_err(login_error)?;
         self.catch_up().await?;
-        self.owner(text, user, address)?.ok_or_else(|| login_error(self.logins.record_failure(address)))
+        self.owner(text, user, address)?.ok_or_else(|| self.wrong_token(address))
+    }
+
+    fn wrong_token(&self, address: IpAddr) -> ApiError {
+        let error = login_error(self.logins.record_failure(address));
+        if self.oidc.load().is_none() {
+            return error;
+        }
+        error.hint("if your login has ended, run `eccfg login` again")
     }
 
     fn owner(&self, text: &Secret, user: Option<&str>, address: IpAddr) -> Result<Option<Caller>, ApiError> {

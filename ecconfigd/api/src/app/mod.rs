@@ -151,7 +151,7 @@ impl App {
         if let Some(settings) = &mut settings {
             settings.secret_file = self.core.data_dir().join(&settings.secret_file);
         }
-        self.accounts.set_password_accounts(settings.as_ref().and_then(|oidc| oidc.password_accounts.clone()));
+        self.accounts.set_oidc(settings.clone());
         self.provider.store(settings.map(Provider::new).map(Arc::new));
     }
 
