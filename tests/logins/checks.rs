@@ -86,6 +86,13 @@ fn only_the_beginning_browser_completes_a_login() {
     assert_eq!(own.get(&back).location, "/");
     assert_eq!(own.whoami().as_deref(), Some("ann@sso reader"));
     assert_eq!(own.get(&back).status, 403, "the attempt has ended");
+
+    // The provider refuses the code of another attempt, by PKCE.
+    let link = with_own_attempt.get("/login/provider").location;
+    let foreign = site.provider.authorize(&link, correct());
+    site.provider.authorize(&site.visitor().get("/login/provider").location, correct());
+    assert!(with_own_attempt.get(&foreign).text.contains("status 400, invalid_grant"));
+    assert!((0..20).any(|_| with_own_attempt.get(&foreign).status == 429));
 }
 
 #[test]

@@ -137,14 +137,17 @@ fn tokens_end_with_their_login() {
     ok(&mut with_password(site.admin_command("user add job --role reader"), &site));
     ok(&mut with_password(laptop.eccfg("user set job"), &site));
     ok(&mut laptop.eccfg("provider map --mail ann@private.example --admin"));
+    let private = Answer::about("private", &[]).claim("email", "ann@private.example").claim("email_verified", true);
+    let spare = json!({ "role": "reader", "password": "a-long-password" });
+    assert_eq!(site.login(private).post_json("/api/v1/users/spare", &spare).status, 201);
     site.admin("user remove helper");
     let mut browser = site.login(ann());
     site.admin("user set ann@sso --end-tokens");
     assert!(browser.whoami().is_none() && !site.admin("token list").contains("ann@sso") && join_tokens() == 0);
     assert!(fails(&mut laptop.eccfg("user show")).contains("eccfg login"));
     site.admin("user remove ann@sso");
-    let made =
-        "KIND NAME MADE BY\naccount hidden helper\npassword job ann@sso\nmapping mail ann@private.example ann@sso\n";
+    let made = "KIND NAME MADE BY\naccount hidden helper\npassword job ann@sso\naccount spare private@sso\n\
+                mapping mail ann@private.example ann@sso\n";
     assert_eq!(site.admin("user made ann@sso"), made);
     assert!(fails(&mut site.admin_command("user made anne@sso")).contains("no such user"));
 }
@@ -199,4 +202,9 @@ fn auditor_lists_access_and_changes_nothing() {
         let page = browser.get(path);
         assert!(page.status == 200 && !page.text.contains("Save"), "{}", page.text);
     }
+
+    // A person who is admitted again is no auditor.
+    site.admin("provider unmap --claim audit");
+    site.admin("provider map --claim audit --group readers");
+    assert_eq!(site.login(Answer::about("aud", &["audit"])).get("/api/v1/users").status, 403);
 }

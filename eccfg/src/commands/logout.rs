@@ -28,7 +28,7 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         cx.ui.note("you are not logged in");
         return Ok(0);
     };
-    // The stored login and its cluster count, whatever else the environment names.
+    // The stored token and CA count, whatever else the environment names.
     let stored = Settings::of_file(&config)?;
     let Login::Token(token) = &stored.login else {
         return Err(CommandError::failed(format!("{} has another login", config.display())));
@@ -43,17 +43,20 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let mut with_token = Context::new(cx.environment.clone(), options, cx.ui);
     let wc = with_token.working_copy_if_any()?;
     let client = with_token.connect(wc.as_ref(), Access::StoredLogin).await?;
-    revoke(&client, token.expose(), &token_file).await?;
+    revoke(&client, token.expose(), &token_file, cx).await?;
     forget(&config, &token_file)?;
     cx.ui.progress("Logged out")?;
     Ok(0)
 }
 
 /// Revokes the token unless it has ended. The token of a program stays.
-async fn revoke(client: &ConfigClient, token: &str, file: &Path) -> Result<(), CommandError> {
+async fn revoke(client: &ConfigClient, token: &str, file: &Path, cx: &mut Context<'_>) -> Result<(), CommandError> {
     let listed = match client.tokens().await {
         Ok(listed) => listed,
-        Err(error) if error.status() == Some(401) => return Ok(()),
+        Err(error) if error.status() == Some(401) => {
+            cx.ui.note(format!("{} does not accept the token any more", client.preferred_server()));
+            return Ok(());
+        }
         // A token with limits may not list tokens, and is no login.
         Err(error) if error.status() == Some(403) => Vec::new(),
         Err(error) => return Err(error.into()),

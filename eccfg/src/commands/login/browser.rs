@@ -48,7 +48,8 @@ pub(super) async fn complete(
         match client.api().post_json::<_, LoginPoll>("/api/v1/login-codes/poll", &request).await {
             Ok(LoginPoll { login: Some(login) }) => return Ok(login),
             Ok(_) if is_last => {
-                return Err(CommandError::failed("the code has expired").or_hint("run the command again"));
+                return Err(CommandError::failed("the code has expired")
+                    .or_hint("run the command again; if the login was refused, the browser shows why"));
             }
             Err(error) if is_last || !error.is_temporary() => return Err(error.into()),
             Ok(_) | Err(_) => {}

@@ -1,5 +1,7 @@
 //! `eccfg user remove`.
 
+use cluster_api::logins::is_provider_account;
+
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -20,6 +22,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     for name in &args.names {
         client.remove_user(name).await?;
         cx.ui.progress(format!("Removed {name}"))?;
+        if is_provider_account(name) {
+            cx.ui.note(format!("{name} can log in again while the provider and a mapping admit that person"));
+        }
     }
     Ok(0)
 }

@@ -18,18 +18,23 @@ use crate::problem::{ApiError, Code};
 const LETTERS: &[u8; 20] = b"BCDFGHJKLMNPQRSTVWXZ";
 const CODE_LETTERS: usize = 8;
 
-/// Every attempt counts, and apart from failed passwords: neither kind of login can lock out the other.
+/// Each counts apart from the others and from failed passwords, so that one kind of attempt locks out no other.
 #[derive(Default)]
 pub(super) struct CodeThrottles {
+    /// Every code that is asked for, because it takes memory.
     begun: Throttle,
-    typed: Throttle,
+    /// Wrong codes of `eccfg login`.
+    guessed: Throttle,
+    /// Codes of the provider that it has refused. Each has cost a request to it.
+    pub(super) refused: Throttle,
 }
 
 impl App {
     /// Begins the login of a client. It lasts at most as long as `[oidc]` allows.
     pub(crate) fn new_login_code(&self, address: IpAddr, host: String, ttl: Duration) -> Result<LoginCode, ApiError> {
         let life = ttl.min(self.require_provider()?.settings.login_life.get());
-        count_attempt(&self.code_throttles.begun, address)?;
+        check_throttle(&self.code_throttles.begun, address)?;
+        self.code_throttles.begun.record_failure(address, Instant::now());
         let fresh = token::new().map_err(|error| ApiError::internal_text(&error.to_string()))?;
         let code = random_code().map_err(|error| ApiError::internal_text(&error.to_string()))?;
         let waiting = WaitingLogin {
@@ -52,28 +57,35 @@ impl App {
     /// Returns the code that a person has typed, with the login that waits for it.
     pub async fn find_login_code(&self, address: IpAddr, typed: &str) -> Result<(String, WaitingLogin), ApiError> {
         self.require_provider()?;
-        count_attempt(&self.code_throttles.typed, address)?;
+        check_throttle(&self.code_throttles.guessed, address)?;
         let letters = typed.chars().filter(char::is_ascii_alphanumeric).take(CODE_LETTERS + 1);
         let code = letters.collect::<String>().to_ascii_uppercase();
         match self.core.login_codes().find(&code).await? {
             Some(waiting) => Ok((code, waiting)),
-            None => Err(self.refuse_login(address, NO_ACCOUNT, unknown_code())),
+            None => Err(self.wrong_code(address)),
         }
     }
-}
 
-pub(super) fn unknown_code() -> ApiError {
-    ApiError::new(Code::Forbidden, "this code is wrong, was used already, or has expired")
-        .hint("run eccfg login again for a new code")
-}
-
-fn count_attempt(throttle: &Throttle, address: IpAddr) -> Result<(), ApiError> {
-    let now = Instant::now();
-    if let Some(wait) = throttle.wait(address, now) {
-        return Err(ApiError::new(Code::TooMany, "too many login codes from this address").retry_after(wait));
+    /// Uses up the code of a person who has logged in. It comes from a cookie, so it may be a guess too.
+    pub(super) async fn take_login_code(&self, address: IpAddr, code: &str) -> Result<WaitingLogin, ApiError> {
+        check_throttle(&self.code_throttles.guessed, address)?;
+        let waiting = self.core.login_codes().take(code).await?;
+        waiting.ok_or_else(|| self.wrong_code(address))
     }
-    throttle.record_failure(address, now);
-    Ok(())
+
+    fn wrong_code(&self, address: IpAddr) -> ApiError {
+        self.code_throttles.guessed.record_failure(address, Instant::now());
+        let error = ApiError::new(Code::Forbidden, "this code is wrong, was used already, or has expired")
+            .hint("run eccfg login again for a new code");
+        self.refuse_login(address, NO_ACCOUNT, error)
+    }
+}
+
+pub(super) fn check_throttle(throttle: &Throttle, address: IpAddr) -> Result<(), ApiError> {
+    match throttle.wait(address, Instant::now()) {
+        Some(wait) => Err(ApiError::new(Code::TooMany, "too many attempts from this address").retry_after(wait)),
+        None => Ok(()),
+    }
 }
 
 fn random_code() -> Result<String, getrandom::Error> {

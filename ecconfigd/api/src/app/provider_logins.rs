@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_api::LOGIN_TOKEN_PREFIX;
 use ecconfigd_replica::actor::Actor;
@@ -19,7 +19,7 @@ use serde::Deserialize;
 
 use super::App;
 use super::authentication::cookie;
-use super::login_codes::unknown_code;
+use super::login_codes::check_throttle;
 use crate::accounts::NO_ACCOUNT;
 use crate::accounts::password::Secret;
 use crate::problem::{ApiError, Code};
@@ -83,7 +83,7 @@ impl App {
                 (token, LoggedIn::Console { session, next })
             }
             LoginFor::Eccfg { code } => {
-                let waiting = self.core.login_codes().take(&code).await?.ok_or_else(unknown_code)?;
+                let waiting = self.take_login_code(address, &code).await?;
                 let token = self.token_of(&account, &waiting)?;
                 (token, LoggedIn::Eccfg { account: account.clone(), host: waiting.host })
             }
@@ -132,8 +132,14 @@ impl App {
             let reason = excerpt(format!("{error} {}", reply.error_description).trim());
             return Err(ProviderError::Refused(reason).into());
         }
-        let identity = provider.identify(&self.outbound, &attempt, &way_back(parts)?, &reply.code).await?;
-        Ok((attempt.target, identity))
+        // Any client can make up a cookie with its state, and so cause a request to the provider.
+        let address = connection(&parts.extensions)?.remote.ip();
+        check_throttle(&self.code_throttles.refused, address)?;
+        let identified = provider.identify(&self.outbound, &attempt, &way_back(parts)?, &reply.code).await;
+        if matches!(identified, Err(ProviderError::Refused(_))) {
+            self.code_throttles.refused.record_failure(address, Instant::now());
+        }
+        Ok((attempt.target, identified?))
     }
 
     /// Returns the person with the claims that a mapping admits. A known person without any loses all logins.
@@ -156,7 +162,7 @@ impl App {
         }
         let sent = identity.describe(&provider.settings.groups_claim);
         let error = ApiError::new(Code::Forbidden, format!("no mapping admits you. The provider has sent {sent}"))
-            .hint("ask an administrator of this cluster to map one of your groups, or your mail address");
+            .hint("ask an administrator for a mapping; if your groups are missing, they should check scopes and groups_claim of [oidc]");
         Err(self.refuse_login(address, if known.is_some() { &account } else { NO_ACCOUNT }, error))
     }
 

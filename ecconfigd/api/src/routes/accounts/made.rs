@@ -8,7 +8,7 @@ use axum::extract::State;
 use cluster_api::Problem;
 use cluster_api::logins::MadeItem;
 use ecconfigd_replica::core::Core;
-use ecconfigd_replica::entry::MakerRecord;
+use ecconfigd_replica::entry::{MakerRecord, MappingRecord};
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
@@ -44,8 +44,9 @@ async fn made(
 /// Blocks.
 fn made_by(core: &Core, name: String) -> Result<Vec<MadeItem>, ApiError> {
     let makers = core.people().makers()?;
-    let reached = reached_from(&name, &makers);
-    let mut items = existing_items(core, &makers)?;
+    let mappings = core.people().mappings()?;
+    let reached = reached_from(&name, &makers, &mappings);
+    let mut items = existing_items(core, &makers, &mappings)?;
     items.retain(|item| reached.contains(item.by.as_str()));
     // A misspelt name must not look like a person who has made nothing.
     if items.is_empty() && !has_existed(core, &name, &makers)? {
@@ -54,8 +55,8 @@ fn made_by(core: &Core, name: String) -> Result<Vec<MadeItem>, ApiError> {
     Ok(items)
 }
 
-/// The account, and all accounts whose passwords its owner may know.
-fn reached_from<'a>(name: &'a str, makers: &'a [MakerRecord]) -> BTreeSet<&'a str> {
+/// The account, and all accounts whose passwords its owner may know, or whose mail addresses it has mapped.
+fn reached_from<'a>(name: &'a str, makers: &'a [MakerRecord], mappings: &'a [MappingRecord]) -> BTreeSet<&'a str> {
     let mut reached = BTreeSet::from([name]);
     let mut waiting = vec![name];
     while let Some(maker) = waiting.pop() {
@@ -65,12 +66,19 @@ fn reached_from<'a>(name: &'a str, makers: &'a [MakerRecord]) -> BTreeSet<&'a st
                 waiting.push(&record.account);
             }
         }
+        for mapping in mappings.iter().filter(|mapping| mapping.set_by == maker) {
+            if let Some(account) = mapping.bound_to.as_deref()
+                && reached.insert(account)
+            {
+                waiting.push(account);
+            }
+        }
     }
     reached
 }
 
 /// What any account has made.
-fn existing_items(core: &Core, makers: &[MakerRecord]) -> Result<Vec<MadeItem>, ApiError> {
+fn existing_items(core: &Core, makers: &[MakerRecord], mappings: &[MappingRecord]) -> Result<Vec<MadeItem>, ApiError> {
     let mut items = Vec::new();
     for record in makers {
         if core.accounts().user(&record.account)?.is_some() {
@@ -78,7 +86,7 @@ fn existing_items(core: &Core, makers: &[MakerRecord]) -> Result<Vec<MadeItem>, 
             items.extend(record.password_by.as_ref().map(|by| item("password", &record.account, by)));
         }
     }
-    for mapping in core.people().mappings()? {
+    for mapping in mappings {
         items.push(item("mapping", &mapping.claim.to_string(), &mapping.set_by));
     }
     Ok(items)

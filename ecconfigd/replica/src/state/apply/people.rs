@@ -1,7 +1,7 @@
 //! The accounts of people who log in through the provider, and who has made a local account.
 //!
 //! Invariant: a person's account has exactly the rights of the mappings that admit the claims of the latest login.
-//! Without such a mapping it has no token or session.
+//! Without such a mapping it has no token or session, and is no auditor.
 
 use std::collections::BTreeSet;
 
@@ -155,6 +155,7 @@ impl Applying<'_, '_> {
         }
         if mappings.is_empty() {
             self.end_logins(name)?;
+            self.table.remove(&keys::auditor(name))?;
         }
         self.accounts_changed()
     }
