@@ -204,6 +204,7 @@ fn guide_works_with_oidc_provider() {
         team.browser.wait_for("Log in with localhost");
 
         // A leaver who tries to log in loses the logins from before.
+        team.set_groups(&["web-team"]);
         team.play_section("Log in");
         team.set_groups(&["alumni"]);
         team.log_in("no mapping admits you. The provider has sent sub: alice; groups: alumni");
