@@ -79,7 +79,7 @@ pub const OF_SERVICES: &[Fault] = &[
     fault("update-blocked-by-edits", sh!("echo mine > web/app/conf", "b"), NOTHING, "eccfg node discard"),
     fault("files-edited", sh!("echo mine > web/conf/default/app/conf; $E eccfg unicast web config reload"), NOTHING, "eccfg node discard"),
     fault("agent-settings-refused", sh!("echo '[[' >> web/etc/agent.toml"), sh!("sed -i '$d' web/etc/agent.toml"), "Correct the file"),
-    fault("facts-outdated", |f| f.commit("web/facts.toml", "processor_vcpus = 0"), NOTHING, "eccfg node facts"),
+    fault("facts-outdated", render_wrong_fact, NOTHING, "eccfg node facts"),
     fault("disk-full", sh!("cat /dev/zero > web/eccfg-agent/filler || true"), sh!("rm web/eccfg-agent/filler"), "web/eccfg-agent on web"),
     fault("disk-read-only", sh!("mount --bind -o ro web/conf web/conf"), sh!("umount -l web/conf"), "web/conf for writing"),
 ];
@@ -131,6 +131,12 @@ pub const OF_BLOCKS: &[Fault] = &[
 ];
 
 const FULL_DISK: &str = "[limits]\nmin_free_bytes = '1000TiB'\n";
+
+fn render_wrong_fact(fleet: &mut Fleet) {
+    fleet.commit(".templates.toml", "rules = 'ansible'");
+    fleet.commit("web/facts.toml", "processor_vcpus = 0");
+    fleet.commit("web/app/processors.j2", "{{ facts.processor_vcpus }}");
+}
 
 fn backups_in(directory: &str) -> String {
     format!("[backup]\ndirectory = '{directory}'\nrecipients = ['{}']\n", super::RECIPIENT)

@@ -202,6 +202,37 @@ enrolment_commits_only_harmless_facts() {
   has "$(uname -m)" < a/app/other
 }
 
+# Node a has the peers of the manual's example, and b gets a new key.
+only_facts_that_change_a_plan_are_outdated() {
+  outdated() { eccfg doctor | grep -o 'new facts would.*\|facts-outdated' || :; }
+  set_fact() { mkdir -p "$1/etc/facts.d"; echo "$3" > "$1/etc/facts.d/$2.fact"; chmod 644 "$1/etc/facts.d/$2.fact"; }
+  server
+  put .templates.toml 'rules = "ansible"'
+  set_fact a wireguard '{"public_key": "key+a="}'
+  set_fact b wireguard '{"public_key": "key+b="}'
+  node a --managed
+  node b --managed
+  eventually 'test -e a/conf/b/facts.toml'
+  put a/wireguard/wg0.conf.j2 "$(sed -n '/^{% for peer in/,/^{% endfor/p' "$0/../docs/reference/templates.md")"
+  put b/motd/name.j2 '{{ facts.hostname }}'
+  put b/services.toml "[service.motd]\n$(keys motd b motd)"
+  put a/services.toml "[service.wireguard]\n$(keys wireguard a wireguard)" --wait
+  has 'PublicKey = key+b=' < a/wireguard/wg0.conf
+
+  # The bridge of a counts only while a template prints it.
+  put a/wireguard/bridge.j2 "{{ facts.local.bridge | default('none') }}" --wait
+  set_fact a bridge '{"mac": "02:00:00:00:00:02"}'
+  set_fact b wireguard '{"public_key": "new+b="}'
+  stop a; agent a
+  stop b; agent b
+  eventually 'outdated | has "change a/wireguard/bridge.j2 on a; the machine differs from a/facts.toml in: local"'
+  eventually 'outdated | has "change a/wireguard/wg0.conf.j2 on a; the machine differs from b/facts.toml in: local"'
+  put a/wireguard/bridge.j2 '{{ facts.hostname }}' --wait
+  eccfg node facts b --commit --wait
+  has 'PublicKey = new+b=' < a/wireguard/wg0.conf
+  eventually 'test -z "$(outdated)"'
+}
+
 replaced_node_holds_until_it_has_its_services() {
   server
   put default/app/conf one

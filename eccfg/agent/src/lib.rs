@@ -212,6 +212,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         node: node.clone(),
         wc: options.wc.clone(),
         config: options.config.clone(),
+        subcluster: subcluster.clone(),
+        status: Arc::clone(&status),
         outdated: Mutex::default(),
     });
     tokio::spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&facts).watch()));

@@ -83,7 +83,7 @@ kinds! {
         "`eccfg node discard {NODE}` saves and drops the edits. To keep them, run `eccfg adopt SERVICE` or `eccfg \
          commit` on the node.");
     FACTS_OUTDATED = warn("facts-outdated", topic::TARGET,
-        "The committed facts of a node differ from its machine",
+        "The present facts of a machine would change a file, but are not committed",
         "Run `eccfg node facts {NODE} --commit`.")
         .reported();
     ADDRESSES_HELD = warn("addresses-held", topic::SERVICES,
