@@ -44,6 +44,8 @@ pub(crate) struct Options {
     #[arg(long = "server", value_name = "URL")]
     servers: Vec<ServerUrl>,
     #[command(flatten)]
+    proxy: new_node::proxy::Options,
+    #[command(flatten)]
     node: new_node::Options,
     /// Also run a voting server; needs a token that was created without --client
     #[arg(long)]
@@ -55,6 +57,10 @@ pub(crate) struct Options {
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let invitation = options.invitation()?;
     let node = NewNode::check(&options.node, invitation.node.as_deref()).await?;
+    // Servers connect to each other directly.
+    if !options.as_server {
+        options.proxy.apply(&node)?;
+    }
     let mut servers = options.find_servers(&invitation).await?;
     let server = if options.as_server {
         check_names_resolve(&invitation).await?;
@@ -67,6 +73,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         None
     };
 
+    new_node::proxy::store(&node)?;
     let update = FirstUpdate::new(&node, server.as_ref(), servers)?;
     let (started, outcome) = update.run().await?;
     node.say(&outcome.text(&node.name));
@@ -125,6 +132,7 @@ fn with_node_names(server: &ServerUrl, invitation: &Invitation) -> Vec<ServerUrl
 
 fn not_reached(error: ClientError) -> Failure {
     let mut hints = vec!["the token was not used".to_owned()];
+    hints.extend(cluster_daemon::proxy::option_hint_of_process(&error));
     hints.extend(error.enrolment_hint());
     if !error.is_about_certificate() {
         hints.push("if this machine reaches a server at another address, add --server ADDRESS".to_owned());

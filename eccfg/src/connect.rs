@@ -58,6 +58,7 @@ impl Context<'_> {
         let settings = self.settings()?.clone();
         let metadata = wc.map(CopyMetadata::load).transpose()?.unwrap_or_default();
         let servers = servers(&settings, &metadata, &self.environment)?;
+        self.use_proxy(&settings)?;
         let identity = node_identity(&self.environment, access)?;
         if let Some(wc) = wc {
             refresh_ca(wc, &settings, &self.environment);

@@ -37,6 +37,7 @@ pub mod output;
 mod overview;
 mod plain_tree;
 pub mod prompt;
+mod proxy;
 mod pulled;
 mod push;
 pub mod settings;
@@ -47,6 +48,7 @@ pub mod working_copy;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use cluster_daemon::proxy::{IGNORED_VARIABLES, argument_warning};
 pub use commands::cli;
 pub use commands::node::enroll::Enrolment;
 pub use eccfg_agent as agent;
@@ -95,8 +97,13 @@ pub fn run(args: impl IntoIterator<Item = OsString>, environment: Environment, u
     };
     ui.set_quiet(cli.common.quiet);
     ui.set_json(cli.common.json);
+    if let Some(warning) = cli.common.proxy.as_deref().and_then(argument_warning) {
+        ui.warning(warning);
+    }
+    let has_proxy_variable = IGNORED_VARIABLES.iter().any(|name| environment.variable(name).is_some());
     match commands::dispatch(cli, environment, ui) {
         Ok(status) => status,
+        Err(error) if has_proxy_variable => error::report(&proxy::with_option_hint(error), ui),
         Err(error) => error::report(&error, ui),
     }
 }

@@ -9,6 +9,12 @@ pub struct CommonOptions {
     /// A server of the cluster; repeat it for more, tried in order [env: ECCFG_SERVER, comma-separated]
     #[arg(long, aliases = ["s", "se"], value_name = "URL", global = true)]
     pub server: Vec<String>,
+    /// Reach the servers through this HTTP proxy: http://[USER@]HOST:PORT, or `none` [env: ECCFG_PROXY]
+    #[arg(long, value_name = "URL", global = true)]
+    pub proxy: Option<String>,
+    /// A file whose first line is the password of the proxy
+    #[arg(long, value_name = "FILE", global = true)]
+    pub proxy_password_file: Option<PathBuf>,
     /// The certificate of the cluster's CA [env: ECCFG_CA]
     #[arg(long, alias = "c", value_name = "FILE", global = true)]
     pub ca: Option<PathBuf>,

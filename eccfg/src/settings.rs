@@ -10,6 +10,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use cluster_api::{ClientError, ServerUrl};
+use cluster_daemon::proxy::{self, ProxySetting};
 use cluster_documents::schema::eccfg::Eccfg;
 use cluster_documents::{LocalError, load_local};
 
@@ -50,6 +51,7 @@ enum SecretSource {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Source {
     servers: Vec<String>,
+    proxy: Option<ProxySetting>,
     ca: Option<PathBuf>,
     username: Option<String>,
     secret: Option<SecretSource>,
@@ -63,6 +65,7 @@ pub struct Settings {
     pub servers: Vec<ServerUrl>,
     /// They come from `--server`, so no others are tried.
     pub has_server_option: bool,
+    pub proxy: Option<ProxySetting>,
     /// The file with the CA's certificate.
     pub ca: Option<PathBuf>,
     pub username: Option<String>,
@@ -190,6 +193,7 @@ impl Source {
     fn from_options(options: &CommonOptions) -> Source {
         Source {
             servers: options.server.clone(),
+            proxy: options.proxy.clone().map(|url| ProxySetting { url, password_file: None }),
             ca: options.ca.clone(),
             username: options.username.clone(),
             secret: SecretSource::first(
@@ -217,6 +221,7 @@ impl Source {
         let servers = environment.text("ECCFG_SERVER").unwrap_or_default().split(',').map(str::trim);
         Source {
             servers: servers.filter(|url| !url.is_empty()).map(str::to_owned).collect(),
+            proxy: environment.text(proxy::VARIABLE).map(|url| ProxySetting { url: url.into(), password_file: None }),
             ca: path("ECCFG_CA"),
             username: environment.text("ECCFG_USERNAME").map(str::to_owned),
             secret: SecretSource::first(
@@ -235,6 +240,9 @@ impl Source {
         let relative_to_file = |name: Option<PathBuf>| name.map(|name| dir.join(name));
         Ok(Source {
             servers: file.servers,
+            proxy: file
+                .proxy
+                .map(|url| ProxySetting { url, password_file: relative_to_file(file.proxy_password_file) }),
             ca: relative_to_file(file.ca),
             username: file.username,
             secret: SecretSource::first(
@@ -292,6 +300,7 @@ fn combine(sources: Vec<Source>) -> Result<Settings, SettingsError> {
         .map(|source| source.servers.clone())
         .unwrap_or_default();
     let servers = servers.iter().map(|url| url.parse()).collect::<Result<_, ClientError>>()?;
+    let proxy = sources.iter().find_map(|source| source.proxy.clone());
     let ca = sources.iter().find_map(|source| source.ca.clone());
     let wc = sources.iter().find_map(|source| source.wc.clone());
     let username = sources.iter().find_map(|source| source.username.clone());
@@ -303,7 +312,7 @@ fn combine(sources: Vec<Source>) -> Result<Settings, SettingsError> {
         .enumerate()
         .find_map(|(i, source)| source.secret.filter(|s| i <= username_rank || s.is_password()));
     let login = secret.map(SecretSource::load).transpose()?.unwrap_or_default();
-    Ok(Settings { servers, ca, username, login, wc, ..Settings::default() })
+    Ok(Settings { servers, proxy, ca, username, login, wc, ..Settings::default() })
 }
 
 fn read(path: &Path) -> Result<String, SettingsError> {

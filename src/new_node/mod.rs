@@ -6,6 +6,7 @@
 
 pub(crate) mod first_update;
 pub(crate) mod outcome;
+pub(crate) mod proxy;
 pub(crate) mod server;
 pub(crate) mod settings;
 

@@ -300,7 +300,9 @@ impl Node {
         let mut command = Command::new(&self.exe);
         command.args(arguments).stdin(Stdio::null());
         self.keep_inside(&mut command);
-        for name in ["ECCFG_SERVER", "ECCFG_CA", "ECCFG_USERNAME", "ECCFG_PASSWORD", "ECCFG_TOKEN", "ECCFG_WC"] {
+        for name in
+            ["ECCFG_SERVER", "ECCFG_CA", "ECCFG_USERNAME", "ECCFG_PASSWORD", "ECCFG_PROXY", "ECCFG_TOKEN", "ECCFG_WC"]
+        {
             command.env_remove(name);
         }
         command
@@ -353,7 +355,7 @@ impl Node {
         }
         command.arg("--").arg(&self.exe).args(self.arguments(role));
         self.keep_inside(&mut command);
-        command.env_remove("ECCFG_PASSWORD").env_remove("ECCFG_TOKEN");
+        command.env_remove("ECCFG_PASSWORD").env_remove("ECCFG_PROXY").env_remove("ECCFG_TOKEN");
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).process_group(0).kill_on_drop(true);
         command.spawn().with_context(|| format!("cannot start {} of {}", role.name(), self.name))
     }

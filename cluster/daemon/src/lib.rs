@@ -2,7 +2,7 @@
 //!
 //! The modules form layers without import rings. From the bottom:
 //!
-//! * [`os`], [`clock_leaps`], [`own_address`], [`telemetry`]: the machine.
+//! * [`os`], [`clock_leaps`], [`proxy`], [`own_address`], [`telemetry`]: the machine.
 //! * [`identity`], `backup`: keys, certificates and TLS; the file of a backup.
 //! * [`client`]: requests to the servers.
 //! * [`control`], [`delegation`], [`usage`], [`command_line`]: commands for a program.
@@ -25,6 +25,7 @@ pub mod invitation;
 pub mod os;
 pub mod own_address;
 pub mod program_trust;
+pub mod proxy;
 pub mod relocation;
 pub mod subscription;
 pub mod telemetry;

@@ -15,6 +15,8 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 use tokio::net::{UdpSocket, lookup_host};
 
+use crate::proxy::{self, Proxy};
+
 /// In a request to enrol: the result of [`towards`]. A header, because former releases refuse unknown fields.
 pub const X_NODE_ADDRESSES: &str = "x-node-addresses";
 /// The code of the symptom. Its subject is the address.
@@ -26,6 +28,9 @@ const NAMED: usize = 4;
 
 /// The addresses from which this machine would connect to these servers, with commas. Sends nothing to them.
 pub async fn towards(servers: &[ServerUrl]) -> String {
+    if let Some(proxy) = proxy::current() {
+        return behind(&proxy).await.to_string();
+    }
     let mut sources = Vec::new();
     for destination in join_all(servers.iter().map(resolve)).await.into_iter().flatten() {
         if let Some(source) = source_for(destination).await.map(|source| source.to_string())
@@ -35,6 +40,17 @@ pub async fn towards(servers: &[ServerUrl]) -> String {
         }
     }
     sources.join(",")
+}
+
+/// Returns the address from which this machine connects to its proxy, or the [`primary`] one if the proxy is local.
+/// There is always one, because a server would otherwise take the proxy's address for the node's.
+async fn behind(proxy: &Proxy) -> IpAddr {
+    for destination in lookup(proxy.authority()).await {
+        if let Some(source) = source_for(destination).await.filter(is_for_others) {
+            return source;
+        }
+    }
+    primary().unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
 /// Returns the address at which others most likely reach this machine: the first one of the interface with the default
@@ -79,7 +95,11 @@ pub(crate) fn is_for_others(address: &IpAddr) -> bool {
 
 /// Returns no address if the lookup fails or times out.
 pub async fn resolve(server: &ServerUrl) -> Vec<SocketAddr> {
-    match tokio::time::timeout(LOOKUP_TIMEOUT, lookup_host(server.authority())).await {
+    lookup(&server.authority()).await
+}
+
+async fn lookup(authority: &str) -> Vec<SocketAddr> {
+    match tokio::time::timeout(LOOKUP_TIMEOUT, lookup_host(authority)).await {
         Ok(Ok(found)) => found.collect(),
         _ => Vec::new(),
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cluster_api::ServerUrl;
 use cluster_api::spec::{Declarations, NodeSpec};
+use cluster_daemon::proxy::ProxySetting;
 use cluster_documents::recipes::system;
 use cluster_documents::schema::agent::{self, Agent, Existing};
 use cluster_documents::schema::boot::Boot;
@@ -89,6 +90,11 @@ impl Config {
             return Err(ConfigError::NoServer(dir.join(BOOT)));
         }
         named.iter().map(|server| server.parse().map_err(|_| ConfigError::BadServer(server.clone()))).collect()
+    }
+
+    /// The proxy of the command line, else that of `boot.toml` in `dir`.
+    pub(crate) fn proxy(&self, option: Option<&ProxySetting>, dir: &Path) -> Option<ProxySetting> {
+        option.cloned().or_else(|| ProxySetting::of_boot(&self.boot, dir))
     }
 }
 

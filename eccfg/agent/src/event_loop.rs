@@ -375,7 +375,12 @@ impl EventLoop {
         // A running agent cannot become another node.
         verify_node(&self.options, &config, &self.identity)?;
         let servers = config.servers(&self.options.servers, &self.options.config)?;
+        let proxy = match config.proxy(self.options.proxy.as_ref(), &self.options.config) {
+            Some(setting) => setting.load()?,
+            None => None,
+        };
         self.cluster.client.api().set_servers(servers).map_err(AgentError::Client)?;
+        cluster_daemon::proxy::set(proxy);
         Ok(config)
     }
 
@@ -484,6 +489,9 @@ impl EventLoop {
     /// Updates the servers in the metadata of a working copy that the agent made, so that `eccfg` in it uses
     /// them, too. One that an operator made with `bootstrap` keeps the servers that were chosen then.
     fn refresh_metadata(&self, wc: &WorkingCopy) {
+        if let Err(error) = eccfg_base::update::share_proxy_with_git(wc) {
+            tracing::warn!(error = %Chain(&error), "plain git in the working copy does not know the proxy");
+        }
         if let Ok(mut metadata) = CopyMetadata::load(wc)
             && metadata.node.is_some()
             && metadata.username.is_none()

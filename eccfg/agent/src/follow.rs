@@ -14,6 +14,7 @@ use cluster_api::changes::Assignment;
 use cluster_api::error::Chain;
 use cluster_api::{AgentTarget, ClientError};
 use cluster_daemon::client::{ApiClient, Call, Incoming, escape};
+use cluster_daemon::proxy;
 use eccfg_agent_core::Followed;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -143,7 +144,7 @@ async fn run(
             }
             () = &mut first_answer, if connection.is_new() => {
                 let names = servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-                connection.missing(format!("no answer yet from {names}"));
+                connection.missing(format!("no answer yet from {names}"), None);
             }
             _ = poll.tick(), if !connection.is_established => match client.get_json::<Assignment>(&path).await {
                 Ok(target) => {
@@ -191,19 +192,20 @@ impl Connection {
 
     /// Warns about a lost connection, and from time to time that there is still none, not at every attempt.
     fn lost(&mut self, error: &ClientError) {
+        let hint = proxy::option_hint_of_process(error);
         let error = Chain(error).to_string();
         if std::mem::take(&mut self.is_established) {
-            tracing::warn!(error, "lost the server; the configuration stays in place until one answers");
+            tracing::warn!(error, hint, "lost the server; the configuration stays in place until one answers");
             self.warned = Some(Instant::now());
             self.outage.send_replace(Some(error));
         } else {
-            self.missing(error);
+            self.missing(error, hint);
         }
     }
 
-    fn missing(&mut self, error: String) {
+    fn missing(&mut self, error: String, hint: Option<String>) {
         if self.warned.is_none_or(|warned| warned.elapsed() >= REMINDER) {
-            tracing::warn!(error, "no server answers; the configuration stays as it is until one does");
+            tracing::warn!(error, hint, "no server answers; the configuration stays as it is until one does");
             self.warned = Some(Instant::now());
         } else {
             tracing::debug!(error, "still no server");

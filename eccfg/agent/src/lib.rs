@@ -52,6 +52,7 @@ use cluster_daemon::identity::{IdentityError, ReloadingIdentity};
 use cluster_daemon::os::service_manager;
 use cluster_daemon::os::shutdown::Shutdown;
 use cluster_daemon::os::watch_dir::{DirWatch, WatchError};
+use cluster_daemon::proxy::{self, ProxyError, ProxySetting};
 use cluster_daemon::relocation;
 use dir_lock::{DirLock, LockError, Owner};
 use repos::worktree::WorktreeError;
@@ -90,6 +91,7 @@ pub struct Options {
     pub node: Option<String>,
     /// In the order to try.
     pub servers: Vec<String>,
+    pub proxy: Option<ProxySetting>,
     /// The working copy's root.
     pub wc: PathBuf,
     /// The directory of `boot.toml` and `agent.toml`.
@@ -108,6 +110,8 @@ pub enum AgentError {
     Config(#[from] config::ConfigError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Proxy(#[from] ProxyError),
     /// Another agent runs with this data directory.
     #[error(transparent)]
     Lock(#[from] LockError),
@@ -152,6 +156,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let installer = Installer::open(&data, &[&options.config, &options.identity, &options.wc])
         .map_err(|error| AgentError::Record(Box::new(error)))?;
     let installer = Arc::new(Mutex::new(installer));
+    if let Some(setting) = config.proxy(options.proxy.as_ref(), &options.config) {
+        proxy::set(setting.load_at_start()?);
+    }
     let client = ApiClient::as_node(config.servers(&options.servers, &options.config)?, Arc::clone(&identity))
         .map_err(AgentError::Client)?;
     // The second file is for `eccfg` on this machine.

@@ -141,7 +141,13 @@ pub fn mounts<'a>(repos: impl IntoIterator<Item = &'a str>, server: &str) -> Vec
 /// Lets plain git in the working copy use the remotes of `mounts`, and trust the CA that eccfg trusts.
 pub fn connect_git(wc: &WorkingCopy, mounts: &[Mount]) -> Result<(), WorktreeError> {
     let ca = metadata::ca_file(wc);
-    mounts.iter().try_for_each(|mount| wc.set_remote(&mount.name, &mount.remote_url, Some(&ca)))
+    mounts.iter().try_for_each(|mount| wc.set_remote(&mount.name, &mount.remote_url, Some(&ca)))?;
+    share_proxy_with_git(wc)
+}
+
+/// Lets plain git in the working copy use the proxy of this process. git asks for its password.
+pub fn share_proxy_with_git(wc: &WorkingCopy) -> Result<(), WorktreeError> {
+    wc.set_proxy(cluster_daemon::proxy::current().map(|proxy| proxy.to_string()).as_deref())
 }
 
 /// Fetches the commits of `targets` into the working copy's object stores. Returns the number of new objects.

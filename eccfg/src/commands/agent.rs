@@ -51,6 +51,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let options = Options {
         node: args.node.clone(),
         servers: settings.servers.iter().map(ToString::to_string).collect(),
+        proxy: cx.proxy_for_agent(&settings, &cx.environment.absolute(&args.config))?,
         wc: working_copy::root_for_new(&settings, &cx.environment),
         config: cx.environment.absolute(&args.config),
         data: args.data.as_ref().map(|data| cx.environment.absolute(data)),

@@ -69,12 +69,28 @@ impl WorkingCopy {
     pub fn set_remote(&self, mount: &str, remote_url: &str, ca: Option<&Path>) -> Result<()> {
         check_url(remote_url)?;
         let i = self.inner.mount_index(mount)?;
+        let new = Mount { remote_url: remote_url.into(), ca: ca.map(Path::to_owned), ..self.mounts()[i].clone() };
+        self.edit_git_config(i, |config| gitdir::with_remote(config, &new))
+    }
+
+    /// Changes the HTTP proxy of all remotes for plain `git`. The URL must have no password.
+    pub fn set_proxy(&self, proxy: Option<&str>) -> Result<()> {
+        for (i, mount) in self.mounts().iter().enumerate() {
+            // Most calls change nothing, and need not wait for the lock.
+            let config = std::fs::read_to_string(self.root().join(&mount.at).join(".git/config")).unwrap_or_default();
+            if gitdir::with_proxy(&config, proxy) != config {
+                self.edit_git_config(i, |config| gitdir::with_proxy(config, proxy))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn edit_git_config(&self, i: usize, edit: impl FnOnce(&str) -> String) -> Result<()> {
         let _lock = self.inner.lock(StageOptions::default().lock_wait)?;
         let tree = self.inner.live()?;
-        let new = Mount { remote_url: remote_url.into(), ca: ca.map(Path::to_owned), ..self.mounts()[i].clone() };
         let path = tree.mounts[i].path.join(".git/config");
         let config = fs_at::read_at(&tree.mounts[i].git, b"config").at("read", &path)?;
-        let config = gitdir::with_remote(&String::from_utf8_lossy(&config), &new);
+        let config = edit(&String::from_utf8_lossy(&config));
         gitdir::write_file(&tree.mounts[i].git, b"config", config.as_bytes(), &self.inner.settings.ownership)
             .at("write", &path)
     }

@@ -75,6 +75,19 @@ pub(crate) fn with_remote(config: &str, mount: &Mount) -> String {
     out
 }
 
+/// Ends the line that [`with_proxy`] maintains.
+const PROXY_MARK: &str = " # kept by eccfg\n";
+
+/// Replaces the proxy that eccfg has set for the remote. One that the user has set stays.
+pub(crate) fn with_proxy(config: &str, proxy: Option<&str>) -> String {
+    let mut out: String = config.split_inclusive('\n').filter(|line| !line.ends_with(PROXY_MARK)).collect();
+    if let Some(proxy) = proxy {
+        // The line comes first, so that no line of the user's is in its section, and a later key takes precedence.
+        out.insert_str(0, &format!("[remote \"origin\"] proxy = {}{PROXY_MARK}", quoted(proxy)));
+    }
+    out
+}
+
 /// True if an `[http "URL"]` section is about the remote's URL.
 fn config_section_is_ours(config: &str, header: &str) -> bool {
     let Some(url) = header.strip_prefix("[http ").and_then(|h| h.strip_suffix(']')) else { return false };

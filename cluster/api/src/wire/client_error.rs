@@ -92,6 +92,12 @@ impl ClientError {
     /// The `what` of a [`Setup`](Self::Setup) error about the CA or the node's identity.
     #[doc(hidden)]
     pub const TLS_SETUP: &'static str = "TLS";
+    /// The same if an HTTP proxy has opened no tunnel. Like [`Connect`](Self::Connect), such an error is temporary.
+    #[doc(hidden)]
+    pub const PROXY: &'static str = "proxy";
+    /// The same if the proxy, or the server behind it, has not answered in time.
+    #[doc(hidden)]
+    pub const PROXY_TIMEOUT: &'static str = "proxy timeout";
 
     #[doc(hidden)]
     pub fn transport(server: &ServerUrl, error: reqwest::Error) -> Self {
@@ -114,7 +120,8 @@ impl ClientError {
             Self::Connect { .. } | Self::Certificate { .. } => true,
             Self::Lost { .. } | Self::TimedOut { .. } => idempotent,
             Self::Api(error) => matches!(error.status, 502..=504) && (idempotent || error.problem.not_done),
-            Self::Setup { .. } | Self::Unreachable { .. } | Self::Answer { .. } => false,
+            Self::Setup { .. } => self.is_about_proxy(),
+            Self::Unreachable { .. } | Self::Answer { .. } => false,
         }
     }
 
@@ -171,6 +178,16 @@ impl ClientError {
         }
     }
 
+    /// True when an HTTP proxy has opened no tunnel. The message says what to do.
+    #[doc(hidden)]
+    pub fn is_about_proxy(&self) -> bool {
+        match self {
+            Self::Setup { what, .. } => [Self::PROXY, Self::PROXY_TIMEOUT].contains(what),
+            Self::Unreachable { attempts } => attempts.iter().any(|attempt| attempt.error.is_about_proxy()),
+            _ => false,
+        }
+    }
+
     /// Returns how to open the server's port, if the connection has failed as it does at a firewall.
     pub fn firewall_hint(&self) -> Option<String> {
         match self {
@@ -203,7 +220,8 @@ impl ClientError {
         match self {
             Self::Connect { .. } | Self::Lost { .. } | Self::TimedOut { .. } | Self::Unreachable { .. } => true,
             Self::Api(error) => matches!(error.status, 408 | 425 | 429 | 500..=599),
-            Self::Setup { .. } | Self::Certificate { .. } | Self::Answer { .. } => false,
+            Self::Setup { .. } => self.is_about_proxy(),
+            Self::Certificate { .. } | Self::Answer { .. } => false,
         }
     }
 

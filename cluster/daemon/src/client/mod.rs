@@ -5,8 +5,8 @@
 //!   executed is not sent to another one, unless it is idempotent (GET, HEAD, or with an `Idempotency-Key`)
 //!   or the server's response says that it was not executed.
 //! * A request times out on silence, never on its duration.
-//! * Only the cluster's own CA is trusted. Proxies of the environment and redirects are ignored, because both
-//!   would send credentials to other hosts.
+//! * Only the cluster's own CA is trusted. Redirects and the proxies of the environment are ignored. Every
+//!   connection to a server goes through the proxy that the program has set, if there is one.
 //! * A node that was removed from the cluster asks only once an hour: after a server has refused its
 //!   certificate for good, requests fail here, until the node has another certificate or the servers are set
 //!   again.
@@ -51,6 +51,7 @@ use self::named_node::NamedNode;
 use self::silence::Activity;
 use crate::identity::tls::{self, PinnedCa};
 use crate::identity::{Admission, Fingerprint, Identity, IdentityError, ReloadingIdentity};
+use crate::proxy::{self, Proxy, TunnelError};
 use cluster_api::sync::{blocking, locked};
 use cluster_api::text::printable_with;
 use cluster_api::{Problem, X_REQUEST_ID, X_SERVERS};
@@ -158,7 +159,24 @@ pub struct ApiClient {
     inner: Arc<Inner>,
 }
 
+/// What a client connects to.
+#[derive(Clone, Copy)]
+enum Destination {
+    Servers,
+    Daemon,
+}
+
+impl Destination {
+    fn proxy(self) -> Option<Arc<Proxy>> {
+        match self {
+            Self::Servers => proxy::current(),
+            Self::Daemon => None,
+        }
+    }
+}
+
 struct Inner {
+    destination: Destination,
     connections: ArcSwap<Connections>,
     verifier: Arc<dyn ServerCertVerifier>,
     servers: ArcSwap<Vec<ServerUrl>>,
@@ -178,16 +196,17 @@ struct Revoked {
     since: Instant,
 }
 
-/// Connection pools for one identity.
+/// Connection pools for one identity and one proxy.
 struct Connections {
     /// Each is made when a request first needs it.
     pools: Mutex<HashMap<PoolKind, reqwest::Client>>,
     identity: Option<Arc<Identity>>,
+    proxy: Option<Arc<Proxy>>,
 }
 
 impl Connections {
-    fn new(identity: Option<Arc<Identity>>) -> Self {
-        Self { pools: Mutex::default(), identity }
+    fn new(identity: Option<Arc<Identity>>, proxy: Option<Arc<Proxy>>) -> Self {
+        Self { pools: Mutex::default(), identity, proxy }
     }
 
     /// The client certificate of these connections.
@@ -211,13 +230,13 @@ impl ApiClient {
     /// A client that trusts only the CA in `ca_pem`, and of its certificates only those of servers.
     pub fn new(servers: Vec<ServerUrl>, ca_pem: &str, credentials: Credentials) -> Result<Self, ClientError> {
         let verifier = tls::verifier_of_servers(ca_pem, credentials.reloading_identity());
-        Self::trusting(verifier.map_err(tls_error)?, servers, credentials)
+        Self::trusting(verifier.map_err(tls_error)?, Destination::Servers, servers, credentials)
     }
 
     /// A client of a daemon's HTTP port, which may be on any node.
     pub fn of_daemon(daemon: ServerUrl, ca_pem: &str, credentials: Credentials) -> Result<Self, ClientError> {
         let verifier = tls::verifier_of(ca_pem, credentials.reloading_identity(), Admission::Present);
-        Self::trusting(verifier.map_err(tls_error)?, vec![daemon], credentials)
+        Self::trusting(verifier.map_err(tls_error)?, Destination::Daemon, vec![daemon], credentials)
     }
 
     /// A client that authenticates as a node and trusts the CA of its identity.
@@ -230,23 +249,34 @@ impl ApiClient {
     /// yet. It has no credentials; the program logs in with another client once it has the certificate.
     pub fn pinned(servers: Vec<ServerUrl>, ca: Fingerprint) -> Result<(Self, Arc<PinnedCa>), ClientError> {
         let (verifier, pinned) = tls::pinned_verifier(ca);
-        Ok((Self::trusting(verifier, servers, Credentials::None)?, pinned))
+        Ok((Self::trusting(verifier, Destination::Servers, servers, Credentials::None)?, pinned))
     }
 
     fn trusting(
         verifier: Arc<dyn ServerCertVerifier>,
+        destination: Destination,
         servers: Vec<ServerUrl>,
         credentials: Credentials,
     ) -> Result<Self, ClientError> {
         if servers.is_empty() {
             return Err(no_server());
         }
-        let connections = ArcSwap::from_pointee(Connections::new(credentials.identity()));
+        let connections = ArcSwap::from_pointee(Connections::new(credentials.identity(), destination.proxy()));
         let authorization = credentials.header()?;
         let servers = ArcSwap::from_pointee(servers);
         let (learned, preferred) = (OnceLock::new(), ArcSwapOption::empty());
         let revoked = ArcSwapOption::empty();
-        let inner = Inner { connections, verifier, servers, learned, preferred, credentials, authorization, revoked };
+        let inner = Inner {
+            destination,
+            connections,
+            verifier,
+            servers,
+            learned,
+            preferred,
+            credentials,
+            authorization,
+            revoked,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -254,11 +284,12 @@ impl ApiClient {
     /// certificate at any time, and the CA of a server's certificate may have ended. Streams on old connections continue.
     fn connections(&self) -> Arc<Connections> {
         let identity = self.inner.credentials.identity();
+        let proxy = self.inner.destination.proxy();
         let current = self.inner.connections.load_full();
-        if current.identity.as_ref().map(Arc::as_ptr) == identity.as_ref().map(Arc::as_ptr) {
+        if current.identity.as_ref().map(Arc::as_ptr) == identity.as_ref().map(Arc::as_ptr) && current.proxy == proxy {
             return current;
         }
-        let fresh = Arc::new(Connections::new(identity));
+        let fresh = Arc::new(Connections::new(identity, proxy));
         self.inner.connections.store(fresh.clone());
         fresh
     }
@@ -273,7 +304,7 @@ impl ApiClient {
             verifier = Arc::new(NamedNode { node, verifier });
         }
         let tls = tls::client_with(verifier, self.inner.credentials.reloading_identity().cloned());
-        let pool = new_pool(tls.map_err(tls_error)?, &kind)?;
+        let pool = new_pool(tls.map_err(tls_error)?, &kind, connections.proxy.as_deref())?;
         pools.insert(kind, pool.clone());
         Ok(pool)
     }
@@ -458,7 +489,11 @@ impl ApiClient {
         }
         let sent = activity.limit(call.silence, request.send()).await;
         let sent = sent.map_err(|_| ClientError::TimedOut { server: server.clone(), after: call.silence })?;
-        let response = sent.map_err(|error| ClientError::transport(server, error))?;
+        let response = match (sent, &connections.proxy) {
+            (Ok(response), _) => response,
+            (Err(error), None) => return Err(ClientError::transport(server, error)),
+            (Err(error), Some(proxy)) => return Err(through_proxy(proxy, server, error).await),
+        };
         let status = response.status();
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             return Ok(Reply::new(server.clone(), response, if call.is_stream { Duration::MAX } else { call.silence }));
@@ -492,7 +527,29 @@ impl std::fmt::Debug for ApiClient {
 }
 
 fn is_slow_to_connect(error: &ClientError) -> bool {
-    matches!(error, ClientError::Connect { cause, .. } if cause.is_timeout())
+    match error {
+        ClientError::Connect { cause, .. } => cause.is_timeout(),
+        ClientError::Setup { what, .. } => *what == ClientError::PROXY_TIMEOUT,
+        _ => false,
+    }
+}
+
+/// Returns the error of a request that went through a proxy. If no connection was made, a probe finds the reason.
+async fn through_proxy(proxy: &Proxy, server: &ServerUrl, error: reqwest::Error) -> ClientError {
+    let error = ClientError::transport(server, error);
+    if !matches!(error, ClientError::Connect { .. }) || error.is_about_certificate() {
+        return error;
+    }
+    if is_slow_to_connect(&error) {
+        return proxy.error(server, &TunnelError::TimedOut);
+    }
+    let failure = match tokio::time::timeout(CONNECT_TIMEOUT, proxy.probe(server)).await {
+        Ok(Ok(())) if server.authority().starts_with('[') => TunnelError::Ipv6Address,
+        Ok(Ok(())) => return error,
+        Ok(Err(failure)) => failure,
+        Err(_) => TunnelError::TimedOut,
+    };
+    proxy.error(server, &failure)
 }
 
 fn no_server() -> ClientError {
@@ -503,13 +560,20 @@ fn tls_error(error: IdentityError) -> ClientError {
     ClientError::Setup { what: ClientError::TLS_SETUP, why: cluster_api::error::Chain(&error).to_string() }
 }
 
-fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind) -> Result<reqwest::Client, ClientError> {
+fn new_pool(
+    mut tls: rustls::ClientConfig,
+    kind: &PoolKind,
+    proxy: Option<&Proxy>,
+) -> Result<reqwest::Client, ClientError> {
     if kind.is_for_streams {
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     }
-    reqwest::Client::builder()
+    let mut builder = reqwest::Client::builder().no_proxy();
+    if let Some(proxy) = proxy {
+        builder = builder.proxy(proxy.for_reqwest().map_err(http_error)?);
+    }
+    builder
         .tls_backend_preconfigured(tls)
-        .no_proxy()
         .https_only(true)
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(if kind.is_patient { PATIENT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT })
@@ -521,7 +585,11 @@ fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind) -> Result<reqwest::C
         .tcp_nodelay(true)
         .user_agent(format!("eccluster/{}", cluster_api::version::of_program()))
         .build()
-        .map_err(|error| ClientError::Setup { what: "HTTP", why: cluster_api::error::root_cause(&error) })
+        .map_err(http_error)
+}
+
+fn http_error(error: reqwest::Error) -> ClientError {
+    ClientError::Setup { what: "HTTP", why: cluster_api::error::root_cause(&error) }
 }
 
 async fn api_error(server: ServerUrl, response: reqwest::Response, silence: Duration) -> ApiError {

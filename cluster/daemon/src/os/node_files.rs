@@ -8,8 +8,8 @@
 //! DIR/boot.toml     the servers that the agent follows, and eccfg unless it is given others (0644)
 //! DIR/eccfg.toml    the login of root's eccfg, on the first server only (0600)
 //! ```
-//! Invariants: an existing file is changed only by `--managed`, and no secret is copied: `eccfg.toml` names the file
-//! that has it.
+//! Invariants: an existing file is changed only by `--managed` and `--proxy`. None has a secret: `eccfg.toml` names the
+//! file that has it.
 //!
 //! Non-goal: the node's name and subcluster in `boot.toml`. The certificate has both, and a copy would be
 //! wrong once the machine is enrolled again.

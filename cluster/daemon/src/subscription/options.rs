@@ -11,9 +11,11 @@ use crate::control::disks;
 use crate::enroll::Renewer;
 use crate::identity::{ClusterKey, IdentityError, ReloadingIdentity, check_node_name, default_dir};
 use crate::os::files::{self, FileError};
-use crate::os::fstab;
 use crate::os::shutdown::Shutdown;
+use crate::os::{fstab, node_files};
 use crate::program_trust;
+use crate::proxy::{self, ProxyError, ProxySetting};
+use cluster_api::error::Chain;
 use cluster_api::{ClientError, ServerUrl};
 use cluster_documents::SearchPath;
 use cluster_documents::search_path::SearchPathError;
@@ -123,6 +125,12 @@ impl DaemonOptions {
             reloads: shutdown.reloads(),
             stop: shutdown.token(),
         };
+        if !self.server.is_empty()
+            && let Err(error) = use_proxy_of_machine()
+        {
+            // The daemon still runs with the configuration in its cache.
+            tracing::error!(error = %Chain(&error), "the proxy of boot.toml is not used");
+        }
         let client = self.client(identity.clone())?;
         let client = client.map(|client| client.learning_servers(vec![data.join(SERVERS_FILE)]));
         let subscription = match (&self.conf, &client) {
@@ -165,6 +173,13 @@ impl DaemonOptions {
             _ => Ok(None),
         }
     }
+}
+
+fn use_proxy_of_machine() -> Result<(), ProxyError> {
+    if let Some(setting) = ProxySetting::of_machine(&node_files::config_dir())? {
+        proxy::set(setting.load_at_start()?);
+    }
+    Ok(())
 }
 
 fn no_source() -> ClientError {

@@ -114,7 +114,8 @@ impl ServerSource {
                     // The first loss is not reported: usually a server restarts, and the reconnect succeeds.
                     Ok(Incoming::Lost(_)) if self.losses == 0 && self.last.is_some() => self.losses = 1,
                     Ok(Incoming::Lost(error)) | Err(error) => {
-                        return Update::Unavailable { why: Chain(&error).to_string() };
+                        let hint = crate::proxy::option_hint_of_process(&error).map(|hint| format!("; {hint}"));
+                        return Update::Unavailable { why: format!("{}{}", Chain(&error), hint.unwrap_or_default()) };
                     }
                 }
                 continue;

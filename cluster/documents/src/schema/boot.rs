@@ -1,12 +1,14 @@
 //! Node-local `boot.toml`: how this node updates its working copy.
 
+use std::path::{Path, PathBuf};
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::values::FileMode;
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
-use cluster_api::names;
 use cluster_api::units::{HumanDuration, HumanSize};
+use cluster_api::{names, proxy};
 
 /// What one template may cost for one node, by default and at least. `ecconfigd.toml` has the same keys.
 #[doc(hidden)]
@@ -26,6 +28,8 @@ pub struct RawBoot {
     pub node: Option<String>,
     pub subcluster: Option<String>,
     pub servers: Option<Vec<String>>,
+    pub proxy: Option<String>,
+    pub proxy_password_file: Option<PathBuf>,
     pub reload_config_on_update: Option<bool>,
     pub poll: Option<HumanDuration>,
     pub owner: Option<String>,
@@ -96,6 +100,10 @@ pub struct Boot {
     pub subcluster: Option<String>,
     /// URLs, tried in order.
     pub servers: Vec<String>,
+    /// The URL of the HTTP proxy through which the servers are reached.
+    pub proxy: Option<String>,
+    /// A file whose first line is the password of the proxy.
+    pub proxy_password_file: Option<PathBuf>,
     /// Reload services after an update.
     pub reload_config_on_update: bool,
     /// The interval of polling while watching does not work.
@@ -122,6 +130,8 @@ impl Default for Boot {
             node: None,
             subcluster: None,
             servers: Vec::new(),
+            proxy: None,
+            proxy_password_file: None,
             reload_config_on_update: true,
             poll: HumanDuration::from_secs(60),
             owner: None,
@@ -148,6 +158,7 @@ impl Schema for Boot {
         }
         let servers = raw.servers.unwrap_or_default();
         check_servers("servers", &servers, check);
+        check_proxy(raw.proxy.as_deref(), raw.proxy_password_file.as_deref(), check);
         let poll = raw.poll.unwrap_or(default.poll);
         if poll < HumanDuration::from_secs(1) {
             check.refuse(&KeyPath::keys(["poll"]), "poll must be at least 1s");
@@ -177,6 +188,8 @@ impl Schema for Boot {
             node: raw.node,
             subcluster: raw.subcluster,
             servers,
+            proxy: raw.proxy,
+            proxy_password_file: raw.proxy_password_file,
             reload_config_on_update: raw.reload_config_on_update.unwrap_or(default.reload_config_on_update),
             poll,
             owner: raw.owner,
@@ -186,6 +199,20 @@ impl Schema for Boot {
             managed: raw.managed.unwrap_or(default.managed),
             package_time,
         }
+    }
+}
+
+/// The URL must have no password, since all users may read `boot.toml`.
+pub(super) fn check_proxy(url: Option<&str>, password_file: Option<&Path>, check: &mut Checker<'_>) {
+    let key = KeyPath::keys(["proxy"]);
+    match url.map(proxy::parse_url) {
+        None if password_file.is_some() => check.missing(&KeyPath::ROOT, "proxy"),
+        None => {}
+        Some(Err(invalid)) => check.refuse(&key, invalid.to_string()),
+        Some(Ok(url)) if url.password().is_some() => {
+            check.refuse(&key, "the password of the proxy belongs into a file that proxy_password_file names");
+        }
+        Some(Ok(_)) => {}
     }
 }
 

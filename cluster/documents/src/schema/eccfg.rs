@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::boot::check_servers;
+use super::boot::{check_proxy, check_servers};
 use super::values::OneOrMany;
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
@@ -14,6 +14,8 @@ use crate::location::KeyPath;
 #[serde(deny_unknown_fields)]
 pub struct RawEccfg {
     pub server: Option<OneOrMany<String>>,
+    pub proxy: Option<String>,
+    pub proxy_password_file: Option<PathBuf>,
     pub ca: Option<PathBuf>,
     pub username: Option<String>,
     pub password: Option<SecretText>,
@@ -38,6 +40,10 @@ impl std::fmt::Debug for SecretText {
 pub struct Eccfg {
     /// URLs, tried in order.
     pub servers: Vec<String>,
+    /// The URL of the HTTP proxy through which the servers are reached.
+    pub proxy: Option<String>,
+    /// A file whose first line is the password of the proxy.
+    pub proxy_password_file: Option<PathBuf>,
     /// The cluster's certificate authority (PEM).
     pub ca: Option<PathBuf>,
     pub username: Option<String>,
@@ -58,6 +64,7 @@ impl Schema for Eccfg {
     fn resolve(raw: RawEccfg, _: &Context<'_>, check: &mut Checker<'_>) -> Self {
         let servers = raw.server.map(|servers| servers.0).unwrap_or_default();
         check_servers("server", &servers, check);
+        check_proxy(raw.proxy.as_deref(), raw.proxy_password_file.as_deref(), check);
         let secrets = [
             ("password", raw.password.is_some()),
             ("password_file", raw.password_file.is_some()),
@@ -73,6 +80,8 @@ impl Schema for Eccfg {
         }
         Self {
             servers,
+            proxy: raw.proxy,
+            proxy_password_file: raw.proxy_password_file,
             ca: raw.ca,
             username: raw.username,
             password: raw.password,

@@ -235,7 +235,7 @@ impl Runs {
         }
         let mut command = std::process::Command::new(starter[0]);
         command.args(&starter[1..]).arg("sh").arg(self.0.join(SCRIPT));
-        for private in ["ECCFG_PASSWORD", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {
+        for private in ["ECCFG_PASSWORD", "ECCFG_PROXY", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {
             command.env_remove(private);
         }
         let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();

@@ -211,11 +211,18 @@ async fn reachable(servers: &[ServerUrl]) -> Vec<ServerUrl> {
     let mut attempts = JoinSet::new();
     for server in servers.iter().cloned() {
         attempts.spawn(async move {
-            let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(server.authority())).await;
-            matches!(connected, Ok(Ok(_))).then_some(server)
+            let connected = tokio::time::timeout(CONNECT_TIMEOUT, accepts_connection(&server)).await;
+            matches!(connected, Ok(true)).then_some(server)
         });
     }
     attempts.join_all().await.into_iter().flatten().collect()
+}
+
+async fn accepts_connection(server: &ServerUrl) -> bool {
+    match cluster_daemon::proxy::current() {
+        Some(proxy) => proxy.probe(server).await.is_ok(),
+        None => TcpStream::connect(server.authority()).await.is_ok(),
+    }
 }
 
 #[cfg(test)]

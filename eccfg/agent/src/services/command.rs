@@ -29,7 +29,7 @@ pub(crate) const TERM_GRACE: Duration = Duration::from_secs(2);
 /// Begins the line that the agent puts before the output of a failed `verify`.
 pub(super) const NOT_HELD: &str = "did not hold";
 /// The agent's variables that a service's commands must not see.
-pub(super) const CREDENTIALS: [&str; 2] = ["ECCFG_PASSWORD", "ECCFG_TOKEN"];
+pub(super) const CREDENTIALS: [&str; 3] = ["ECCFG_PASSWORD", "ECCFG_PROXY", "ECCFG_TOKEN"];
 
 /// When a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -64,6 +64,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     let created = client.create_token(&request).await?;
     keep.store(&config, &created.token, &client.preferred_server(), client.ca_pem())?;
+    cx.keep_named_proxy(&config)?;
     cx.ui.progress(format!("Logged in until {}", created.expires))?;
     Ok(0)
 }

@@ -8,6 +8,7 @@ use cluster_daemon::enroll::{enroll_with_names, installed_units};
 use cluster_daemon::identity::{Identity, IdentityError, JoinToken, check_node_name};
 use cluster_daemon::os::new_files::NewFiles;
 use cluster_daemon::os::{files, node_files};
+use cluster_daemon::proxy;
 
 use crate::context::Context;
 use crate::error::CommandError;
@@ -66,14 +67,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         ))
         .or_hint("--replace replaces it"));
     }
-    let servers = cx.settings_without_login()?.servers;
+    let settings = cx.settings_without_login()?;
+    cx.use_proxy(&settings)?;
+    let servers = settings.servers;
     if servers.is_empty() {
         return Err(CommandError::NoServer);
     }
     let enrolment =
         Enrolment { servers: &servers, token: &token, node: &args.node, names: &args.names, replace: args.replace };
     let (identity, note) = enrolment.obtain_identity(&dir).await?;
-    let mut next = write_boot(cx, &dir, &servers);
+    let mut next = write_boot(cx, &dir, &servers)?;
     let unmanaged = args.managed.then(|| node_files::set_managed(cx.environment.machine_config())).flatten();
     for note in note.into_iter().chain(unmanaged) {
         cx.ui.note(note);
@@ -178,19 +181,31 @@ fn prepare(dir: &Path, replace: bool) -> Result<NewFiles, CommandError> {
     Ok(new)
 }
 
-/// Writes the servers to the machine's `boot.toml` if this is the machine's identity. Returns the command that
-/// starts the agent.
-fn write_boot(cx: &mut Context<'_>, identity: &Path, servers: &[ServerUrl]) -> String {
+/// Writes the servers and the proxy to the machine's `boot.toml` if this is the machine's identity. Returns the command
+/// that starts the agent.
+fn write_boot(cx: &mut Context<'_>, identity: &Path, servers: &[ServerUrl]) -> Result<String, CommandError> {
     let config = cx.environment.machine_config();
     let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
     if identity == config.join(node_files::IDENTITY) {
         if let Some(note) = node_files::write_boot(config, &servers) {
             cx.ui.note(note);
         }
-        return "eccfg agent".to_owned();
+        proxy::store_for_machine(config).map_err(|error| {
+            CommandError::caused_by("the node is enrolled, but its agent would not reach the servers", error)
+                .or_hint("set `proxy` in boot.toml, and start eccfg-agent")
+        })?;
+        return Ok("eccfg agent".to_owned());
     }
     let servers: String = servers.iter().map(|server| format!(" --server {}", shell_word(server))).collect();
-    format!("eccfg agent --identity {}{servers}", shell_word(&identity.to_string_lossy()))
+    let mut command = format!("eccfg agent --identity {}{servers}", shell_word(&identity.to_string_lossy()));
+    if let Some(proxy) = proxy::current().filter(|_| cx.options.proxy.is_some()) {
+        command.push_str(&format!(" --proxy {}", shell_word(&proxy.to_string())));
+    }
+    if let Some(file) = &cx.options.proxy_password_file {
+        let file = cx.environment.absolute(file);
+        command.push_str(&format!(" --proxy-password-file {}", shell_word(&file.to_string_lossy())));
+    }
+    Ok(command)
 }
 
 fn token(args: &Args, cx: &Context<'_>) -> Result<JoinToken, CommandError> {

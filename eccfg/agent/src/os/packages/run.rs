@@ -51,7 +51,7 @@ pub(super) fn change(line: &str, timeout: Duration) -> io::Result<Ran> {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=10", &timeout.as_secs_f64().to_string()]).args(line.split_whitespace());
     command.envs(ENVIRONMENT).current_dir("/").process_group(0);
-    for private in ["ECCFG_PASSWORD", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {
+    for private in ["ECCFG_PASSWORD", "ECCFG_PROXY", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {
         command.env_remove(private);
     }
     let status = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?).status()?;

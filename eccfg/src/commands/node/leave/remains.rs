@@ -15,6 +15,7 @@ use cluster_api::error::Chain;
 use cluster_daemon::identity::Identity;
 use cluster_daemon::os::files::{self, FileError};
 use cluster_daemon::os::node_files::{BOOT, DEFAULT_CONFIG_DIR, ECCFG, IDENTITY};
+use cluster_daemon::proxy::PASSWORD_FILE;
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
@@ -31,7 +32,8 @@ const LOGINS: &str = "logins.json";
 /// In the agent's data directory.
 const ORIGINALS: [&str; 2] = ["saved", "former-sources"];
 /// In the directory of node-local files. `agent.toml` and `recipes` are the operator's, and stay.
-const OF_NODE: [&str; 7] = ["conf/global/.git", "conf/.git", ".conf.eccfg", "orders", ECCFG, BOOT, IDENTITY];
+const OF_NODE: [&str; 8] =
+    ["conf/global/.git", "conf/.git", ".conf.eccfg", "orders", ECCFG, BOOT, PASSWORD_FILE, IDENTITY];
 
 /// How a node has ended for its cluster.
 #[derive(Clone, Copy, Serialize, Deserialize)]
