@@ -1,5 +1,7 @@
 //! `eccluster join`: `eccfg node enroll --managed` or `ecconfigd join --managed`, with the servers that the token names.
 
+mod pool;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -27,6 +29,9 @@ const NEW_TOKEN_HINT: &str = "`eccfg node token --client` on a terminal of a ser
 /// Starts the agent, shows its first update, and lists the services that run and those that wait. The repository
 /// decides which packages and services this machine has. A service waits if it would change one of the machine's own
 /// files. The exit status is 0 then, and 1 if a service has failed.
+///
+/// With the token of a pool, the servers choose the name, and the machine's own files are replaced. The command tries
+/// again until --timeout while no server answers or the pool is full. It exits with 0 only when all services are healthy.
 #[derive(clap::Args)]
 #[group(skip)]
 #[command(mut_group("new_server", |group| group.requires("as_server")))]
@@ -56,6 +61,9 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let invitation = options.invitation()?;
+    if let Some(name) = &invitation.pool {
+        return pool::join(&options, &invitation, name).await;
+    }
     let node = NewNode::check(&options.node, invitation.node.as_deref()).await?;
     // Servers connect to each other directly.
     if !options.as_server {
@@ -99,8 +107,7 @@ impl Options {
         parsed.map_err(|error| Failure::of(&error).hint(NEW_TOKEN_HINT).usage())
     }
 
-    /// Returns the servers for `boot.toml`. The first has just proved that it belongs to the token's cluster.
-    async fn find_servers(&self, invitation: &Invitation) -> Result<Vec<ServerUrl>, Failure> {
+    fn candidates(&self, invitation: &Invitation) -> Result<Vec<ServerUrl>, Failure> {
         let candidates = match self.servers.as_slice() {
             [] => invitation.servers.clone(),
             given => given.iter().flat_map(|server| with_node_names(server, invitation)).collect(),
@@ -109,6 +116,12 @@ impl Options {
             let hint = format!("add --server ADDRESS; {NEW_TOKEN_HINT}");
             return Err(Failure::new("this token does not have the address of a server").hint(hint).usage());
         }
+        Ok(candidates)
+    }
+
+    /// Returns the servers for `boot.toml`. The first has just proved that it belongs to the token's cluster.
+    async fn find_servers(&self, invitation: &Invitation) -> Result<Vec<ServerUrl>, Failure> {
+        let candidates = self.candidates(invitation)?;
         let (client, _) =
             ApiClient::pinned(candidates.clone(), invitation.token.ca_fingerprint()).map_err(not_reached)?;
         client.get_bytes("/healthz", 1 << 16).await.map_err(not_reached)?;

@@ -53,7 +53,7 @@ pub use commands::cli;
 pub use commands::node::enroll::Enrolment;
 pub use eccfg_agent as agent;
 use eccfg_base::trees;
-pub use eccfg_base::{client, local_agent, ownership, selinux};
+pub use eccfg_base::{client, local_agent, ownership, pool, selinux};
 pub use environment::Environment;
 pub use output::Ui;
 

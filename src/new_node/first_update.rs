@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_api::pools::MemberStage;
 use cluster_api::sync::blocking;
 use cluster_api::text::{printable, shell_word};
 use cluster_api::{ClientError, NodeHealth, NodeInfo, NodeReport, NodeRole, ServerUrl};
@@ -116,12 +117,22 @@ impl<'a> FirstUpdate<'a> {
         }
         let Some(status) = status else { return Ok(Progress::Pending(None)) };
         let info = self.client.node(&self.node.name).await?;
+        let stage = info.pool.as_ref().map(|pool| pool.stage);
+        if stage == Some(MemberStage::Unlisted) {
+            return Ok(Progress::Pending(Some("it waits for its entry in global/cluster.toml".to_owned())));
+        }
         if !has_result(&info, status) {
             return Ok(Progress::Pending(status.last_error.clone().or_else(|| activity(&info))));
         }
         let unprobed = status.health.iter().find(|(_, state)| state.reason.as_deref() == Some(NOT_PROBED));
         Ok(match unprobed {
             Some((service, _)) => Progress::Pending(Some(format!("it checks the health of {service}"))),
+            // No person is there to repeat `join`, and a failure may pass or be corrected.
+            None if stage == Some(MemberStage::Arriving) => {
+                let troubled = status.health.iter().find(|(_, state)| state.needs_attention());
+                let trouble = troubled.map(|(service, state)| format!("{service} is {state}"));
+                Progress::Pending(info.reason.clone().or(trouble))
+            }
             None => Progress::Done(Outcome::of(&info, status)),
         })
     }

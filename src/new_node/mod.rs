@@ -43,21 +43,35 @@ pub(crate) struct NewNode<'a> {
     pub(crate) name: String,
     /// The directory of the node-local files.
     pub(crate) config: PathBuf,
+    replaces_own_files: bool,
     options: &'a Options,
 }
 
 impl<'a> NewNode<'a> {
     /// `bound_name` is the only name that the token admits.
     pub(crate) async fn check(options: &'a Options, bound_name: Option<&str>) -> Result<Self, Failure> {
-        let Some(config) = node_files::writable_config_dir() else {
-            return Err(Failure::new("only root can make this machine a node")
-                .hint("try again with sudo; `eccluster up` runs a cluster without root"));
-        };
+        let config = config_dir()?;
         let name = options.node.as_deref().or(bound_name).map_or_else(short_host_name, str::to_owned);
-        let node = Self { name, config, options };
+        let node = Self { name, config, replaces_own_files: options.replace_existing, options };
         node.check_not_enrolled().await?;
         node.check_name(bound_name).map_err(Failure::usage)?;
         Ok(node)
+    }
+
+    /// The name stays empty until the servers have chosen it.
+    pub(crate) async fn check_for_pool(options: &'a Options) -> Result<Self, Failure> {
+        if options.node.is_some() {
+            return Err(Failure::new("the servers choose the name of a pool's member")
+                .hint("leave out --node")
+                .usage());
+        }
+        let node = Self { name: String::new(), config: config_dir()?, replaces_own_files: true, options };
+        node.check_not_enrolled().await?;
+        Ok(node)
+    }
+
+    pub(crate) fn timeout(&self) -> HumanDuration {
+        self.options.timeout
     }
 
     pub(crate) fn identity_dir(&self) -> PathBuf {
@@ -124,6 +138,13 @@ pub(crate) fn note(text: &str) {
 
 pub(crate) fn print_json(result: &serde_json::Value) -> Result<(), Failure> {
     Ok(writeln!(std::io::stdout(), "{result}")?)
+}
+
+fn config_dir() -> Result<PathBuf, Failure> {
+    node_files::writable_config_dir().ok_or_else(|| {
+        Failure::new("only root can make this machine a node")
+            .hint("try again with sudo; `eccluster up` runs a cluster without root")
+    })
 }
 
 fn short_host_name() -> String {

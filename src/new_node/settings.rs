@@ -34,7 +34,7 @@ impl Settings {
         let boot = node.config.join(node_files::BOOT);
         check_boot(&boot, &node.name)?;
         files::create_dirs(&node.config, 0o755).map_err(|error| Failure::of(&error))?;
-        let existing = if node.options.replace_existing { "replace" } else { "keep" };
+        let existing = if node.replaces_own_files { "replace" } else { "keep" };
         let servers: Vec<&str> = servers.iter().map(ServerUrl::as_str).collect();
         let mut settings = Self { replaced: Vec::new() };
         settings.set(&node.config.join("agent.toml"), &[("existing", existing.into())])?;
@@ -89,6 +89,9 @@ impl FormerFile {
 fn check_boot(path: &Path, node: &str) -> Result<(), Failure> {
     let boot = load_local::<Boot>(path).map_err(|error| Failure::of(&error))?.unwrap_or_default();
     match boot.node.filter(|named| named != node) {
+        Some(named) if node.is_empty() => {
+            Err(Failure::new(format!("{} names the node {named}", path.display())).hint("remove that line"))
+        }
         Some(named) => Err(Failure::new(format!("{} names the node {named}, not {node}", path.display()))
             .hint(format!("remove that line, or add --node {named}"))),
         None => Ok(()),

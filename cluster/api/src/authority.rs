@@ -89,6 +89,9 @@ pub struct CaRotation {
     pub accounts: Vec<String>,
     /// All API tokens, each with its id and its owner. They outlast the rotation.
     pub tokens: Vec<String>,
+    /// The pools. The first and the last step of a rotation end their tokens.
+    #[serde(default)]
+    pub pools: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

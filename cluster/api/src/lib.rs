@@ -17,6 +17,7 @@ pub mod name_lists;
 pub mod names;
 pub mod node_specs;
 pub mod panics;
+pub mod pools;
 pub mod proxy;
 pub mod report;
 pub mod source;

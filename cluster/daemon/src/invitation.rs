@@ -3,7 +3,7 @@
 //! The client that has asked for the token appends them. So it works with servers of every release.
 //!
 //! ```text
-//! line 1          the node that the token is bound to, or nothing
+//! line 1          the node that the token is bound to, pool:NAME, or nothing
 //! further lines   HOST:PORT#NODE, for each address of a server
 //! ```
 
@@ -18,11 +18,16 @@ use zeroize::Zeroizing;
 use crate::identity::{IdentityError, JoinToken};
 use crate::own_address;
 
+/// No name of a node has a colon.
+const POOL_MARK: &str = "pool:";
+
 #[derive(Debug, Clone)]
 pub struct Invitation {
     pub token: JoinToken,
     /// The only name that the token admits.
     pub node: Option<String>,
+    /// The pool whose members the token admits.
+    pub pool: Option<String>,
     /// Empty for a plain token.
     pub servers: Vec<ServerUrl>,
 }
@@ -30,12 +35,13 @@ pub struct Invitation {
 impl Invitation {
     pub async fn new(token: JoinToken, node: Option<String>, members: &[ClusterMember]) -> Self {
         let urls = join_all(members.iter().take(MAX_LISTED_SERVERS).map(urls_of)).await;
-        Self { token, node, servers: urls.concat() }
+        Self { token, node, pool: None, servers: urls.concat() }
     }
 
     /// Returns the text form, which includes the secret.
     pub fn expose(&self) -> Zeroizing<String> {
-        let mut lines = vec![self.node.clone().unwrap_or_default()];
+        let pool = self.pool.as_ref().map(|pool| format!("{POOL_MARK}{pool}"));
+        let mut lines = vec![pool.or_else(|| self.node.clone()).unwrap_or_default()];
         for server in &self.servers {
             let node = server.node().map(|node| format!("#{node}")).unwrap_or_default();
             lines.push(format!("{}{node}", server.authority()));
@@ -50,10 +56,12 @@ impl FromStr for Invitation {
     fn from_str(text: &str) -> Result<Self, IdentityError> {
         let (token, appendix) = JoinToken::parse_with_appendix(text)?;
         let mut lines = appendix.lines();
-        let node = lines.next().filter(|node| !node.is_empty()).map(str::to_owned);
+        let admitted = lines.next().unwrap_or_default();
+        let pool = admitted.strip_prefix(POOL_MARK).map(str::to_owned);
+        let node = (!admitted.is_empty() && pool.is_none()).then(|| admitted.to_owned());
         let servers: Result<_, _> = lines.map(str::parse).collect();
         let servers = servers.map_err(|_| IdentityError::Token("the address of a server in it is invalid"))?;
-        Ok(Self { token, node, servers })
+        Ok(Self { token, node, pool, servers })
     }
 }
 

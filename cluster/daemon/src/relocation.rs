@@ -23,7 +23,7 @@ const CONF_INTERVAL: Duration = Duration::from_millis(250);
 /// The running program, even if an upgrade has replaced its file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
-static IS_MOVED: AtomicBool = AtomicBool::new(false);
+static STARTS_ANEW: AtomicBool = AtomicBool::new(false);
 
 /// Shuts a program down when its certificate names another subcluster than this one. A program that follows the
 /// working copy `conf` first waits until that has moved, too.
@@ -33,9 +33,14 @@ pub fn stop_on_move(identity: Arc<ReloadingIdentity>, subcluster: String, conf: 
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         let to = moved(&identity, &subcluster, conf).await;
         tracing::info!(from = %subcluster, %to, "this node was moved to another subcluster; starting anew");
-        IS_MOVED.store(true, Ordering::Relaxed);
-        shutdown.trigger(Reason::Requested);
+        start_anew(&shutdown);
     }));
+}
+
+/// Shuts a program down, to be started again with another identity.
+pub fn start_anew(shutdown: &Shutdown) {
+    STARTS_ANEW.store(true, Ordering::Relaxed);
+    shutdown.trigger(Reason::Requested);
 }
 
 /// [`stop_on_move`] for a daemon. One without a certificate cannot be moved.
@@ -48,7 +53,7 @@ pub fn stop_daemon_on_move(daemon: &Daemon, options: &DaemonOptions, shutdown: &
 /// Replaces a process that has stopped for a move with a new run of its command line. Returns if there was no move, if
 /// an operator has stopped the program meanwhile, or if a service manager restarts it.
 pub fn restart_if_moved() -> io::Result<()> {
-    if !IS_MOVED.load(Ordering::Relaxed) || shutdown::was_signalled() || service_manager::is_listening() {
+    if !STARTS_ANEW.load(Ordering::Relaxed) || shutdown::was_signalled() || service_manager::is_listening() {
         return Ok(());
     }
     let program = std::env::current_exe().ok().filter(|path| path.exists());

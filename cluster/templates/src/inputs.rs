@@ -14,7 +14,7 @@ use serde_json::json;
 use super::ansible::variables::{Hosts, Parsed, Variables};
 use super::secrets::Printer;
 use cluster_api::sync::locked;
-use cluster_documents::schema::cluster::{Cluster, Node};
+use cluster_documents::schema::cluster::Node;
 use cluster_documents::{DocumentKind, NodeConf};
 
 /// The document for values of the users' own. It has no schema.
@@ -123,9 +123,20 @@ impl Inputs {
     }
 }
 
-/// The nodes of `cluster.toml`, as every template of the tree sees them.
-pub(super) fn nodes_of(cluster: &Cluster) -> Value {
-    Value::from(Serde(cluster.nodes.values().map(value_of).collect::<Vec<_>>()))
+/// The nodes of `cluster.toml`, as the templates of a node see them.
+pub(super) fn nodes_of(conf: &NodeConf<'_>) -> Value {
+    let visible = conf.cluster().nodes.values().filter(|node| is_visible(node, conf));
+    Value::from(Serde(visible.map(value_of).collect::<Vec<_>>()))
+}
+
+/// A pool's member appears in the templates of other nodes once it has been healthy.
+pub(super) fn is_visible(node: &Node, conf: &NodeConf<'_>) -> bool {
+    node.ready || node.name == conf.node()
+}
+
+/// Returns the node's name if only its own templates see it. They then have other inputs than those of all other nodes.
+pub(super) fn arriving(conf: &NodeConf<'_>) -> Option<String> {
+    conf.cluster().nodes.get(conf.node()).filter(|node| !node.ready).map(|node| node.name.clone())
 }
 
 /// A node as templates see it: the entry of `cluster.toml` with its defaults. Without an address the key is
@@ -147,6 +158,9 @@ pub(super) fn value_of(node: &Node) -> serde_json::Value {
     });
     if let Some(address) = &node.address {
         value["address"] = address.to_string().into();
+    }
+    if let Some(pool) = &node.pool {
+        value["pool"] = pool.as_str().into();
     }
     value
 }

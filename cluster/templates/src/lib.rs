@@ -269,6 +269,10 @@ impl<'a> Renderer<'a> {
 
     fn check_here(&self, path: &str) -> Result<(), ConfError> {
         self.load(path)?;
+        // Its lists of nodes differ from those of the others.
+        if inputs::arriving(&self.conf).is_some() {
+            return self.evaluate(path, Subject::Template, None).map(drop);
+        }
         for used in self.shared.used_by(path) {
             let identities = self.identities(&used)?;
             if let Some(known) = self.shared.outcome(path, &used, &identities) {
@@ -394,8 +398,7 @@ impl<'a> Renderer<'a> {
         printer: &Arc<Printer>,
     ) -> Result<(Result<Value, Finding>, Used), ConfError> {
         let mut inputs = self.inputs.borrow_mut();
-        let inputs =
-            inputs.get_or_insert_with(|| Arc::new(Inputs::new(&self.conf, self.shared.nodes(self.conf.cluster()))));
+        let inputs = inputs.get_or_insert_with(|| Arc::new(Inputs::new(&self.conf, self.shared.nodes(&self.conf))));
         // Inputs are known only when the template asks for them. It is rendered again after each that was
         // missing; every attempt reads at least one more file, so this ends.
         loop {

@@ -16,13 +16,13 @@ use minijinja::value::Serde;
 
 use super::ansible::variables::{Host, Hosts, Layer, Parsed, Variables};
 use super::engine::Engine;
-use super::inputs::{Input, Loaded, Used, nodes_of, value_of};
+use super::inputs::{Input, Loaded, Used, arriving, is_visible, nodes_of, value_of};
 use super::reads::{Role, Scan};
 use super::references::References;
 use super::secrets::Rewriter;
 use super::worker::Session;
 use super::{Dialect, FILE_RULES, Rule, Rules, VARIABLES, YAML_VARIABLES, ansible, facts, rendered_name};
-use cluster_documents::schema::cluster::{Cluster, Node};
+use cluster_documents::schema::cluster::Node;
 use cluster_documents::{
     ConfError, DocumentKind, EffectiveFile, FileKind, Files, FilesError, Finding, Findings, NodeConf, SearchPath,
     effective,
@@ -66,9 +66,9 @@ pub(super) struct Shared<'a> {
     templates: Cache<String, Rc<[String]>>,
     variables: Cache<String, Arc<Parsed<Layer>>>,
     file_rules: Cache<Identity, Rc<[Rule]>>,
-    /// By subcluster.
-    groups: Cache<String, Value>,
-    hosts: Cache<String, Hosts>,
+    /// By subcluster, and by the node if it is [`arriving`].
+    groups: Cache<(String, Option<String>), Value>,
+    hosts: Cache<(String, Option<String>), Hosts>,
     /// By path.
     references: RefCell<HashMap<String, Rc<References>>>,
     /// By name and layers.
@@ -106,9 +106,9 @@ impl<'a> Shared<'a> {
         }
     }
 
-    /// The variable `nodes`. All nodes have the same `cluster`.
-    pub(super) fn nodes(&self, cluster: &Cluster) -> Value {
-        self.nodes.get_or_init(|| nodes_of(cluster)).clone()
+    /// The variable `nodes`.
+    pub(super) fn nodes(&self, conf: &NodeConf<'_>) -> Value {
+        if arriving(conf).is_some() { nodes_of(conf) } else { self.nodes.get_or_init(|| nodes_of(conf)).clone() }
     }
 
     fn exists(&self, path: &str) -> Result<bool, FilesError> {
@@ -166,7 +166,7 @@ impl<'a> Shared<'a> {
     /// The variable `groups`.
     pub(super) fn groups(&self, conf: &NodeConf<'_>) -> Result<Value, ConfError> {
         let dialect = self.dialect()?;
-        self.groups.get_or_try(conf.subcluster().to_owned(), || {
+        self.groups.get_or_try((conf.subcluster().to_owned(), arriving(conf)), || {
             let mut groups: IndexMap<&str, Vec<&str>> = [("all", Vec::new()), ("ungrouped", Vec::new())].into();
             groups.extend(dialect.group_order.keys().map(|group| (group.as_str(), Vec::new())));
             for node in inventory(conf)? {
@@ -187,7 +187,7 @@ impl<'a> Shared<'a> {
             let (variables, facts) = (self.variables(&conf.for_node(&node.name))?, self.facts(&node.name)?);
             Ok((node.name.clone(), Arc::new(Host { node: Serde(value_of(node)).into(), variables, facts })))
         };
-        self.hosts.get_or_try(conf.subcluster().to_owned(), || {
+        self.hosts.get_or_try((conf.subcluster().to_owned(), arriving(conf)), || {
             inventory(conf)?.into_iter().map(host).collect::<Result<_, _>>().map(Arc::new)
         })
     }
@@ -266,7 +266,8 @@ impl<'a> Shared<'a> {
     /// The effective document of a name.
     pub(super) fn document(&self, name: &str, conf: &NodeConf<'_>) -> Result<Loaded, ConfError> {
         let key = (name.to_owned(), self.layers(name, conf)?);
-        if let Some(known) = self.documents.borrow().get(&key) {
+        let is_shared = !is_cluster(name) || arriving(conf).is_none();
+        if is_shared && let Some(known) = self.documents.borrow().get(&key) {
             return Ok(known.clone());
         }
         // All nodes read the same `cluster.toml`.
@@ -274,12 +275,19 @@ impl<'a> Shared<'a> {
             true => EffectiveFile::Document(conf.document(DocumentKind::Cluster)?),
             false => conf.file(name)?,
         };
-        let found = match file {
+        let mut found = match file {
             EffectiveFile::Document(document) if document.exists() => Some(document.to_json()),
             _ => None,
         };
+        if is_cluster(name)
+            && let Some(nodes) = found.as_mut().and_then(|document| document.get_mut("node")?.as_object_mut())
+        {
+            nodes.retain(|name, _| conf.cluster().nodes.get(name).is_none_or(|node| is_visible(node, conf)));
+        }
         let loaded = Loaded::new(name, found);
-        self.documents.borrow_mut().insert(key, loaded.clone());
+        if is_shared {
+            self.documents.borrow_mut().insert(key, loaded.clone());
+        }
         Ok(loaded)
     }
 
@@ -318,7 +326,7 @@ fn inventory<'c>(conf: &'c NodeConf<'_>) -> Result<Vec<&'c Node>, ConfError> {
     let document = conf.document(DocumentKind::Cluster)?.to_json();
     let nodes =
         document["node"].as_object().into_iter().flatten().filter_map(|(name, _)| conf.cluster().nodes.get(name));
-    Ok(nodes.filter(|node| node.subcluster == conf.subcluster()).collect())
+    Ok(nodes.filter(|node| node.subcluster == conf.subcluster() && is_visible(node, conf)).collect())
 }
 
 fn is_cluster(name: &str) -> bool {

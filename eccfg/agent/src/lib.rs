@@ -27,6 +27,7 @@ pub mod left;
 mod mask;
 mod os;
 mod output;
+mod pool;
 pub mod recipe_steps;
 mod renewal;
 mod report;
@@ -202,6 +203,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     shutdown.spawn(renewal::run(Arc::clone(&identity), client.clone(), targets.clone(), stop.clone()));
     shutdown.spawn(renewal::share_ca(Arc::clone(&identity), options.wc.clone(), stop.clone()));
     relocation::stop_on_move(Arc::clone(&identity), subcluster.clone(), None, &shutdown);
+    let mut successor = pool::watch(&options, client.clone(), outage.clone(), &shutdown);
 
     let status = AgentStatus {
         node: node.clone(),
@@ -269,7 +271,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let machine = Some(Machine { config: options.config.clone(), facts, watcher, watched });
     let event_loop = EventLoop {
         rescue: rescue::Rescue::open(&data, &node, Arc::clone(&installer)),
-        node,
+        node: node.clone(),
         subcluster,
         config,
         identity,
@@ -291,9 +293,14 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         status,
         has_attempted: false,
         restored,
-        options,
+        options: options.clone(),
     };
-    event_loop.run(ledger, Shared { data, installer, reporter, uplink, stop: Stop::new(&shutdown), machine }).await
+    let shared = Shared { data: data.clone(), installer, reporter, uplink, stop: Stop::new(&shutdown), machine };
+    event_loop.run(ledger, shared).await?;
+    match successor.try_recv() {
+        Ok(identity) => pool::hand_over(&options, &data, &node, &identity),
+        Err(_) => Ok(()),
+    }
 }
 
 /// Locks the data directory. The lock of an agent that was killed a moment ago may still be held by a command

@@ -6,6 +6,7 @@ pub mod client;
 pub mod local_agent;
 pub mod metadata;
 pub mod ownership;
+pub mod pool;
 pub mod selinux;
 pub mod trees;
 pub mod update;

@@ -19,8 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the agent's control socket.
 const PROGRAM: &str = "agent";
 
-/// The reason of a service whose first probes have not decided its state yet.
-pub const NOT_PROBED: &str = "it was not probed yet";
+pub use cluster_api::NOT_PROBED;
 /// The reason of a service that does not start before the repository has its files.
 pub const NO_FILES: &str = "the layers have no file for it";
 

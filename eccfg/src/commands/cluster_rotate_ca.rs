@@ -104,6 +104,7 @@ async fn begin(
             let nodes = rotation.unrecorded.join(", ");
             cx.ui.warning(format!("these nodes have no key on record, and may have to enrol again: {nodes}"));
         }
+        warn_of_pools(&rotation, cx);
         confirm(args, "Replace the CA? All unused join tokens end.", cx)?;
         rotation = client.api().send(Call::post(ROTATION).idempotency_key(&random_key())).await?.json().await?;
     }
@@ -170,6 +171,7 @@ fn warn_before_finish(client: &ConfigClient, rotation: &CaRotation, cx: &mut Con
     if !rotation.behind.is_empty() {
         cx.ui.warning(format!("these programs lack the new CA: {}", programs_behind(rotation)));
     }
+    warn_of_pools(rotation, cx);
     let made = &rotation.made_meanwhile;
     for (kind, names) in [("accounts", &made.accounts), ("tokens", &made.tokens), ("nodes", &made.nodes)] {
         if !names.is_empty() {
@@ -181,6 +183,15 @@ fn warn_before_finish(client: &ConfigClient, rotation: &CaRotation, cx: &mut Con
         cx.ui.warning("this eccfg knows only the old CA, and will need the new ca.pem");
     }
     cx.ui.note("git, curl, CI jobs and Prometheus need the new ca.pem from now on");
+}
+
+fn warn_of_pools(rotation: &CaRotation, cx: &mut Context<'_>) {
+    if !rotation.pools.is_empty() {
+        let pools = rotation.pools.join(", ");
+        cx.ui.warning(format!(
+            "this ends the tokens of these pools, which admit no machine until they get new ones: {pools}"
+        ));
+    }
 }
 
 /// Asks on a terminal. Scripts are not asked.
@@ -250,6 +261,7 @@ mod tests {
             secrets: Vec::new(),
             accounts: Vec::new(),
             tokens: Vec::new(),
+            pools: Vec::new(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! All nodes in a table.
 
 use axum::response::Response;
+use cluster_api::pools::{self, FoldedNodes};
 use cluster_api::{NodeHealth, NodeInfo, revision_ranges};
 use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
@@ -101,14 +102,32 @@ impl Page for Nodes {
 
 impl Nodes {
     fn table(&self, visit: &Visit) -> Markup {
-        let (nodes, pager) = visit.paged("page", &self.nodes);
+        // A filter asks for single nodes.
+        let is_filtered = !self.filter.find.is_empty() || !self.filter.show.is_empty();
+        let folded = FoldedNodes::of(&self.nodes, |_| is_filtered);
+        let (nodes, pager) = visit.paged("page", &folded.single);
         // Little markup for each: a page has hundreds.
         html! {
             table.rows.nodes {
                 thead { tr { th { "Node" } th { "State" } th { "Runs" } th { "Heard" } th { "Subcluster" } } }
-                tbody { @for node in nodes { (row(node)) } }
+                tbody {
+                    @for (pool, members) in &folded.pools { (pool_row(pool, members)) }
+                    @for node in nodes { (row(node)) }
+                }
             }
             (pager)
+        }
+    }
+}
+
+fn pool_row(pool: &str, members: &[&NodeInfo]) -> Markup {
+    html! {
+        tr {
+            th scope="row" { a href={ "/nodes?find=" (escape(pool)) "-" } { (pool) "-*" } }
+            td { (pools::summary(members)) }
+            td {}
+            td {}
+            td { @if let Some(member) = members.first() { (member.subcluster) ", pool" } }
         }
     }
 }

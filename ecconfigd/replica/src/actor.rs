@@ -27,6 +27,11 @@ impl Actor {
         Self::user(&format!("node:{name}"), None, address)
     }
 
+    /// The leader, when it maintains the members of a pool. It has all rights.
+    pub fn pool(name: &str) -> Self {
+        Self::Client(Arc::new(ActorRecord { user: format!("pool:{name}"), ..ActorRecord::default() }))
+    }
+
     /// A client without a login, such as a machine that enrols.
     pub fn anonymous(address: IpAddr) -> Self {
         Self::user("", None, address)

@@ -13,8 +13,8 @@ use cluster_api::report::{HeldService, Probation, Report, WARNING_MARK};
 use cluster_api::units::HumanDuration;
 use cluster_api::version;
 use cluster_api::{
-    EDITS_STEP, FailureCause, Head, MANUAL_STEP, NodeFailure, NodeHealth, NodeReport, ReportState, RolloutNode,
-    ServiceHealth, ServiceState, Target,
+    EDITS_STEP, FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeHealth, NodeReport, ReportState,
+    RolloutNode, ServiceHealth, ServiceState, Target,
 };
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -230,6 +230,18 @@ impl Agent {
     /// The services that have not passed `health` since an update changed them.
     pub(crate) fn probations(&self) -> &BTreeMap<String, Probation> {
         &self.evidence.probations
+    }
+
+    /// Whether the node has accepted all of its newest target, and each of its services has passed the probes that it has.
+    pub(crate) fn is_serving(&self) -> bool {
+        let has_accepted = self.report.as_ref().is_some_and(|report| report.state == ReportState::Healthy);
+        let has_passed =
+            |service: &ServiceState| !service.needs_attention() && service.reason.as_deref() != Some(NOT_PROBED);
+        has_accepted
+            && self.presence == Presence::Heard
+            && !self.has_failed_or_holds()
+            && self.probations().is_empty()
+            && self.evidence.services.values().all(has_passed)
     }
 
     pub fn is_degraded(&self) -> bool {

@@ -49,6 +49,7 @@ mod nodes;
 mod options;
 mod peers;
 mod people;
+mod pools;
 mod rate;
 mod readiness;
 mod rebuild;
@@ -110,6 +111,7 @@ pub use self::options::{
 };
 pub use self::peers::MemberAnswer;
 pub use self::people::People;
+pub use self::pools::Pools;
 pub use self::rate::RateLimit;
 pub use self::reports::Reports;
 pub use self::repositories::Repos;

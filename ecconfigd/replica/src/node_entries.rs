@@ -13,10 +13,11 @@
 //! subcluster has virtual addresses already do not become members of DuraVIP: each member counts for the
 //! addresses' quorum, whether it runs or not.
 //!
-//! Non-goals: clusters below the version of [`Feature::DuravipKey`], where every entry makes a member.
+//! Non-goals: the members of [`pools`], and clusters below the version of [`Feature::DuravipKey`], where every entry makes a member.
 
 mod moves;
 pub mod owed;
+pub mod pools;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -200,7 +201,8 @@ async fn add_entries(core: &Core, actor: &Actor, nodes: BTreeMap<NodeName, Optio
         let named = &document.cluster.nodes;
         let all = all || named.is_empty();
         let is_due = |record: &NodeRecord| {
-            !named.contains_key(record.name.as_str()) && (all || nodes.contains_key(&record.name))
+            let is_wanted = (all && core.pools().of_node(&record.name).is_none()) || nodes.contains_key(&record.name);
+            !named.contains_key(record.name.as_str()) && is_wanted
         };
         let due: Vec<_> = core.nodes().all().into_iter().filter(|record| is_due(record)).collect();
         if !due.is_empty() && !core.supports(Feature::DuravipKey) {

@@ -63,6 +63,11 @@ impl<R: Borrow<Reader>> TreeFiles<R> {
         Ok(Self::new(reader, tree))
     }
 
+    /// The names of the files and directories at the root.
+    pub(crate) fn root_names(&self) -> Result<Vec<String>, repos::Error> {
+        Ok(self.directory(self.tree)?.keys().cloned().collect())
+    }
+
     fn directory(&self, id: Oid) -> Result<Arc<Directory>, repos::Error> {
         if let Some(known) = self.directories.borrow().get(&id) {
             return Ok(known.clone());

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A join token that is neither used nor expired, without its secret.
+use crate::pools::PoolInfo;
+
+/// A join token that is neither used nor expired, or any token of a pool, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeTokenInfo {
@@ -21,6 +23,12 @@ pub struct NodeTokenInfo {
     /// The id of the API token with which it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
+    /// The pool whose members it admits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolInfo>,
+    /// True for a pool's token that has expired, or has ended with its CA.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ended: bool,
 }
 
 /// Which kind of node a join token admits.

@@ -31,6 +31,9 @@ impl fmt::Display for ServiceHealth {
     }
 }
 
+/// The reason of a service whose first probes have not decided its state yet.
+pub const NOT_PROBED: &str = "it was not probed yet";
+
 /// A service of `agent.toml` on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::{Head, INSTALLS_STEP, NodeFailure, NodeHealth, ServiceState, Target, WENT_BACK_STEP};
+use crate::pools::PoolMembership;
 use crate::units::HumanDuration;
 
 /// The role of a node in the cluster.
@@ -52,6 +53,9 @@ pub struct NodeInfo {
     /// Groups from `cluster.toml`.
     #[serde(default)]
     pub groups: Vec<String>,
+    /// Present for a member of a pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolMembership>,
     /// True for a node that votes in DuraVIP and never owns an address.
     #[serde(default)]
     pub witness: bool,

@@ -30,6 +30,8 @@ pub struct RawNode {
     pub witness: Option<bool>,
     pub duravip: Option<bool>,
     pub ports: Option<RawPorts>,
+    pub pool: Option<String>,
+    pub ready: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -63,6 +65,10 @@ pub struct Node {
     pub duravip: bool,
     /// The ports at which other nodes reach its daemons.
     pub ports: Ports,
+    /// The pool of which it is a member.
+    pub pool: Option<String>,
+    /// False until a pool's member has been healthy. The templates of other nodes do not see it before.
+    pub ready: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,6 +133,12 @@ fn resolve_node(name: &str, raw: RawNode, path: &KeyPath, names: &BTreeSet<Strin
     if witness && !duravip {
         check.refuse(&path.key("duravip"), "a witness votes in DuraVIP: remove witness = true or duravip = false");
     }
+    if raw.pool.is_some() && duravip {
+        check.refuse(&path.key("pool"), "a member of a pool takes no part in DuraVIP: set duravip = false");
+    }
+    if raw.pool.is_none() && raw.ready.is_some() {
+        check.refuse(&path.key("ready"), "only a member of a pool has this key");
+    }
     let labels = raw.labels.unwrap_or_default();
     for (index, label) in labels.iter().enumerate() {
         if let Some(reason) = names::item_name_error(label) {
@@ -142,6 +154,8 @@ fn resolve_node(name: &str, raw: RawNode, path: &KeyPath, names: &BTreeSet<Strin
         witness,
         duravip,
         ports: resolve_ports(raw.ports.unwrap_or_default(), &path.key("ports"), check),
+        pool: raw.pool,
+        ready: raw.ready.unwrap_or(true),
     }
 }
 

@@ -225,6 +225,9 @@ impl Schema for Logd {
             if !context.knows(&name) {
                 check.unknown_node(&path, &name, context);
             }
+            if context.cluster.nodes.get(&name).is_some_and(|node| node.pool.is_some()) {
+                check.refuse(&path, "a member of a pool cannot be a manager, because its logs would go with it");
+            }
             let manager = resolve_manager(&name, raw, &path, context, check);
             managers.insert(name, manager);
         }

@@ -50,10 +50,20 @@ impl Entries {
     pub(super) fn is_outdated(&self, node: &str, subcluster: Option<&str>, present: &Self) -> bool {
         match subcluster {
             Some(_) if self.subcluster_of(node) != subcluster => true,
+            // The servers maintain the entry of a pool's member.
+            Some(_) if present.entry(node).is_some_and(|entry| entry.get("pool").is_some()) => true,
             Some(_) => self.is_added_by_server(node) && self.address_of(node) != present.address_of(node),
             // Servers add only enrolled nodes. Any other entry may be that of a planned machine.
             None => present.entry(node).is_none() && self.is_added_by_server(node),
         }
+    }
+
+    /// Returns the text of this version without the entries of these nodes, if they can be cut by lines.
+    pub fn without(&self, nodes: &BTreeSet<String>) -> Option<String> {
+        let mut expected = self.nodes.clone();
+        expected.retain(|node, _| !nodes.contains(node));
+        let text = split(&self.text, nodes).rest;
+        (nodes_of(&text) == expected).then_some(text)
     }
 
     /// Returns the text of this version, in which these nodes have the entries of `present`, or none.

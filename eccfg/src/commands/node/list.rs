@@ -3,6 +3,7 @@
 use cluster_api::columns::columns;
 use cluster_api::diagnosis::{ClusterFinding, grouped};
 use cluster_api::error::Chain;
+use cluster_api::pools::{self, FoldedNodes};
 use cluster_api::{MemberState, NodeHealth, NodeInfo, NodeReport, ReportState};
 use serde::Serialize;
 
@@ -17,12 +18,15 @@ use crate::fleet::{self, heard, one_line, revisions};
 /// Shows each node's subcluster, role and address, the revisions that it runs and should run, how far its
 /// programs got with them, when the agent was last heard, and the state of its server. Below the table are the
 /// reasons of what is not healthy, files that were edited by hand, and the findings of `eccfg doctor`. An agent that
-/// was not heard for 30 seconds is silent.
+/// was not heard for 30 seconds is silent. The members of a pool share one row, except those with a problem.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Only the nodes of this subcluster
     #[arg(long, value_name = "NAME")]
     subcluster: Option<String>,
+    /// Only the members of this pool, each in its own row
+    #[arg(long, value_name = "NAME")]
+    pool: Option<String>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -40,6 +44,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if let Some(subcluster) = args.subcluster.as_ref().filter(|_| nodes.is_empty()) {
         crate::arguments::warn_of_unknown_repo(subcluster, &client, cx).await;
     }
+    if let Some(wanted) = &args.pool {
+        nodes.retain(|node| node.pool.as_ref().is_some_and(|pool| pool.name == *wanted));
+    }
     if cx.ui.json() {
         let shown: Vec<_> =
             nodes.iter().map(|node| NodeJson { node, server: of(node, &states), findings: of_node(node) }).collect();
@@ -48,10 +55,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let heading = ["NODE", "SUBCLUSTER", "ROLE", "ADDRESS", "RUNS", "TARGET", "CONFIGURATION", "HEARD", "SERVER"];
     let heading = heading.map(str::to_owned).to_vec();
-    let rows = nodes.iter().map(|node| row(node, of(node, &states)));
-    let leaving = leaving.into_iter().filter(|_| args.subcluster.is_none());
+    let folded = FoldedNodes::of(&nodes, |node| args.pool.is_some() || !of_node(node).is_empty());
+    let rows = folded.single.iter().map(|node| row(node, of(node, &states)));
+    let rows = rows.chain(folded.pools.iter().map(|(pool, members)| pool_row(pool, members)));
+    let leaving = leaving.into_iter().filter(|_| args.subcluster.is_none() && args.pool.is_none());
     let rows: Vec<Vec<String>> = std::iter::once(heading).chain(rows).chain(leaving).collect();
-    for line in columns(&rows).into_iter().chain(nodes.iter().flat_map(remarks)) {
+    for line in columns(&rows).into_iter().chain(folded.single.iter().copied().flat_map(remarks)) {
         cx.ui.line(line)?;
     }
     for group in grouped(nodes.iter().flat_map(of_node)) {
@@ -93,6 +102,12 @@ fn row(node: &NodeInfo, state: Option<&MemberState>) -> Vec<String> {
         .chain(reported)
         .chain([server(state)])
         .collect()
+}
+
+fn pool_row(pool: &str, members: &[&NodeInfo]) -> Vec<String> {
+    let name = format!("{pool}-*");
+    let subcluster = members.first().map_or("-", |member| member.subcluster.as_str());
+    [name.as_str(), subcluster, "pool", "-", "-", "-", &pools::summary(members), "-", "-"].map(str::to_owned).to_vec()
 }
 
 fn agent_report(node: &NodeInfo) -> Option<&NodeReport> {

@@ -95,6 +95,7 @@ async fn remove(
 ) -> Result<(), CommandError> {
     let ids: BTreeSet<u64> =
         cluster.members.iter().filter(|member| member.node == node).map(|member| member.id).collect();
+    let pool = client.node(node).await.ok().and_then(|info| info.pool);
     match client.remove_node(node).await {
         // An earlier attempt removed the node, but it was still a voter a moment ago.
         Err(ClientError::Api(error)) if error.status == 404 && !ids.is_empty() => {}
@@ -102,6 +103,13 @@ async fn remove(
     }
     wait.until(client, |info| info.members.iter().all(|member| !ids.contains(&member.id))).await?;
     cx.ui.progress(format!("Removed {node}"))?;
+    if let Some(pool) = pool {
+        cx.ui.warning(format!(
+            "{node} still has a token of the pool {}, with which its root can join again; `eccfg node token list` shows \
+             the tokens, and `eccfg node token revoke ID` ends one",
+            pool.name
+        ));
+    }
     // An entry that an operator has written or changed stays.
     if client.node(node).await.is_ok_and(|node| node.role.is_none()) {
         cx.ui.note(format!("global/cluster.toml still names {node}"));

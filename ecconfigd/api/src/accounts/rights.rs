@@ -43,6 +43,7 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         | Action::PinLeader
         | Action::IssueNodeToken
         | Action::ManageJoinTokens
+        | Action::CreatePool
         | Action::ManageNodes
         | Action::MoveNode
         | Action::OwnAccount
@@ -142,6 +143,7 @@ mod tests {
             (Action::RetryTarget(&n2), [true, true, false, false, false]),
             (Action::IssueNodeToken, [true, false, false, false, false]),
             (Action::ManageJoinTokens, [true, false, false, false, false]),
+            (Action::CreatePool, [true, false, false, false, false]),
             (Action::ManageNodes, [true, false, false, false, false]),
             (Action::RemoveNode(&n1), [true, false, false, true, true]),
             (Action::RemoveNode(&n2), [true, false, false, false, false]),

@@ -44,6 +44,7 @@ impl App {
             secrets: secrets.map(|secret| format!("{}:{}", secret.repo, secret.name)).collect(),
             accounts: self.core.accounts().users()?.into_iter().map(|user| user.name).collect(),
             tokens: self.made_since(view, 0)?.tokens,
+            pools: view.pools.keys().cloned().collect(),
         };
         let Some(rotation) = view.rotation() else { return Ok(idle) };
         let lacking = lacking_nodes(view, rotation);

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster_api::pools::PoolEnrollRequest;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use cluster_api::{EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, Problem, RenewResponse};
@@ -39,6 +40,8 @@ pub enum CertificateRequest {
     Enroll(EnrollRequest),
     /// A one-time token and a key, for a member of the Raft group.
     Join(JoinRequest),
+    /// A pool's token and a key, for a new member with this address.
+    PoolMember { request: PoolEnrollRequest, address: IpAddr },
     /// A new certificate for a node that has one.
     Renew {
         /// The node that the receiving server has authenticated by its present certificate.
@@ -157,6 +160,9 @@ impl App {
         match request {
             CertificateRequest::Enroll(request) => self.enroll(actor, ca, &request, None).await.map(Issued::Enroll),
             CertificateRequest::Join(request) => self.join(actor, ca, &request).await.map(Issued::Join),
+            CertificateRequest::PoolMember { request, address } => {
+                self.admit_to_pool(ca, &request, address).await.map(Issued::Enroll)
+            }
             CertificateRequest::Renew { node, csr_pem, names, as_client, former } => {
                 let contents = self.renewal(&node, &names, as_client, &verified_by).await?;
                 let chain = self.sign_renewal(ca, &csr_pem, &contents, former.as_ref())?;
@@ -330,7 +336,7 @@ impl App {
         names.iter().filter(|name| !taken.contains(&host(name))).cloned().collect()
     }
 
-    fn sign(&self, ca: &CaKeys, csr_pem: &str, contents: &NodeCert) -> Result<CertChain, ApiError> {
+    pub(super) fn sign(&self, ca: &CaKeys, csr_pem: &str, contents: &NodeCert) -> Result<CertChain, ApiError> {
         let signed = ca.issue(csr_pem, contents, self.limits.current().certificate_lifetime);
         signed.map_err(|error| ApiError::new(Code::Invalid, error.to_string()))
     }
@@ -412,6 +418,10 @@ async fn find_token<'a>(app: &App, node: &'a NodeName, text: &str) -> Result<Val
         app.core.catch_up().await?;
         record = app.core.nodes().token(&token.id())?;
     }
+    if let Some(pool) = app.core.pools().admitting(&token) {
+        let message = format!("the token is that of the pool {}, and admits no server and no chosen name", pool.name);
+        return Err(ApiError::new(Code::Forbidden, message).hint("use it with `eccluster join --token-file`"));
+    }
     let record = record.ok_or_else(wrong)?;
     let scope = token.scope_for(node.as_str(), &record.secret_sha256).ok_or_else(wrong)?;
     Ok(ValidToken { id: record.id, subcluster: record.subcluster, scope })
@@ -455,6 +465,6 @@ fn key_of(chain: &CertChain) -> Result<NodeKey, ApiError> {
     Ok(node_key(&peer_of(&chain.pem).map_err(|error| ApiError::internal(&error))?))
 }
 
-fn issued(chain: &CertChain) -> Result<CertificateRecord, ApiError> {
+pub(super) fn issued(chain: &CertChain) -> Result<CertificateRecord, ApiError> {
     certificate_record(&chain.pem, chain.not_after).map_err(|error| ApiError::internal(&error))
 }

@@ -7,8 +7,9 @@ pub(crate) mod certify;
 mod client_names;
 mod login_codes;
 pub mod metrics;
-mod node_address;
+pub(crate) mod node_address;
 pub(crate) mod node_repos;
+mod pool_members;
 mod program_trust;
 mod provider_logins;
 pub(crate) mod required_daemons;
@@ -124,8 +125,8 @@ impl App {
         Ok(app)
     }
 
-    /// Starts recording logins and denials, the scheduled backups, the reloads of the console's certificate, and the
-    /// retries of entries. All end when shutdown begins.
+    /// Starts recording logins and denials, the scheduled backups, the reloads of the console's certificate, the
+    /// retries of entries, and the maintenance of pools. All end when shutdown begins.
     pub fn spawn_tasks(&self, tasks: &TaskTracker) {
         let (events, core, stopping) = (self.events.clone(), self.core.clone(), self.draining.clone());
         tasks.spawn(async move { events.run(core, stopping).await });
@@ -133,6 +134,10 @@ impl App {
         tasks.spawn(self.console_certificate.clone().watch(self.draining.clone()));
         let (entries, core) = (self.entries.clone(), self.core.clone());
         tasks.spawn(self.draining.clone().run_until_cancelled_owned(async move { entries.retry_owed(&core).await }));
+        let entries = self.entries.clone();
+        let core = self.core.clone();
+        tasks
+            .spawn(self.draining.clone().run_until_cancelled_owned(async move { entries.maintain_pools(&core).await }));
     }
 
     /// Applies the settings that may change while the server runs.

@@ -32,9 +32,7 @@ impl App {
         uri: &Uri,
         headers: &HeaderMap,
     ) -> Option<IpAddr> {
-        let claimed = headers.get(X_NODE_ADDRESSES).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let claimed: Vec<IpAddr> = claimed.split(',').filter_map(|address| address.parse().ok()).collect();
-        match evidence(from, &claimed, self.is_sent_to_shared_name(uri, headers))? {
+        match evidence(from, &claimed_addresses(headers), self.is_sent_to_shared_name(uri, headers))? {
             Evidence::Seen(address) => Some(address),
             // It gets into the certificate, so the rules for the names that a node gives hold.
             Evidence::Claimed(address) => {
@@ -66,6 +64,12 @@ impl App {
         let address: IpAddr = host(&named).parse().ok()?;
         blocking(move || own_address::check(address)).await.ok()?
     }
+}
+
+/// The addresses that a machine says it has when it enrols.
+pub(crate) fn claimed_addresses(headers: &HeaderMap) -> Vec<IpAddr> {
+    let claimed = headers.get(X_NODE_ADDRESSES).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    claimed.split(',').filter_map(|address| address.parse().ok()).collect()
 }
 
 /// `claimed` is empty for a former release, and for a script.

@@ -14,7 +14,8 @@ use cluster_plan::templates::RULES_FILE;
 use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
 use ecconfigd_replica::core::{Core, Group, Review};
 use ecconfigd_replica::entry::{
-    BackupRecord, ConfirmationRecord, FindingRecord, NodeRecord, RepoName, RepoRecord, RevertRecord, Rollout,
+    BackupRecord, ConfirmationRecord, FindingRecord, NodeRecord, PoolRecord, RepoName, RepoRecord, RevertRecord,
+    Rollout,
 };
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
@@ -63,6 +64,7 @@ pub(super) struct Facts {
     pub review: std::result::Result<Arc<Review>, String>,
     pub maintenance: MaintenanceLock,
     pub nodes: Vec<NodeFacts>,
+    pub pools: Vec<Arc<PoolRecord>>,
     pub address_groups: std::result::Result<Arc<Vec<AddressGroup>>, String>,
     /// The findings that have not ended.
     pub recorded: Vec<FindingRecord>,
@@ -100,6 +102,7 @@ pub(super) struct RepoFacts {
 
 pub(super) struct NodeFacts {
     pub record: Arc<NodeRecord>,
+    pub pool: Option<Arc<PoolRecord>>,
     pub target: Option<Target>,
     pub reports: Vec<NodeReport>,
     pub agent: Agent,
@@ -158,6 +161,7 @@ impl Facts {
             review: core.review().map_err(|error| error.to_string()),
             maintenance: maintenance_lock(core)?,
             address_groups: app.address_groups().map_err(|error| error.problem().detail.clone()),
+            pools: core.pools().all(),
             nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,
         })
     }
@@ -219,6 +223,7 @@ impl NodeFacts {
             agents_condition: Stored::read(core, name, OF_AGENT)?,
             servers_condition: Stored::read(core, name, OF_SERVER)?,
             left_behind: moved::left_behind(core, name, &reports)?,
+            pool: core.pools().of_node(name),
             owed_entry: Owed::read(core, name)?,
             reports,
             record,

@@ -94,6 +94,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(trust::routes())
         .merge(nodes::authority::routes())
         .merge(nodes::join_tokens::routes())
+        .merge(nodes::pools::routes())
         .merge(secrets::routes())
         .merge(own::routes())
         .merge(commands::routes())

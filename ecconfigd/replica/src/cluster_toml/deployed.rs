@@ -61,7 +61,8 @@ fn has_same_settings(one: &str, other: &str) -> bool {
 fn entries_without_subclusters(document: &str, nodes: &BTreeSet<String>) -> BTreeSet<String> {
     let mut entries = BTreeSet::new();
     for entry in written_entries(document, nodes) {
-        let lines: Vec<&str> = entry.lines().filter(|line| !line.starts_with("subcluster")).collect();
+        let is_changed_by_servers = |line: &str| line.starts_with("subcluster") || line.starts_with("ready");
+        let lines: Vec<&str> = entry.lines().filter(|line| !is_changed_by_servers(line)).collect();
         entries.insert(lines.join("\n"));
     }
     entries

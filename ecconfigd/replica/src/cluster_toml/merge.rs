@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use cluster_plan::rollback::Entries;
 use repos::{Content, Draft, Merge, MergeMode, Oid, RepoPath, TreeChange};
 use toml::Table;
 
@@ -24,7 +25,43 @@ pub(crate) fn without_repeated_entries(draft: &mut Draft, tree: Oid) -> Result<O
 }
 
 /// Merges two trees of `global`: the newest one, and that of a commit on the older tree `base`.
+///
+/// The servers add, replace and remove the entries of pools all the time. If those are in the way, the trees are merged
+/// without them, and the result gets the newest ones.
 pub(crate) fn merge(draft: &mut Draft, base: Option<Oid>, newest: Oid, theirs: Oid) -> Result<Merge> {
+    let whole = merge_entries(draft, base, newest, theirs)?;
+    let Some(base) = base.filter(|_| whole.tree.is_none()) else { return Ok(whole) };
+    let path: RepoPath = FILE.parse().expect("the name of a file is a path");
+    let document = read(draft, newest, &path)?.unwrap_or_default();
+    let present = text::pool_members_of(&document);
+    let former = read(draft, base, &path)?.unwrap_or_default();
+    // An entry that the commit itself changes must not be lost.
+    let edited = Entries::parse(&former).differences(&Entries::parse(&read(draft, theirs, &path)?.unwrap_or_default()));
+    let members = &(&present | &text::pool_members_of(&former)) - &edited;
+    if members.is_empty() {
+        return Ok(whole);
+    }
+
+    let base = without_entries(draft, base, &path, &members)?;
+    let newest = without_entries(draft, newest, &path, &members)?;
+    let theirs = without_entries(draft, theirs, &path, &members)?;
+    let merge = merge_entries(draft, Some(base), newest, theirs)?;
+    let Some(tree) = merge.tree else { return Ok(whole) };
+    let merged = read(draft, tree, &path)?.unwrap_or_default();
+    let entries = text::written_entries(&document, &(&present - &nodes_of(&merged)));
+    let tree = write(draft, tree, &path, text::with_entries(&merged, &entries))?;
+    Ok(Merge { tree: Some(tree), ..merge })
+}
+
+fn without_entries(draft: &mut Draft, tree: Oid, path: &RepoPath, nodes: &BTreeSet<String>) -> Result<Oid> {
+    match read(draft, tree, path)? {
+        Some(document) => write(draft, tree, path, text::without_written(&document, nodes)),
+        None => Ok(tree),
+    }
+}
+
+/// The same, where only the entries yield that the servers have added since `base`.
+fn merge_entries(draft: &mut Draft, base: Option<Oid>, newest: Oid, theirs: Oid) -> Result<Merge> {
     let plain = draft.merge(base, newest, theirs, &MergeMode::Refuse).map_err(Error::internal)?;
     let path: RepoPath = FILE.parse().expect("the name of a file is a path");
     let is_good = match plain.tree {

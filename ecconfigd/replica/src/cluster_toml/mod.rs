@@ -3,6 +3,7 @@
 
 mod deployed;
 mod merge;
+pub(crate) mod pools;
 mod rollback;
 pub(crate) mod text;
 mod values;

@@ -12,6 +12,8 @@ use toml::{Table, Value};
 
 /// The keys that a server writes.
 const KEYS: [&str; 4] = ["address", "subcluster", "ports", "duravip"];
+/// The further keys that it writes for a member of a pool.
+const POOL_KEYS: [&str; 3] = ["groups", "pool", "ready"];
 /// The port that `cluster.toml` omits.
 const DEFAULT_PORT: u16 = 2027;
 
@@ -49,6 +51,25 @@ impl std::fmt::Display for Entry {
 fn header(node: &str) -> String {
     // Quotes a name with dots.
     format!("[{}]", KeyPath::keys(["node", node]))
+}
+
+/// Whether the document has a table for this node. It is not parsed.
+pub(crate) fn has_header(text: &str, node: &str) -> bool {
+    let header = header(node);
+    text.lines().any(|line| line.trim_start().starts_with(&header))
+}
+
+/// The members of pools that the document names; none if it is not valid.
+pub(super) fn pool_members_of(text: &str) -> BTreeSet<String> {
+    let document: Table = text.parse().unwrap_or_default();
+    let nodes = document.get("node").and_then(Value::as_table).into_iter().flatten();
+    nodes.filter(|(_, entry)| entry.get("pool").is_some()).map(|(node, _)| node.clone()).collect()
+}
+
+/// The document without those entries of these nodes that are as a server wrote them.
+pub(super) fn without_written(text: &str, nodes: &BTreeSet<String>) -> String {
+    let headers: BTreeSet<String> = nodes.iter().map(|node| header(node)).collect();
+    without_marked(text, |header| headers.contains(header))
 }
 
 /// The document with further entries at its end.
@@ -155,7 +176,8 @@ fn lines_of_entry(lines: &[&str], first: usize) -> Option<Range<usize>> {
 }
 
 fn has_only_written_keys(entry: &Table) -> bool {
-    entry.keys().all(|key| KEYS.contains(&key.as_str()))
+    let is_in_pool = entry.contains_key("pool");
+    entry.keys().all(|key| KEYS.contains(&key.as_str()) || (is_in_pool && POOL_KEYS.contains(&key.as_str())))
 }
 
 /// The nodes that the document names; none if it is not valid.

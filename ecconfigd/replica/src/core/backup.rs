@@ -158,6 +158,8 @@ impl Backups<'_> {
             Ok(_) => self.core.nodes().certificate_issued(actor, &name, certificate).await?,
             // The lost cluster may have removed it, and no command bars a name that is not on record.
             Err(_) if peer.has_expired() => return Ok(false),
+            // It would be in no pool. Its token admits it under a new name.
+            Err(_) if view.is_named_by_pool(&name) => return Ok(false),
             // Only from then on are removals on record.
             Err(_) if !self.core.supports(Feature::Epochs) || self.core.inner.proposer.state.was_removed(&name)? => {
                 return Ok(false);

@@ -1,7 +1,8 @@
 //! The commit of a managed node's own `facts.toml`.
 //!
 //! Invariants: a node makes one such commit for each enrolment. It has no `control` over other nodes, so the Committer
-//! refuses facts that would change their controlled plans.
+//! refuses facts that would change their controlled plans. The members of [pools](super::pools) are exempt: an administrator
+//! has let them into the templates of other nodes.
 
 use cluster_api::RevisionSpec;
 use cluster_api::sync::blocking;
@@ -25,6 +26,9 @@ impl Core {
         let record = self.nodes().get(node)?;
         let path = format!("{node}/{}", facts::FILE);
         facts::parse(&path, text.as_bytes()).map_err(|findings| Error::Invalid(findings.to_string()))?;
+        if let Some(pool) = self.pools().of_node(node) {
+            return self.pools().offer_facts(&pool, record, &text).await;
+        }
         let json = record.joined_time_ms.to_string().into_bytes();
         let (core, name) = (self.clone(), node.clone());
         let last = blocking(move || core.diagnosis().condition(&name, NAME)).await.map_err(Error::internal)??;

@@ -121,6 +121,9 @@ impl Sources<'_> {
         let stages = self.core.rollouts().stages(repo, revision)?;
         let mut has_healthy_node = false;
         for (node, agent) in self.core.effects().followers(repo, contacts)? {
+            if self.core.effects().is_excused(&node, &agent, repo, revision) {
+                continue;
+            }
             let verdict = self.core.effects().verdict(&node, &agent, repo, revision, &stages);
             let is_in_force = verdict.is_some_and(|verdict| verdict.state == NodeHealth::Healthy);
             // An earlier deployment may have broken it, whose change this one contains.

@@ -314,6 +314,8 @@ pub enum Op {
     },
     /// Changes a mapping, or stores a login through the OpenID provider.
     People(super::PeopleChange),
+    /// Changes a pool, its tokens or its members.
+    Pool(Box<super::PoolChange>),
 }
 
 impl Op {
@@ -328,6 +330,7 @@ impl Op {
             Op::People(_) => Feature::ProviderLogins.version(),
             Op::SetMaintenance { .. } => Feature::Maintenance.version(),
             Op::MoveNode { .. } => Feature::NodeMoves.version(),
+            Op::Pool(_) => Feature::Pools.version(),
             Op::Source(_) | Op::SetAuditor { .. } => Feature::Sources.version(),
             Op::Alerts(_) => Feature::Alerts.version(),
             Op::RecordCommand(_) => Feature::Commands.version(),

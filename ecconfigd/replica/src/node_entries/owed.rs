@@ -42,8 +42,12 @@ pub struct Owed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Change {
-    Add { address: Option<IpAddr> },
+    Add {
+        address: Option<IpAddr>,
+    },
     Move,
+    /// The entry of a member of a pool, which the task for [pools](super::pools) tries again.
+    OfPool,
 }
 
 impl Owed {
@@ -125,7 +129,8 @@ impl NodeEntries {
 fn read_all(core: &Core) -> Result<AllOwed> {
     let mut all = AllOwed::new();
     for node in core.nodes().all() {
-        all.extend(Owed::read(core, &node.name)?.map(|owed| (node.name.clone(), owed)));
+        let owed = Owed::read(core, &node.name)?.filter(|owed| owed.change != Change::OfPool);
+        all.extend(owed.map(|owed| (node.name.clone(), owed)));
     }
     Ok(all)
 }
@@ -136,6 +141,9 @@ pub(super) async fn failure(core: &Core, node: &NodeName, change: Change, commit
         (Err(error), Change::Add { .. }) => {
             Some(format!("global/cluster.toml does not name {node}: {}", reason(&error)))
         }
+        (Err(error), Change::OfPool) => {
+            Some(format!("the entry of {node} in global/cluster.toml waits: {}", reason(&error)))
+        }
         (Err(error), Change::Move) => {
             Some(format!("global/cluster.toml has {node} in its former subcluster: {}", reason(&error)))
         }
@@ -144,7 +152,7 @@ pub(super) async fn failure(core: &Core, node: &NodeName, change: Change, commit
             let node = node.clone();
             blocking(move || other_subcluster(&core, &node)).await.ok()?
         }
-        (Ok(()), Change::Move) => None,
+        (Ok(()), Change::Move | Change::OfPool) => None,
     }
 }
 

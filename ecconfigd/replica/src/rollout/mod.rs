@@ -19,6 +19,7 @@
 //! * A ring passes only when, for each changed service and each commit, a node that it changes has accepted it
 //!   ([`witnesses`]).
 //! * A revision that a later one undoes reaches no further node ([`undoing`]).
+//! * The entries of [`pools`] wait only for commits of users to `global`.
 //! * The policy is the one of the revisions that the nodes have.
 //! * Every rollout ends, unless it is paused, an operator owes a confirmation, or no node is heard.
 //!
@@ -36,6 +37,7 @@ mod observation;
 mod operator;
 mod pauses;
 mod plan;
+mod pools;
 mod revert;
 mod silence;
 #[cfg(test)]
@@ -66,6 +68,7 @@ pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
 pub use pauses::Pause;
 pub(crate) use pauses::{pauses, undone_during_pause};
+pub(crate) use pools::{POOL_TRAILER, has_fetched_change};
 pub(crate) use revert::{can_revert, revertible, tree_at, undo, with_contents};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};

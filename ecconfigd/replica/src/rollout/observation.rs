@@ -9,6 +9,7 @@ use cluster_api::{FailureCause, NodeHealth, NodeReport, ReportState, Target};
 use time::OffsetDateTime;
 
 use super::assessment::Observation;
+use super::pools;
 use super::step::{Observed, needs_nodes};
 use crate::ahead::AheadRecord;
 use crate::applied::{AGENT, Agent, Contacts, first_line};
@@ -61,11 +62,14 @@ pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result
         seen.down = down.collect();
         if view.supports_service_verdicts() && agent.known_version() >= Feature::ServiceVerdicts.version() {
             seen.reports_fetch = true;
-            seen.has_fetched = agent.tried() == target.as_ref().map(|target| &target.repos);
+            seen.has_fetched = agent.tried() == target.as_ref().map(|target| &target.repos)
+                || agent.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
             seen.is_disconnected = !agent.is_connected();
             seen.probations = agent.probations().clone();
         }
-        observed.nodes.insert(node.name.clone(), seen);
+        if !pools::is_ignored(view, &node.name, &seen) {
+            observed.nodes.insert(node.name.clone(), seen);
+        }
     }
     Ok(observed)
 }

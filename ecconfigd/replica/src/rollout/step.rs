@@ -15,7 +15,7 @@ use super::revert::{self, Prepared};
 use super::staying::Staying;
 use super::stopping::{Decided, stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
-use super::{carried, confirm, deployments, doubts, plan, silence, undoing, witnesses};
+use super::{carried, confirm, deployments, doubts, plan, pools, silence, undoing, witnesses};
 use crate::entry::{
     NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
     WitnessRecord,
@@ -113,6 +113,13 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         }));
     }
     for (name, record) in view.rollouts.iter() {
+        let nodes = || observed.of(view, name, None);
+        if view.frozen(name).is_empty()
+            && !observed.held.contains(name)
+            && let Some(ops) = pools::forward_entries(state, view, name, record, nodes, observed.clock_ms)?
+        {
+            return Ok(Some(Work::Propose(ops)));
+        }
         if running(record).is_none()
             && !is_blocked(view, name)
             && let Some(ops) = begin(state, view, name, record, observed)?
@@ -185,7 +192,8 @@ fn proceed(
     }
     // The other nodes of a ring may be healthy because the change does not concern them.
     let newest = rollout.active() - 1;
-    let has_lost_node = nodes.iter().any(|(node, seen)| seen.is_bystander() && rollout.ring_of(node) == newest);
+    let has_lost_node = nodes.iter().any(|(node, seen)| seen.is_bystander() && rollout.ring_of(node) == newest)
+        || pools::has_lost_member(view, rollout, &nodes);
     let may_borrow = match verdict {
         Verdict::Wait => true,
         Verdict::Hold | Verdict::Pass => has_lost_node && rollout.rings[newest].promoted_by.is_none(),
@@ -231,7 +239,8 @@ fn replace_blocked_witnesses(
 ) -> Result<Option<Vec<Op>>> {
     let newest = rollout.active() - 1;
     let cannot_try = |seen: &Observation| seen.is_blocked() || seen.is_bystander();
-    let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest);
+    let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest)
+        || pools::has_lost_member(view, rollout, &nodes);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }

@@ -22,6 +22,7 @@ mod maintenance;
 mod node_keys;
 mod nodes;
 mod people;
+mod pools;
 mod rollouts;
 mod secrets;
 mod sources;
@@ -310,6 +311,7 @@ impl Applying<'_, '_> {
             Op::DeleteToken { id } => self.delete_token(id),
             Op::PutNodeToken(token) => self.put_node_token(token),
             Op::JoinToken(change) => self.change_join_token(change),
+            Op::Pool(change) => self.change_pool(change),
             Op::RegisterNode { record, token } => self.register_node(record, token.as_deref()),
             Op::AddCertificate { node, certificate } => self.add_certificate(node, certificate),
             Op::Trust(change) => self.change_trust(change),

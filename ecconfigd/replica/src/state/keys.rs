@@ -28,6 +28,8 @@
 //! ntokenterms/<id>                 the date and the scope of a one-time token
 //! parent/<id>                      the id of the API token that created this API token or one-time token
 //! enrolment/<node>                 how a node was admitted, and the names that it gave
+//! pool/<name>                      the terms and tokens of a pool
+//! poolmember/<node>                its pool and address, and whether it has been healthy
 //! approved/<node>                  the time of the enrolment for which an administrator has allowed secrets
 //! secret/<repo>/<name>/<version>   who has stored a version of a secret, and when it expires
 //! sealed/<repo>/<name>/<version>   its encrypted value
@@ -122,6 +124,8 @@ pub(super) const NODE_TOKENS: &[u8] = b"ntoken/";
 pub(super) const NODE_TOKEN_TERMS: &[u8] = b"ntokenterms/";
 pub(super) const NODES: &[u8] = b"node/";
 pub(super) const NODE_KEYS: &[u8] = b"nodekeys/";
+pub(super) const POOLS: &[u8] = b"pool/";
+pub(super) const POOL_MEMBERS: &[u8] = b"poolmember/";
 pub(super) const UPLOADS: &[u8] = b"upload/";
 pub(super) const DESIRED_MEMBERS: &[u8] = b"member/";
 pub(super) const REPORTS: &[u8] = b"report/";
@@ -276,6 +280,14 @@ pub(super) fn token_parent(id: &str) -> Vec<u8> {
 
 pub(super) fn enrolment(node: &NodeName) -> Vec<u8> {
     join(&[b"enrolment/", node.as_str().as_bytes()])
+}
+
+pub(super) fn pool(name: &str) -> Vec<u8> {
+    join(&[POOLS, name.as_bytes()])
+}
+
+pub(super) fn pool_member(node: &NodeName) -> Vec<u8> {
+    join(&[POOL_MEMBERS, node.as_str().as_bytes()])
 }
 
 pub(super) fn approval(node: &NodeName) -> Vec<u8> {

@@ -13,8 +13,8 @@ use super::records::{damaged, decode, encode, scan_table};
 use super::view::{RepoView, View};
 use super::{database_file, keys};
 use crate::entry::{
-    CarriedRecord, KeyRecord, MemberRecord, NodeName, NodeRecord, RepoName, RepoRecord, ReportRecord, RolloutRecord,
-    TargetRecord, WitnessRecord,
+    CarriedRecord, KeyRecord, MemberRecord, NodeName, NodeRecord, PoolMemberRecord, PoolRecord, RepoName, RepoRecord,
+    ReportRecord, RolloutRecord, TargetRecord, WitnessRecord,
 };
 use crate::environment::Environment;
 #[cfg(test)]
@@ -128,6 +128,10 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
     view.repos = Arc::new(load_repos(&table, data)?);
     let nodes: Vec<NodeRecord> = scan_table(&table, keys::NODES, decode)?;
     view.nodes = Arc::new(nodes.into_iter().map(|node| (node.name.clone(), Arc::new(node))).collect());
+    let pools: Vec<PoolRecord> = scan_table(&table, keys::POOLS, decode)?;
+    view.pools = Arc::new(pools.into_iter().map(|pool| (pool.name.clone(), Arc::new(pool))).collect());
+    let in_pools: Vec<PoolMemberRecord> = scan_table(&table, keys::POOL_MEMBERS, decode)?;
+    view.pool_members = Arc::new(in_pools.into_iter().map(|member| (member.node.clone(), Arc::new(member))).collect());
     let reports: Vec<ReportRecord> = scan_table(&table, keys::REPORTS, decode)?;
     reports.iter().for_each(|report| view.note_report(report));
     let members: Vec<MemberRecord> = scan_table(&table, keys::DESIRED_MEMBERS, decode)?;

@@ -29,7 +29,7 @@ use super::records::{damaged, decode, encode};
 use super::snapshot::{Checksummed, RecordsError, read_records, write_end, write_head, write_record};
 use super::{keys, load};
 use crate::entry::{
-    CertificateRecord, MemberRecord, NodeKind, NodeName, NodeRecord, RepoName, RepoRecord, RestoreRecord,
+    CertificateRecord, MemberRecord, NodeKind, NodeName, NodeRecord, PoolRecord, RepoName, RepoRecord, RestoreRecord,
     RevertsRecord, RevisionRecord, RolloutRecord, TargetRecord, rfc3339,
 };
 use crate::raft::{LogId, RaftNode, SnapshotMeta, StoredMembership, log_id};
@@ -70,6 +70,11 @@ impl NewCa {
             [keys::AUTHORITY, keys::REFUSED, keys::NODE_KEYS, keys::TOKENS, keys::TOKEN_LIMITS, keys::TOKEN_PARENTS];
         if dropped.iter().any(|prefix| key.starts_with(prefix)) {
             return Ok(Some(Change::Drop));
+        }
+        if key.starts_with(keys::POOLS) {
+            let mut pool: PoolRecord = decode(key, value)?;
+            pool.end_tokens_with_ca();
+            return Ok(Some(Change::To(encode(&pool))));
         }
         let Some(id) = keys::sealed_id(key) else { return Ok(None) };
         let sealed: Vec<u8> = decode(key, value)?;

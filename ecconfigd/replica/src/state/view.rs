@@ -16,8 +16,8 @@ use repos::{RefMap, Store};
 use crate::applied::AGENT;
 use crate::entry::{
     AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord, MemberRecord, NodeName,
-    NodeRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord, RestoreRecord, RevertsRecord,
-    RolloutRecord, WitnessRecord,
+    NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord,
+    RestoreRecord, RevertsRecord, RolloutRecord, WitnessRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
@@ -82,6 +82,8 @@ pub struct View {
     pub rebuilds: Arc<BTreeMap<NodeName, RebuildRecord>>,
     pub repos: Arc<BTreeMap<RepoName, RepoView>>,
     pub nodes: Arc<BTreeMap<NodeName, Arc<NodeRecord>>>,
+    pub pools: Arc<BTreeMap<String, Arc<PoolRecord>>>,
+    pub pool_members: Arc<BTreeMap<NodeName, Arc<PoolMemberRecord>>>,
     /// The services that the agents report. Nodes without any are missing.
     pub declarations: Arc<BTreeMap<NodeName, Arc<Declarations>>>,
     /// The unconfirmed revisions that nodes have rolled back by themselves.
@@ -146,6 +148,8 @@ impl View {
             rebuilds: Arc::default(),
             repos: Arc::default(),
             nodes: Arc::default(),
+            pools: Arc::default(),
+            pool_members: Arc::default(),
             declarations: Arc::default(),
             went_back: Arc::default(),
             corrections: Arc::default(),
@@ -192,6 +196,19 @@ impl View {
     pub fn specs(&self, repo: &RepoName) -> Vec<NodeSpec> {
         let nodes = self.nodes.values().filter(|node| repo.is_global() || node.subcluster == *repo);
         nodes.map(|node| self.spec(node)).collect()
+    }
+
+    pub fn pool_of(&self, node: &NodeName) -> Option<&Arc<PoolRecord>> {
+        self.pools.get(&self.pool_members.get(node)?.pool)
+    }
+
+    pub fn members_of_pool<'a>(&'a self, pool: &'a str) -> impl Iterator<Item = &'a Arc<PoolMemberRecord>> {
+        self.pool_members.values().filter(move |member| member.pool == pool)
+    }
+
+    /// Whether this is the name of a present or former member of a pool.
+    pub fn is_named_by_pool(&self, node: &NodeName) -> bool {
+        self.pools.values().any(|pool| pool.has_named(node.as_str()))
     }
 
     pub fn clock_now_ms(&self) -> u64 {

@@ -22,8 +22,11 @@ struct NewKey {
     feature: Feature,
 }
 
-const NEW_KEYS: &[NewKey] =
-    &[NewKey { document: DocumentKind::Cluster, path: &["node", "*", "duravip"], feature: Feature::DuravipKey }];
+const NEW_KEYS: &[NewKey] = &[
+    NewKey { document: DocumentKind::Cluster, path: &["node", "*", "duravip"], feature: Feature::DuravipKey },
+    NewKey { document: DocumentKind::Cluster, path: &["node", "*", "pool"], feature: Feature::Pools },
+    NewKey { document: DocumentKind::Cluster, path: &["node", "*", "ready"], feature: Feature::Pools },
+];
 
 /// Refuses the keys of one layer that programs of the cluster may not know yet.
 pub fn check(kind: DocumentKind, document: &Document, reached: &Reached) -> Findings {

@@ -23,6 +23,7 @@ use time::macros::format_description;
 
 use super::programs::Program;
 use crate::error::CommandError;
+use crate::pool::TOKEN_FILE;
 use crate::{Ui, agent};
 
 const RECORD: &str = "leaving.json";
@@ -165,6 +166,7 @@ impl Departure {
         agent::left::mark(&self.working_copy(), &self.label)?;
         let archive = self.config.join(&self.label);
         files::create_dirs(&archive, 0o700)?;
+        rename_if_present(&self.config.join(TOKEN_FILE), &archive.join(TOKEN_FILE))?;
         for name in OF_NODE {
             rename_if_present(&self.config.join(name), &archive.join(name.replace('/', "-")))?;
         }

@@ -7,7 +7,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// List the join tokens that are neither used nor expired, without their secrets
+/// List the join tokens that are neither used nor expired, and those of pools, without their secrets
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node token list")]
@@ -35,6 +35,10 @@ fn row(token: NodeTokenInfo) -> Vec<String> {
         Admits::Any => ("(any)", "server or client"),
         Admits::Unknown => ("(unknown)", "(unknown)"),
     };
-    let node = token.node.unwrap_or_else(|| unbound.to_owned());
-    vec![token.id, token.user, token.expires, token.subcluster, node, admits.to_owned()]
+    let expires = if token.ended { "(ended)".to_owned() } else { token.expires };
+    let (node, admits) = match &token.pool {
+        Some(pool) => (format!("{}-*", pool.name), super::pool::describe(pool)),
+        None => (token.node.unwrap_or_else(|| unbound.to_owned()), admits.to_owned()),
+    };
+    vec![token.id, token.user, expires, token.subcluster, node, admits]
 }

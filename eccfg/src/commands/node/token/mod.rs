@@ -1,6 +1,7 @@
 //! `eccfg node token`.
 
 mod list;
+mod pool;
 mod revoke;
 
 use cluster_api::released_texts::Unsupported;
@@ -19,26 +20,33 @@ use crate::error::CommandError;
 /// the token and nothing else. It is valid for one `eccluster join`, `ecconfigd join` or `eccfg node enroll`. It
 /// contains the fingerprint of the cluster's CA, so the new node needs no other secret. Without --client, its holder
 /// can join as a voting server, and gets the key of that CA.
+///
+/// With --pool, prints a token that admits many machines, for `eccluster join --token-file` in an image. The servers
+/// name these machines, and remove them when they are gone. For an existing pool, the options that you leave out keep
+/// their values, and the earlier tokens stay valid.
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
   eccfg node token --client --node web4 > token.txt
+  eccfg node token --pool web --network 10.0.1.0/24 > token.txt
   eccfg node token list")]
 pub struct Args {
     #[command(subcommand)]
     command: Option<TokenCommand>,
-    /// The subcluster that the node will belong to
-    #[arg(long, value_name = "NAME", default_value = "default")]
-    subcluster: String,
+    /// The subcluster that the node will belong to [default: default]
+    #[arg(long, value_name = "NAME")]
+    subcluster: Option<String>,
     /// How long the token is valid, such as 1h [default: the server's]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
     /// The only node that may use the token; needed to enrol a name again [default: any new node]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, alias = "n", value_name = "NAME", conflicts_with = "pool")]
     node: Option<String>,
     /// Only for a node without a server
     #[arg(long)]
     client: bool,
+    #[command(flatten)]
+    pool: pool::Options,
 }
 
 #[derive(clap::Subcommand, Debug)]
@@ -58,7 +66,10 @@ struct TokenJson {
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     match &args.command {
-        None => create(args, cx).await,
+        None => match &args.pool.pool {
+            Some(name) => pool::create(name, args, cx).await,
+            None => create(args, cx).await,
+        },
         Some(TokenCommand::List(args)) => list::run(args, cx).await,
         Some(TokenCommand::Revoke(args)) => revoke::run(args, cx).await,
     }
@@ -67,7 +78,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    let (subcluster, ttl) = (args.subcluster.clone(), args.ttl.map(|ttl| ttl.to_string()));
+    let subcluster = args.subcluster.clone().unwrap_or_else(|| "default".to_owned());
+    let ttl = args.ttl.map(|ttl| ttl.to_string());
     let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: args.client };
     let answer = client.node_token(&request).await.map_err(|error| refused(args, error))?;
     let token = answer.token.parse::<JoinToken>();

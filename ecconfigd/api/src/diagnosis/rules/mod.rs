@@ -10,6 +10,7 @@ mod files;
 mod hardware;
 mod maintenance;
 mod nodes;
+mod pools;
 mod secrets;
 mod servers;
 
@@ -36,6 +37,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     maintenance::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
     daemons::judge(facts, &mut verdicts);
+    pools::judge(facts, &mut verdicts);
     maintenance::excuse_drain(&facts.maintenance, &mut verdicts);
     clocks::correct_remedies(facts, &mut verdicts);
     if !servers::is_current(facts) {

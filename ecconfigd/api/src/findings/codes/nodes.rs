@@ -34,6 +34,19 @@ kinds! {
         "Remove the cause that the message names. The servers then commit the entry of {NODE} by themselves. You can \
          also write it by hand.")
         .sent_after(20);
+    POOL_TOKEN_ENDS = warn("pool-token-ends", topic::CERTIFICATE,
+        "The last token of a pool has ended, or ends soon",
+        "Run `eccfg node token --pool {SUBJECT}`, and give the new token to the pool's future machines. If the pool \
+         is no longer needed, revoke its tokens.");
+    POOL_MEMBER_SILENT = warn("pool-member-silent", topic::TARGET,
+        "A member of a pool is not heard",
+        "If the machine is gone, do nothing. The servers remove {NODE} by themselves.")
+        .sent_after(3600);
+    POOL_MEMBER_LISTED = warn("pool-member-listed", topic::TARGET,
+        "The repository still has the entry or the facts of a pool's former member",
+        "Correct the template that the message names, so that it does without that member of {SUBJECT}. The servers \
+         then commit the removal by themselves.")
+        .sent_after(20);
     ADDRESS_OUTDATED = warn("address-outdated", topic::TARGET,
         "A node does not have the `address` that `cluster.toml` gives it",
         "Correct the `address` of {NODE} in `global/cluster.toml`. If other nodes do reach it there, through NAT, \

@@ -1,4 +1,5 @@
-//! Listing and revoking the join tokens that are not used yet. [`super::trust`] creates and redeems them.
+//! Listing and revoking the join tokens that are not used yet, and those of pools. [`super::trust`] and
+//! [`super::pools`] create and redeem them.
 
 use std::sync::Arc;
 
@@ -20,7 +21,8 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(list)).routes(routes!(revoke))
 }
 
-/// Lists the one-time tokens that are neither used nor expired, without their secrets. Needs cluster version 4.
+/// Lists the one-time tokens that are neither used nor expired, and the tokens of pools, without their secrets.
+/// Needs cluster version 4.
 #[utoipa::path(get, path = "/api/v1/node-tokens", tag = "trust", operation_id = "listNodeTokens", responses(
     (status = 200, description = "The tokens", body = Vec<NodeTokenInfo>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
@@ -34,7 +36,7 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
     app.blocking(move || infos(&core)).await.map(JsonBody)
 }
 
-/// Revokes a one-time token that is not used yet. Needs cluster version 4.
+/// Revokes a one-time token that is not used yet, or a token of a pool. Needs cluster version 4.
 #[utoipa::path(delete, path = "/api/v1/node-tokens/{id}", tag = "trust", operation_id = "revokeNodeToken", params(
     ("id" = String, Path, description = "The token's id"),
 ), responses(
@@ -43,7 +45,12 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
 ))]
 async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::ManageJoinTokens)?;
-    app.core.join_tokens().revoke(&caller.actor(), &id).await?;
+    app.core.catch_up().await?;
+    if app.core.pools().with_token(&id).is_some() {
+        app.core.pools().revoke(&caller.actor(), &id).await?;
+    } else {
+        app.core.join_tokens().revoke(&caller.actor(), &id).await?;
+    }
     tracing::info!(by = caller.name(), %id, "a node token was revoked");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -65,7 +72,25 @@ fn infos(core: &Core) -> Result<Vec<NodeTokenInfo>, ApiError> {
             node: terms.and_then(|terms| terms.node),
             admits,
             expires: rfc3339(expires_time_ms),
+            pool: None,
+            ended: false,
         });
+    }
+    for pool in core.pools().all() {
+        for token in &pool.tokens {
+            let date_ms = token.date_if_valid(core.now());
+            infos.push(NodeTokenInfo {
+                id: token.id.clone(),
+                user: token.created_by.clone(),
+                subcluster: pool.terms.subcluster.to_string(),
+                node: None,
+                admits: Admits::Client,
+                expires: rfc3339(date_ms.unwrap_or(token.expires_time_ms)),
+                parent: None,
+                pool: Some(pool.api()),
+                ended: date_ms.is_none(),
+            });
+        }
     }
     Ok(infos)
 }

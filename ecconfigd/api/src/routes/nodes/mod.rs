@@ -8,6 +8,7 @@ pub(super) mod join_tokens;
 pub(super) mod maintenance;
 pub(super) mod managed;
 mod moves;
+pub(super) mod pools;
 pub(super) mod rendered;
 mod reports;
 pub(super) mod rollout_history;
@@ -255,8 +256,12 @@ async fn remove(
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
     app.may_remove_node(&caller, &node)?;
-    app.core.members().remove_node(&caller.actor(), &node).await?;
-    app.entries.remove(&app.core, &caller.actor(), &node).await;
+    if app.core.pools().of_node(&node).is_some() {
+        app.remove_from_pool(&caller, &node).await?;
+    } else {
+        app.core.members().remove_node(&caller.actor(), &node).await?;
+        app.entries.remove(&app.core, &caller.actor(), &node).await;
+    }
     tracing::info!(by = caller.name(), %node, "a node was removed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -268,6 +273,17 @@ impl App {
         if matches!(caller.principal, Principal::Node { .. }) {
             self.core.members().require_leaving()?;
         }
+        Ok(())
+    }
+
+    /// The leader removes the entry, together with those of other members.
+    async fn remove_from_pool(&self, caller: &Caller, node: &NodeName) -> Result<(), ApiError> {
+        let record = self.core.nodes().get(node)?;
+        match caller.principal {
+            Principal::Node { .. } => self.core.pools().leave(&caller.actor(), node).await?,
+            Principal::User { .. } => self.core.members().remove_node(&caller.actor(), node).await?,
+        }
+        self.core.pools().await_removal(record).await;
         Ok(())
     }
 
@@ -341,6 +357,7 @@ impl NodesView {
             subcluster: record.subcluster.to_string(),
             role: Some(role(record, &self.group)),
             address: record.address.clone(),
+            pool: self.core.pools().membership(record),
             search_path: SearchPath::of_node(record.name.as_str(), &[]).directories().to_vec(),
             hidden: authorize(&self.caller, Action::ReadReports(&record.name)).is_err(),
             ..NodeInfo::default()

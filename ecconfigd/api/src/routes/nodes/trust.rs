@@ -80,6 +80,9 @@ async fn node_token(
     let ttl = ttl(request.ttl.as_deref(), NODE_TOKEN_TTL, NODE_TOKEN_TTL_MAX)?;
     if let Some(node) = &request.node {
         cluster_daemon::identity::check_node_name(node).map_err(|error| invalid(error.to_string()))?;
+        if let Some(pool) = node.parse().ok().and_then(|node| app.core.pools().of_node(&node)) {
+            return Err(invalid(format!("{node} is a member of the pool {}", pool.name)));
+        }
     }
     let scope = TokenScope { node: request.node.as_deref(), client_only: request.client };
     let (token, record, terms) = new_token(&app, &caller, &subcluster, scope, ttl);
@@ -359,7 +362,7 @@ impl App {
     }
 }
 
-fn unexpected_certificate() -> ApiError {
+pub(super) fn unexpected_certificate() -> ApiError {
     ApiError::internal_text("another certificate than the one asked for was issued")
 }
 
@@ -373,7 +376,7 @@ async fn ca(State(app): State<Arc<App>>) -> Response {
     ([content_type], app.identity.current().ca_pem().to_owned()).into_response()
 }
 
-fn no_store() -> [(http::HeaderName, HeaderValue); 1] {
+pub(super) fn no_store() -> [(http::HeaderName, HeaderValue); 1] {
     [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))]
 }
 

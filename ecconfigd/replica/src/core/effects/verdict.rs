@@ -37,7 +37,8 @@ impl Effects<'_> {
         Ok(followers)
     }
 
-    /// Says what became of a revision on a node. Returns `None` while the node's ring has not been reached.
+    /// Says what became of a revision on a node. Returns `None` while the node's ring has not been reached, and for
+    /// a node that [is excused](Self::is_excused).
     ///
     /// `stages` are [those of the revision](crate::core::Rollouts::stages).
     pub fn verdict(
@@ -62,6 +63,9 @@ impl Effects<'_> {
             let reason = Some(format!("the rollout has stopped: {why}"));
             return Some(RolloutNode { state: NodeHealth::Failed, reason, failure: None, ..reported });
         }
+        if self.is_excused(node, agent, repo, revision) {
+            return None;
+        }
         if let Some(target) = &target
             && let Ok(Some(verdict)) = self.judge_early_revert(node, agent, repo, revision, target)
         {
@@ -69,6 +73,15 @@ impl Effects<'_> {
         }
         let judged = self.judge_failure(node, agent, repo, revision, reported);
         Some(self.judge_probations(node, agent, repo, revision, judged))
+    }
+
+    /// Whether a node is a silent member of a pool. Its silence counts only against a revision that it has fetched, and
+    /// has never accepted.
+    pub(crate) fn is_excused(self, node: &NodeRecord, agent: &Agent, repo: &RepoName, revision: u64) -> bool {
+        let fetched = agent.tried().and_then(|tried| tried.get(repo.as_str()));
+        let has_fetched = fetched.is_some_and(|head| head.revision >= revision);
+        let has_accepted = agent.runs().get(repo.as_str()).is_some_and(|head| head.revision >= revision);
+        agent.is_silent() && self.state.view().pool_members.contains_key(&node.name) && (!has_fetched || has_accepted)
     }
 
     /// Judges a revert that a pause keeps from the node's target. It is in force once no service runs what it undoes.

@@ -134,6 +134,7 @@ impl Secrets<'_> {
             state.enrolment(&node.name)?.filter(|known| member.is_none_or(|member| member.token == known.token));
         Ok(member.is_some_and(|member| member.voter)
             || enrolment.is_some_and(|enrolment| enrolment.bound)
+            || view.pool_of(&node.name).is_some_and(|pool| pool.terms.allows_secrets)
             || self.has_approval(node)?)
     }
 
@@ -173,6 +174,13 @@ impl Secrets<'_> {
         let is_of_earlier_enrolment = is_client && record.kind == NodeKind::Server;
         let is_approved =
             if is_of_earlier_enrolment { self.has_approval(&record)? } else { self.is_approved(&record)? };
+        if !is_approved && let Some(pool) = self.core.pools().of_node(node) {
+            let pool = &pool.name;
+            return Err(Error::Forbidden(format!(
+                "the pool {pool} gets no secrets until an administrator runs \
+                 `eccfg node token --pool {pool} --allow-secrets`"
+            )));
+        }
         if !is_approved {
             return Err(Error::Forbidden(format!(
                 "{node} was not enrolled with a token for its name, and gets no secrets until an administrator runs \

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Applying;
 use crate::entry::{
     ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, JoinTokenChange, Limits, Op,
-    Outcome, PeopleChange, Role, SecretChange, SourceChange, TrustChange, rfc3339,
+    Outcome, PeopleChange, PoolChange, Role, SecretChange, SourceChange, TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -268,6 +268,7 @@ fn describe(op: &Op) -> Option<Description> {
         Op::Secret(SecretChange::Approve { node, .. }) => description("node.approve", node),
         Op::PutNodeToken(token) => description("node.token", &token.subcluster),
         Op::JoinToken(JoinTokenChange::Revoke { id }) => description("node.token.revoke", id),
+        Op::Pool(change) => describe_pool(change),
         Op::RegisterNode { record, .. } => description("node.enroll", &record.name),
         Op::Trust(TrustChange::Enrol { record, enrolment }) => {
             let token = if enrolment.bound { "with a token for this name" } else { "with a token for any name" };
@@ -336,6 +337,35 @@ fn describe_source(change: &SourceChange) -> Option<Description> {
         SourceChange::Deployed { .. } | SourceChange::Healthy { .. } => return None,
     };
     Some(Description { action, on: repo.to_string(), detail: truncated(detail) })
+}
+
+fn describe_pool(change: &PoolChange) -> Option<Description> {
+    let (action, on, detail) = match change {
+        PoolChange::Put { pool, terms, token } => {
+            let detail = format!(
+                "token {} until {}, subcluster {}, {} secrets, at most {} members, groups {}, networks {}",
+                token.id,
+                rfc3339(token.expires_time_ms),
+                terms.subcluster,
+                if terms.allows_secrets { "with" } else { "without" },
+                terms.max_members,
+                terms.groups.join(" "),
+                terms.networks.join(" ")
+            );
+            ("pool.token", pool.clone(), detail)
+        }
+        PoolChange::Revoke { id } => ("node.token.revoke", id.clone(), String::new()),
+        PoolChange::Admit { member, token, .. } => {
+            let detail = format!("with the token {token} of the pool {}, address {}", member.pool, member.address);
+            ("node.enroll", member.node.to_string(), detail)
+        }
+        PoolChange::Depart { node, was_silent } => {
+            ("node.remove", node.to_string(), if *was_silent { "it was silent" } else { "it has left" }.to_owned())
+        }
+        PoolChange::Forget { pool } => ("pool.remove", pool.clone(), String::new()),
+        PoolChange::Ready { .. } | PoolChange::Obstacle { .. } => return None,
+    };
+    Some(Description { action, on, detail: truncated(detail) })
 }
 
 /// What an account or group may do from now on.

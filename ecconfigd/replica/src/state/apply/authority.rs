@@ -102,6 +102,6 @@ impl Applying<'_, '_> {
         for key in self.table.keys(keys::NODE_TOKENS)? {
             self.table.remove(&key)?;
         }
-        Ok(())
+        self.end_pool_tokens()
     }
 }

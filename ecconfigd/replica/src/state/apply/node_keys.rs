@@ -91,8 +91,12 @@ impl Applying<'_, '_> {
         }
         refused.drain(..refused.len().saturating_sub(MAX_REFUSED));
         self.put_refused(refused)?;
-        self.table.remove(&keys::node_keys(&node.name))?;
-        Arc::make_mut(&mut self.view.keys).remove(&node.name);
+        self.forget_keys(&node.name)
+    }
+
+    pub(super) fn forget_keys(&mut self, node: &NodeName) -> Result<(), StateError> {
+        self.table.remove(&keys::node_keys(node))?;
+        Arc::make_mut(&mut self.view.keys).remove(node);
         Ok(())
     }
 

@@ -53,6 +53,9 @@ impl Applying<'_, '_> {
     }
 
     pub(super) fn register_node(&mut self, record: &NodeRecord, token: Option<&str>) -> Result<Outcome, StateError> {
+        if let Some(refusal) = self.refusal_for_member(&record.name) {
+            return Ok(refusal);
+        }
         if !self.view.targets.contains_key(&record.subcluster) {
             return Ok(Outcome::Refused(format!("there is no subcluster {}", record.subcluster)));
         }
@@ -160,6 +163,9 @@ impl Applying<'_, '_> {
         token: &str,
     ) -> Result<Outcome, StateError> {
         let name = &record.name;
+        if let Some(refusal) = self.refusal_for_member(name) {
+            return Ok(refusal);
+        }
         let before = self.view.nodes.get(name).cloned();
         if let Some(before) = &before
             && before.subcluster != record.subcluster
@@ -226,6 +232,7 @@ impl Applying<'_, '_> {
         self.remove_reports(node)?;
         self.table.remove(&keys::node(node))?;
         self.forget_enrolment(node)?;
+        self.forget_membership(node)?;
         self.refuse_machine(&removed)?;
         if self.view.version >= Feature::Epochs.version() && !self.view.restores.is_empty() {
             // Its certificate may be newer than the backup, and must not admit it again.
@@ -240,6 +247,9 @@ impl Applying<'_, '_> {
         let Some(before) = self.view.nodes.get(node).cloned() else { return Ok(Outcome::NotFound) };
         if before.subcluster == *to {
             return Ok(Outcome::Done);
+        }
+        if let Some(refusal) = self.refusal_for_member(node) {
+            return Ok(refusal);
         }
         if !self.view.targets.contains_key(to) {
             return Ok(Outcome::Refused(format!("there is no subcluster {to}")));
@@ -258,7 +268,7 @@ impl Applying<'_, '_> {
         self.put_node(NodeRecord { subcluster: to.clone(), joined_time_ms, ..before.as_ref().clone() })
     }
 
-    fn remove_reports(&mut self, node: &NodeName) -> Result<(), StateError> {
+    pub(super) fn remove_reports(&mut self, node: &NodeName) -> Result<(), StateError> {
         for key in self.table.keys(&keys::reports(node))? {
             self.table.remove(&key)?;
         }

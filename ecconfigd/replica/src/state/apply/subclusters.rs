@@ -92,6 +92,7 @@ impl Applying<'_, '_> {
         self.table.remove(&keys::repo(name))?;
         self.table.remove(&keys::target(name))?;
         self.end_rollouts(name)?;
+        self.remove_pools_of(name)?;
         self.end_rights_for(name)?;
         self.forget_source(name)?;
         Arc::make_mut(&mut self.view.repos).remove(name);

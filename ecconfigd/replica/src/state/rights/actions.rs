@@ -54,6 +54,8 @@ pub enum Action<'a> {
     IssueNodeToken,
     /// List and revoke the join tokens of all accounts.
     ManageJoinTokens,
+    /// Create a pool, or a token for one. Both outlast the login of their creator.
+    CreatePool,
     /// Promote and replace nodes.
     ManageNodes,
     /// Take away a node's votes, and remove it.
@@ -107,6 +109,7 @@ fn needs_whole_login(action: Action<'_>) -> bool {
             | Action::AllAccounts
             | Action::ListAccounts
             | Action::ManageJoinTokens
+            | Action::CreatePool
             | Action::ResetPassword
             | Action::Backup
             | Action::RotateCa
@@ -139,6 +142,7 @@ impl Grant {
             | Action::PinLeader
             | Action::IssueNodeToken
             | Action::ManageJoinTokens
+            | Action::CreatePool
             | Action::ManageNodes
             | Action::RemoveNode(_)
             | Action::MoveNode
@@ -178,6 +182,7 @@ fn describe(action: Action<'_>) -> String {
         Action::RetryTarget(node) => format!("have {node} try its target again"),
         Action::IssueNodeToken => "create node tokens".into(),
         Action::ManageJoinTokens => "list or revoke join tokens".into(),
+        Action::CreatePool => "create pools, which only an administrator without limits may".into(),
         Action::ManageNodes | Action::RemoveNode(_) => "manage nodes".into(),
         Action::MoveNode => "move nodes, which only an administrator without limits may".into(),
         Action::OwnAccount => "manage an account".into(),

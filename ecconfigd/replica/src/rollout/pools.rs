@@ -1,0 +1,134 @@
+//! What pools mean for rollouts.
+//!
+//! A balancer must gain and lose its backends also during a hold or a pause. So all targets move on to the revisions of
+//! `global` that have a pool's entries, unless they would pass a user's commit to `global` on the way.
+//!
+//! Members come and go by themselves. One that has not been healthy yet, or has gone without the change, is no evidence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_api::NodeHealth;
+
+use super::assessment::Observation;
+use super::history::{is_by_cluster, reverted_by};
+use super::step::running;
+use super::witnesses;
+use crate::entry::{Head, NodeName, Op, RepoName, Rollout, RolloutRecord, TargetRecord, WitnessRecord};
+use crate::error::Result;
+use crate::state::{State, View};
+
+/// Begins the last line in the message of a commit with a pool's entries.
+pub(crate) const POOL_TRAILER: &str = "Pool-Entries: ";
+
+/// Returns the operations that give the newest entries of pools to all nodes of a subcluster, if some are due. Blocks.
+pub(super) fn forward_entries(
+    state: &State,
+    view: &View,
+    name: &RepoName,
+    record: &RolloutRecord,
+    nodes: impl FnOnce() -> BTreeMap<NodeName, Observation>,
+    clock_ms: u64,
+) -> Result<Option<Vec<Op>>> {
+    let global = RepoName::global();
+    let mut usual = view.targets[name].record.clone();
+    let after = usual.repos.get(&global).map_or(0, |head| head.revision);
+    let Some(head) = newest_free_entries(state, view, after)? else { return Ok(None) };
+    usual.repos.insert(global.clone(), head);
+    usual.serial = running(record).map_or(0, |rollout| rollout.target.serial).max(usual.serial) + 1;
+
+    let mut newest = record.newest.clone();
+    let mut ops = Vec::new();
+    if let Some(rollout) = newest.as_mut().filter(|rollout| rollout.is_running()) {
+        let witnesses = witnesses::of(view, name, rollout);
+        rollout.from.insert(global.clone(), head);
+        rollout.target = forwarded(&rollout.target, head, usual.serial + 1);
+        if needs_more_time(rollout, &nodes(), clock_ms) {
+            rollout.ring_clock_ms = clock_ms;
+        }
+        if let Some(witnesses) = witnesses {
+            let record = WitnessRecord { repos: rollout.target.repos.clone(), ..witnesses.clone() };
+            ops.push(Op::SetWitnesses { subcluster: name.clone(), record });
+        }
+    }
+    let changed = Some(Box::new(RolloutRecord { version: record.version + 1, newest }));
+    let set =
+        Op::SetRollout { subcluster: name.clone(), expected: record.version, record: changed, target: Some(usual) };
+    ops.insert(0, set);
+    Ok(Some(ops))
+}
+
+/// Whether a node has fetched what the running rollout brings. The entries of pools may have moved its target since.
+pub(crate) fn has_fetched_change(view: &View, node: &NodeName, tried: &BTreeMap<String, cluster_api::Head>) -> bool {
+    let Some(rollout) = rollout_that_reached(view, node) else { return false };
+    let mut brought = rollout.target.repos.iter().filter(|(repo, head)| rollout.brings(repo, head.revision));
+    brought.all(|(repo, head)| tried.get(repo.as_str()).is_some_and(|tried| tried.revision == head.revision))
+}
+
+/// Whether rollouts ignore a node, because it is a pool's member that says nothing about any change.
+pub(super) fn is_ignored(view: &View, node: &NodeName, seen: &Observation) -> bool {
+    let Some(member) = view.pool_members.get(node) else { return false };
+    let has_change = seen.has_fetched && rollout_that_reached(view, node).is_some();
+    !member.is_ready || (seen.health == NodeHealth::Silent && !has_change)
+}
+
+/// Whether the newest ring names a pool's member that has gone, or is ignored. The ring may need another witness then.
+pub(super) fn has_lost_member(view: &View, rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>) -> bool {
+    let named = &rollout.rings[rollout.active() - 1].nodes;
+    named.iter().any(|node| view.is_named_by_pool(node) && !nodes.contains_key(node))
+}
+
+fn rollout_that_reached<'a>(view: &'a View, node: &NodeName) -> Option<&'a Rollout> {
+    let rollout = running(view.rollouts.get(&view.nodes.get(node)?.subcluster)?)?;
+    (rollout.ring_of(node) < rollout.active()).then_some(rollout)
+}
+
+/// Returns the newest revision of `global` with a pool's entries that has no user's change between `after` and itself. A
+/// change that the cluster has reverted in between does not count.
+fn newest_free_entries(state: &State, view: &View, after: u64) -> Result<Option<Head>> {
+    let global = RepoName::global();
+    let newest = view.head(&global).map_or(0, |head| head.revision);
+    if view.pools.is_empty() || after >= newest {
+        return Ok(None);
+    }
+    let mut found = None;
+    let mut open = BTreeSet::new();
+    let mut has_entries = false;
+    for record in state.revisions(&global, after + 1, newest)? {
+        if !is_by_cluster(view, &record) {
+            open.insert(record.revision);
+        } else if let Some(reverted) = reverted_by(&record) {
+            // The revert of what all nodes have is a change, and may have a part in another repository.
+            if reverted.after < after {
+                break;
+            }
+            open.retain(|revision| !reverted.contains(*revision));
+        } else {
+            has_entries |= record.message.lines().any(|line| line.starts_with(POOL_TRAILER));
+        }
+        if has_entries && open.is_empty() {
+            found = Some(Head { revision: record.revision, commit: record.commit });
+        }
+    }
+    Ok(found)
+}
+
+/// A rollout that brings a later revision of `global` keeps it.
+fn forwarded(target: &TargetRecord, global: Head, serial: u64) -> TargetRecord {
+    let mut repos = target.repos.clone();
+    if repos.get(&RepoName::global()).is_none_or(|head| head.revision < global.revision) {
+        repos.insert(RepoName::global(), global);
+    }
+    TargetRecord { serial, repos }
+}
+
+/// The nodes of a ring are pending again with the new target, and must not be late for that. But a stream of entries must
+/// not keep a node that hangs from ever being late.
+fn needs_more_time(rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>, clock_ms: u64) -> bool {
+    let newest = rollout.active() - 1;
+    let ring = &rollout.rings[newest];
+    let is_awaited = |(node, seen): (&NodeName, &Observation)| {
+        let is_excused = ring.absent.contains(node) || ring.failing.contains(node);
+        seen.health == NodeHealth::Pending && rollout.ring_of(node) == newest && !is_excused
+    };
+    clock_ms.saturating_sub(rollout.ring_clock_ms) >= ring.timeout_ms || !nodes.iter().any(is_awaited)
+}
