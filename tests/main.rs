@@ -27,6 +27,7 @@ mod logd;
 mod logins;
 mod managed;
 mod plan;
+mod pools;
 mod proxy;
 mod recipes;
 mod release_checks;

@@ -1,0 +1,59 @@
+//! Pools, with real servers and agents on the loopback address. Each story is a function of `stories.sh`.
+//! `tests/first_steps/guides/pool.rs` has booted machines.
+
+use std::process::Command;
+
+const SCRIPTS: &str = "first_steps/helpers managed/site source/stories pools/stories";
+
+fn play(story: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let script = format!("for file in {SCRIPTS}; do . \"$0/$file.sh\"; done\n{story}");
+    let mut bash = Command::new("bash");
+    lab::clean(&mut bash, dir.path());
+    bash.args(["-ec", &script, concat!(env!("CARGO_MANIFEST_DIR"), "/tests")]).current_dir(dir.path());
+    bash.env("E", lab::binary()).env("NEWEST", cluster_api::version::NEWEST.to_string());
+    lab::ok(bash.env("LISTEN", lab::reserve_port([127, 0, 0, 1]).to_string()));
+}
+
+macro_rules! stories {
+    ($($(#[$attribute:meta])* $story:ident,)*) => {$(
+        #[test]
+        $(#[$attribute])*
+        fn $story() {
+            play(stringify!($story));
+        }
+    )*};
+}
+
+stories! {
+    member_is_listed_only_while_it_serves,
+    token_admits_only_within_its_terms,
+    pool_outlives_the_account_that_made_it,
+    commit_passes_the_entries_of_a_pool,
+    #[cfg(debug_assertions)] // a release cannot act as an older one
+    pools_wait_for_their_version,
+    #[ignore = "system tier"]
+    secrets_need_the_administrators_word,
+    #[ignore = "system tier"]
+    refused_entry_names_the_template,
+    #[ignore = "system tier"]
+    entries_pass_a_hold_and_a_pause,
+    #[ignore = "release tier"]
+    entries_wait_behind_a_commit_to_global,
+    #[ignore = "release tier"]
+    ring_replaces_a_member_that_has_left,
+    #[ignore = "release tier"]
+    failure_of_a_member_stops_a_rollout,
+    #[ignore = "system tier"]
+    silent_member_is_removed_and_enrols_again,
+    #[ignore = "release tier"]
+    silence_counts_only_against_a_fetched_change,
+    #[ignore = "release tier"]
+    silent_canary_stays_as_evidence,
+    #[ignore = "release tier"]
+    silence_is_not_counted_in_an_outage,
+    #[ignore = "system tier"]
+    rotation_of_the_ca_ends_the_token,
+    #[ignore = "release tier"]
+    deployments_leave_the_members_alone,
+}
