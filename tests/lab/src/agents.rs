@@ -187,7 +187,7 @@ impl Agents {
 }
 
 /// Reports every target as checked and healthy.
-async fn follow(node: String, client: ApiClient, last_report: Arc<Mutex<Instant>>) {
+pub async fn follow(node: String, client: ApiClient, last_report: Arc<Mutex<Instant>>) {
     let mut targets = client.events(&format!("/api/v1/nodes/{node}/target?program=agent"), Some("0".into()));
     loop {
         let target: Target = serde_json::from_str(&targets.next_event().await.unwrap().data).unwrap();
