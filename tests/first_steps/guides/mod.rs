@@ -4,6 +4,7 @@
 //! the relays only as a client and through the cluster.
 
 mod player;
+mod pool;
 mod web_shop;
 
 use std::path::PathBuf;
