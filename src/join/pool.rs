@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::Options;
 use crate::new_node::first_update::FirstUpdate;
 use crate::new_node::settings::Settings;
-use crate::new_node::{NewNode, print_json};
+use crate::new_node::{NewNode, print_json, proxy};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -25,6 +25,7 @@ pub(super) async fn join(options: &Options, invitation: &Invitation, pool: &str)
         return Err(Failure::new("the token of a pool admits no server").hint("leave out --as-server").usage());
     }
     let mut node = NewNode::check_for_pool(&options.node).await?;
+    options.proxy.apply(&node)?;
     let servers = options.candidates(invitation)?;
     let settings = Settings::write(&node, &servers)?;
 
@@ -38,6 +39,7 @@ pub(super) async fn join(options: &Options, invitation: &Invitation, pool: &str)
     identity.node().clone_into(&mut node.name);
     node.say(&format!("Joined the pool {} as the node {}", printable(pool), node.name));
 
+    proxy::store(&node)?;
     let update = FirstUpdate::new(&node, None, servers)?;
     let (started, outcome) = update.run().await?;
     node.say(&outcome.text(&node.name));
@@ -87,7 +89,8 @@ fn not_admitted(error: &ClientError) -> Failure {
     let failure = Failure::new(format!("this machine has not joined the pool: {error}"));
     let of_server = error.api().and_then(|answer| answer.problem.hint.clone());
     let of_ca = error.is_about_ca().then(|| "if the CA was replaced, the pool needs a new token".to_owned());
-    match of_server.or(of_ca).or_else(|| error.enrolment_hint()) {
+    let of_proxy = cluster_daemon::proxy::option_hint_of_process(error);
+    match of_server.or(of_ca).or(of_proxy).or_else(|| error.enrolment_hint()) {
         Some(hint) => failure.hint(hint),
         None => failure,
     }

@@ -180,7 +180,6 @@ entries_pass_a_hold_and_a_pause() {
   arrive x
   backends x
   put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '1h'" --wait
-  put lb/backends/held one
   put web/app/conf two --wait
   eccfg rollout pause
   arrive y
