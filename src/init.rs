@@ -84,6 +84,7 @@ async fn create_cluster(node: &NewNode<'_>, server: &NewServer) -> Result<Report
         subcluster: SUBCLUSTER.to_owned(),
         cluster: "eccluster".to_owned(),
         config: None,
+        refuses_private_keys: true,
     };
     let report = init::init(&options).await.map_err(ecconfigd::cli::init::failure)?;
     server.share_identity(node);

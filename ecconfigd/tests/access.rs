@@ -153,6 +153,8 @@ async fn check_sources(caller: &Caller<'_>) {
         (Method::DELETE, "repos/default/source", None, is_admin),
         (Method::PUT, "users/reader/audit", None, is_admin),
         (Method::DELETE, "users/reader/audit", None, is_admin),
+        (Method::PUT, "users/reader/files-only", None, is_admin),
+        (Method::DELETE, "users/reader/files-only", None, is_admin),
     ] {
         let mut request = caller.request(method.clone(), &format!("/api/v1/{path}"));
         if let Some(body) = body {

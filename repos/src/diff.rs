@@ -39,6 +39,8 @@ pub struct PatchOptions {
     pub binary: bool,
     /// Show a moved file as a rename, with what changed in it.
     pub renames: bool,
+    /// Applied to each text before it is compared. Such a patch is only for people.
+    pub redact: Option<fn(Vec<u8>) -> Vec<u8>>,
 }
 
 impl Default for PatchOptions {
@@ -50,6 +52,7 @@ impl Default for PatchOptions {
             path: None,
             binary: false,
             renames: false,
+            redact: None,
         }
     }
 }
@@ -249,7 +252,8 @@ impl Reader {
             None => Ok(Some(Vec::new())),
             Some((Mode::Submodule, id)) => Ok(Some(format!("Subproject commit {id}\n").into_bytes())),
             Some((_, id)) => match self.blob(id, options.max_file_bytes) {
-                Ok(data) => Ok((!is_binary(&data)).then_some(data)),
+                Ok(data) if is_binary(&data) => Ok(None),
+                Ok(data) => Ok(Some(options.redact.unwrap_or(std::convert::identity)(data))),
                 Err(crate::Error::TooLarge { .. }) => Ok(None),
                 Err(err) => Err(err),
             },

@@ -1,5 +1,5 @@
 //! Deployments from a source, with real servers and agents on the loopback address. Each story is a function of
-//! `stories.sh`. The guide "Deploy from a git host" is played as it stands, on the site of `guide.sh`.
+//! `stories.sh` or `team.sh`. The guide "Deploy from a git host" is played as it stands, on the site of `guide.sh`.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use tiers::Need::{Root, Tool};
 
 use crate::first_steps::manual::{blocks, page};
 
-const SCRIPTS: &str = "first_steps/helpers managed/{site,alone,machine} source/{stories,guide,hosts}";
+const SCRIPTS: &str = "first_steps/helpers managed/{site,alone,machine} source/{stories,team,guide,hosts}";
 
 fn play(script: &str) {
     let dir = tempfile::tempdir().unwrap();
@@ -80,6 +80,21 @@ stories! {
     preview_runs_nothing_and_held_service_fails,
     copy_keeps_secrets_and_lists_removals,
     auditor_reads_the_ids_of_deployments,
+    late_commit_needs_force,
+    #[ignore = "system tier"]
+    absent_node_gives_only_a_note,
+    #[ignore = "release tier"]
+    absent_canary_does_not_stop_the_rings,
+    files_only_account_previews_and_asks_no_node,
+    private_key_is_concealed_and_refused,
+    new_subcluster_refuses_keys_like_global,
+    filtered_file_is_refused,
+    markdown_fits_and_names_omissions,
+    unread_layer_counts_only_after_service,
+    used_token_shows_its_day_and_end,
+    join_token_follows_its_node,
+    #[ignore = "system tier"]
+    team_features_wait_for_their_version,
 }
 
 #[test]

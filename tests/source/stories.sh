@@ -73,7 +73,7 @@ only_the_right_tree_is_deployed() {
   git clone --quiet project late
   git -C late checkout --quiet HEAD~1
   status=0
-  eccfg deploy late/site --repo default --force 2> said || status=$?
+  eccfg deploy late/site --repo default 2> said || status=$?
   test $status = 3
   has 'is an ancestor' < said
   has 'hint: a late job' < said

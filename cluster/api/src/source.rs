@@ -26,6 +26,9 @@ pub struct DeployRequest {
     pub title: String,
     pub author_name: String,
     pub author_email: String,
+    /// The date of its committer, in seconds since 1970. Without it, a diverged commit is never refused as late.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed_s: Option<u64>,
     /// The directory of the source that has the tree. The root is `.`.
     pub directory: String,
     /// The ids of the commit's newest ancestors, children before their parents. At most 10,000.
@@ -40,10 +43,13 @@ pub struct DeployRequest {
     /// Refuse the commit unless it has been healthy in this repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
+    /// For `after`, it is enough that the commit has been healthy on all nodes that were not absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_absent: bool,
     /// Deploy files again that the cluster has reverted.
     #[serde(default)]
     pub retry: bool,
-    /// Deploy although that drops direct commits, deletes files for the first time, or may be the wrong tree.
+    /// Deploy although that drops direct commits, deletes files for the first time, is late, or may be the wrong tree.
     #[serde(default)]
     pub force: bool,
     /// The tree that the same commit has for `global`. Only for the dry run of a subcluster, which then assumes that
@@ -100,6 +106,12 @@ pub struct SourceStatus {
     pub direct_commits: Vec<DirectCommit>,
     /// The nodes with an agent that are not healthy with these files.
     pub lagging_nodes: Vec<String>,
+    /// Those of them that were silent before they could get any change since the last healthy deployment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub absent_nodes: Vec<String>,
+    /// A line for each changed service that the other nodes cannot prove without the absent ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unproven: Vec<String>,
     /// The revisions with files of the source that the cluster reverts unless they are confirmed. Oldest first.
     #[serde(default)]
     pub unconfirmed: Vec<UnconfirmedRevision>,
@@ -192,9 +204,22 @@ impl SourceStatus {
 
     /// All that keeps the nodes from running the newest deployment. Empty if they do.
     pub fn deviations(&self) -> Vec<String> {
+        self.causes_with(&self.lagging_nodes)
+    }
+
+    /// The same for a caller that allows absent nodes.
+    pub fn deviations_without_absent(&self) -> Vec<String> {
+        let mut present = self.lagging_nodes.clone();
+        present.retain(|node| !self.absent_nodes.contains(node));
+        let mut lines = self.causes_with(&present);
+        lines.extend_from_slice(&self.unproven);
+        lines
+    }
+
+    fn causes_with(&self, lagging_nodes: &[String]) -> Vec<String> {
         let mut lines = self.causes();
-        if !self.lagging_nodes.is_empty() {
-            lines.push(format!("it is not healthy on {}", listed(&self.lagging_nodes)));
+        if !lagging_nodes.is_empty() {
+            lines.push(format!("it is not healthy on {}", listed(lagging_nodes)));
         }
         lines
     }

@@ -32,6 +32,7 @@ mod patterns;
 mod plan;
 mod planner;
 pub mod preview;
+pub mod private_keys;
 pub mod reading;
 pub mod reload;
 pub mod rollback;

@@ -679,6 +679,12 @@ impl ConfigClient {
         self.client.send(call.idempotency_key(&random_key())).await.map(drop)
     }
 
+    pub async fn set_files_only(&self, name: &str, is_files_only: bool) -> Result<(), ClientError> {
+        let method = if is_files_only { Method::PUT } else { Method::DELETE };
+        let call = Call::new(method, &format!("/api/v1/users/{}/files-only", escape(name)));
+        self.client.send(call.idempotency_key(&random_key())).await.map(drop)
+    }
+
     pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {
         self.client.send(Call::delete(&format!("/api/v1/users/{}", escape(name)))).await.map(drop)
     }

@@ -7,7 +7,7 @@ use cluster_documents::conf::read_cluster;
 use cluster_documents::{FileKind, Files};
 use cluster_plan::lookup::{Found, text_of};
 use cluster_plan::templates::{EXTENSION, RULES_FILE, rendered_name};
-use cluster_plan::{CLUSTER_FILE, NodeSpec, PlanError, PlannedFile, Planner};
+use cluster_plan::{CLUSTER_FILE, NodeSpec, PlanError, PlannedFile, Planner, private_keys};
 use repos::worktree::WorkingCopy;
 
 use super::effective::refused;
@@ -182,7 +182,11 @@ fn below(root: &Path, file: &Path) -> Option<String> {
 
 /// `files` have one source, and `asked` is the name by which they were found.
 fn show(node: &str, files: &[PlannedFile<'_>], asked: &str, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let text = text_of(files, asked).map_err(refused_template)?;
+    let rendered = text_of(files, asked).map_err(refused_template)?;
+    let text = private_keys::conceal(rendered.clone());
+    if text != rendered {
+        cx.ui.note("the file has a private key, which is shown as a placeholder");
+    }
     if cx.ui.json() {
         let path = &files[0].source.path;
         // Only a name that .files.toml makes has no layer.

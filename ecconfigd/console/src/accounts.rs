@@ -175,7 +175,7 @@ fn users(visit: &Visit, users: &[UserInfo]) -> Markup {
                                 a href={ "/accounts/users/" (escape(&user.name)) } { (user.name) }
                                 @if !user.full_name.is_empty() { " " span.reason { (user.full_name) } }
                             }
-                            td { (summary(&user.grant)) }
+                            td { (summary(&user.grant)) @if user.files_only { ", files only" } }
                             td data-label="Groups" { (user.groups.join(", ")) }
                             td data-label="Since" { (day(&user.created)) }
                         }
@@ -259,7 +259,10 @@ impl Accounts {
                                 th scope="row" { (token.name) }
                                 td { (token.user) }
                                 td { @match &token.limit { Some(limit) => { (summary(limit)) } None => { "all rights of the account" } } }
-                                td data-label="Created" { (ago(&token.created)) }
+                                td data-label="Created" {
+                                    (ago(&token.created))
+                                    @if let Some(used) = &token.last_used { ", last used " (used) }
+                                }
                                 td data-label="Ends" {
                                     (day(&token.expires))
                                     @if let Some(parent) = self.parent_of(token) { ", or with " (parent.name) }

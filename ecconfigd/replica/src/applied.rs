@@ -136,6 +136,11 @@ impl Agent {
         self.heard.map(coarse)
     }
 
+    /// For how long the agent has not been heard.
+    pub(crate) fn unheard_for(&self) -> Option<Duration> {
+        self.heard
+    }
+
     /// The files that were edited by hand, as far as the agent reports them.
     pub fn edited(&self) -> Vec<String> {
         let steps = self.report.iter().flat_map(|report| &report.steps).filter(|step| step.step == EDITS_STEP);

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use cluster_api::version::Feature;
 use cluster_documents::location::KeyPath;
+use cluster_plan::gate;
 use cluster_plan::templates::{ANSIBLE_RULES, NEWEST_RULES, RULES_FILE};
 use repos::Mode;
 
@@ -38,6 +39,11 @@ pub fn global(node: &FirstNode) -> Vec<TemplateFile> {
     let mut files = packaged!("global", "README.md");
     files.push(file("cluster.toml", node.cluster_toml().into()));
     files
+}
+
+/// The `.gate.toml` with which a repository refuses private keys, if the cluster's version knows that.
+pub fn refusing_private_keys(cluster_version: u32) -> Option<TemplateFile> {
+    (cluster_version >= Feature::TeamDeployments.version()).then(|| file(gate::RULES_FILE, gate::REFUSING_KEYS.into()))
 }
 
 fn file(path: &str, content: Bytes) -> TemplateFile {

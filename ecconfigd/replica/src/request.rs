@@ -56,6 +56,18 @@ pub struct Deployment {
     pub after: Option<RepoName>,
     pub retries: bool,
     pub is_forced: bool,
+    /// It is forwarded beside this struct, whose bytes released servers read.
+    #[serde(skip)]
+    pub extension: DeploymentExtension,
+}
+
+/// What servers know of a deployment from cluster version 5 on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeploymentExtension {
+    /// The date of the commit's committer, in seconds since 1970.
+    pub committed_s: Option<u64>,
+    /// For `after`, it is enough that the commit has been healthy on all nodes that were not absent.
+    pub allows_absent: bool,
 }
 
 impl Deployment {

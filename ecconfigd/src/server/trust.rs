@@ -39,8 +39,9 @@ enum TrustError {
 
 /// Runs until shutdown.
 pub(super) async fn run(app: Arc<App>) {
-    let work =
-        async { tokio::join!(follow(&app), report(&app), rotate(&app), app.accounts.key_uses.record(&app.core)) };
+    let key_uses = app.accounts.key_uses.record(&app.core);
+    let token_uses = app.accounts.token_uses.record(&app.core);
+    let work = async { tokio::join!(follow(&app), report(&app), rotate(&app), key_uses, token_uses) };
     app.draining.run_until_cancelled(work).await;
 }
 

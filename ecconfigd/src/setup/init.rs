@@ -44,6 +44,8 @@ pub struct Options {
     pub cluster: String,
     /// The directory of the node-local files, such as `/etc/eccluster`; `None`: write none.
     pub config: Option<PathBuf>,
+    /// Whether the first repositories refuse private keys.
+    pub refuses_private_keys: bool,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -248,15 +250,18 @@ async fn state(
         port: advertise.port,
         subcluster: options.subcluster.clone(),
     };
-    let first = Bootstrap {
-        cluster: options.cluster.trim().to_owned(),
-        admin,
-        subcluster: names.subcluster.clone(),
-        repos: vec![
-            (names.subcluster.clone(), first_files::subcluster_with_rules(cluster_api::version::known())),
-            (RepoName::global(), first_files::global(&first_node)),
-        ],
-    };
+    let version = cluster_api::version::known();
+    let mut repos = vec![
+        (names.subcluster.clone(), first_files::subcluster_with_rules(version)),
+        (RepoName::global(), first_files::global(&first_node)),
+    ];
+    if options.refuses_private_keys {
+        for (_, files) in &mut repos {
+            files.extend(first_files::refusing_private_keys(version));
+        }
+    }
+    let first =
+        Bootstrap { cluster: options.cluster.trim().to_owned(), admin, subcluster: names.subcluster.clone(), repos };
     let core = match Core::bootstrap(core_options(), first).await {
         Err(Error::Exists { .. }) => Core::open(core_options()).await?,
         made => made?,

@@ -38,6 +38,9 @@ pub struct UserInfo {
     /// Whether it has the permission to read the audit log. Administrators do not need it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub audit: bool,
+    /// Whether it is limited to the files: it gets no reports, logs or counts of nodes, and sends them no commands.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub files_only: bool,
     /// The name in commits; empty for the login name.
     pub full_name: String,
     /// The mail address in commits; empty for one of the cluster.

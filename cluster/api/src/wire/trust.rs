@@ -253,6 +253,9 @@ pub struct TokenInfo {
     pub created: String,
     /// The time of expiry.
     pub expires: String,
+    /// The day of its last use in UTC, such as `2027-03-27`. Absent if no use is on record, and for a session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_used: Option<String>,
     /// What the token is limited to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<Grant>,

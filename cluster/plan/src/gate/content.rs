@@ -8,17 +8,19 @@ use std::collections::BTreeSet;
 use super::rules::{self, GateRules};
 use super::syntax::{Language, check_syntax};
 use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, nodes};
+use cluster_api::version::Reached;
 use cluster_documents::Document;
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
 use cluster_documents::secrets::{self, Reference};
 use cluster_documents::text::conflict_markers;
 
 /// Larger files without a known syntax are data, in which a merge leaves no markers.
-const MAX_TEXT_BYTES: u64 = 1 << 20;
+pub const MAX_TEXT_BYTES: u64 = 1 << 20;
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
     for (repo, proposed) in &proposal.repos {
-        let mut checker = FileChecker { repo, proposed, rules: None, collector: &mut *collector };
+        let mut checker =
+            FileChecker { repo, proposed, version: &proposal.version, rules: None, collector: &mut *collector };
         for change in &proposed.changes {
             let ChangeKind::File { size } = change.kind else { continue };
             // A name that is not UTF-8 has no extension with a known syntax.
@@ -36,6 +38,7 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
 struct FileChecker<'a, 'c> {
     repo: &'a str,
     proposed: &'a ProposedRepo<'a>,
+    version: &'a Reached,
     /// Read when the first file has a finding.
     rules: Option<GateRules>,
     collector: &'c mut Collector,
@@ -46,7 +49,7 @@ impl FileChecker<'_, '_> {
         let Some(data) = self.proposed.files.read(path)? else { return Ok(()) };
         let is_document = nodes::layer_of(self.repo, path).is_some();
         if path == rules::FILE {
-            let findings = GateRules::parse(&data).err().unwrap_or_default();
+            let findings = GateRules::parse(&data, self.version).err().unwrap_or_default();
             findings.into_iter().for_each(|finding| self.refuse(finding));
             return Ok(());
         }
@@ -55,8 +58,8 @@ impl FileChecker<'_, '_> {
             findings.into_iter().for_each(|finding| self.refuse(finding));
             return Ok(());
         }
-        if let Some(note) = private_key(path, &data) {
-            self.collector.note(Finding { repo: self.repo.to_owned(), ..note });
+        if secrets::private_key_line(&data).is_some() {
+            self.collector.with_private_keys.push((self.repo.to_owned(), path.to_owned()));
         }
         if let Some(finding) = lfs_pointer(path, &data) {
             self.refuse_if_new(path, vec![finding], |data| lfs_pointer(path, data).into_iter().collect())?;
@@ -150,13 +153,6 @@ fn add_way_out(finding: &mut Finding, is_document: bool, data: &[u8]) {
         _ => "if the file is right",
     };
     finding.hint = Some(format!("{kind}, list its path under skip_syntax in .gate.toml"));
-}
-
-fn private_key(path: &str, data: &[u8]) -> Option<Finding> {
-    let line = secrets::private_key_line(data)?;
-    let message = "this is a private key: once committed, it stays in the history, where every node can read it";
-    let hint = "replace the key, and store the new one with `eccfg secret set`";
-    Some(Finding { line, column: 1, ..Finding::whole(path, message).with_hint(hint) })
 }
 
 /// git stores these lines in place of a file that it keeps on an LFS server, which nodes do not ask.

@@ -150,6 +150,7 @@ fn run_in_worker(
         Some(Ok(answer)) => {
             let answer: Answer = serde_json::from_str(&answer).map_err(|error| FilesError::new(path, error))?;
             collector.is_over_limit |= answer.is_over_limit;
+            collector.with_private_keys.extend(answer.with_private_keys);
             collector.add_report(Report { findings: answer.findings, more: answer.more, notes: answer.notes });
         }
         Some(Err(JobError::Failed(error))) => return Err(error),
@@ -177,8 +178,10 @@ pub(crate) fn perform_job(files: &dyn Files, request: &str) -> Result<String, Fi
         Proposal { repos, nodes: job.nodes.clone(), version: job.version(), meanwhile: job.meanwhile.clone() };
     job.stage.run(&proposal, &mut collector)?;
     let is_over_limit = collector.is_over_limit;
+    let with_private_keys = std::mem::take(&mut collector.with_private_keys);
     let Report { findings, more, notes } = collector.report();
-    Ok(serde_json::to_string(&Answer { findings, more, notes, is_over_limit }).expect("findings are JSON"))
+    Ok(serde_json::to_string(&Answer { findings, more, notes, is_over_limit, with_private_keys })
+        .expect("findings are JSON"))
 }
 
 /// A [`Proposal`] without its trees.
@@ -206,6 +209,7 @@ struct Answer {
     more: usize,
     notes: Vec<Finding>,
     is_over_limit: bool,
+    with_private_keys: Vec<(String, String)>,
 }
 
 impl Job {

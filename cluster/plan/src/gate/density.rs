@@ -13,8 +13,16 @@ const MAX_PARTS: usize = 500_000;
 /// Each takes up to a megabyte in a daemon, and milliseconds in the gate.
 const MAX_PATTERNS: usize = 1000;
 /// The keys of our documents whose values are compiled.
-const PATTERN_KEYS: [&str; 7] =
-    ["pattern", "patterns", "series_include", "series_exclude", "exclude", "multiline", "skip_syntax"];
+const PATTERN_KEYS: [&str; 8] = [
+    "pattern",
+    "patterns",
+    "series_include",
+    "series_exclude",
+    "exclude",
+    "multiline",
+    "skip_syntax",
+    "allow_private_keys",
+];
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
     for (repo, proposed) in &proposal.repos {

@@ -24,6 +24,7 @@ mod content;
 mod costly;
 mod density;
 mod duplicates;
+mod keys;
 mod layers;
 pub(crate) mod never_lists;
 mod nodes;
@@ -47,10 +48,13 @@ pub(crate) use block_lists::LISTS;
 pub(crate) use cidr::FIREWALL_LISTS;
 use cluster_api::version::Reached;
 pub use cluster_documents::{Files, FilesError, Finding};
+pub use content::MAX_TEXT_BYTES;
 pub use costly::WasAccepted;
 pub(crate) use costly::perform_job;
+pub use keys::KeyRules;
 pub use paths::oversized;
 pub(crate) use plans::is_new_mistake;
+pub use rules::{FILE as RULES_FILE, REFUSING_KEYS};
 use serde::{Deserialize, Serialize};
 pub use syntax::check_syntax;
 pub use tree::{Tree, check_tree, unparsable_templates};
@@ -203,12 +207,22 @@ pub struct Context<'a> {
 /// Validates a change. Blocks while it reads files. An error means that a tree could not be read; invalid
 /// content results in findings.
 pub fn check(proposal: &Proposal<'_>, context: Context<'_>) -> Result<Report, FilesError> {
+    check_with_history(proposal, context, context.was_accepted)
+}
+
+/// `was_committed` says whether the history is known to have a file, so that its private keys are not new.
+fn check_with_history(
+    proposal: &Proposal<'_>,
+    context: Context<'_>,
+    was_committed: WasAccepted<'_>,
+) -> Result<Report, FilesError> {
     let Context { limits, may_quote, was_accepted, .. } = context;
     let mut collector = Collector::default();
     paths::check(proposal, limits, &mut collector);
     if collector.is_empty() {
         // A change that exceeds a limit is not read at all.
         costly::check(proposal, was_accepted, &mut collector)?;
+        keys::check(proposal, was_committed, &mut collector)?;
     }
     if collector.is_empty() {
         template_inputs::check(proposal, limits, &mut collector)?;
@@ -264,6 +278,8 @@ struct Collector {
     notes: BTreeSet<Finding>,
     /// A file has too many keys or patterns to be parsed.
     is_over_limit: bool,
+    /// The changed files with private keys, by repository and path. A worker cannot judge them: it lacks the history.
+    with_private_keys: Vec<(String, String)>,
 }
 
 #[derive(Default)]

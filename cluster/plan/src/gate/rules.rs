@@ -1,4 +1,5 @@
-//! `.gate.toml` at the root of a repository: files whose text the gate does not check.
+//! `.gate.toml` at the root of a repository: files whose text the gate does not check, and what it does about private
+//! keys.
 //!
 //! It is a file of the repository, so it has the same editors and the same history as the files that it
 //! exempts, and former releases replicate it too. It never covers the documents of our own programs, nor
@@ -8,47 +9,94 @@ use globset::{GlobSet, GlobSetBuilder};
 use serde::Deserialize;
 
 use super::Files;
+use cluster_api::version::{Feature, Reached};
 use cluster_documents::decode::decode;
 use cluster_documents::location::{Location, Position};
 use cluster_documents::schema::values::PathGlob;
 use cluster_documents::{Document, FilesError, Finding, Findings};
 
 /// Its path in a repository.
-pub(super) const FILE: &str = ".gate.toml";
+pub const FILE: &str = ".gate.toml";
+/// The content with which a repository refuses private keys.
+pub const REFUSING_KEYS: &str = "private_keys = \"refuse\"\n";
+
+/// The keys that servers know from [`Feature::TeamDeployments`] on.
+const NEW_KEYS: [&str; 2] = ["private_keys", "allow_private_keys"];
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
     skip_syntax: Option<Vec<PathGlob>>,
+    private_keys: Option<KeyPolicy>,
+    allow_private_keys: Option<Vec<PathGlob>>,
+}
+
+/// What the gate does about a new private key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum KeyPolicy {
+    #[default]
+    Note,
+    Refuse,
 }
 
 /// The parsed file.
 #[derive(Debug, Default)]
 pub(super) struct GateRules {
     skip_syntax: GlobSet,
+    pub(super) private_keys: KeyPolicy,
+    allow_private_keys: GlobSet,
 }
 
 impl GateRules {
     /// The rules of a tree. A file with mistakes has no effect; they are reported when it changes.
     pub(super) fn read(files: &dyn Files) -> Result<Self, FilesError> {
         let data = files.read(FILE)?;
-        Ok(data.and_then(|data| Self::parse(&data).ok()).unwrap_or_default())
+        Ok(data.and_then(|data| Self::parse(&data, &Reached::newest()).ok()).unwrap_or_default())
     }
 
-    pub(super) fn parse(data: &[u8]) -> Result<Self, Findings> {
+    pub(super) fn parse(data: &[u8], reached: &Reached) -> Result<Self, Findings> {
         let document = Document::parse(FILE, data)?;
         let anchor = Location { file: document.file.clone(), at: Position::START };
         let raw: Raw = decode(&document.root, &anchor)?;
-        let mut globs = GlobSetBuilder::new();
-        for pattern in raw.skip_syntax.iter().flatten() {
-            globs.add(pattern.glob().clone());
+        if let Some(finding) = too_new(&document, reached) {
+            return Err(finding.into());
         }
-        let skip_syntax = globs.build().map_err(|error| Finding::whole(FILE, error.to_string()))?;
-        Ok(Self { skip_syntax })
+        Ok(Self {
+            skip_syntax: glob_set(raw.skip_syntax)?,
+            private_keys: raw.private_keys.unwrap_or_default(),
+            allow_private_keys: glob_set(raw.allow_private_keys)?,
+        })
     }
 
     /// Whether the text of a file is exempt from checks.
     pub(super) fn skips_syntax(&self, path: &str) -> bool {
         self.skip_syntax.is_match(path)
     }
+
+    pub(super) fn allows_private_key(&self, path: &str) -> bool {
+        self.allow_private_keys.is_match(path)
+    }
+}
+
+fn glob_set(patterns: Option<Vec<PathGlob>>) -> Result<GlobSet, Findings> {
+    let mut globs = GlobSetBuilder::new();
+    for pattern in patterns.iter().flatten() {
+        globs.add(pattern.glob().clone());
+    }
+    globs.build().map_err(|error| Finding::whole(FILE, error.to_string()).into())
+}
+
+/// A server that does not know a key would ignore the whole file.
+fn too_new(document: &Document, reached: &Reached) -> Option<Finding> {
+    let needed = Feature::TeamDeployments.version();
+    if reached.version >= needed {
+        return None;
+    }
+    let (key, item) = document.root.entries.iter().find(|(key, _)| NEW_KEYS.contains(&key.as_str()))?;
+    let message = format!("\"{key}\" needs cluster version {needed}, and the cluster is at {}", reached.version);
+    Some(
+        Finding::at(FILE, item.key_at, message)
+            .with_hint("`eccfg cluster version` shows why the version does not rise"),
+    )
 }

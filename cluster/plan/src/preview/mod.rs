@@ -1,6 +1,8 @@
 //! A [`PlanDiff`] as people see it. The command line, the API and the console all print this value.
 //!
 //! What is shown beside contents is listed in [`fields`], and nowhere else.
+//!
+//! Invariant: no item has a private key.
 
 mod fields;
 mod lasting;
@@ -12,6 +14,7 @@ use cluster_documents::{FileKind, Files, FilesError, Finding, Findings, services
 use self::fields::{Field, file_fields, settings_text};
 use crate::error::unless_mistake;
 use crate::gate::is_new_mistake;
+use crate::private_keys;
 use crate::secrets::Refusals;
 use crate::{
     Comparison, FileDiff, Patterns, PlanDiff, PlanError, PlannedFile, Service, ServiceDiff, ServicePlan, Usage,
@@ -100,6 +103,13 @@ impl Preview {
             let before = daemon.before.and_then(|plan| plan.text());
             if preview.add_document(daemon.after.kind.file_name(), before, daemon.after.text(), Vec::new()) {
                 preview.services.push(daemon.after.kind.file_name().to_owned());
+            }
+        }
+        for item in &mut preview.items {
+            for content in [&mut item.before, &mut item.after].into_iter().flatten() {
+                if let Content::File { data, .. } = content {
+                    *data = private_keys::conceal(std::mem::take(data));
+                }
             }
         }
         preview.services.sort();

@@ -38,6 +38,8 @@ pub(super) struct SourceCommit {
     pub(super) author_name: String,
     pub(super) author_email: String,
     pub(super) title: String,
+    /// The date of the committer, in seconds since 1970.
+    pub(super) committed_s: Option<u64>,
     is_revert: bool,
 }
 
@@ -79,7 +81,8 @@ impl Checkout {
 
     /// Returns the contents with these ids, in the same order.
     pub(super) fn contents(&self, ids: &[String]) -> Result<Vec<Bytes>, CommandError> {
-        let list = list_file(ids).map_err(|error| CommandError::caused_by("no temporary file could be made", error))?;
+        let list = input_file(ids.join("\n").as_bytes())
+            .map_err(|error| CommandError::caused_by("no temporary file could be made", error))?;
         let mut command = git::command(&self.dir);
         command.args(["cat-file", "--batch"]).stdin(list);
         let mut rest = Bytes::from(git::output(command, "the files of the commit cannot be read")?);
@@ -96,6 +99,30 @@ impl Checkout {
             return Ok(None);
         }
         files(&self.dir, &self.head.id, prefix).map(Some)
+    }
+
+    /// Returns the attribute `filter` of each of these paths of the directory, in the same order.
+    pub(super) fn filters(&self, paths: &[RepoPath]) -> Result<Vec<Option<String>>, CommandError> {
+        let no_file = |error| CommandError::caused_by("no temporary file could be made", error);
+        let failure = "the attributes of the files cannot be read";
+        let root = self.dir.join(rev_parse(&self.dir, "--show-cdup", failure)?);
+        // An index of its own has the attributes of the commit, whatever the working tree has.
+        let scratch = tempfile::tempdir().map_err(no_file)?;
+        let index = scratch.path().join("index");
+        let mut command = git::command(&root);
+        command.env("GIT_INDEX_FILE", &index).args(["-c", "core.splitIndex=false", "read-tree", &self.head.id]);
+        git::output(command, failure)?;
+
+        let prefix = self.shown("");
+        let list: Vec<u8> =
+            paths.iter().flat_map(|path| [prefix.as_bytes(), path.as_bytes(), b"\0"].concat()).collect();
+        let mut command = git::command(&root);
+        command.env("GIT_INDEX_FILE", &index).args(["check-attr", "--cached", "-z", "--stdin", "filter"]);
+        command.stdin(input_file(&list).map_err(no_file)?);
+        // Each path has three fields: itself, the attribute, and its value.
+        let fields = git::text(command, failure)?;
+        let filters: Vec<Option<String>> = fields.split('\0').skip(2).step_by(3).map(filter_named).collect();
+        if filters.len() == paths.len() { Ok(filters) } else { Err(unreadable()) }
     }
 
     fn has_object(&self, name: &str) -> bool {
@@ -121,7 +148,7 @@ fn history(dir: &Path) -> Result<Vec<SourceCommit>, CommandError> {
     let mut command = git::command(dir);
     command.args(["log", "-z", "--no-show-signature", "--encoding=UTF-8", "--date-order"]);
     command.arg(format!("--max-count={}", MAX_ANCESTORS + 1));
-    command.args(["--format=%H%n%an%n%ae%n%B", "HEAD", "--"]);
+    command.args(["--format=%H%n%ct%n%an%n%ae%n%B", "HEAD", "--"]);
     let listed = git::text(command, "the checkout has no commit")?;
     listed.split_terminator('\0').map(|entry| source_commit(entry).ok_or_else(unreadable)).collect()
 }
@@ -136,13 +163,14 @@ fn parents(dir: &Path, commit: &str) -> Result<Vec<String>, CommandError> {
 }
 
 fn source_commit(entry: &str) -> Option<SourceCommit> {
-    let mut parts = entry.splitn(4, '\n');
+    let mut parts = entry.splitn(5, '\n');
     let id = parts.next()?.to_owned();
+    let committed_s = parts.next()?.parse().ok();
     let author_name = parts.next()?.to_owned();
     let author_email = parts.next()?.to_owned();
     let message = parts.next()?;
     let title = message.lines().next().unwrap_or_default().to_owned();
-    Some(SourceCommit { id, author_name, author_email, title, is_revert: Revert::is_claimed_by(message) })
+    Some(SourceCommit { id, author_name, author_email, title, committed_s, is_revert: Revert::is_claimed_by(message) })
 }
 
 fn files(dir: &Path, commit: &str, prefix: &str) -> Result<Vec<StoredFile>, CommandError> {
@@ -167,6 +195,10 @@ fn file(entry: &[u8]) -> Result<StoredFile, CommandError> {
     Ok(StoredFile { path, mode: mode.to_owned(), id: id.to_owned() })
 }
 
+fn filter_named(value: &str) -> Option<String> {
+    (!matches!(value, "unspecified" | "unset")).then(|| value.to_owned())
+}
+
 /// A bare repository has no edits.
 fn has_edits(dir: &Path, prefix: &str) -> bool {
     let mut command = git::command(dir);
@@ -175,9 +207,9 @@ fn has_edits(dir: &Path, prefix: &str) -> bool {
 }
 
 /// The input of git is a file, because a pipe would have to be written while its output is read.
-fn list_file(ids: &[String]) -> std::io::Result<std::fs::File> {
+fn input_file(input: &[u8]) -> std::io::Result<std::fs::File> {
     let mut file = tempfile::tempfile()?;
-    file.write_all(ids.join("\n").as_bytes())?;
+    file.write_all(input)?;
     file.rewind()?;
     Ok(file)
 }

@@ -3,15 +3,18 @@
 //! The command sends a tree and waits. The servers decide whether it may be deployed, and whether the nodes run it.
 
 mod checkout;
+mod filters;
+mod markdown;
 mod preview;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use cluster_api::source::{DeployRequest, SourceStatus, UnconfirmedRevision};
-use cluster_api::units::HumanDuration;
+use cluster_api::text::names;
+use cluster_api::units::{HumanDuration, HumanSize};
 use cluster_api::version::Feature;
-use cluster_api::{ClientError, CommitResponse, Finding, RevisionSpec, Rollout};
+use cluster_api::{ClientError, CommitResponse, Finding, NodeHealth, RevisionSpec, Rollout};
 use serde::Serialize;
 
 use self::checkout::{Checkout, SourceCommit};
@@ -36,7 +39,7 @@ use crate::upload::Uploads;
 #[command(after_help = "Examples:
   eccfg deploy --repo default
   eccfg deploy site --repo default --dry-run --markdown
-  eccfg deploy site --repo default --after staging")]
+  eccfg deploy site --repo default --after staging --allow-absent")]
 pub struct Args {
     /// A directory in a git checkout [default: the root of the checkout]
     #[arg(value_name = "DIR")]
@@ -50,13 +53,19 @@ pub struct Args {
     /// Print the dry run as Markdown, for a comment on a pull request
     #[arg(long, requires = "dry_run")]
     markdown: bool,
+    /// Shorten the Markdown to this size [default: 20KiB]
+    #[arg(long, value_name = "SIZE", requires = "markdown")]
+    limit: Option<HumanSize>,
     /// Refuse the commit unless it has been healthy in this repository
-    #[arg(long, value_name = "REPO")]
+    #[arg(long, alias = "a", value_name = "REPO")]
     after: Option<String>,
+    /// Only note a node that was silent before it could get any change since the last healthy deployment, also for --after
+    #[arg(long)]
+    allow_absent: bool,
     /// Deploy files again that the cluster has reverted
     #[arg(long)]
     retry: bool,
-    /// Go on although that drops direct commits, a first deployment deletes files, or this may be the wrong tree
+    /// Go on although that drops direct commits, a first deployment deletes files, the commit is late, or this may be the wrong tree
     #[arg(long)]
     force: bool,
     /// Have the cluster revert the deployment unless `eccfg confirm` follows within this time
@@ -79,6 +88,9 @@ struct Deployed<'a> {
     /// The revisions that the job has to confirm. Absent if no server has answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     unconfirmed: Option<Vec<u64>>,
+    /// The silent nodes that `--allow-absent` has excused.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    absent: Vec<String>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -91,12 +103,20 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     commit::require(&client, "deploy", Feature::Sources).await?;
+    if args.allow_absent {
+        commit::require(&client, "--allow-absent", Feature::TeamDeployments).await?;
+    }
 
     let part = changes(&client, &args.repo, &checkout, &checkout.files).await?;
+    let refusals = filters::refusals(&args.repo, &checkout, &part).await?;
     let result = if args.dry_run {
-        preview::run(args, &checkout, request(args, &checkout, part), &client, cx).await
-    } else {
+        let request = request(args, &checkout, part, &client).await?;
+        preview::run(args, &checkout, request, refusals, &client, cx).await
+    } else if refusals.is_empty() {
         deploy(args, &checkout, part, &client, cx).await
+    } else {
+        let shown = |repo: &str, path: &str| shown_path(args, &checkout, repo, path);
+        Err(CommandError::of_findings("the deployment is refused", &refusals, None, shown))
     };
     match result {
         Ok(()) => Ok(0),
@@ -133,24 +153,33 @@ async fn changes(
     Ok(part)
 }
 
-fn request(args: &Args, checkout: &Checkout, part: RepoPart) -> DeployRequest {
+async fn request(
+    args: &Args,
+    checkout: &Checkout,
+    part: RepoPart,
+    client: &ConfigClient,
+) -> Result<DeployRequest, CommandError> {
     let head = &checkout.head;
-    DeployRequest {
+    // Released servers refuse a field that they do not know.
+    let takes_date = client.supports(Feature::TeamDeployments).await?;
+    Ok(DeployRequest {
         base: part.base,
         changes: part.changes.into_iter().map(PendingChange::into_api).collect(),
         commit: head.id.clone(),
         title: head.title.clone(),
         author_name: head.author_name.clone(),
         author_email: head.author_email.clone(),
+        committed_s: head.committed_s.filter(|_| takes_date),
         directory: checkout.directory.clone(),
         ancestors: checkout.ancestors.clone(),
         reverts: checkout.reverts.clone(),
         shallow: checkout.is_shallow,
         after: args.after.clone(),
+        allow_absent: args.allow_absent,
         retry: args.retry,
         force: args.force,
         global: None,
-    }
+    })
 }
 
 async fn deploy(
@@ -173,6 +202,10 @@ async fn deploy(
     let until = Until::new(true, args.timeout).of_whole_nodes();
     let rollout = wait::until_done(client, repo, &revision, until, cx).await;
     let status = client.check_deployment(repo).await;
+    let absent = match &status {
+        Ok(status) if args.allow_absent => status.absent_nodes.clone(),
+        _ => Vec::new(),
+    };
     if cx.ui.json() {
         // Also when waiting has failed: the commit is durable.
         let source_commit = &checkout.head.id;
@@ -182,9 +215,10 @@ async fn deploy(
             answer: &answer,
             rollout: rollout.as_ref().ok(),
             unconfirmed,
+            absent: absent.clone(),
         })?;
     }
-    let rollouts = [rollout?];
+    let rollouts = Vec::from_iter(without_absent(args, rollout?, &absent, cx));
     served.verify(&rollouts, client, until.deadline, cx.ui).await?;
     if changes.iter().any(|change| log_warnings::configures_logd(&change.path)) {
         log_warnings::show(&rollouts, client, until.deadline, cx.ui).await;
@@ -192,11 +226,28 @@ async fn deploy(
     wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
 
     let status = status?;
-    require_running(&status, &checkout.head)?;
+    require_running(args, &status, &checkout.head)?;
     for waiting in &status.unconfirmed {
         cx.ui.note(waiting.describe(repo));
     }
     Ok(cx.ui.progress(status.headline())?)
+}
+
+/// Notes the absent nodes, and returns the rollout of the others. `None` if there are no others.
+fn without_absent(args: &Args, mut rollout: Rollout, absent: &[String], cx: &mut Context<'_>) -> Option<Rollout> {
+    rollout.nodes.retain(|name, _| !absent.contains(name));
+    let silent = rollout.nodes.iter().filter(|(_, node)| node.state == NodeHealth::Silent);
+    let silent: Vec<&str> = silent.map(|(name, _)| name.as_str()).collect();
+    if args.allow_absent && !silent.is_empty() {
+        let silent = names(&silent);
+        cx.ui.note(format!("a change since the last healthy deployment may have silenced {silent}"));
+    }
+    if absent.is_empty() {
+        return Some(rollout);
+    }
+    let absent: Vec<&str> = absent.iter().map(String::as_str).collect();
+    cx.ui.note(format!("the deployment has not reached {}, which fell silent before it", names(&absent)));
+    (!rollout.nodes.is_empty()).then_some(rollout)
 }
 
 /// Returns the unconfirmed deployments that a revision contains. An earlier job may have left some, and their revert would
@@ -216,7 +267,8 @@ async fn send(
     if part.content_bytes() > commit::MAX_REQUEST_BYTES {
         part.upload(&args.repo, client, uploads).await?;
     }
-    let answer = client.deploy(&args.repo, &request(args, checkout, part), args.confirm).await;
+    let request = request(args, checkout, part, client).await?;
+    let answer = client.deploy(&args.repo, &request, args.confirm).await;
     answer.map_err(|error| refusal(args, checkout, error))
 }
 
@@ -246,13 +298,13 @@ fn announce(
 }
 
 /// A revision that is healthy proves nothing if it has been replaced, or if nodes are updated by hand.
-fn require_running(status: &SourceStatus, commit: &SourceCommit) -> Result<(), CommandError> {
+fn require_running(args: &Args, status: &SourceStatus, commit: &SourceCommit) -> Result<(), CommandError> {
     let repo = &status.repo;
     if let Some(newer) = status.newest().filter(|newest| newest.commit != commit.id) {
         let message = format!("{} has been deployed to {repo} meanwhile", newer.name());
         return Err(CommandError::Conflict { message, paths: Vec::new(), hint: None });
     }
-    let deviations = status.deviations();
+    let deviations = if args.allow_absent { status.deviations_without_absent() } else { status.deviations() };
     if deviations.is_empty() {
         return Ok(());
     }

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use cluster_api::source::{DeployRequest, DeploymentPreview};
 use cluster_api::text::names;
-use cluster_api::{EffectGroup, RepoChanges};
+use cluster_api::{EffectGroup, Finding, RepoChanges};
 
 use super::checkout::Checkout;
+use super::markdown::{self, Section};
 use super::{Args, changes, note_line, refusal, shown_path};
 use crate::client::ConfigClient;
 use crate::commands::commit::PendingChange;
@@ -16,19 +17,12 @@ use crate::error::{self, CommandError};
 use crate::output::Style;
 use crate::update::GLOBAL;
 
-/// A part of the preview. The heading has nothing that the author of the commit can choose freely.
-struct Section {
-    heading: String,
-    /// The language of the body, for Markdown.
-    language: &'static str,
-    /// Whole lines.
-    body: String,
-}
-
+/// `refusals` are the reasons against the deployment that only the checkout shows.
 pub(super) async fn run(
     args: &Args,
     checkout: &Arc<Checkout>,
     mut request: DeployRequest,
+    refusals: Vec<Finding>,
     client: &ConfigClient,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
@@ -36,7 +30,8 @@ pub(super) async fn run(
         request.global = tree_of_global(checkout, client).await?;
     }
     let preview = client.preview_deployment(&args.repo, &request).await;
-    let preview = preview.map_err(|error| refusal(args, checkout, error))?;
+    let mut preview = preview.map_err(|error| refusal(args, checkout, error))?;
+    preview.findings.extend(refusals);
     let notes: Vec<String> = preview.notes.iter().map(|note| note_line(args, checkout, note)).collect();
     let shown = |repo: &str, path: &str| shown_path(args, checkout, repo, path);
     let refused = (!preview.findings.is_empty())
@@ -53,9 +48,7 @@ pub(super) async fn run(
         if let Some(error) = &refused {
             sections.insert(0, refusal_section(error));
         }
-        for section in &sections {
-            cx.ui.bytes(section.markdown().as_bytes())?;
-        }
+        cx.ui.bytes(markdown::document(&sections, args.limit.unwrap_or(markdown::DEFAULT_LIMIT)).as_bytes())?;
     } else {
         for section in &sections {
             let heading = cx.ui.styled(Style::Bold, &format!("# {}", section.heading));
@@ -116,34 +109,4 @@ fn refusal_section(error: &CommandError) -> Section {
 
 fn listed(nodes: &[String]) -> String {
     names(&nodes.iter().map(String::as_str).collect::<Vec<_>>())
-}
-
-impl Section {
-    fn of_lines(heading: String, lines: &[String]) -> Section {
-        let mut body = String::new();
-        body.extend(lines.iter().map(|line| format!("{line}\n")));
-        Section { heading, language: "text", body }
-    }
-
-    /// The fence is longer than any that the body has, so no file can write Markdown.
-    fn markdown(&self) -> String {
-        let Section { heading, language, body } = self;
-        if body.is_empty() {
-            return format!("#### {heading}\n\n");
-        }
-        let longest = body.split(|character| character != '`').map(str::len).max().unwrap_or(0);
-        let fence = "`".repeat(longest.max(2) + 1);
-        format!("#### {heading}\n\n{fence}{language}\n{body}{fence}\n\n")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn file_cannot_close_the_fence() {
-        let section = Section::of_lines("On web1".to_owned(), &["````".to_owned()]);
-        assert_eq!(section.markdown(), "#### On web1\n\n`````text\n````\n`````\n\n");
-    }
 }

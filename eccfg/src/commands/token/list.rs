@@ -11,6 +11,7 @@ use crate::error::CommandError;
 /// List API tokens, without their secrets
 ///
 /// Administrators and auditors see those of all users. A token ends with its parent, the token that has created it.
+/// USED is the day of the last use.
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 
@@ -22,7 +23,7 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         cx.ui.json_document(&tokens)?;
         return Ok(0);
     }
-    let heading = ["ID", "USER", "EXPIRES", "PARENT", "LIMITS", "NAME"].map(str::to_owned).to_vec();
+    let heading = ["ID", "USER", "EXPIRES", "USED", "PARENT", "LIMITS", "NAME"].map(str::to_owned).to_vec();
     let rows = tokens.into_iter().map(row);
     for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
         cx.ui.line(line)?;
@@ -35,5 +36,7 @@ fn row(token: TokenInfo) -> Vec<String> {
         Some(limit) => format!("{}: {}", role_name(limit.role), limits_of(limit)),
         None => "unlimited".to_owned(),
     };
-    vec![token.id, token.user, token.expires, token.parent.unwrap_or_else(|| "-".to_owned()), limits, token.name]
+    let used = token.last_used.unwrap_or_else(|| "-".to_owned());
+    let parent = token.parent.unwrap_or_else(|| "-".to_owned());
+    vec![token.id, token.user, token.expires, used, parent, limits, token.name]
 }

@@ -4,7 +4,7 @@ use cluster_api::UserRequest;
 use cluster_api::version::Feature;
 
 use super::show::warn_of_groups;
-use super::{Limits, Role};
+use super::{Limits, Role, refuse_files_only_for};
 use crate::commands::commit::require;
 use crate::commands::password::new_password;
 use crate::connect::Access;
@@ -33,11 +33,14 @@ pub struct Args {
     /// Allow it to read the audit log, if it may read all files
     #[arg(long)]
     audit: bool,
+    /// Limit it to the files: no reports, logs or counts of nodes, and no commands to them
+    #[arg(long)]
+    files_only: bool,
     /// Give it the rights of this group, too
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// The name in commits [default: NAME]
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, alias = "f", value_name = "TEXT")]
     full_name: Option<String>,
     /// The mail address in commits
     #[arg(long, value_name = "ADDRESS")]
@@ -54,6 +57,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if args.audit {
         require(&client, "--audit", Feature::Sources).await?;
     }
+    if args.files_only {
+        refuse_files_only_for(args.role)?;
+        require(&client, "--files-only", Feature::TeamDeployments).await?;
+    }
     let request = UserRequest {
         role: Some(args.role.into()),
         paths: Some(args.limits.paths.clone()),
@@ -66,6 +73,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         end_tokens: false,
     };
     let mut created = client.create_user(&args.name, &request).await?;
+    if args.files_only {
+        let failed = |error| CommandError::caused_by("the account is created, but is not limited to the files", error);
+        client.set_files_only(&args.name, true).await.map_err(failed)?;
+        created.files_only = true;
+    }
     if args.audit {
         let failed = |error| CommandError::caused_by("the account is created, but may not read the audit log", error);
         client.set_auditor(&args.name, true).await.map_err(failed)?;

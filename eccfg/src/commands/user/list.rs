@@ -23,7 +23,13 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let rows = users.iter().map(|user| {
         let groups = if user.groups.is_empty() { "-".to_owned() } else { user.groups.join(",") };
         let audit = if user.audit { ", audit" } else { "" };
-        vec![user.name.clone(), role_name(user.grant.role).to_owned(), groups, limits_of(&user.grant) + audit]
+        let files_only = if user.files_only { ", files only" } else { "" };
+        vec![
+            user.name.clone(),
+            role_name(user.grant.role).to_owned(),
+            groups,
+            limits_of(&user.grant) + audit + files_only,
+        ]
     });
     for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
         cx.ui.line(line)?;

@@ -73,6 +73,13 @@ pub struct Limits {
     pub read: Vec<String>,
 }
 
+fn refuse_files_only_for(role: Role) -> Result<(), CommandError> {
+    if role == Role::Admin {
+        return Err(CommandError::usage("an administrator has no limits", "use --files-only with another role"));
+    }
+    Ok(())
+}
+
 pub fn role_name(role: AccountRole) -> &'static str {
     match role {
         AccountRole::Admin => "admin",

@@ -4,7 +4,7 @@ use cluster_api::version::Feature;
 use cluster_api::{AccountRole, UserInfo, UserRequest};
 
 use super::show::warn_of_groups;
-use super::{Limits, Role, limits_of, role_name};
+use super::{Limits, Role, limits_of, refuse_files_only_for, role_name};
 use crate::commands::commit::require;
 use crate::commands::password::{TokenChoice, new_password};
 use crate::connect::Access;
@@ -16,7 +16,7 @@ use crate::error::CommandError;
 /// What is not named stays as it is. --path, --read and --group replace all former ones; --path '*:**' is everywhere.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(
-    ["role", "paths", "read", "control", "audit", "groups", "no_groups", "full_name", "email", "password_stdin", "end_tokens"]))]
+    ["role", "paths", "read", "control", "audit", "files_only", "groups", "no_groups", "full_name", "email", "password_stdin", "end_tokens"]))]
 pub struct Args {
     /// The login name
     #[arg(value_name = "NAME")]
@@ -31,6 +31,9 @@ pub struct Args {
     /// Allow it to read the audit log if it may read all files, or forbid it
     #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     audit: Option<bool>,
+    /// Limit it to the files, without reports, logs, counts and commands of nodes, or end that
+    #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    files_only: Option<bool>,
     /// Give it the rights of this group, too
     #[arg(long = "group", value_name = "GROUP", conflicts_with = "no_groups")]
     groups: Vec<String>,
@@ -38,7 +41,7 @@ pub struct Args {
     #[arg(long)]
     no_groups: bool,
     /// The name in commits
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, alias = "f", value_name = "TEXT")]
     full_name: Option<String>,
     /// The mail address in commits
     #[arg(long, alias = "e", value_name = "ADDRESS")]
@@ -56,6 +59,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     if args.audit.is_some() {
         require(&client, "--audit", Feature::Sources).await?;
+    }
+    if let Some(is_files_only) = args.files_only {
+        args.role.filter(|_| is_files_only).map_or(Ok(()), refuse_files_only_for)?;
+        require(&client, "--files-only", Feature::TeamDeployments).await?;
     }
     let end_tokens = match password {
         Some(_) => args.tokens.offer(&client, &args.name, cx).await?,
@@ -75,6 +82,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     let users = if args.role.is_some() { client.users().await? } else { Vec::new() };
     let mut changed = client.change_user(&args.name, &request).await?;
+    if let Some(is_files_only) = args.files_only {
+        client.set_files_only(&args.name, is_files_only).await?;
+        changed.files_only = is_files_only;
+    }
     if let Some(is_auditor) = args.audit {
         client.set_auditor(&args.name, is_auditor).await?;
         changed.audit = is_auditor;
@@ -104,6 +115,9 @@ fn lost_limits(before: &UserInfo, after: &UserInfo) -> Option<String> {
             "the limits of {name} are removed, and do not return with another role: {}",
             limits_of(&before.grant)
         )),
+        AccountRole::Admin if before.files_only => {
+            Some(format!("{name} is no longer limited to the files, and that does not return with another role"))
+        }
         AccountRole::Admin => None,
         role if before.grant.role == AccountRole::Admin && !is_limited(after) => {
             Some(format!("{name} is now a {} of all files; --path and --read set limits", role_name(role)))

@@ -18,6 +18,7 @@ mod session;
 pub mod single_flight;
 pub mod throttle;
 pub mod token;
+pub mod token_uses;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -205,6 +206,7 @@ pub struct Accounts {
     /// It may limit logins by password.
     oidc: ArcSwapOption<Oidc>,
     pub key_uses: key_uses::KeyUses,
+    pub token_uses: token_uses::TokenUses,
 }
 
 /// The contents of an `Authorization` header.
@@ -221,6 +223,7 @@ impl Accounts {
             sessions: session::LocalSessions::default(),
             oidc: ArcSwapOption::empty(),
             key_uses: key_uses::KeyUses::default(),
+            token_uses: token_uses::TokenUses::default(),
         })
     }
 
@@ -387,6 +390,7 @@ impl Accounts {
         };
         let Some(token) = self.find_token(text)?.filter(named) else { return Ok(None) };
         let Some(owner) = self.core.accounts().user(&token.user)? else { return Ok(None) };
+        self.token_uses.add(&self.core, &token.id);
         self.user(owner, Authentication::Token { id: token.id }, address)
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod authority;
 mod certified_addresses;
 pub(crate) mod certify;
 mod client_names;
+mod former_addresses;
 mod login_codes;
 pub mod metrics;
 pub(crate) mod node_address;

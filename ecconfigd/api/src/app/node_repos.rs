@@ -32,6 +32,16 @@ impl NodeRepos {
         })
     }
 
+    /// The same repositories at other heads.
+    pub(crate) fn at(&self, subcluster: Head, global: Head) -> Self {
+        let (store, _, name) = &self.subcluster;
+        Self { subcluster: (store.clone(), subcluster, name.clone()), global: (self.global.0.clone(), global) }
+    }
+
+    pub(crate) fn global_head(&self) -> Head {
+        self.global.1
+    }
+
     /// That of the subcluster's repository.
     pub(crate) fn head(&self) -> Head {
         self.subcluster.1

@@ -1,5 +1,8 @@
 //! The virtual addresses in all layers of all repositories, whether or not a node reads the layer, and the members that
 //! could have them.
+//!
+//! An address should exist in a subcluster if one of its nodes reads it. Subclusters often have the same files, so other
+//! layers count only for an address that the subcluster had before, and that no subcluster has now.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -15,17 +18,20 @@ use ecconfigd_replica::entry::RepoName;
 use repos::{Mode, Oid, Reader};
 
 use super::App;
+use super::former_addresses::FormerAddresses;
 use super::node_repos::NodeRepos;
 use crate::problem::ApiError;
 
-const FILE: &str = "duravip.toml";
+pub(super) const FILE: &str = "duravip.toml";
 
 /// The addresses that should exist in a subcluster.
 pub(crate) struct AddressGroup {
     pub subcluster: RepoName,
     pub addresses: BTreeSet<IpAddr>,
-    /// Those that no member may own.
+    /// The addresses of its repositories that no member may own.
     pub without_owner: BTreeSet<IpAddr>,
+    /// Those of them that are only in layers which no node reads.
+    unread: BTreeSet<IpAddr>,
     /// The members of DuraVIP, without witnesses.
     pub members: Vec<String>,
     /// The members with the witnesses.
@@ -39,6 +45,7 @@ type Heads = BTreeMap<RepoName, Oid>;
 pub(super) struct Cache {
     layers: Mutex<HashMap<RepoName, Layers>>,
     groups: Mutex<(Heads, Arc<Vec<AddressGroup>>)>,
+    former: Mutex<HashMap<RepoName, FormerAddresses>>,
 }
 
 /// The documents of one repository.
@@ -80,31 +87,72 @@ impl App {
             let group = AddressGroup::read(&files, subcluster, &own | &shared);
             groups.push(group.map_err(|error| ApiError::internal(&error))?);
         }
-        // An address of `global` exists if any subcluster may have it.
-        let is_ownable = |address: &IpAddr| groups.iter().any(|group| !group.without_owner.contains(address));
-        let ownable: BTreeSet<IpAddr> = shared.into_iter().filter(is_ownable).collect();
+        let ownable: BTreeSet<IpAddr> =
+            groups.iter().flat_map(|group| &group.addresses - &group.without_owner).collect();
         for group in &mut groups {
-            group.addresses = &group.addresses - &(&group.without_owner & &ownable);
+            // An address of `global` exists if any subcluster may have it.
+            let elsewhere = &(&group.without_owner & &shared) & &ownable;
+            let lost = self.formerly_ownable(&group.subcluster, &group.unread - &ownable)?;
+            group.addresses.retain(|address| !elsewhere.contains(address) && !group.unread.contains(address));
+            group.addresses.extend(lost);
         }
         Ok(groups)
+    }
+
+    /// Returns those of the addresses that a member of the subcluster could own before.
+    fn formerly_ownable(
+        &self,
+        subcluster: &RepoName,
+        addresses: BTreeSet<IpAddr>,
+    ) -> Result<BTreeSet<IpAddr>, ApiError> {
+        if addresses.is_empty() {
+            return Ok(addresses);
+        }
+        let mut known = locked(&self.virtual_addresses.former);
+        let former = known.entry(subcluster.clone()).or_default();
+        former.update(&self.core, subcluster, &NodeRepos::current(self, subcluster)?)?;
+        Ok(&addresses & &former.ownable)
     }
 }
 
 impl AddressGroup {
     fn read(files: &dyn Files, subcluster: RepoName, addresses: BTreeSet<IpAddr>) -> Result<Self, ConfError> {
+        let layers = SubclusterLayers::read(files, &subcluster)?;
+        let without_owner = layers.without_owner(addresses.clone());
+        let unread = &without_owner - &layers.addresses();
+        let members =
+            layers.members.iter().filter(|member| !member.witness).map(|member| member.name.clone()).collect();
+        let voters = layers.members.iter().map(|member| member.name.clone()).collect();
+        Ok(Self { subcluster, addresses, without_owner, unread, members, voters })
+    }
+}
+
+/// The layers of `duravip.toml` that the nodes of a subcluster read, and its members of DuraVIP.
+pub(super) struct SubclusterLayers {
+    layers: owners::Layers,
+    /// With the witnesses.
+    members: Vec<Node>,
+}
+
+impl SubclusterLayers {
+    pub(super) fn read(files: &dyn Files, subcluster: &RepoName) -> Result<Self, ConfError> {
         let cluster = conf::read_cluster(files)?;
-        let members: Vec<&Node> = cluster.members_of(subcluster.as_str()).filter(|node| !node.witness).collect();
         let mut layers = owners::Layers::new();
-        for path in members.iter().copied().flat_map(owners::layer_paths).collect::<BTreeSet<_>>() {
+        for path in cluster.nodes_of(subcluster.as_str()).flat_map(owners::layer_paths).collect::<BTreeSet<_>>() {
             // A layer that no daemon can read gives no member an address.
             if let Some(layer) = files.read(&path)?.and_then(|data| Document::parse(&path, &data).ok()) {
                 layers.insert(path, Arc::new(layer));
             }
         }
-        let without_owner = owners::without_owner(addresses.clone(), members.iter().copied(), &layers);
-        let members = members.iter().map(|member| member.name.clone()).collect();
-        let voters = cluster.members_of(subcluster.as_str()).map(|member| member.name.clone()).collect();
-        Ok(Self { subcluster, addresses, without_owner, members, voters })
+        Ok(Self { layers, members: cluster.members_of(subcluster.as_str()).cloned().collect() })
+    }
+
+    pub(super) fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.layers.values().flat_map(|layer| owners::addresses_in(layer)).collect()
+    }
+
+    pub(super) fn without_owner(&self, addresses: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+        owners::without_owner(addresses, &self.members, &self.layers)
     }
 }
 

@@ -15,7 +15,7 @@ use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
 use ecconfigd_replica::core::{Core, Group, Review};
 use ecconfigd_replica::entry::{
     BackupRecord, ConfirmationRecord, FindingRecord, NodeRecord, PoolRecord, RepoName, RepoRecord, RevertRecord,
-    Rollout,
+    Rollout, TokenRecord,
 };
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
@@ -27,6 +27,7 @@ use super::conditions::{OF_AGENT, OF_SERVER, Stored};
 use super::date_refusals::{self, Source};
 use super::forgotten::Past;
 use super::moved::{self, Formers};
+use crate::accounts::token_uses;
 use crate::app::App;
 use crate::app::authority::lacking_nodes;
 use crate::app::node_repos::NodeRepos;
@@ -59,6 +60,8 @@ pub(super) struct Facts {
     pub taken_along: Vec<TakenAlong>,
     pub secrets: std::result::Result<Vec<SecretInfo>, String>,
     pub secret_notice: std::time::Duration,
+    /// The API tokens that programs have used.
+    pub used_tokens: Vec<TokenRecord>,
     pub owed_reverts: Vec<RevertRecord>,
     pub confirmations: Vec<ConfirmationRecord>,
     pub review: std::result::Result<Arc<Review>, String>,
@@ -156,6 +159,7 @@ impl Facts {
             taken_along: core.rollouts().taken_along()?,
             secrets: core.secrets().all().map_err(|error| error.to_string()),
             secret_notice: app.limits.current().secret_notice,
+            used_tokens: token_uses::of_programs(core)?,
             owed_reverts: core.rollouts().owed_reverts(),
             confirmations: core.rollouts().confirmations(),
             review: core.review().map_err(|error| error.to_string()),

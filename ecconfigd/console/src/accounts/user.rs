@@ -38,6 +38,7 @@ pub(super) async fn new(visit: Visit) -> Result<Response, ApiError> {
         grant: Grant { role: AccountRole::Committer, paths: Vec::new(), read: Vec::new(), control: false },
         groups: Vec::new(),
         audit: false,
+        files_only: false,
         full_name: String::new(),
         email: String::new(),
         created: String::new(),

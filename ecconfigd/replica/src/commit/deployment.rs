@@ -76,7 +76,10 @@ impl BatchBuilder {
 
         let Prepared { standing, candidate, message, judgement } =
             self.prepare(repo, change, &request.author, deployment)?;
-        let Judgement { objections, mut notes, overridden } = judgement;
+        let Judgement { objections, mut notes, overridden, lateness } = judgement;
+        if let Some(facts) = lateness {
+            return Err(standing.refusal_of_older(facts));
+        }
         if !objections.is_empty() {
             return Err(Error::Refused { findings: objections });
         }
@@ -93,6 +96,12 @@ impl BatchBuilder {
             return Ok(Decision::Answered(Ok(answer(unchanged, false, notes))));
         }
         let commit = record.head.commit;
+        let dating = deployment.extension.committed_s.map(|committed_s| SourceChange::Dated {
+            repo: repo.clone(),
+            number: record.number,
+            commit: record.commit,
+            committed_s,
+        });
         let decision = self.accept(&request.author, &message, key, candidates);
         let ancestors = deployment.ancestors.iter().take(KEPT_ANCESTORS).copied().collect();
         let recording = self.push_source_change(SourceChange::Deployed {
@@ -101,6 +110,9 @@ impl BatchBuilder {
             ancestors,
             is_commit,
         });
+        if let Some(dating) = dating {
+            self.push_source_change(dating);
+        }
         if !overridden.is_empty() {
             let objections = summary(deployment, &overridden);
             self.push_source_change(SourceChange::Overridden { repo: repo.clone(), commit, objections });

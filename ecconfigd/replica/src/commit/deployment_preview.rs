@@ -98,6 +98,9 @@ impl BatchBuilder {
         tried.changes = candidate.changes.clone();
         tried.findings = judgement.objections;
         tried.notes.extend(judgement.notes);
+        if let Some(facts) = judgement.lateness {
+            tried.notes.push(file_finding(repo, String::new(), format!("{facts}, so it is late until it is merged")));
+        }
         let deployed = candidate.tree;
         let candidates = BTreeMap::from([(repo.clone(), candidate)]);
         tried.notes.extend(self.ask_gate(&candidates, false, None)?.unwrap_or_default());

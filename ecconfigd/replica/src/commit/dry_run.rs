@@ -9,7 +9,7 @@ use cluster_documents::{EffectiveFile, Files, Mounted};
 use cluster_plan::gate::GateLimits;
 use cluster_plan::lookup::{Found, text_of};
 use cluster_plan::templates::rendered_name;
-use cluster_plan::{NodeSpec, PlanError, Planner};
+use cluster_plan::{NodeSpec, PlanError, Planner, private_keys};
 use repos::{PatchOptions, Reader};
 
 use super::build::{BatchBuilder, Candidate};
@@ -47,7 +47,12 @@ pub(crate) fn dry_run(
     let mut readable = candidate.changes.clone();
     readable.retain(|change| builder.client.reads(name, &change.path));
     let pending = builder.pending_repo(name)?;
-    let options = PatchOptions { limit_bytes: PATCH_LIMIT_BYTES, renames, ..PatchOptions::default() };
+    let options = PatchOptions {
+        limit_bytes: PATCH_LIMIT_BYTES,
+        renames,
+        redact: Some(private_keys::conceal),
+        ..PatchOptions::default()
+    };
     let patch = pending.draft.patch_of(&readable, &options).map_err(Error::internal)?;
     result.patch = String::from_utf8_lossy(&patch.text).into_owned();
     result.truncated = patch.truncated;
@@ -121,11 +126,13 @@ fn file_of_node(
     if name != file || planner.installs(node, name) {
         let Found::Files(found) = planner.find(node, name)? else { return Ok((None, None)) };
         let path = found.first().map(|file| file.source.path.clone());
-        return Ok((path, String::from_utf8(text_of(&found, name)?).ok()));
+        return Ok((path, String::from_utf8(private_keys::conceal(text_of(&found, name)?)).ok()));
     }
     Ok(match planner.effective(node, file)? {
-        EffectiveFile::Document(document) => (None, Some(document.to_toml(true))),
-        EffectiveFile::Whole { path, data } => (Some(path), String::from_utf8(data).ok()),
+        EffectiveFile::Document(document) => {
+            (None, String::from_utf8(private_keys::conceal(document.to_toml(true).into())).ok())
+        }
+        EffectiveFile::Whole { path, data } => (Some(path), String::from_utf8(private_keys::conceal(data)).ok()),
         EffectiveFile::Missing => (None, None),
     })
 }

@@ -23,6 +23,7 @@ mod dry_run;
 mod gate_check;
 mod proposer;
 mod push;
+mod pushed_keys;
 mod queue;
 mod reachable;
 mod secrets;
@@ -48,8 +49,8 @@ pub(crate) use push::{PushPack, needs_upload, open_pack};
 pub(crate) use queue::{CommitQueue, CommitterStats, Job, PushJob};
 pub use trial::Trial;
 pub use types::{
-    CommitAnswer, CommitRequest, Committed, Deployment, Purpose, PushCommand, PushOutcome, PushRequest, RepoChange,
-    TemplateFile,
+    CommitAnswer, CommitRequest, Committed, Deployment, DeploymentExtension, Purpose, PushCommand, PushOutcome,
+    PushRequest, RepoChange, TemplateFile,
 };
 pub(crate) use verdict::Verdict;
 pub use visible_refs::visible_refs;

@@ -2,7 +2,7 @@
 //!
 //! `main` only moves forward and is never deleted. Its newest tree is the only one that nodes check out, so
 //! the path rules and the gate validate that. Other branches, tags and notes move freely, and commits behind a
-//! tip stay as they are: they only must not harm a git client.
+//! tip stay as they are: they only must not harm a git client, or have a private key that the repository refuses.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,6 +17,7 @@ use repos::{CheckError, ObjectKind, Oid, Reader, RefName, TreeRules};
 
 use super::build::{BatchBuilder, Decision};
 use super::gate_check::{self, Proposed};
+use super::pushed_keys::{self, PushedTip};
 use super::types::{Purpose, PushCommand, PushOutcome, PushRequest};
 use super::verdict::Verdict;
 use crate::entry::{ChangeSet, IdempotencyKey, NewRevision, Op, PackSource, RefUpdate, RepoName, RepoUpdate, UploadId};
@@ -275,6 +276,17 @@ impl BatchBuilder {
         }
         if let Some(refused) = self.refuse_objects(&request.repo, reader, command, check)? {
             return Ok(Err(refused));
+        }
+        let tip = PushedTip { id: command.new, is_main: main };
+        if let Some((commit, finding)) = pushed_keys::find(reader, tip, repo.record.head.commit)? {
+            let remedy = format!(
+                "Remove the key from the commit {}: a later deletion leaves it in the history.",
+                commit.short()
+            );
+            return Ok(Err(Refused {
+                reason: "a commit has a private key".into(),
+                lines: vec![finding.to_string(), remedy],
+            }));
         }
         if main {
             return self.validate_main(request, reader, update, former);

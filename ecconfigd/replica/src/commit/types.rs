@@ -8,7 +8,7 @@ use repos::{Oid, Quarantine, RefName};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Author, Head, RepoName};
-pub use crate::request::{CommitRequest, Deployment, Purpose, RepoChange};
+pub use crate::request::{CommitRequest, Deployment, DeploymentExtension, Purpose, RepoChange};
 
 /// The answer to a [`CommitRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -76,6 +76,17 @@ impl Accounts<'_> {
         self.replicated.propose_simple(actor, Op::SetAuditor { user: user.to_owned(), is_auditor }, "user", user).await
     }
 
+    pub fn is_files_only(self, user: &str) -> Result<bool> {
+        Ok(self.replicated.state().is_files_only(user)?)
+    }
+
+    /// Limits an account to the files, or ends that.
+    pub async fn set_files_only(self, actor: &Actor, user: &str, is_files_only: bool) -> Result<()> {
+        self.replicated.require(Feature::TeamDeployments)?;
+        let op = Op::SetFilesOnly { user: user.to_owned(), is_files_only };
+        self.replicated.propose_simple(actor, op, "user", user).await
+    }
+
     /// Replaces the password of an account.
     pub async fn set_password(self, actor: &Actor, user: &str, password_hash: String) -> Result<()> {
         if self.replicated.supports(Feature::Accounts) {
@@ -137,6 +148,17 @@ impl Accounts<'_> {
     fn unless_expired(self, token: TokenRecord) -> Result<Option<TokenRecord>> {
         let date = self.replicated.date_of_token(&token.id, token.end())?;
         Ok(date.map(|expires_time_ms| TokenRecord { expires_time_ms, ..token }))
+    }
+
+    /// The day of a token's last use, counted from 1970 in UTC.
+    pub fn token_use(self, id: &str) -> Result<Option<u64>> {
+        Ok(self.replicated.state().token_use(id)?)
+    }
+
+    /// Records the day of a token's last use. Does nothing for a token that has ended.
+    pub async fn record_token_use(self, id: &str, day: u64) -> Result<()> {
+        self.replicated.require(Feature::TeamDeployments)?;
+        self.replicated.writer(&Actor::Server).propose_one(Op::UseToken { id: id.to_owned(), day }).await.map(drop)
     }
 
     /// What a token is limited to.

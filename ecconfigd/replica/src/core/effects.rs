@@ -4,6 +4,7 @@
 //! Comparing plans may render templates, and clients that follow a revision ask ten times a second. So the results are
 //! remembered for as long as the nodes declare the same services. All of it blocks.
 
+pub(super) mod absence;
 mod broken_services;
 mod confirmations;
 mod corrections;

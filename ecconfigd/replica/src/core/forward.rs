@@ -24,6 +24,7 @@ use crate::commit::{
 use crate::entry::{ActorRecord, Author, Op, Outcome, RepoName, ReportRecord, UploadId};
 use crate::error::{Error, Result};
 use crate::peer::{Method, PeerError, Refusal, RefusalCode, Target};
+use crate::request::{Deployment, DeploymentExtension};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
 use crate::state::State;
@@ -67,6 +68,12 @@ pub(crate) enum Write {
     CommitFor {
         request: Box<CommitRequest>,
         purpose: Purpose,
+    },
+    /// A deployment with an extension.
+    Deploy {
+        request: Box<CommitRequest>,
+        deployment: Box<Deployment>,
+        extension: DeploymentExtension,
     },
 }
 
@@ -118,6 +125,9 @@ impl Write {
     pub(super) fn commit(mut request: CommitRequest) -> Self {
         match std::mem::take(&mut request.purpose) {
             Purpose::Direct => Write::Commit(Box::new(request)),
+            Purpose::Deployment(deployment) if deployment.extension != DeploymentExtension::default() => {
+                Write::Deploy { request: Box::new(request), extension: deployment.extension, deployment }
+            }
             purpose => Write::CommitFor { request: Box::new(request), purpose },
         }
     }
@@ -130,7 +140,9 @@ impl Write {
         }
         match self {
             Write::By { write, .. } => write.is_idempotent(),
-            Write::Commit(request) | Write::CommitFor { request, .. } => request.idempotency_key.is_some(),
+            Write::Commit(request) | Write::CommitFor { request, .. } | Write::Deploy { request, .. } => {
+                request.idempotency_key.is_some()
+            }
             Write::CreateOnce { .. } => true,
             Write::Create(_) | Write::Push(_) => false,
             Write::Ops { ops, .. } => ops.iter().all(|op| {
@@ -208,7 +220,7 @@ impl Write {
         let of_new = |new: &NewRepo| new.files.iter().map(|file| file.content.len() + CHANGE_BYTES).sum::<usize>();
         match self {
             Write::By { write, .. } => write.approximate_bytes() + CHANGE_BYTES,
-            Write::Commit(request) | Write::CommitFor { request, .. } => {
+            Write::Commit(request) | Write::CommitFor { request, .. } | Write::Deploy { request, .. } => {
                 let changes: usize = request.repos.values().map(|change| change.changes.len()).sum();
                 usize::try_from(request.content_bytes()).unwrap_or(usize::MAX).saturating_add(changes * CHANGE_BYTES)
             }
@@ -534,6 +546,10 @@ impl Core {
     async fn execute_here(&self, actor: &Actor, write: Write) -> Result<WriteResponse> {
         match write {
             Write::Commit(request) => {
+                self.enqueue(actor, |answer| Job::Commit(request, answer)).await.map(WriteResponse::Committed)
+            }
+            Write::Deploy { mut request, deployment, extension } => {
+                request.purpose = Purpose::Deployment(Box::new(Deployment { extension, ..*deployment }));
                 self.enqueue(actor, |answer| Job::Commit(request, answer)).await.map(WriteResponse::Committed)
             }
             Write::CommitFor { mut request, purpose } => {

@@ -6,12 +6,13 @@ use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 
 use super::Core;
+use super::effects::absence::{Follower, Progress};
 use crate::actor::Actor;
 use crate::applied::Contacts;
 use crate::commit::{CommitRequest, Propose as _, RepoChange, TriedDeployment, try_deployment};
 use crate::entry::{Op, RepoName, SourceChange};
 use crate::error::{Error, Result};
-use crate::source::{Standing, unconfirmed_revisions};
+use crate::source::{History, Standing, unconfirmed_revisions};
 use crate::state::View;
 
 #[derive(Clone, Copy)]
@@ -28,14 +29,19 @@ impl Core {
 /// A repository with a source, and its nodes.
 struct Examined {
     status: SourceStatus,
-    /// The number of the newest deployment, if it is healthy and that is not on record yet.
-    newly_healthy: Option<u64>,
+    /// The operation that records the health of the newest deployment, unless it is on record already.
+    new_health: Option<SourceChange>,
 }
 
 impl Sources<'_> {
     /// Refuses deployments and emergencies while servers of a former release are in the cluster.
     pub fn require(self) -> Result<()> {
         self.core.replicated().require(Feature::Sources)
+    }
+
+    /// The same for a deployment that allows absent nodes.
+    pub fn require_absence(self) -> Result<()> {
+        self.core.replicated().require(Feature::TeamDeployments)
     }
 
     /// Makes an account the only writer of a repository.
@@ -87,12 +93,22 @@ impl Sources<'_> {
         self.core.catch_up().await?;
         self.core.repos().get(repo)?;
         let Some(examined) = self.examine_all(vec![repo.clone()]).await?.pop() else { return Ok(None) };
-        if let Some(number) = examined.newly_healthy {
+        if let Some(healthy) = examined.new_health {
             // It is refused if another deployment was faster, and then this one has no evidence.
-            let healthy = SourceChange::Healthy { repo: repo.clone(), number };
             self.core.writer(&Actor::Server).propose_one(Op::Source(healthy)).await?;
         }
         Ok(Some(examined.status))
+    }
+
+    /// Checks the repositories of a confirmed commit. Its job has ended, and nodes may be off when the next one asks.
+    pub async fn check_confirmed(self, repos: Vec<RepoName>) {
+        for repo in repos {
+            if matches!(self.core.replicated().state().source(&repo), Ok(Some(_)))
+                && let Err(error) = self.check(&repo).await
+            {
+                tracing::debug!(%repo, %error, "the health of a confirmed deployment is recorded later");
+            }
+        }
     }
 
     async fn examine_all(self, mut repos: Vec<RepoName>) -> Result<Vec<Examined>> {
@@ -116,28 +132,75 @@ impl Sources<'_> {
         let standing = Standing::read(state, &view, repo)?;
         let mut status = standing.status(state.source(repo)?.unwrap_or_default());
         status.unconfirmed = unconfirmed_revisions(state, &view, repo)?;
-        let Some(revision) = standing.revision_to_run() else { return Ok(Examined { status, newly_healthy: None }) };
+        let Some((newest, revision)) = standing.newest().zip(standing.revision_to_run()) else {
+            return Ok(Examined { status, new_health: None });
+        };
 
+        let followers = self.followers(repo, revision, contacts)?;
+        let lagging = followers.iter().filter(|follower| follower.progress != Progress::Healthy);
+        status.lagging_nodes = lagging.map(|follower| follower.node.name.to_string()).collect();
+        if followers.iter().any(|follower| follower.progress == Progress::Silent) {
+            self.add_absence(repo, revision, &followers, &mut status)?;
+        }
+
+        if followers.is_empty() || newest.was_healthy || may_be_reverted(&view, repo) {
+            return Ok(Examined { status, new_health: None });
+        }
+        let new_health = self.new_health(repo, newest.number, &status)?;
+        Ok(Examined { status, new_health })
+    }
+
+    fn followers(self, repo: &RepoName, revision: u64, contacts: &Contacts) -> Result<Vec<Follower>> {
         let stages = self.core.rollouts().stages(repo, revision)?;
-        let mut has_healthy_node = false;
+        let mut followers = Vec::new();
         for (node, agent) in self.core.effects().followers(repo, contacts)? {
             if self.core.effects().is_excused(&node, &agent, repo, revision) {
                 continue;
             }
             let verdict = self.core.effects().verdict(&node, &agent, repo, revision, &stages);
-            let is_in_force = verdict.is_some_and(|verdict| verdict.state == NodeHealth::Healthy);
             // An earlier deployment may have broken it, whose change this one contains.
             let has_broken_service = agent.probations().values().any(|probation| probation.failure.is_some());
-            if is_in_force && agent.failure().is_none() && !has_broken_service {
-                has_healthy_node = true;
-            } else {
-                status.lagging_nodes.push(node.name.to_string());
-            }
+            let progress = match verdict.map(|verdict| verdict.state) {
+                Some(NodeHealth::Healthy) if agent.failure().is_none() && !has_broken_service => Progress::Healthy,
+                Some(NodeHealth::Silent) => Progress::Silent,
+                _ => Progress::Lagging,
+            };
+            followers.push(Follower { node, agent, progress });
         }
+        Ok(followers)
+    }
 
-        let is_healthy = has_healthy_node && status.deviations().is_empty() && !may_be_reverted(&view, repo);
-        let newly_healthy = standing.newest().filter(|newest| is_healthy && !newest.was_healthy);
-        Ok(Examined { status, newly_healthy: newly_healthy.map(|newest| newest.number) })
+    fn add_absence(
+        self,
+        repo: &RepoName,
+        revision: u64,
+        followers: &[Follower],
+        status: &mut SourceStatus,
+    ) -> Result<()> {
+        let effects = self.core.effects();
+        let view = self.core.view();
+        let changes = History::read(self.core.replicated().state(), &view, repo)?.unproven_changes()?;
+        let absent = followers.iter().filter(|follower| effects.is_absent(follower, &changes));
+        status.absent_nodes = absent.map(|follower| follower.node.name.to_string()).collect();
+        // While other nodes lag, the deployment fails anyway, and the comparison of plans is saved.
+        if let Some(first_change) = changes.first().filter(|_| status.absent_nodes == status.lagging_nodes) {
+            status.unproven = effects.unproven_services(followers, first_change, revision)?;
+        }
+        Ok(())
+    }
+
+    fn new_health(self, repo: &RepoName, number: u64, status: &SourceStatus) -> Result<Option<SourceChange>> {
+        if status.deviations().is_empty() {
+            return Ok(Some(SourceChange::Healthy { repo: repo.clone(), number }));
+        }
+        let is_recorded = self.core.replicated().state().deployment_details(repo, number)?.healthy_without.is_some();
+        if is_recorded
+            || !self.core.supports(Feature::TeamDeployments)
+            || !status.deviations_without_absent().is_empty()
+        {
+            return Ok(None);
+        }
+        Ok(Some(SourceChange::HealthyWithout { repo: repo.clone(), number, absent: status.absent_nodes.clone() }))
     }
 }
 

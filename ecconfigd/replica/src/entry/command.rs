@@ -316,6 +316,16 @@ pub enum Op {
     People(super::PeopleChange),
     /// Changes a pool, its tokens or its members.
     Pool(Box<super::PoolChange>),
+    /// Limits an account to the files, or ends that. Refused for an administrator.
+    SetFilesOnly {
+        user: String,
+        is_files_only: bool,
+    },
+    /// Records the day on which an API token was last used, counted from 1970 in UTC. Idempotent.
+    UseToken {
+        id: String,
+        day: u64,
+    },
 }
 
 impl Op {
@@ -331,6 +341,9 @@ impl Op {
             Op::SetMaintenance { .. } => Feature::Maintenance.version(),
             Op::MoveNode { .. } => Feature::NodeMoves.version(),
             Op::Pool(_) => Feature::Pools.version(),
+            Op::Source(super::SourceChange::Dated { .. } | super::SourceChange::HealthyWithout { .. })
+            | Op::SetFilesOnly { .. }
+            | Op::UseToken { .. } => Feature::TeamDeployments.version(),
             Op::Source(_) | Op::SetAuditor { .. } => Feature::Sources.version(),
             Op::Alerts(_) => Feature::Alerts.version(),
             Op::RecordCommand(_) => Feature::Commands.version(),

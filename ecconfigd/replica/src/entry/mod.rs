@@ -60,7 +60,7 @@ pub use rollout::{
 };
 pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;
-pub use source::{DeploymentRecord, SourceChange, SourceRecord};
+pub use source::{DeploymentDetails, DeploymentRecord, SourceChange, SourceRecord};
 pub(crate) use trust::MAX_CERTIFICATES;
 pub use trust::{AddressAuthor, AddressRecord, EnrolmentRecord, TrustChange};
 

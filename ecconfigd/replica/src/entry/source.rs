@@ -27,6 +27,10 @@ pub enum SourceChange {
     Emergency { repo: RepoName, commit: Oid, reason: String },
     /// Gives the objections that a deployment has overridden to the audit log. It is stale unless `commit` is the head.
     Overridden { repo: RepoName, commit: Oid, objections: String },
+    /// Records the date of a deployed commit. It follows [`SourceChange::Deployed`] in the same entry, and fails with it.
+    Dated { repo: RepoName, number: u64, commit: Oid, committed_s: u64 },
+    /// Like [`SourceChange::Healthy`], for all nodes except the absent ones.
+    HealthyWithout { repo: RepoName, number: u64, absent: Vec<String> },
 }
 
 /// A repository has this record from its first deployment or from `source set` on, until `source unset`.
@@ -57,6 +61,15 @@ pub struct DeploymentRecord {
     pub time_ms: u64,
     /// Whether all nodes have been seen healthy with it.
     pub was_healthy: bool,
+}
+
+/// What is known about a deployment beside its [`DeploymentRecord`], whose bytes released servers read.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeploymentDetails {
+    /// The date of the commit's committer, in seconds since 1970.
+    pub committed_s: Option<u64>,
+    /// The absent nodes, if all others have been seen healthy with it.
+    pub healthy_without: Option<Vec<String>>,
 }
 
 #[cfg(test)]

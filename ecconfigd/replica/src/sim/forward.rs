@@ -91,7 +91,7 @@ impl WriteNode for SimWriteNode {
         assert_eq!(actor, Actor::Server, "simulated clients are the servers' own");
         match write {
             Write::By { .. } => unreachable!("it was split"),
-            Write::CommitFor { .. } => unreachable!("simulated clients make direct commits"),
+            Write::CommitFor { .. } | Write::Deploy { .. } => unreachable!("simulated clients make direct commits"),
             Write::Commit(request) => {
                 self.enqueue(|answer| Job::Commit(request, answer)).await.map(WriteResponse::Committed)
             }

@@ -71,6 +71,7 @@ mod tests {
             after: None,
             retries: false,
             is_forced: false,
+            extension: Default::default(),
         }
     }
 

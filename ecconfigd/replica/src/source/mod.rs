@@ -18,6 +18,7 @@ mod owned;
 mod standing;
 mod unconfirmed;
 
+pub(crate) use self::history::History;
 pub(crate) use self::lineage::{KEPT_ANCESTORS, new_revert};
 pub(crate) use self::objections::{Case, Judgement};
 pub(crate) use self::owned::{deployed_tree, differences, is_owned};

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use cluster_api::Finding;
+use cluster_api::version::Feature;
 use repos::{Draft, MergeMode, Oid};
 
 use super::history::History;
@@ -40,6 +41,9 @@ pub(crate) struct Judgement {
     pub(crate) notes: Vec<Finding>,
     /// The objections that were overridden, for the audit log.
     pub(crate) overridden: Vec<Finding>,
+    /// Why the commit is late. That refuses its deployment, but not its preview: the merge of a pull request makes a
+    /// newer commit.
+    pub(crate) lateness: Option<String>,
 }
 
 impl Judgement {
@@ -56,7 +60,7 @@ impl Judgement {
 }
 
 impl Case<'_> {
-    /// Fails for an ancestor of the deployed commit, which no option overrides.
+    /// Fails for an ancestor of the deployed commit, unless the deployment is forced.
     pub(crate) fn judge(&self, draft: &mut Draft) -> Result<Judgement> {
         let is_forced = self.deployment.is_forced;
         let mut judgement = Judgement::default();
@@ -80,12 +84,30 @@ impl Case<'_> {
         let deployed = deployed_commit(newest).name();
         let unknown = format!("whether {commit} is older than the deployed commit {deployed}");
         let lineage = Lineage::of(self.deployment, newest.commit, &self.state.source_ancestors(self.repo)?);
+        let superseded = self.superseded(lineage)?;
         match lineage {
             Lineage::Contains => {}
             Lineage::Ancestor => {
                 let facts = format!("{commit} is an ancestor of the deployed commit {deployed}");
-                let is_reverted = !self.standing.reverted.is_empty();
-                return Err(if is_reverted { Error::OlderThanReverted(facts) } else { Error::OlderCommit(facts) });
+                if !self.deployment.is_forced {
+                    return Err(self.standing.refusal_of_older(facts));
+                }
+                let needed = Feature::TeamDeployments.version();
+                if self.view.version < needed {
+                    return Err(Error::NotPossible(format!(
+                        "{facts}, and --force needs cluster version {needed} for it"
+                    )));
+                }
+                judgement.add([self.note("", facts)], true);
+            }
+            Lineage::Diverged if superseded.is_none() && self.was_committed_before(newest)? => {
+                let facts =
+                    format!("{commit} does not contain the deployed commit {deployed}, and was committed before it");
+                if self.deployment.is_forced {
+                    judgement.add([self.note("", facts)], true);
+                } else {
+                    judgement.lateness = Some(facts);
+                }
             }
             Lineage::Diverged => {
                 judgement
@@ -105,8 +127,15 @@ impl Case<'_> {
                 judgement.add([self.objection("", message, hint)], self.deployment.is_forced);
             }
         }
-        judgement.add(self.superseded(lineage)?, self.deployment.is_forced);
+        judgement.add(superseded, self.deployment.is_forced);
         Ok(())
+    }
+
+    /// False if one of the dates is not known.
+    fn was_committed_before(&self, newest: &DeploymentRecord) -> Result<bool> {
+        let deployed_s = self.state.deployment_details(self.repo, newest.number)?.committed_s;
+        let dates = self.deployment.extension.committed_s.zip(deployed_s);
+        Ok(dates.is_some_and(|(committed_s, deployed_s)| committed_s < deployed_s))
     }
 
     /// The job of a commit may run again after a forced push has withdrawn that commit. If the first job did not get as
@@ -211,7 +240,7 @@ impl Case<'_> {
             return Err(Error::no_repo(earlier));
         }
         let history = History::read(self.state, self.view, earlier)?;
-        let Some(flaw) = history.why_unproven(self.deployment.commit)? else { return Ok(None) };
+        let Some(flaw) = history.why_unproven(self.deployment)? else { return Ok(None) };
         let message = format!("{} has not been healthy in {earlier}: {}", self.commit(), flaw.reason());
         Ok(Some(self.objection("", message, &flaw.remedy(earlier))))
     }

@@ -66,6 +66,11 @@ impl Standing {
         self.reverted.first().or(self.current.as_ref())
     }
 
+    /// The error for a commit that is older than the last deployment.
+    pub(crate) fn refusal_of_older(&self, facts: String) -> Error {
+        if self.reverted.is_empty() { Error::OlderCommit(facts) } else { Error::OlderThanReverted(facts) }
+    }
+
     /// The newest revision of a user that has made the present files. 0 if none is known.
     pub(crate) fn last_change(&self) -> u64 {
         match self.direct_commits.last() {
@@ -93,6 +98,8 @@ impl Standing {
             differences: self.differences.iter().cloned().collect(),
             direct_commits: direct_commits.map(direct_commit).collect(),
             lagging_nodes: Vec::new(),
+            absent_nodes: Vec::new(),
+            unproven: Vec::new(),
             unconfirmed: Vec::new(),
         }
     }

@@ -17,6 +17,7 @@ mod backup;
 mod continuity;
 mod delegation;
 mod diagnosis;
+mod files_only;
 mod join_tokens;
 mod maintenance;
 mod node_keys;
@@ -28,6 +29,7 @@ mod secrets;
 mod sources;
 mod subclusters;
 mod token_parents;
+mod token_uses;
 mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -334,6 +336,8 @@ impl Applying<'_, '_> {
             Op::BeginEpoch { after, renumbers } => self.begin_epoch(*after, *renumbers),
             Op::RaiseVersion { version, members, global } => self.raise_version(*version, members, *global),
             Op::SetMaintenance { expected, progress, .. } => self.set_maintenance(*expected, progress.clone()),
+            Op::SetFilesOnly { user, is_files_only } => self.set_files_only(user, *is_files_only),
+            Op::UseToken { id, day } => self.use_token(id, *day),
             Op::Source(change) => self.change_source(change),
             Op::SetAuditor { user, is_auditor } => self.set_auditor(user, *is_auditor),
             Op::Diagnosis(change) => self.change_diagnosis(change),
@@ -679,6 +683,7 @@ impl Applying<'_, '_> {
         }
         self.end_orphans()?;
         self.remove_unused_terms()?;
+        self.forget_uses_of_ended_tokens()?;
         for (key, upload) in self.table.scan::<Upload>(keys::UPLOADS)? {
             if upload.clock_ms.saturating_add(UPLOAD_TIMEOUT_MS) <= now
                 && let Ok(id) = key[keys::UPLOADS.len()..].try_into()

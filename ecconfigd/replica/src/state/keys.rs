@@ -18,13 +18,16 @@
 //! together/<subcluster>            it is from before cluster version 4, so its services are updated together
 //! source/<repo>                    the only writer and the URL of a repository with a source
 //! deployed/<repo>/<u64>            a deployment: the source's commit, and the revision with its tree
+//! details/<repo>/<u64>             the date of that commit, and the absent nodes without which it was healthy
 //! ancestors/<repo>                 the newest ancestors of the commit that was deployed last
 //! auditor/<name>                   whether an account has the permission to read the audit log
+//! filesonly/<name>                 the account is limited to the files
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
 //! person/<name>                    the issuer and subject of a provider's account, and the claims that gave it rights
 //! mapping/<kind> <value>           the rights that a claim or a mail address gives
 //! maker/<name>                     who has created a local account, and who has set its password
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
+//! tokenuse/<id>                    the day of an API token's last use
 //! ntokenterms/<id>                 the date and the scope of a one-time token
 //! parent/<id>                      the id of the API token that created this API token or one-time token
 //! enrolment/<node>                 how a node was admitted, and the names that it gave
@@ -142,6 +145,7 @@ pub(super) const MAPPINGS: &[u8] = b"mapping/";
 pub(super) const MAKERS: &[u8] = b"maker/";
 /// What tokens are limited to.
 pub(super) const TOKEN_LIMITS: &[u8] = b"tokenlimit/";
+pub(super) const TOKEN_USES: &[u8] = b"tokenuse/";
 pub(super) const TOKEN_PARENTS: &[u8] = b"parent/";
 /// The older parts of the audit log, which are files.
 pub(super) const AUDIT_PARTS: &[u8] = b"auditpart/";
@@ -238,6 +242,19 @@ pub(super) fn deployments(repo: &RepoName) -> Vec<u8> {
     join(&[b"deployed/", repo.as_str().as_bytes(), b"/"])
 }
 
+pub(super) fn deployment_details(repo: &RepoName, number: u64) -> Vec<u8> {
+    join(&[&details_of_deployments(repo), &number.to_be_bytes()])
+}
+
+/// The prefix of [`deployment_details`].
+pub(super) fn details_of_deployments(repo: &RepoName) -> Vec<u8> {
+    join(&[b"details/", repo.as_str().as_bytes(), b"/"])
+}
+
+pub(super) fn files_only(user: &str) -> Vec<u8> {
+    join(&[b"filesonly/", user.as_bytes()])
+}
+
 pub(super) fn auditor(user: &str) -> Vec<u8> {
     join(&[b"auditor/", user.as_bytes()])
 }
@@ -272,6 +289,10 @@ pub(super) fn group(name: &str) -> Vec<u8> {
 
 pub(super) fn token_limit(id: &str) -> Vec<u8> {
     join(&[TOKEN_LIMITS, id.as_bytes()])
+}
+
+pub(super) fn token_use(id: &str) -> Vec<u8> {
+    join(&[TOKEN_USES, id.as_bytes()])
 }
 
 pub(super) fn token_parent(id: &str) -> Vec<u8> {

@@ -142,6 +142,15 @@ impl State {
         Ok(self.get(&keys::auditor(user))?.unwrap_or(false))
     }
 
+    pub(crate) fn is_files_only(&self, user: &str) -> Result<bool, StateError> {
+        Ok(self.get(&keys::files_only(user))?.unwrap_or(false))
+    }
+
+    /// The day of a token's last use, counted from 1970.
+    pub(crate) fn token_use(&self, id: &str) -> Result<Option<u64>, StateError> {
+        self.get(&keys::token_use(id))
+    }
+
     /// The number of the audit log's last entry from before cluster version 4.
     pub(crate) fn last_old_audit_entry(&self) -> Result<u64, StateError> {
         Ok(self.get(keys::AUDIT_OLD)?.unwrap_or(0))

@@ -26,6 +26,8 @@ pub struct Rights {
     pub limit: Option<Grant>,
     /// Whether the account has the permission to read the audit log.
     pub is_auditor: bool,
+    /// Whether the account is limited to the files. Unlike its other limits, that also holds for its groups.
+    pub is_files_only: bool,
     /// The records that it was compiled from, to notice changes.
     records: Vec<GrantRecord>,
 }
@@ -52,13 +54,16 @@ impl Rights {
             grants: grants.iter().map(grant).collect(),
             limit: limit.as_ref().map(grant),
             is_auditor: false,
+            is_files_only: false,
             records: grants.into_iter().chain(limit).collect(),
         }
     }
 
     /// Whether both allow the same.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.records == other.records && self.limit.is_some() == other.limit.is_some()
+        self.records == other.records
+            && self.limit.is_some() == other.limit.is_some()
+            && self.is_files_only == other.is_files_only
     }
 
     /// Whether nothing is refused.
@@ -139,6 +144,7 @@ impl State {
             grants.extend(self.account_group(group)?);
         }
         let limit = token.map(|id| self.token_limit(id)).transpose()?.flatten();
-        Ok(Rights { is_auditor: self.is_auditor(&user.name)?, ..Rights::new(grants, limit) })
+        let is_files_only = self.is_files_only(&user.name)?;
+        Ok(Rights { is_auditor: self.is_auditor(&user.name)?, is_files_only, ..Rights::new(grants, limit) })
     }
 }

@@ -6,7 +6,7 @@ use repos::Oid;
 use super::db::{State, StateError, TABLE};
 use super::keys;
 use super::records::decode;
-use crate::entry::{DeploymentRecord, RepoName, SourceRecord};
+use crate::entry::{DeploymentDetails, DeploymentRecord, RepoName, SourceRecord};
 
 impl State {
     pub(crate) fn source(&self, repo: &RepoName) -> Result<Option<SourceRecord>, StateError> {
@@ -25,6 +25,10 @@ impl State {
         let (key, value) = last?;
         let record = decode(key.value(), value.value())?;
         Ok(Some(record))
+    }
+
+    pub(crate) fn deployment_details(&self, repo: &RepoName, number: u64) -> Result<DeploymentDetails, StateError> {
+        Ok(self.get(&keys::deployment_details(repo, number))?.unwrap_or_default())
     }
 
     pub(crate) fn deployment_before(

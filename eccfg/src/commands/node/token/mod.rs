@@ -10,8 +10,9 @@ use cluster_api::{ClientError, NodeTokenRequest, NodeTokenResponse};
 use cluster_daemon::identity::JoinToken;
 use cluster_daemon::invitation::Invitation;
 
+use crate::client::ConfigClient;
 use crate::connect::Access;
-use crate::context::Context;
+use crate::context::{Context, DEFAULT_SUBCLUSTER};
 use crate::error::CommandError;
 
 /// Print a one-time token for a new node, or list and revoke such tokens
@@ -33,7 +34,7 @@ use crate::error::CommandError;
 pub struct Args {
     #[command(subcommand)]
     command: Option<TokenCommand>,
-    /// The subcluster that the node will belong to [default: default]
+    /// The subcluster that the node will belong to [default: that of --node if the cluster knows it, or else default]
     #[arg(long, value_name = "NAME")]
     subcluster: Option<String>,
     /// How long the token is valid, such as 1h [default: the server's]
@@ -78,7 +79,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    let subcluster = args.subcluster.clone().unwrap_or_else(|| "default".to_owned());
+    let subcluster = subcluster_of(args, &client).await?;
     let ttl = args.ttl.map(|ttl| ttl.to_string());
     let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: args.client };
     let answer = client.node_token(&request).await.map_err(|error| refused(args, error))?;
@@ -99,6 +100,16 @@ async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         cx.ui.line(&answer.token)?;
     }
     Ok(0)
+}
+
+/// A node is known if it is registered, or if `cluster.toml` names it.
+async fn subcluster_of(args: &Args, client: &ConfigClient) -> Result<String, CommandError> {
+    if let Some(named) = &args.subcluster {
+        return Ok(named.clone());
+    }
+    let Some(name) = &args.node else { return Ok(DEFAULT_SUBCLUSTER.to_owned()) };
+    let known = client.nodes().await?.into_iter().find(|node| node.name == *name);
+    Ok(known.map_or_else(|| DEFAULT_SUBCLUSTER.to_owned(), |node| node.subcluster))
 }
 
 /// A server of an earlier version refuses the field instead of ignoring it.

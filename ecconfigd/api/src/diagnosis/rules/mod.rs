@@ -13,6 +13,7 @@ mod nodes;
 mod pools;
 mod secrets;
 mod servers;
+mod tokens;
 
 pub(super) use self::servers::of_checkup;
 use super::facts::Facts;
@@ -32,6 +33,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     continuity::judge(facts, &mut verdicts);
     authority::judge(facts, &mut verdicts);
     secrets::judge(facts, &mut verdicts);
+    tokens::judge(facts, &mut verdicts);
     changes::judge(facts, &mut verdicts);
     files::judge(facts, &mut verdicts);
     maintenance::judge(facts, &mut verdicts);

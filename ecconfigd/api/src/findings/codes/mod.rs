@@ -103,6 +103,7 @@ mod topic {
     pub(super) const BACKUP: Topic = Topic { check: "backup", audience: Administrators };
     pub(super) const AUDIT: Topic = Topic { check: "audit", audience: Administrators };
     pub(super) const WEBHOOK: Topic = Topic { check: "webhook", audience: Administrators };
+    pub(super) const TOKENS: Topic = Topic { check: "tokens", audience: Administrators };
     pub(super) const IDENTITY: Topic = Topic { check: "identity", audience: Administrators };
     pub(super) const CERTIFICATE: Topic = Topic { check: "certificate", audience: Administrators };
     pub(super) const ROLLOUT: Topic = Topic { check: "rollout", audience: Readers };

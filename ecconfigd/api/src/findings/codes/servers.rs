@@ -109,6 +109,9 @@ kinds! {
          Without another voter, restore a backup.")
         .reported_by(Reporter::Server)
         .shown_after(5);
+    TOKEN_EXPIRING = warn("token-expiring", topic::TOKENS,
+        "An API token that a program has used expires within 14 days",
+        "Give the program a new token, and then run `eccfg token revoke {SUBJECT}`.");
     AUDIT_INCOMPLETE = bad("audit-incomplete", topic::AUDIT,
         "The audit log has gaps",
         "Start the servers that are down, which may have the entries. `eccfg audit verify` names the gaps.");

@@ -50,6 +50,12 @@ async fn account_rights(
     if app.core.accounts().is_auditor(&explained.name)? {
         add_audit(&mut explained, role);
     }
+    if app.core.accounts().is_files_only(&explained.name)? {
+        let name = &explained.name;
+        explained
+            .warnings
+            .push(format!("{name} is limited to the files, and gets no reports, logs or counts of nodes"));
+    }
     Ok(JsonBody(explained))
 }
 

@@ -3,6 +3,7 @@
 pub(super) mod audit;
 mod auditors;
 mod effective;
+mod files_only;
 mod login_codes;
 pub(super) mod login_links;
 mod made;
@@ -45,6 +46,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .merge(login_codes::routes())
         .merge(made::routes())
         .merge(mappings::routes())
+        .merge(files_only::routes())
         .routes(routes!(list_groups))
         .routes(routes!(put_group, remove_group))
 }
@@ -379,6 +381,7 @@ pub(crate) fn grant(record: GrantRecord) -> Grant {
 fn info(app: &App, user: UserRecord, account: AccountRecord) -> Result<UserInfo, ApiError> {
     Ok(UserInfo {
         audit: app.core.accounts().is_auditor(&user.name)?,
+        files_only: app.core.accounts().is_files_only(&user.name)?,
         name: user.name,
         grant: grant(GrantRecord { role: user.role, limits: account.limits }),
         groups: account.groups,

@@ -198,6 +198,7 @@ fn within(limit: GrantRecord, account: &Rights) -> GrantRecord {
 
 fn token_info(app: &App, record: TokenRecord) -> Result<TokenInfo, ApiError> {
     Ok(TokenInfo {
+        last_used: crate::accounts::token_uses::last_day(&app.core, &record.id)?,
         limit: app.core.accounts().token_limit(&record.id)?.map(grant),
         parent: app.core.accounts().token_parent(&record.id)?,
         session: !token::is_id(&record.id),

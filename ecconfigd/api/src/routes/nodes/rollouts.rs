@@ -369,6 +369,7 @@ async fn confirm(
         return Err(ApiError::new(Code::NotPossible, message)
             .hint("it was confirmed, or its time is over: see `eccfg rollout`"));
     };
+    app.core.sources().check_confirmed(confirmed.revisions.keys().cloned().collect()).await;
     let revisions: BTreeMap<String, u64> =
         confirmed.revisions.into_iter().map(|(repo, revision)| (repo.to_string(), revision)).collect();
     Ok(JsonBody(ConfirmResponse { revisions, to_come: confirmed.to_come.iter().map(ToString::to_string).collect() }))

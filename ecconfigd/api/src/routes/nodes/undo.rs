@@ -209,6 +209,7 @@ async fn confirm_own(State(app): State<Arc<App>>, caller: Caller) -> Result<Json
         ApiError::new(Code::NotPossible, "no commit waits for a confirmation")
             .hint("it was confirmed, or its time is over: see `eccfg rollout`")
     })?;
+    app.core.sources().check_confirmed(confirmed.revisions.keys().cloned().collect()).await;
     Ok(JsonBody(ConfirmedCommit {
         revisions: confirmed.revisions.into_iter().map(|(repo, revision)| (repo.to_string(), revision)).collect(),
         to_come: confirmed.to_come.iter().map(ToString::to_string).collect(),

@@ -9,8 +9,11 @@ use cluster_api::source::{DeployRequest, DeploymentPreview, MAX_ANCESTORS, Sourc
 use cluster_api::sync::blocking;
 use cluster_api::text::{names, printable_with};
 use cluster_api::units::HumanDuration;
+use cluster_api::version::Feature;
 use cluster_api::{ChangeEffect, CommitResponse, Finding, Problem, RepoChanges};
-use ecconfigd_replica::commit::{CommitRequest, Deployment, Purpose, RepoChange, TriedDeployment, TriedTrees};
+use ecconfigd_replica::commit::{
+    CommitRequest, Deployment, DeploymentExtension, Purpose, RepoChange, TriedDeployment, TriedTrees,
+};
 use ecconfigd_replica::entry::{BadName, RepoName};
 use http::{HeaderMap, StatusCode};
 use repos::Oid;
@@ -60,7 +63,7 @@ struct DeployQuery {
 ), request_body = DeployRequest, responses(
     (status = 201, description = "Committed", body = CommitResponse),
     (status = 200, description = "The repository has that tree already, and this is its head", body = CommitResponse),
-    (status = 409, description = "The commit is an ancestor of the deployed one", body = Problem,
+    (status = 409, description = "The commit is late: it is older than the deployed one", body = Problem,
         content_type = "application/problem+json"),
     (status = 422, description = "It is refused: `findings` has the reasons", body = Problem,
         content_type = "application/problem+json"),
@@ -174,7 +177,14 @@ async fn commit_request(
 ) -> Result<CommitRequest, ApiError> {
     app.core.catch_up().await?;
     app.core.sources().require()?;
-    let deployment = deployment(&request)?;
+    let mut deployment = deployment(&request)?;
+    if request.allow_absent {
+        app.core.sources().require_absence()?;
+    }
+    if app.core.supports(Feature::TeamDeployments) {
+        deployment.extension =
+            DeploymentExtension { committed_s: request.committed_s, allows_absent: request.allow_absent };
+    }
     if let Some(earlier) = &deployment.after {
         authorize(caller, Action::Read(earlier))?;
         app.core.sources().check(earlier).await?;
@@ -209,6 +219,7 @@ fn deployment(request: &DeployRequest) -> Result<Deployment, ApiError> {
         after: after.map_err(|error: BadName| invalid(error.to_string()))?,
         retries: request.retry,
         is_forced: request.force,
+        extension: DeploymentExtension::default(),
     })
 }
 

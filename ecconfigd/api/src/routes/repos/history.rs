@@ -40,6 +40,7 @@ const PATCH_OPTIONS: PatchOptions = PatchOptions {
     path: None,
     binary: false,
     renames: false,
+    redact: None,
 };
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {

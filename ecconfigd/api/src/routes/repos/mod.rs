@@ -24,9 +24,11 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::{CreateRepo, Head, Problem, RefInfo, RepoInfo};
+use cluster_plan::gate::KeyRules;
 use ecconfigd_replica::core::RequestKey;
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::first_files;
+use ecconfigd_replica::tree_files::LazyFiles;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -96,7 +98,11 @@ async fn create(
     let head = if request.empty {
         app.core.subclusters().create_empty(&caller.actor(), &name).await?
     } else {
-        let files = first_files::subcluster_with_rules(app.core.version().version);
+        let version = app.core.version().version;
+        let mut files = first_files::subcluster_with_rules(version);
+        if global_refuses_keys(&app).await? {
+            files.extend(first_files::refusing_private_keys(version));
+        }
         app.core.subclusters().create(&caller.actor(), &name, &author, files, key).await?
     };
     let info =
@@ -104,6 +110,14 @@ async fn create(
     let location = format!("/api/v1/repos/{name}/head");
     let body = (StatusCode::CREATED, [(header::LOCATION, location)], JsonBody(info)).into_response();
     Ok(with_revision(head, body))
+}
+
+async fn global_refuses_keys(app: &App) -> Result<bool, ApiError> {
+    let global = RepoName::global();
+    let store = app.core.repos().store(&global)?;
+    let commit = app.core.repos().head(&global)?.commit;
+    let read = move || KeyRules::read(&LazyFiles::new(store, commit)).map_err(|error| ApiError::internal(&error));
+    Ok(app.blocking(read).await?.refuses())
 }
 
 /// Returns the revision and commit of `main`. With `Cache-Control: no-cache`, the server first tries to catch up with

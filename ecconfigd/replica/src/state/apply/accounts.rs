@@ -22,6 +22,9 @@ impl Applying<'_, '_> {
         let key = keys::user(&user.name);
         let before: Option<UserRecord> = self.table.get(&key)?;
         let generation = before.map_or(0, |before| before.generation + 1);
+        if user.role == Role::Admin {
+            self.end_files_only(&user.name)?;
+        }
         self.table.put_record(&key, &UserRecord { generation, ..user.clone() })?;
         self.accounts_changed()?;
         Ok(Outcome::Done)
@@ -89,6 +92,7 @@ impl Applying<'_, '_> {
         if self.table.get::<AccountRecord>(&account)?.is_some() {
             self.table.remove(&account)?;
         }
+        self.end_files_only(name)?;
         if self.table.get::<bool>(&keys::auditor(name))?.is_some() {
             self.table.remove(&keys::auditor(name))?;
         }

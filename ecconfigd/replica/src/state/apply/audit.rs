@@ -226,6 +226,10 @@ fn describe(op: &Op) -> Option<Description> {
         Op::SetMaintenance { event, .. } => {
             Some(Description { action: "node.maintain", on: String::new(), detail: event.clone()? })
         }
+        Op::SetFilesOnly { user, is_files_only } => {
+            let detail = if *is_files_only { "is limited to the files" } else { "is not limited to the files" };
+            Some(Description { action: "user.set", on: user.clone(), detail: detail.to_owned() })
+        }
         Op::Source(change) => describe_source(change),
         Op::SetAuditor { user, is_auditor } => {
             let detail = if *is_auditor { "may read the audit log" } else { "may not read the audit log" };
@@ -335,6 +339,7 @@ fn describe_source(change: &SourceChange) -> Option<Description> {
         SourceChange::Overridden { repo, objections, .. } => ("deploy.override", repo, objections.clone()),
         // The entry of the commit names its source.
         SourceChange::Deployed { .. } | SourceChange::Healthy { .. } => return None,
+        SourceChange::Dated { .. } | SourceChange::HealthyWithout { .. } => return None,
     };
     Some(Description { action, on: repo.to_string(), detail: truncated(detail) })
 }

@@ -4,7 +4,7 @@ use cluster_api::version::Feature;
 use repos::{Oid, RefName};
 
 use super::Applying;
-use crate::entry::{DeploymentRecord, Outcome, RepoName, SourceChange, SourceRecord, UserRecord};
+use crate::entry::{DeploymentDetails, DeploymentRecord, Outcome, RepoName, SourceChange, SourceRecord, UserRecord};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -23,6 +23,10 @@ impl Applying<'_, '_> {
                 Ok(Outcome::Changed([(repo.clone(), (record.head, *is_commit))].into()))
             }
             SourceChange::Healthy { repo, number } => self.record_health(repo, *number),
+            SourceChange::HealthyWithout { repo, number, absent } => self.record_absence(repo, *number, absent),
+            SourceChange::Dated { repo, number, commit, committed_s } => {
+                self.record_date(repo, *number, *commit, *committed_s)
+            }
             SourceChange::Emergency { repo, commit, .. } | SourceChange::Overridden { repo, commit, .. } => {
                 Ok(self.unless_at(repo, *commit).unwrap_or(Outcome::Done))
             }
@@ -36,6 +40,9 @@ impl Applying<'_, '_> {
             return Ok(());
         }
         for key in self.table.keys(&keys::deployments(repo))? {
+            self.table.remove(&key)?;
+        }
+        for key in self.table.keys(&keys::details_of_deployments(repo))? {
             self.table.remove(&key)?;
         }
         self.table.remove(&keys::source(repo))?;
@@ -76,10 +83,45 @@ impl Applying<'_, '_> {
     fn record_health(&mut self, repo: &RepoName, number: u64) -> Result<Outcome, StateError> {
         let key = keys::deployment(repo, number);
         let Some(record) = self.table.get::<DeploymentRecord>(&key)? else { return Ok(Outcome::NotFound) };
-        if self.table.get::<DeploymentRecord>(&keys::deployment(repo, number + 1))?.is_some() {
-            return Ok(Outcome::Refused("another commit has been deployed meanwhile".into()));
+        if let Some(refusal) = self.unless_newest(repo, number)? {
+            return Ok(refusal);
         }
         self.table.put_record(&key, &DeploymentRecord { was_healthy: true, ..record })?;
         Ok(Outcome::Done)
+    }
+
+    fn record_absence(&mut self, repo: &RepoName, number: u64, absent: &[String]) -> Result<Outcome, StateError> {
+        if self.table.get::<DeploymentRecord>(&keys::deployment(repo, number))?.is_none() {
+            return Ok(Outcome::NotFound);
+        }
+        if let Some(refusal) = self.unless_newest(repo, number)? {
+            return Ok(refusal);
+        }
+        let key = keys::deployment_details(repo, number);
+        let details: DeploymentDetails = self.table.get(&key)?.unwrap_or_default();
+        self.table.put_record(&key, &DeploymentDetails { healthy_without: Some(absent.to_vec()), ..details })?;
+        Ok(Outcome::Done)
+    }
+
+    fn record_date(
+        &mut self,
+        repo: &RepoName,
+        number: u64,
+        commit: Oid,
+        committed_s: u64,
+    ) -> Result<Outcome, StateError> {
+        let record: Option<DeploymentRecord> = self.table.get(&keys::deployment(repo, number))?;
+        if record.is_none_or(|record| record.commit != commit) {
+            return Ok(Outcome::NotFound);
+        }
+        let details = DeploymentDetails { committed_s: Some(committed_s), healthy_without: None };
+        self.table.put_record(&keys::deployment_details(repo, number), &details)?;
+        Ok(Outcome::Done)
+    }
+
+    /// Returns the outcome of an operation about a deployment that another one has followed.
+    fn unless_newest(&self, repo: &RepoName, number: u64) -> Result<Option<Outcome>, StateError> {
+        let next: Option<DeploymentRecord> = self.table.get(&keys::deployment(repo, number + 1))?;
+        Ok(next.map(|_| Outcome::Refused("another commit has been deployed meanwhile".into())))
     }
 }

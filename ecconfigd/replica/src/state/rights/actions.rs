@@ -88,6 +88,9 @@ pub fn refusal(caller: &str, action: Action<'_>) -> String {
 impl Rights {
     /// Whether an account may do something. [`authorize`] asks this for requests, and the Committer for changes.
     pub fn allow(&self, action: Action<'_>) -> bool {
+        if self.is_files_only && reaches_nodes(action) {
+            return false;
+        }
         if matches!(action, Action::ReadAudit | Action::ListAccounts) && self.audits() {
             return true;
         }
@@ -99,6 +102,11 @@ impl Rights {
     fn audits(&self) -> bool {
         self.is_auditor && self.limit.is_none() && self.grants.iter().any(|grant| grant.read.is_everything())
     }
+}
+
+/// Logs and counts are read with commands, and daemons ask for the same right.
+fn reaches_nodes(action: Action<'_>) -> bool {
+    matches!(action, Action::Command(_) | Action::ReadReports(_) | Action::RetryTarget(_))
 }
 
 /// A token with limits could otherwise create one without, or log in with a password that it has set.
