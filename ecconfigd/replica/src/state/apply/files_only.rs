@@ -1,6 +1,8 @@
 //! Accounts that are limited to the files.
 //!
-//! Invariant: no administrator has this limit.
+//! Invariant: no administrator has this limit. Neither has a person of the provider, whom a mapping can make one.
+
+use cluster_api::logins::is_provider_account;
 
 use super::Applying;
 use crate::entry::{Outcome, Role, UserRecord};
@@ -14,6 +16,8 @@ impl Applying<'_, '_> {
             self.end_files_only(user)?;
         } else if record.role == Role::Admin {
             return Ok(Outcome::Refused("an administrator has no limits".into()));
+        } else if is_provider_account(user) {
+            return Ok(Outcome::Refused(format!("{user} gets its rights from the provider's mappings")));
         } else {
             self.table.put_record(&keys::files_only(user), &true)?;
         }
