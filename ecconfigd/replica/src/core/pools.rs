@@ -178,6 +178,22 @@ impl Pools<'_> {
         text::has_header(&String::from_utf8_lossy(&document), node.name.as_str())
     }
 
+    /// Whether the step from some revisions to later ones has a commit that is not the cluster's own. Blocks.
+    pub(crate) fn has_users_commit(self, from: &Heads, to: &Heads) -> Result<bool> {
+        let view = self.core.view();
+        for (repo, head) in to {
+            let first = from.get(repo).map_or(0, |head| head.revision) + 1;
+            if first > head.revision {
+                continue;
+            }
+            let records = self.core.replicated().state().revisions(repo, first, head.revision)?;
+            if records.iter().any(|record| !rollout::is_by_cluster(&view, record)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Waits briefly until the target of a new member has its entry, so that its first update has its groups.
     pub async fn await_entry(self, node: &NodeName) {
         let Ok(record) = self.core.nodes().get(node) else { return };

@@ -157,8 +157,15 @@ async fn remove_silent(core: &Core, contacts: &Arc<Contacts>, silences: &mut Sil
 fn is_evidence(core: &Core, node: &NodeName, contacts: &Contacts) -> Result<bool> {
     let agent = agent_of(core, node, contacts)?;
     let Some(tried) = agent.tried() else { return Ok(false) };
+    if rollout::has_fetched_change(&core.pools().view(), node, tried) {
+        return Ok(true);
+    }
     let is_recent = contacts.ago.get(node).is_some_and(|unheard| *unheard < 2 * SILENT_AFTER);
-    Ok(rollout::has_fetched_change(&core.pools().view(), node, tried) || (is_recent && tried != agent.runs()))
+    let record = core.nodes().get(node)?;
+    match (rollout::heads_of(&record, agent.runs()), rollout::heads_of(&record, tried)) {
+        (Some(accepted), Some(fetched)) if is_recent => core.pools().has_users_commit(&accepted, &fetched),
+        _ => Ok(false),
+    }
 }
 
 /// Blocks.
