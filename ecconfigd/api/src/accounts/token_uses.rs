@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster_api::LOGIN_TOKEN_PREFIX;
+use cluster_api::logins::is_provider_account;
 use cluster_api::sync::locked;
 use cluster_api::version::Feature;
 use ecconfigd_replica::core::Core;
@@ -79,13 +80,14 @@ pub(crate) fn last_day(core: &Core, id: &str) -> Result<Option<String>> {
     Ok(time.and_then(|time| Some(time.split_once('T')?.0.to_owned())))
 }
 
-/// Returns the tokens that programs have used. The login of a person is none: its owner logs in again.
+/// Returns the tokens that programs have used. The login of a person is none: its owner logs in again. The tokens of a
+/// provider's account all end with a login.
 pub(crate) fn of_programs(core: &Core) -> Result<Vec<TokenRecord>> {
     let accounts = core.accounts();
     let mut used = Vec::new();
     for token in accounts.tokens(None)? {
         let is_login = token.name.starts_with(LOGIN_TOKEN_PREFIX) && accounts.token_parent(&token.id)?.is_none();
-        if !is_login && accounts.token_use(&token.id)?.is_some() {
+        if !is_login && !is_provider_account(&token.user) && accounts.token_use(&token.id)?.is_some() {
             used.push(token);
         }
     }

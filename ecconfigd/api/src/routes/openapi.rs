@@ -130,6 +130,9 @@ fn texts() -> Vec<(&'static [&'static str], Value)> {
         (&["LoginCodeRequest.host"], pattern("^[A-Za-z0-9._-]{1,64}$")),
         (&["LoginCodeRequest.ttl"], pattern(DURATION)),
         (&["LoginPollRequest.token"], json!({ "format": "password" })),
+        (&["PoolEnrollRequest.token"], json!({ "format": "password" })),
+        (&["PoolTokenRequest.subcluster"], pattern(SUBCLUSTER)),
+        (&["PoolTokenRequest.remove_after", "PoolTokenRequest.ttl"], pattern(DURATION)),
         (&["TokenRequest.name"], json!({ "pattern": PRINTABLE, "minLength": 1, "maxLength": 200 })),
     ]
 }
