@@ -26,7 +26,6 @@ use crate::entry::{
     RepoName,
 };
 use crate::error::{Error, Result};
-use crate::node_entries::pools::namesake;
 use crate::rollout::{self, Heads};
 use crate::state::View;
 
@@ -77,25 +76,9 @@ impl Pools<'_> {
     }
 
     pub async fn put_token(self, actor: &Actor, pool: &str, terms: PoolTerms, token: PoolToken) -> Result<()> {
-        if self.get(pool).is_none() {
-            self.check_names_are_free(pool, &terms.subcluster).await?;
-        }
         let subcluster = terms.subcluster.to_string();
         let change = PoolChange::Put { pool: pool.to_owned(), terms, token };
         self.change(actor, change, "subcluster", &subcluster).await
-    }
-
-    /// The servers remove the facts of every name that has the form of a member's.
-    async fn check_names_are_free(self, pool: &str, subcluster: &RepoName) -> Result<()> {
-        let core = self.core.clone();
-        let name = pool.to_owned();
-        let subcluster = subcluster.clone();
-        match blocking(move || namesake(&core, &name, &subcluster)).await.map_err(Error::internal)?? {
-            Some(found) => {
-                Err(Error::Invalid(format!("{found} would count as a member of the pool {pool}; choose another name")))
-            }
-            None => Ok(()),
-        }
     }
 
     pub async fn revoke(self, actor: &Actor, id: &str) -> Result<()> {

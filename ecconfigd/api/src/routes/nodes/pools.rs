@@ -16,6 +16,7 @@ use cluster_documents::schema::values::Network;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::peer_of;
 use ecconfigd_replica::entry::{MEMBER_SUFFIX_BYTES, NodeName, PoolTerms, PoolToken, RepoName, rfc3339};
+use ecconfigd_replica::node_entries::pools::check_new_name;
 use http::{Extensions, HeaderMap, StatusCode};
 use utoipa_axum::router::OpenApiRouter;
 
@@ -63,6 +64,9 @@ async fn create_token(
     let present = app.core.pools().get(&pool).map(|present| present.terms.clone());
     let terms = changed_terms(present.unwrap_or_else(|| default_terms(&pool)), &request)?;
     check_groups(&app, &terms.groups)?;
+    if app.core.pools().get(&pool).is_none() {
+        check_new_name(&app.core, &pool, &terms.subcluster).await?;
+    }
 
     let ttl_ms = ttl(request.ttl.as_deref(), DEFAULT_TTL, MAX_TTL)?.as_millis() as u64;
     let token = JoinToken::generate(app.identity.current().default_ca_fingerprint());

@@ -101,7 +101,7 @@ impl Due {
 }
 
 /// Returns a node, an entry or a layer with a name that the servers would take for one of this pool's members. Blocks.
-pub(crate) fn namesake(core: &Core, pool: &str, subcluster: &RepoName) -> Result<Option<String>> {
+pub(super) fn namesake(core: &Core, pool: &str, subcluster: &RepoName) -> Result<Option<String>> {
     let mut names: Vec<String> = core.nodes().all().iter().map(|node| node.name.to_string()).collect();
     names.extend(Document::read(core)?.cluster.nodes.into_keys());
     names.extend(files(core, subcluster, core.repos().head(subcluster)?)?.root_names().map_err(Error::internal)?);

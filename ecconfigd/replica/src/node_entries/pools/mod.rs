@@ -20,7 +20,6 @@ use cluster_api::sync::blocking;
 use time::OffsetDateTime;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::due::namesake;
 use self::due::{Due, Subject};
 use self::silence::Silences;
 use super::owed::{self, Change, Owed};
@@ -28,7 +27,7 @@ use super::{NodeEntries, add_entries, reason};
 use crate::actor::Actor;
 use crate::applied::{Agent, Contacts, SILENT_AFTER, parse_reports};
 use crate::core::Core;
-use crate::entry::{Head, NodeName, PoolChange, PoolRecord};
+use crate::entry::{Head, NodeName, PoolChange, PoolRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::rollout;
 
@@ -115,6 +114,19 @@ impl NodeEntries {
             }
         }
         record_refusals(core, pool, &due, memory).await
+    }
+}
+
+/// Refuses the name of a new pool if something has the name of a member. The servers would remove its facts.
+pub async fn check_new_name(core: &Core, pool: &str, subcluster: &RepoName) -> Result<()> {
+    let core = core.clone();
+    let name = pool.to_owned();
+    let subcluster = subcluster.clone();
+    match blocking(move || due::namesake(&core, &name, &subcluster)).await.map_err(Error::internal)?? {
+        Some(found) => {
+            Err(Error::Invalid(format!("{found} would count as a member of the pool {pool}; choose another name")))
+        }
+        None => Ok(()),
     }
 }
 
