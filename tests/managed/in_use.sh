@@ -108,7 +108,8 @@ new_group_and_reverted_adoption_wait() {
   commit
   sed -i '/^\[node.n1\]/a groups = ["web"]' ~/conf/global/cluster.toml
   fails commit | has "would get the repository's /etc/systemd/system/local.service"
-  eccfg node discard n1 local
+  # One commit ties both services.
+  fails eccfg node discard n1 local
   eccfg adopt shop --node n1 --wait
 
   revert_last() { eccfg revert --commit "$(revision)" --repo default --wait; }

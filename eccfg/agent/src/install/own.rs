@@ -170,7 +170,7 @@ impl Installer {
             let mut files = self.returned_of(service);
             files.retain(|path, _| !selected.covers(path));
             let mut planned = BTreeSet::new();
-            let unadopted = self.unadopted(service, request);
+            let unadopted = self.unadopted(service, request, selected);
             let lists_people = service.reloading_recipe.as_deref() == Some("logins");
             for (path, _) in selected.files.iter().filter(|(_, (name, _))| *name == service.name) {
                 let render = || self.render(&selected.only(path), request, service);

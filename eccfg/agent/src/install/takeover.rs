@@ -11,7 +11,7 @@ use eccfg_agent_core::{MachinePath, Service};
 use super::change::is_within;
 use super::origins::{Collisions, Digest};
 use super::own::{Survey, as_collisions};
-use super::undone::reaches;
+use super::wanted::Selected;
 use super::{Installer, Request, access, adopt};
 use crate::recipe_steps;
 
@@ -44,14 +44,17 @@ impl Installer {
     }
 
     /// Returns the files of a service whose adoption the update reverts. They are the machine's own again.
-    pub(super) fn unadopted(&self, service: &Service, request: &Request<'_>) -> BTreeSet<MachinePath> {
-        let undone = &request.layers.undone;
-        let mut paths = BTreeSet::new();
-        for path in undone.paths.iter().filter(|path| service.install.iter().any(|entry| entry.install.covers(path))) {
-            if self.is_adopted(path, &request.spec.name) && reaches(undone, &self.inventory.former[path]) {
-                paths.insert(path.clone());
-            }
-        }
+    pub(super) fn unadopted(
+        &self,
+        service: &Service,
+        request: &Request<'_>,
+        selected: &Selected<'_>,
+    ) -> BTreeSet<MachinePath> {
+        let node = &request.spec.name;
+        let mut paths = request.layers.undone.paths.clone();
+        paths.retain(|path| service.install.iter().any(|entry| entry.install.covers(path)));
+        paths.retain(|path| self.is_adopted(path, node));
+        paths.retain(|path| selected.files.get(path).is_none_or(|(_, file)| !is_within(&file.source.path, node)));
         paths
     }
 

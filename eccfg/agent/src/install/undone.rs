@@ -18,12 +18,8 @@ pub(crate) type ChangedServices = BTreeMap<String, ServiceRevert>;
 /// Whether a file comes back when the reverts remove its successor. After a deletion it does only if they reach back to
 /// the commit that has displaced it.
 pub(super) fn brings_back(undone: &Undone, former: &Former) -> bool {
-    !former.is_deleted || reaches(undone, former)
-}
-
-/// Whether the reverts reach back to the commit that has displaced a file.
-pub(super) fn reaches(undone: &Undone, former: &Former) -> bool {
-    undone.after.iter().any(|(repo, after)| former.since.get(repo).is_some_and(|revision| after < revision))
+    let is_reached = |(repo, after)| former.since.get(repo).is_some_and(|revision| after < revision);
+    !former.is_deleted || undone.after.iter().any(is_reached)
 }
 
 /// Adds all files of entries whose declarations are reverted.

@@ -60,7 +60,7 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
     }
     if !files.left.is_empty() {
         let message = if files.left.iter().all(|path| files.accepted.contains(path)) {
-            "the update has not succeeded".to_owned()
+            "the node has your consent, but the update has not succeeded yet".to_owned()
         } else {
             format!("{} could not be restored, and stays as it is", printable(&files.left.join(", ")))
         };
