@@ -59,6 +59,7 @@ stories! {
     acceptance_covers_later_rings,
     ring_gets_a_witness_for_a_declaration,
     enrolment_commits_only_harmless_facts,
+    #[ignore = "system tier"]
     only_facts_that_change_a_plan_are_outdated,
     replaced_node_holds_until_it_has_its_services,
     #[cfg(debug_assertions)] // a release cannot act as an older one

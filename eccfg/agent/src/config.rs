@@ -98,6 +98,12 @@ impl Config {
     }
 }
 
+/// Returns what the servers and the planner have to know of a node with these services.
+pub(crate) fn declarations(services: &[Arc<Service>], is_managed: bool) -> Declarations {
+    let services = services.iter().map(|service| service.declaration.clone()).collect();
+    Declarations { services, systems: is_managed.then(system::names) }
+}
+
 /// Returns the key `use` of the service at this position of `agent.toml`.
 fn used_recipe(written: Option<&Document>, position: usize) -> Option<&str> {
     match &written?.root.get(&KeyPath::keys(["service"]).index(position).key("use"))?.value {

@@ -17,7 +17,7 @@ const MARK: &str = ".eccluster-left";
 /// Returns what the node-local files in a directory declare.
 pub fn declarations(config: &Path) -> Result<Declarations, AgentError> {
     let config = Config::load(config)?;
-    Ok(crate::effects::plans::declarations(&config.services, config.boot.managed))
+    Ok(crate::config::declarations(&config.services, config.boot.managed))
 }
 
 /// Marks a working copy, if it exists, as that of a node which has left.

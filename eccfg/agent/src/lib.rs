@@ -178,7 +178,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let gatekeeper = gatekeeper::Gatekeeper::new(guard, reporter.clone(), subcluster.clone());
     let (targets, outage, following) =
         follow::follow(client.clone(), &node, seen, gatekeeper, polls, requests, stop.clone());
-    reporter.declare(&effects::plans::declarations(&config.services, config.boot.managed));
+    reporter.declare(&config::declarations(&config.services, config.boot.managed));
     let environment = health::Environment {
         node: node.clone(),
         wc: options.wc.clone(),

@@ -14,6 +14,7 @@ use eccfg_base::update::UpdateError;
 use super::Effects;
 use super::error::UpdaterError;
 use super::tree::Tree;
+use crate::config::declarations;
 use crate::install::InstallError;
 use crate::services::service_of_entry;
 
@@ -38,12 +39,6 @@ struct Read {
     samples: Vec<LayerPath>,
     /// Why it is not known whether a service has files. It counts as one that has.
     doubt: Option<PlanError>,
-}
-
-/// Returns what the servers and the planner have to know of a node with these services.
-pub(crate) fn declarations(services: &[Arc<Service>], is_managed: bool) -> Declarations {
-    let services = services.iter().map(|service| service.declaration.clone()).collect();
-    Declarations { services, systems: is_managed.then(system::names) }
 }
 
 impl Plans {

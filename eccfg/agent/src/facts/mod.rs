@@ -27,8 +27,7 @@ use eccfg_base::local_agent::AgentStatus;
 use serde_json::{Map, Value};
 
 use self::outdated::Outdated;
-use super::config::{Config, is_managed, managed_services};
-use super::effects::plans::declarations;
+use super::config::{Config, declarations, is_managed, managed_services};
 
 type Facts = Map<String, Value>;
 
