@@ -46,6 +46,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         if let Some(code) = browser::begin(&client, cx.environment.short_host_name(), ttl.clone()).await? {
             let login = browser::complete(&client, &code, cx).await?;
             keep.store(&config, &code.token, &client.preferred_server(), client.ca_pem())?;
+            cx.keep_named_proxy(&config)?;
             if cx.ui.json() {
                 cx.ui.json_document(&login)?;
             }
