@@ -123,6 +123,7 @@ pool_outlives_the_account_that_made_it() {
   ECCFG_USERNAME=alice ECCFG_PASSWORD='a long password' pool
   eccfg user remove alice
   eccfg node token list | grep -F 'web-*' | has alice
+  eccfg user made alice | xargs | has 'pool web alice'
   enrol x
 }
 

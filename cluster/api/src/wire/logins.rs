@@ -78,7 +78,7 @@ impl MappingInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct MadeItem {
-    /// `account`, `password` or `mapping`.
+    /// `account`, `password`, `mapping`, `pool` or `pool-token`.
     pub kind: String,
     pub name: String,
     /// The account that was asked about, or another one that the list has.

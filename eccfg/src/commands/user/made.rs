@@ -12,8 +12,8 @@ use crate::error::CommandError;
 
 /// List the ways in that an account has made, and that outlast its logins
 ///
-/// These are the accounts that it has created, the passwords that it has set, and its mappings. The list includes
-/// what those accounts have made.
+/// These are the accounts that it has created, the passwords that it has set, its mappings, and its pools. The list
+/// includes what those accounts have made.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg user made alice@sso")]

@@ -21,7 +21,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(made))
 }
 
-/// Lists the accounts, passwords and mappings that an account has made, also through those accounts. The account
+/// Lists the accounts, passwords, mappings and pools that an account has made, also through those accounts. The account
 /// itself may be removed. Needs cluster version 5.
 #[utoipa::path(get, path = "/api/v1/users/{name}/made", tag = "accounts", operation_id = "listMade", params(
     ("name" = String, Path, description = "The login name"),
@@ -88,6 +88,11 @@ fn existing_items(core: &Core, makers: &[MakerRecord], mappings: &[MappingRecord
     }
     for mapping in mappings {
         items.push(item("mapping", &mapping.claim.to_string(), &mapping.set_by));
+    }
+    for pool in core.pools().all() {
+        items.push(item("pool", &pool.name, &pool.created_by));
+        let later = pool.tokens.iter().filter(|token| token.created_by != pool.created_by);
+        items.extend(later.map(|token| item("pool-token", &token.id, &token.created_by)));
     }
     Ok(items)
 }
