@@ -22,7 +22,7 @@ balancer() {
 }
 
 on() { ECCLUSTER_CONFIG=$D/$1/etc ECCLUSTER_RUN=$D/$1/run "$E" "${@:2}"; }
-name() { openssl x509 -in "$1/etc/identity/cert.pem" -noout -subject | grep -oE 'web-[0-9a-f]{12}'; }
+name() { sed '1d; /END/Q' "$1/etc/identity/cert.pem" | base64 -d | LC_ALL=C grep -aoE 'web-[0-9a-f]{12}' | sed -n 1p; }
 
 # Without units, `join` fails after the enrolment.
 enrol() { fails on "$1" join --token-file token | has 'Joined the pool web'; }
