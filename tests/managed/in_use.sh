@@ -108,6 +108,7 @@ new_group_and_reverted_adoption_wait() {
   commit
   sed -i '/^\[node.n1\]/a groups = ["web"]' ~/conf/global/cluster.toml
   fails commit | has "would get the repository's /etc/systemd/system/local.service"
+  fails eccfg wait | has 'n1  failed'
   # One commit ties both services.
   fails eccfg node discard n1 local
   eccfg adopt shop --node n1 --wait

@@ -159,6 +159,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     {
         rollout = until_done(&client, &repo, &RevisionSpec::Number(paused), until, cx).await?;
     }
+    if until.judges_whole_nodes {
+        add_other_failures(&mut rollout, &client).await;
+    }
     if cx.ui.json() {
         cx.ui.json_document(&rollout)?;
     }
@@ -172,6 +175,19 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     conclude(&rollouts, args.all_rings, cx)?;
     Ok(0)
+}
+
+/// A node that runs the revision may have failed with one of the other repository.
+async fn add_other_failures(rollout: &mut Rollout, client: &ConfigClient) {
+    // An account may lack the right to list the nodes.
+    for info in client.nodes().await.unwrap_or_default() {
+        let Some(node) = rollout.nodes.get_mut(&info.name) else { continue };
+        if node.state == NodeHealth::Healthy && info.health == Some(NodeHealth::Failed) && info.failure.is_some() {
+            node.state = NodeHealth::Failed;
+            node.reason = info.reason.as_deref().and_then(|reason| reason.lines().next()).map(str::to_owned);
+            node.failure = info.failure;
+        }
+    }
 }
 
 /// Returns the paused subclusters in which a revision is done.
