@@ -43,6 +43,8 @@ stories! {
     discarded_own_file_is_saved_and_named,
     #[ignore = "system tier"]
     revert_replaces_only_a_repair_by_hand,
+    #[ignore = "system tier"]
+    reverted_retirement_needs_no_second_consent,
     replacing_node_names_its_own_files,
     #[ignore = "system tier"]
     own_file_in_a_ring_is_discarded_afterwards,

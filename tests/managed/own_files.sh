@@ -169,3 +169,17 @@ revert_replaces_only_a_repair_by_hand() {
   fails revert 6 | has "own file $D/m/web/early.conf"
   has 'the shop' < m/web/early.conf
 }
+
+reverted_retirement_needs_no_second_consent() {
+  server
+  put default/web/main.conf committed
+  MORE="on_removal = 'retire'" declare_in_m web
+  by_hand web/main.conf 'by hand'
+  in_use old keep
+  waits_for web/main.conf
+  eccfg node discard old web
+  declare_in_m mail; eccfg wait
+  has 'by hand' < m/web/main.conf
+  revert "$(eccfg log | grep -om1 '^r[0-9]*')"
+  has committed < m/web/main.conf
+}

@@ -138,8 +138,9 @@ impl Origins {
             if is_forgotten {
                 self.generated.insert(path.clone(), Digest::of(&file.state));
             }
-            // Otherwise the machine's former file is back.
-            if is_forgotten || Digest::at(path).is_none() {
+            // Otherwise the machine's former file is back, and no operator has ever given it up.
+            let was_agreed = plan.earlier.former.get(path).is_some_and(|former| former.is_taken_over);
+            if is_forgotten || was_agreed || Digest::at(path).is_none() {
                 self.left.insert(path.clone());
                 has_changed = true;
             }

@@ -60,10 +60,11 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
     }
     if !files.left.is_empty() {
         let message = if files.left.iter().all(|path| files.accepted.contains(path)) {
-            "the node has your consent, but the update has not succeeded yet".to_owned()
+            "the update has not succeeded yet".to_owned()
         } else {
-            format!("{} could not be restored, and stays as it is", printable(&files.left.join(", ")))
+            format!("{} stays as it is, because the update has not succeeded yet", printable(&files.left.join(", ")))
         };
+        cx.ui.note("your consent for the machine's own files lasts, also while the update waits for another service");
         let error = CommandError::failed(message);
         return Err(error.or_hint(&format!("`eccfg status --node {}` says why", event.node)));
     }
