@@ -100,7 +100,8 @@ new_group_and_reverted_adoption_wait() {
   systemctl start shop local
   before=$(invocation shop)
   start_keeping
-  file ../web/services.toml "[service.shop]\nuse = 'application'\n[service.local]\nuse = 'application'"
+  file ../web/services.toml "[service.shop]\nuse = 'application'"
+  file services.toml "[service.local]\nuse = 'application'"
   file ../web/shop/etc/conf two
   file ../web/shop/etc/added two
   unit ~/conf/web/local/systemd local.service
@@ -110,7 +111,9 @@ new_group_and_reverted_adoption_wait() {
   fails commit | has "would get the repository's /etc/systemd/system/local.service"
   fails eccfg wait | has 'n1  failed'
   # One commit ties both services.
-  fails eccfg node discard n1 local
+  eccfg node retry n1 || :
+  fails eccfg wait
+  fails eccfg node discard n1 local | has 'Accepted  /etc/systemd/system/local.service'
   eccfg adopt shop --node n1 --wait
 
   revert_last() { eccfg revert --commit "$(revision)" --repo default --wait; }

@@ -21,7 +21,7 @@ pub struct Plan {
     services: Vec<Arc<Service>>,
     /// The node's layers in each tree that a service of `services.toml` comes from.
     pub layers: BTreeSet<Vec<String>>,
-    /// By held service that its own tree does not declare: the node's layers in that tree.
+    /// By held service that has no files in its own tree: the node's layers in that tree.
     former_layers: BTreeMap<String, BTreeSet<Vec<String>>>,
     pub metrics: Metrics,
     pub maintenance: Option<MaintenanceCommand>,
@@ -129,7 +129,8 @@ impl Plan {
         let mut plan = self.with_services(services);
         if other.get(name).is_some() {
             plan.layers.extend(other.layers.iter().cloned());
-        } else {
+        }
+        if !other.runs(name) {
             plan.former_layers.insert(name.to_owned(), other.layers.clone());
         }
         plan

@@ -139,7 +139,8 @@ impl Origins {
                 self.generated.insert(path.clone(), Digest::of(&file.state));
             }
             // Otherwise the machine's former file is back, and no operator has ever given it up.
-            let was_agreed = plan.earlier.former.get(path).is_some_and(|former| former.is_taken_over);
+            let former = plan.earlier.former.get(path).filter(|former| former.is_taken_over);
+            let was_agreed = former.is_some_and(|former| Digest::of(&former.state) != Digest::of(&file.state));
             if is_forgotten || was_agreed || Digest::at(path).is_none() {
                 self.left.insert(path.clone());
                 has_changed = true;

@@ -88,12 +88,12 @@ impl Installer {
 
     /// Returns the services that wait for files of the machine, by name.
     pub(crate) fn waiting(&mut self) -> &BTreeMap<String, Waiting> {
-        let is_open = |path: &MachinePath| {
-            let Some(installed) = self.inventory.files.get(path) else { return true };
-            self.origins.is_in_the_way(path) && Digest::of(&installed.state).is_at(path)
+        let is_open = |path: &MachinePath, collision: &Collision| {
+            let is_unadopted = || self.origins.is_in_the_way(path) && collision.digest.is_at(path);
+            !self.inventory.files.contains_key(path) || is_unadopted()
         };
         for waiting in self.waiting.values_mut() {
-            waiting.files.retain(|path, _| is_open(path));
+            waiting.files.retain(|path, collision| is_open(path, collision));
         }
         self.waiting.retain(|_, waiting| !waiting.files.is_empty());
         &self.waiting
@@ -195,7 +195,7 @@ impl Installer {
                     Err(_) => files.extend(self.obstacles(path, request.layers.undone.covers(path))),
                 }
             }
-            let reverts_adoption = request.layers.keeps_own_files && !unadopted.is_empty();
+            let reverts_adoption = request.layers.keeps_own_files && self.has_own(&unadopted);
             found.insert(service.name.clone(), Survey { differing: files, planned, reverts_adoption });
         }
         Ok(found)

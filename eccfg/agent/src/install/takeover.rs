@@ -58,6 +58,11 @@ impl Installer {
         paths
     }
 
+    pub(super) fn has_own(&self, paths: &BTreeSet<MachinePath>) -> bool {
+        let files = paths.iter().filter_map(|path| Some((path.clone(), Digest::at(path)?)));
+        !self.only_own(files.collect()).is_empty()
+    }
+
     /// A link counts as the file that it leads to: packages make links without recording them.
     fn own_among(&self, paths: &BTreeSet<String>) -> BTreeMap<MachinePath, Digest> {
         let mut files = BTreeMap::new();
