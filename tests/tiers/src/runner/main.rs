@@ -6,6 +6,7 @@
 
 mod catalog;
 mod execute;
+mod processors;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,10 +17,14 @@ use catalog::{Test, Tier, Turn};
 use clap::Parser;
 use execute::Verdict;
 use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use processors::Ticks;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Each test with real timers starts several programs. More of them at once exhaust the kernel's limits for inotify.
 const MOST_REAL_TIME_TESTS: usize = 8;
+/// For so long the processors have to be half idle before a further test begins.
+const IDLE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Parser)]
 #[command(name = "tests/run")]
@@ -113,25 +118,45 @@ async fn run(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn concurrency(turn: Turn) -> usize {
+/// How many tests run concurrently.
+struct Concurrency {
+    usual: usize,
+    /// While the running tests leave the processors idle.
+    most: usize,
+}
+
+fn concurrency(turn: Turn) -> Concurrency {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     match turn {
-        Turn::Simulations => processors,
-        Turn::RealTime => (processors + 1).min(MOST_REAL_TIME_TESTS),
-        Turn::Alone => 1,
+        Turn::Simulations => Concurrency { usual: processors, most: processors },
+        Turn::RealTime => Concurrency {
+            usual: (processors + 1).min(MOST_REAL_TIME_TESTS),
+            most: (processors * 3).min(MOST_REAL_TIME_TESTS),
+        },
+        Turn::Alone => Concurrency { usual: 1, most: 1 },
     }
 }
 
 /// Prints each result when it is known. Returns the titles of the tests that did not pass.
 async fn run_concurrently<'a>(
-    tests: impl Iterator<Item = &'a Test>,
-    concurrency: usize,
+    mut tests: impl Iterator<Item = &'a Test>,
+    concurrency: Concurrency,
     options: &Options,
 ) -> anyhow::Result<Vec<&'a str>> {
     let run = async |test: &'a Test| (test, execute::run(test, options.tier, options.timeout()).await);
-    let mut outcomes = futures::stream::iter(tests).map(run).buffer_unordered(concurrency);
+    let mut running = FuturesUnordered::new();
     let mut failed = Vec::new();
-    while let Some((test, outcome)) = outcomes.next().await {
+    loop {
+        let free = concurrency.usual.saturating_sub(running.len());
+        running.extend(tests.by_ref().take(free).map(&run));
+        let before = Ticks::now();
+        let Ok(ended) = tokio::time::timeout(IDLE_TIME, running.next()).await else {
+            if running.len() < concurrency.most && Ticks::now().was_half_idle_since(before) {
+                running.extend(tests.next().map(&run));
+            }
+            continue;
+        };
+        let Some((test, outcome)) = ended else { return Ok(failed) };
         let outcome = outcome?;
         let word = match outcome.verdict {
             Verdict::Passed => "ok",
@@ -144,7 +169,6 @@ async fn run_concurrently<'a>(
             failed.push(test.title.as_str());
         }
     }
-    Ok(failed)
 }
 
 /// The end of a line that names the commands which run these tests.
