@@ -28,7 +28,7 @@ pub struct Entry {
     /// Those of them whose earlier files are from a rollout that has stopped. The node has missed the target of that stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) reverted: Vec<String>,
-    /// Those of them that were not failing before. Also the working services that have stayed after a stopped rollout: the
+    /// Those of them that were not failing before. Also the working services that had the rollout's change already: the
     /// update need not change them, but its ring judges them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) worked: Vec<String>,

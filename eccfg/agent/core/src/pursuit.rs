@@ -104,7 +104,12 @@ impl Pursuit {
             .retain(|entry| desired.is_whole() || entry.services.iter().any(|name| !desired.held.contains_key(name)));
         let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
         if let Some(Split { mut revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
-            revisions.held.extend(desired.held);
+            for (name, staying) in desired.held {
+                // A service that stays can fail too, with the new entries of a pool.
+                if staying.runs == *running.of(&name) || !revisions.held.contains_key(&name) {
+                    revisions.held.insert(name, staying);
+                }
+            }
             overtaken.retain(|entry| keeps_revert_out(&revisions, entry, reverted));
             return match overtaken.pop() {
                 Some(entry) => go_back(entry, first),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::changes::{WORKING_COPY, is_later};
 use cluster_api::report::{HeldService, Partial};
-use cluster_api::{Head, Target};
+use cluster_api::{GLOBAL, Head, Target};
 use serde::{Deserialize, Serialize};
 
 /// Revision and commit by repository.
@@ -48,11 +48,15 @@ impl NodeRevisions {
         self.held.keys().filter(|name| !self.holds_back(name))
     }
 
-    /// Returns what a node that runs these revisions has to run with a target. No service gets later revisions that way.
+    /// Returns what a node that runs these revisions has to run with a target. No service gets a revision that way
+    /// which neither it nor the target has.
     pub(crate) fn toward(&self, target: &Heads, staying: &BTreeSet<String>) -> Self {
         let mut desired = Self::whole(target.clone());
-        for name in staying.iter().filter(|name| is_later(self.of(name), target)) {
-            desired.held.insert(name.clone(), HeldService { runs: self.of(name).clone(), ..HeldService::default() });
+        for name in staying {
+            let runs = with_entries_of(self.of(name), target);
+            if is_later(&runs, target) {
+                desired.held.insert(name.clone(), HeldService { runs, ..HeldService::default() });
+            }
         }
         desired
     }
@@ -110,6 +114,16 @@ impl NodeRevisions {
 
 pub(crate) fn target_at(serial: u64, repos: &Heads) -> Target {
     Target { serial, repos: repos.clone(), frozen: Vec::new() }
+}
+
+/// Returns these revisions with the target's revision of `global`, if that is later. The entries of pools arrive in that
+/// way, past all rollouts.
+pub(crate) fn with_entries_of(heads: &Heads, target: &Heads) -> Heads {
+    let mut forwarded = heads.clone();
+    if let Some(later) = target.get(GLOBAL).filter(|head| head.revision > revision_in(heads, GLOBAL)) {
+        forwarded.insert(GLOBAL.to_owned(), later.clone());
+    }
+    forwarded
 }
 
 /// Returns the revision of one repository, or 0.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::{Deadline, Entry, Plans, timer, verified_by};
 use crate::returns::Return;
-use crate::revisions::revision_in;
+use crate::revisions::{revision_in, with_entries_of};
 use crate::ties::Split;
 use crate::{Followed, Heads, NodeRevisions, Now};
 
@@ -108,7 +108,7 @@ impl WayBack {
             services: Vec::new(),
             stopped: Vec::new(),
             reverted: Vec::new(),
-            worked: newest.staying.iter().filter(|_| in_rings).cloned().collect(),
+            worked: if in_rings { self.judged_already(newest) } else { Vec::new() },
             dependants: BTreeMap::new(),
             verified: None,
             needs_tree: false,
@@ -117,6 +117,19 @@ impl WayBack {
             is_accepted: false,
             ties: None,
         })
+    }
+
+    /// Returns the services that the ring of this target judges for a change which they have already. They have stayed after
+    /// a stopped rollout, or the entries of a pool have moved the target during the ring.
+    fn judged_already(&self, newest: &Followed) -> Vec<String> {
+        let target = &newest.target.repos;
+        let mut services = newest.staying.clone();
+        for entry in self.entries.iter().filter(|entry| entry.in_rings && entry.to != *target) {
+            if with_entries_of(&entry.to, target) == *target {
+                services.extend(entry.worked.iter().cloned());
+            }
+        }
+        services.into_iter().collect()
     }
 
     pub(crate) fn add(&mut self, entry: Entry) {

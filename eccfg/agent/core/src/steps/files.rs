@@ -55,8 +55,10 @@ pub(super) fn layers(cx: &Context<'_>) -> Layers {
         Course::Restore => runs.is_empty(),
         _ => true,
     };
+    let forwarded = run.transition.forwarded();
+    let held = to.held.iter().filter(|(name, _)| !forwarded.contains(name));
     Layers {
-        untouched: to.held.iter().filter(|(_, held)| is_untouched(&held.runs)).map(|(name, _)| name.clone()).collect(),
+        untouched: held.filter(|(_, held)| is_untouched(&held.runs)).map(|(name, _)| name.clone()).collect(),
         is_limited: run.transition.is_limited && !run.difference.is_redeclared,
         only_lost: *course == Course::Restore,
         is_hypothetical: *course == Course::Trial,
@@ -172,12 +174,12 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     for earlier in cx.ledger.way_back.entries().iter().filter(|earlier| reverted.entries.contains(&earlier.number)) {
         entry.reverted.extend(earlier.services.iter().filter(|name| reverted.services.contains_key(*name)).cloned());
     }
-    entry.worked = entry.services.iter().chain(entry.inherited()).cloned().collect();
-    entry.worked.retain(|name| cx.seen.working.contains(name));
+    let judged: Vec<String> = entry.services.iter().chain(entry.inherited()).cloned().collect();
+    entry.worked = judged.iter().filter(|name| cx.seen.working.contains(*name)).cloned().collect();
     entry.ties = cx.run.progress.clone().filter(|_| entry.in_rings).map(Box::new);
     // Each service is listed after those that it names.
-    for service in difference.plan.services().iter().filter(|service| !entry.services.contains(&service.name)) {
-        let cause_of = |name| entry.services.iter().find(|changed| *changed == name).or(entry.dependants.get(name));
+    for service in difference.plan.services().iter().filter(|service| !judged.contains(&service.name)) {
+        let cause_of = |name| judged.iter().find(|changed| *changed == name).or(entry.dependants.get(name));
         if let Some(cause) = service.after.iter().find_map(cause_of).cloned() {
             entry.dependants.insert(service.name.clone(), cause);
         }

@@ -78,7 +78,7 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
 /// Lets the services of an update fail one by one, if the servers allow that. Without their answer, all are one group.
 pub(super) fn ask_for_ties(cx: &mut Context<'_>) -> Vec<Step> {
     let transition = &cx.run.transition;
-    let is_one_group = cx.run.affected.len() < 2 || is_one_commit(transition);
+    let is_one_group = cx.run.affected.len() < 2 || is_one_commit(transition) || !transition.forwarded().is_empty();
     // A failure in the hold must then not bring the reverted files back, so the service has to fail alone.
     let has_missed_stop = transition.in_rings && !transition.reverted.entries.is_empty();
     if !transition.follows_servers || (is_one_group && !has_missed_stop) {
