@@ -125,6 +125,10 @@ stories! {
     ring_without_a_hold_awaits_health,
     #[ignore = "system tier"]
     canary_that_is_off_is_replaced,
+    #[ignore = "release tier"]
+    arriving_nodes_are_not_silent,
+    #[ignore = "system tier"]
+    failed_first_installation_reverts_nothing,
     console_preview_names_what_a_correction_lets_in,
     bare_wait_names_a_reverted_commit,
     wait_lasts_until_the_rollout_ends,

@@ -108,6 +108,40 @@ canary_that_is_off_is_replaced() {
   test "$(revision)" = "$change"
 }
 
+# The leader asks only every few seconds which agents are heard, and calls none silent in its first 30 seconds.
+arriving_nodes_are_not_silent() {
+  web_and_mail
+  node off
+  stop off
+  put .rollout.toml "[[ring]]\nhold = '1h'"
+  eventually "eccfg node list | grep '^off ' | has silent"
+  put default/web/conf two
+  change=$(revision)
+  eventually 'has two < a/web/conf'
+  for name in b c d; do node $name; done
+  eccfg node remove off
+  eccfg rollout promote
+  eccfg wait "$change" --all-rings
+}
+
+failed_first_installation_reverts_nothing() {
+  web_and_mail
+  put b/services.toml "$(service web b)"
+  put b/web/own BAD
+  put .rollout.toml "partial = false\n[[ring]]\nhold = '1h'" --wait
+  put default/web/conf two --wait
+  enroll b --managed
+  agent b
+  eventually "eccfg node list | has 'verify of web failed'"
+  # The leader has judged b by the time at which another node is healthy.
+  node c
+  eccfg rollout promote
+  put default/mail/conf two
+  eventually 'has two < a/mail/conf'
+  has two < a/web/conf
+  eccfg log --repo default | fails grep Revert
+}
+
 # The server is new. The agents are those of $RELEASED, which know no services that stay.
 released_agents_take_a_stopped_rollout_back_whole() {
   eval "new_$(declare -f agent)"

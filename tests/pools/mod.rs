@@ -1,9 +1,9 @@
-//! Pools, with real servers and agents on the loopback address. Each story is a function of `stories.sh`.
+//! Pools, with real servers and agents on the loopback address. Each story is a function of `stories.sh` or `rings.sh`.
 //! `tests/first_steps/guides/pool.rs` has booted machines.
 
 use std::process::Command;
 
-const SCRIPTS: &str = "first_steps/helpers managed/site source/stories pools/stories";
+const SCRIPTS: &str = "first_steps/helpers managed/site source/stories pools/stories pools/rings";
 
 fn play(story: &str) {
     let dir = tempfile::tempdir().unwrap();
@@ -42,6 +42,12 @@ stories! {
     entries_wait_behind_a_commit_to_global,
     #[ignore = "release tier"]
     ring_replaces_a_member_that_has_left,
+    #[ignore = "release tier"]
+    ring_borrows_a_member_that_has_arrived,
+    #[ignore = "system tier"]
+    hold_goes_on_watching_after_an_entry,
+    #[ignore = "release tier"]
+    service_that_stays_gets_entries,
     #[ignore = "release tier"]
     failure_of_a_member_stops_a_rollout,
     #[ignore = "system tier"]

@@ -150,10 +150,9 @@ after_section() {
       cp web2/shop/db.conf former-secret
       ;;
     'Rotate a secret, and add a node')
-      eventually '! cmp former-secret web2/shop/db.conf'
-      eccfg wait --repo default --all-rings
       shop_node web3 default
       is web3 healthy
+      eventually '! cmp former-secret web2/shop/db.conf'
       differs
       cp web2/shop/db.conf rotated-secret
       ;;

@@ -178,10 +178,9 @@ impl Leader {
 
     /// Takes all steps that are due.
     pub fn lead(&mut self) -> Result<()> {
-        let contacts = self.contacts();
         for _ in 0..MAX_STEPS {
             let view = self.view();
-            let mut observed = observe(&self.state, &view, &contacts)?;
+            let mut observed = observe(&self.state, &view, || self.contacts())?;
             observed.clock_ms = self.clock_ms;
             match next(&self.state, &view, &observed)? {
                 None => return Ok(()),

@@ -260,6 +260,17 @@ impl Agents<'_> {
         Contacts { ago, unnamed: unnamed.filter(|(_, count)| *count > 0).collect(), uncertain }
     }
 
+    /// Adds what this server has heard since `contacts` were collected.
+    pub(super) fn with_own_contacts(self, mut contacts: Contacts) -> Contacts {
+        let now = Instant::now();
+        for (node, contact) in locked(&self.book.nodes).iter() {
+            let Some(last) = contact.heard_here(now) else { continue };
+            let ago = contacts.ago.entry(node.clone()).or_insert(Duration::MAX);
+            *ago = now.duration_since(last).min(*ago);
+        }
+        contacts
+    }
+
     /// How long ago the agents were heard. Times from before the start count if they are older than `remembered_after`.
     fn ago(self, remembered_after: Duration) -> BTreeMap<NodeName, Duration> {
         let (now, view) = (Instant::now(), self.core.view());

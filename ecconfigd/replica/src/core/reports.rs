@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::{Core, stopping};
 use crate::actor::Actor;
+use crate::applied::AGENT;
 use crate::commit::Propose as _;
 use crate::entry::{NodeName, Op, Outcome, ReportRecord};
 use crate::error::{Error, Result};
@@ -231,6 +232,10 @@ pub(super) async fn run(core: Core, QueuedReports(mut jobs): QueuedReports) {
 async fn write(core: &Core, reports: Vec<Pending>) {
     let mut failure = Error::Unavailable("this server cannot write reports at the moment".into());
     if core.is_leader() && core.ensure_writable().is_ok() {
+        // Before the entry, so that no rollout finds a new report of an agent that seems silent.
+        for pending in reports.iter().filter(|pending| pending.report.program == AGENT) {
+            core.agents().heard(&pending.report.node);
+        }
         match core.inner.proposer.propose(ops(&reports), Vec::new()).await {
             Ok(outcomes) => {
                 answer(reports, &Ok(outcomes));

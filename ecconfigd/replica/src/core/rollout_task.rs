@@ -94,8 +94,9 @@ impl Rollouts<'_> {
         let contacts = self.recent_contacts(memory, &view).await;
         let state = self.core.inner.proposer.state.clone();
         let time_ms = self.core.now().time_ms;
+        let core = self.core.clone();
         let next = blocking(move || {
-            let mut observed = rollout::observe(&state, &view, &contacts)?;
+            let mut observed = rollout::observe(&state, &view, || core.agents().with_own_contacts(contacts))?;
             observed.unverified_before_ms = unverified_before_ms;
             observed.time_ms = Some(time_ms);
             rollout::next(&state, &view, &observed)

@@ -36,6 +36,8 @@ pub(crate) struct Observation {
     pub(crate) has_fetched: bool,
     /// Its agent has no connection, although it may not count as silent yet.
     pub(crate) is_disconnected: bool,
+    /// It has never accepted a target.
+    pub(crate) is_new: bool,
     /// The services that have not passed `health` since an update changed them.
     pub(crate) probations: BTreeMap<String, Probation>,
 }
@@ -53,6 +55,7 @@ impl Observation {
             reports_fetch: false,
             has_fetched: false,
             is_disconnected: false,
+            is_new: false,
             probations: BTreeMap::new(),
         }
     }

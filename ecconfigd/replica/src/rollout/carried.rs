@@ -23,7 +23,7 @@ pub(super) fn set(view: &View, subcluster: &RepoName, record: CarriedRecord) -> 
 }
 
 /// The nodes with services that may run later revisions than all nodes have.
-pub(super) fn staying<'a>(
+pub(crate) fn staying<'a>(
     view: &'a View,
     subcluster: &RepoName,
 ) -> impl Iterator<Item = (&'a NodeName, &'a StayingRecord)> + use<'a> {

@@ -13,6 +13,7 @@
 //! * A service goes back only if a commit that has changed it on that node is taken back ([`staying`]).
 //! * A pause lasts until somebody resumes, also if its rollout stops ([`pauses`]).
 //! * A silent node counts against a change only if it has fetched that change ([`silence`]).
+//! * A first installation in the last ring counts against no change ([`arrivals`]).
 //! * A failed change is never tried again as it was. Either a revert of it or a correction is on `main`, or an
 //!   operator has decided. The other commits of its rollout begin again ([`verdict`]).
 //! * Deployments from a source are reverted together ([`deployments`]).
@@ -25,6 +26,7 @@
 //!
 //! Non-goals: rings across subclusters, and going back further than to the last revisions that all nodes had.
 
+mod arrivals;
 mod assessment;
 mod carried;
 mod changes;
@@ -55,6 +57,7 @@ mod undoing;
 mod verdict;
 mod witnesses;
 
+pub(crate) use carried::staying as staying_services;
 pub(crate) use changes::{changed_services, commit_effects, is_known, node_changes};
 pub(crate) use confirm::{
     Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, has_begun, is_announced, key_of_push,

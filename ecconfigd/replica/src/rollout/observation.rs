@@ -18,9 +18,8 @@ use crate::error::Result;
 use crate::state::{State, View};
 
 /// What the nodes of subclusters with rollouts report. Blocks.
-pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result<Observed> {
-    let mut observed =
-        Observed { clock_ms: view.clock_now_ms(), is_early: contacts.uncertain.is_some(), ..Observed::default() };
+pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Contacts) -> Result<Observed> {
+    let mut observed = Observed { clock_ms: view.clock_now_ms(), ..Observed::default() };
     for node in view.nodes.values() {
         let ahead = AheadRecord::parse(state.report(&node.name, AheadRecord::NAME)?);
         if ahead.is_held(view.epoch()) {
@@ -42,10 +41,13 @@ pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result
             reports.entry(record.node).or_default().push(report);
         }
     }
+    // After the reports. With older contacts, a node that has just arrived would seem to have fallen silent with the change.
+    let contacts = contacts();
+    observed.is_early = contacts.uncertain.is_some();
     for node in view.nodes.values().filter(|node| view.rollouts.contains_key(&node.subcluster)) {
         let reports = reports.remove(&node.name).unwrap_or_default();
         let target = view.targets_of(&node.subcluster).map(|targets| targets.of(&node.name).api());
-        let agent = Agent::new(&node.name, &reports, contacts, OffsetDateTime::UNIX_EPOCH);
+        let agent = Agent::new(&node.name, &reports, &contacts, OffsetDateTime::UNIX_EPOCH);
         if !agent.is_silent() && agent.failure().is_some_and(|failure| failure.cause == FailureCause::ServersWentBack) {
             observed.held.insert(node.subcluster.clone());
         }
@@ -67,11 +69,20 @@ pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result
             seen.is_disconnected = !agent.is_connected();
             seen.probations = agent.probations().clone();
         }
+        seen.is_new = view.supports_service_verdicts() && has_accepted_nothing(&agent);
         if !pools::is_ignored(view, &node.name, &seen) {
             observed.nodes.insert(node.name.clone(), seen);
         }
     }
     Ok(observed)
+}
+
+/// Released agents may not say what they run.
+fn has_accepted_nothing(agent: &Agent) -> bool {
+    match agent.tried() {
+        Some(_) => agent.runs().is_empty() && agent.known_version() >= Feature::ServiceVerdicts.version(),
+        None => agent.exists(),
+    }
 }
 
 fn of_refusing_daemon(report: &NodeReport) -> Observation {

@@ -12,8 +12,9 @@ use cluster_api::NodeHealth;
 use super::assessment::Observation;
 use super::history::{is_by_cluster, reverted_by};
 use super::step::running;
-use super::witnesses;
-use crate::entry::{Head, NodeName, Op, RepoName, Rollout, RolloutRecord, TargetRecord, WitnessRecord};
+use super::trees::Heads;
+use super::{carried, witnesses};
+use crate::entry::{Head, NodeName, Op, RepoName, Rollout, RolloutRecord, WitnessRecord};
 use crate::error::Result;
 use crate::state::{State, View};
 
@@ -41,7 +42,8 @@ pub(super) fn forward_entries(
     if let Some(rollout) = newest.as_mut().filter(|rollout| rollout.is_running()) {
         let witnesses = witnesses::of(view, name, rollout);
         rollout.from.insert(global.clone(), head);
-        rollout.target = forwarded(&rollout.target, head, usual.serial + 1);
+        forward(&mut rollout.target.repos, head);
+        rollout.target.serial = usual.serial + 1;
         if needs_more_time(rollout, &nodes(), clock_ms) {
             rollout.ring_clock_ms = clock_ms;
         }
@@ -50,6 +52,12 @@ pub(super) fn forward_entries(
             ops.push(Op::SetWitnesses { subcluster: name.clone(), record });
         }
     }
+    let mut kept = carried::of(view, name);
+    for staying in kept.staying.values_mut() {
+        forward(&mut staying.reached, head);
+    }
+    ops.extend(carried::set(view, name, kept));
+
     let changed = Some(Box::new(RolloutRecord { version: record.version + 1, newest }));
     let set =
         Op::SetRollout { subcluster: name.clone(), expected: record.version, record: changed, target: Some(usual) };
@@ -69,12 +77,6 @@ pub(super) fn is_ignored(view: &View, node: &NodeName, seen: &Observation) -> bo
     let Some(member) = view.pool_members.get(node) else { return false };
     let has_change = seen.has_fetched && rollout_that_reached(view, node).is_some();
     !member.is_ready || (seen.health == NodeHealth::Silent && !has_change)
-}
-
-/// Whether the newest ring names a pool's member that has gone, or is ignored. The ring may need another witness then.
-pub(super) fn has_lost_member(view: &View, rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>) -> bool {
-    let named = &rollout.rings[rollout.active() - 1].nodes;
-    named.iter().any(|node| view.is_named_by_pool(node) && !nodes.contains_key(node))
 }
 
 fn rollout_that_reached<'a>(view: &'a View, node: &NodeName) -> Option<&'a Rollout> {
@@ -112,13 +114,11 @@ fn newest_free_entries(state: &State, view: &View, after: u64) -> Result<Option<
     Ok(found)
 }
 
-/// A rollout that brings a later revision of `global` keeps it.
-fn forwarded(target: &TargetRecord, global: Head, serial: u64) -> TargetRecord {
-    let mut repos = target.repos.clone();
-    if repos.get(&RepoName::global()).is_none_or(|head| head.revision < global.revision) {
-        repos.insert(RepoName::global(), global);
+/// A later revision of `global` stays.
+fn forward(heads: &mut Heads, global: Head) {
+    if heads.get(&RepoName::global()).is_none_or(|head| head.revision < global.revision) {
+        heads.insert(RepoName::global(), global);
     }
-    TargetRecord { serial, repos }
 }
 
 /// The nodes of a ring are pending again with the new target, and must not be late for that. But a stream of entries must

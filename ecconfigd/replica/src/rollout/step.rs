@@ -15,7 +15,7 @@ use super::revert::{self, Prepared};
 use super::staying::Staying;
 use super::stopping::{Decided, stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
-use super::{carried, confirm, deployments, doubts, plan, pools, silence, undoing, witnesses};
+use super::{arrivals, carried, confirm, deployments, doubts, plan, pools, silence, undoing, witnesses};
 use crate::entry::{
     NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
     WitnessRecord,
@@ -178,7 +178,8 @@ fn proceed(
             seen.judge_probations(rollout, &witnesses::changed_on(witnesses, node));
         }
     }
-    if let Some(noted) = silence::note_absent(rollout, &nodes, observed.clock_ms) {
+    let noted = silence::note_absent(rollout, &nodes, observed.clock_ms);
+    if let Some(noted) = noted.or_else(|| arrivals::excuse_new_nodes(rollout, &nodes)) {
         return Ok(Some(vec![set(name, record, noted, None)]));
     }
 
@@ -192,13 +193,21 @@ fn proceed(
     }
     // The other nodes of a ring may be healthy because the change does not concern them.
     let newest = rollout.active() - 1;
-    let has_lost_node = nodes.iter().any(|(node, seen)| seen.is_bystander() && rollout.ring_of(node) == newest)
-        || pools::has_lost_member(view, rollout, &nodes);
+    let has_lost_member = arrivals::has_lost_member(view, rollout, &nodes);
+    let has_lost_node =
+        has_lost_member || nodes.iter().any(|(node, seen)| seen.is_bystander() && rollout.ring_of(node) == newest);
     let may_borrow = match verdict {
         Verdict::Wait => true,
         Verdict::Hold | Verdict::Pass => has_lost_node && rollout.rings[newest].promoted_by.is_none(),
         Verdict::Stop(_) => false,
     };
+    let needs_all_witnesses = verdict == Verdict::Pass || (may_borrow && has_lost_member);
+    if let Some(known) = witnesses.filter(|_| needs_all_witnesses && !rollout.is_in_last_ring())
+        && let Some(found) = arrivals::add_witnesses(state, view, name, rollout, known, &nodes)?
+    {
+        let add = Op::SetWitnesses { subcluster: name.clone(), record: found };
+        return Ok(Some(vec![set(name, record, rollout.clone(), None), add]));
+    }
     if let Some(witnesses) = witnesses.filter(|_| may_borrow)
         && let Some(ops) = replace_blocked_witnesses(view, name, record, rollout, witnesses, nodes, observed.clock_ms)?
     {
@@ -240,7 +249,7 @@ fn replace_blocked_witnesses(
     let newest = rollout.active() - 1;
     let cannot_try = |seen: &Observation| seen.is_blocked() || seen.is_bystander();
     let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest)
-        || pools::has_lost_member(view, rollout, &nodes);
+        || arrivals::has_lost_member(view, rollout, &nodes);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }

@@ -27,7 +27,8 @@ type Affected = BTreeMap<String, BTreeSet<NodeName>>;
 
 /// Returns the subjects that differ between two targets of a subcluster. Blocks.
 pub(super) fn find(state: &State, view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<Affected> {
-    let mut subjects = changed_services(view, name, from, to)?;
+    let candidates = candidates(view, name);
+    let mut subjects = changed_services(view, name, &candidates, from, to)?;
     if !view.supports_service_verdicts() || subjects.is_empty() {
         return Ok(subjects);
     }
@@ -43,7 +44,7 @@ pub(super) fn find(state: &State, view: &View, name: &RepoName, from: &Heads, to
             continue;
         }
         let part = &commit.parts[0];
-        for (service, nodes) in changed_services(view, name, &commit.before, &commit.after)? {
+        for (service, nodes) in changed_services(view, name, &candidates, &commit.before, &commit.after)? {
             let Some(nodes) = subjects.get(&service).map(|all| all & &nodes) else { continue };
             let is_known = subjects.iter().any(|(other, known)| service_of(other) == service && *known == nodes);
             if nodes.len() > 1 && !is_known {
@@ -59,21 +60,33 @@ pub(super) fn service_of(subject: &str) -> &str {
     subject.split_once(' ').map_or(subject, |(service, _)| service)
 }
 
-/// For each service that differs between two targets, the nodes on which it does. Nodes whose agents declare no services
-/// are none of them. Blocks.
-fn changed_services(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<Affected> {
+/// For each service that differs between two targets, the candidates on which it does. Blocks.
+fn changed_services(
+    view: &View,
+    name: &RepoName,
+    candidates: &[(&NodeName, NodeSpec)],
+    from: &Heads,
+    to: &Heads,
+) -> Result<Affected> {
     let mut services = Affected::new();
     let changed = trees::changed_paths(view, from, to)?;
     let (before, after) = (trees::files(view, name, from)?, trees::files(view, name, to)?);
     // Without a `cluster.toml` that can be read, no node has a plan.
     let Ok(change) = Change::new(&before, &after, &changed) else { return Ok(services) };
-    for (node, spec) in candidates(view, name) {
-        let Ok(diff) = change.diff(&spec) else { continue };
+    for (node, spec) in candidates {
+        let Ok(diff) = change.diff(spec) else { continue };
         for service in diff.changed_services() {
-            services.entry(service).or_default().insert(node.clone());
+            services.entry(service).or_default().insert((*node).clone());
         }
     }
     Ok(services)
+}
+
+/// Whether a rollout changes a service on one of these nodes. Blocks.
+pub(super) fn changes_any(view: &View, name: &RepoName, rollout: &Rollout, nodes: &BTreeSet<NodeName>) -> Result<bool> {
+    let mut candidates = candidates(view, name);
+    candidates.retain(|(node, _)| nodes.contains(*node));
+    Ok(!changed_services(view, name, &candidates, &rollout.from, &rollout.target.repos)?.is_empty())
 }
 
 /// Whether a service or a daemon on some node uses what differs between two targets, or may do so. Unlike [`find`] it

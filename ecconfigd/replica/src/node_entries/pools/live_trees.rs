@@ -13,6 +13,7 @@ use crate::core::Core;
 use crate::entry::{Head, RepoName};
 use crate::error::{Error, Result};
 use crate::node_entries::files;
+use crate::rollout;
 use crate::state::View;
 
 /// Refuses a new text of `cluster.toml` with which a node could not make the plan of its present target. `global` has the
@@ -23,7 +24,9 @@ pub(super) fn check(core: &Core, global: Head, text: &str) -> Result<()> {
         let usual = view.targets.get(subcluster).map(|target| &target.record);
         let ahead = view.ahead.get(subcluster).map(|ahead| &ahead.target.record);
         let mut checked = BTreeSet::from_iter(view.head(subcluster).map(|newest| newest.revision));
-        for head in [usual, ahead].into_iter().flatten().filter_map(|target| target.repos.get(subcluster)) {
+        let targets = [usual, ahead].into_iter().flatten().map(|target| &target.repos);
+        let staying = rollout::staying_services(&view, subcluster).map(|(_, staying)| &staying.reached);
+        for head in targets.chain(staying).filter_map(|heads| heads.get(subcluster)) {
             if checked.insert(head.revision) {
                 check_at(core, &view, subcluster, *head, global, text)?;
             }

@@ -1,0 +1,59 @@
+//! What nodes that arrive or are removed mean for a running rollout.
+//!
+//! A node that arrives is in the last ring. If it has the former revisions first, it is a witness like any other. If its
+//! first installation has the change already, nothing shows that the change has caused a failure or a delay there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::assessment::Observation;
+use super::witnesses;
+use crate::entry::{NodeName, RepoName, Rollout, WitnessRecord};
+use crate::error::Result;
+use crate::state::{State, View};
+
+/// Returns the rollout in which the new nodes of the last ring count as having failed before, if that changes it.
+pub(super) fn excuse_new_nodes(rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>) -> Option<Rollout> {
+    if !rollout.is_in_last_ring() {
+        return None;
+    }
+    let last = rollout.active() - 1;
+    let mut failing: BTreeSet<NodeName> = rollout.rings[last].failing.iter().cloned().collect();
+    let new = nodes.iter().filter(|(name, seen)| seen.is_new && rollout.ring_of(name) == last);
+    failing.extend(new.map(|(name, _)| name.clone()));
+
+    let mut excused = rollout.clone();
+    excused.rings[last].failing = failing.into_iter().collect();
+    (excused != *rollout).then_some(excused)
+}
+
+/// Returns the record with the witnesses that have arrived since it was made, if there are any. Blocks.
+pub(super) fn add_witnesses(
+    state: &State,
+    view: &View,
+    subcluster: &RepoName,
+    rollout: &Rollout,
+    known: &WitnessRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+) -> Result<Option<WitnessRecord>> {
+    let is_witness = |node: &NodeName| known.services.values().any(|affected| affected.contains(node));
+    let to_come = nodes.keys().filter(|node| rollout.ring_of(node) >= rollout.active());
+    let others: BTreeSet<NodeName> = to_come.filter(|node| !is_witness(node)).cloned().collect();
+    if !view.supports_service_verdicts() || !witnesses::changes_any(view, subcluster, rollout, &others)? {
+        return Ok(None);
+    }
+    let mut record = known.clone();
+    for (subject, affected) in witnesses::find(state, view, subcluster, &rollout.from, &rollout.target.repos)? {
+        if !affected.is_disjoint(&others) {
+            record.services.entry(subject).or_default().extend(affected);
+        }
+    }
+    Ok((record != *known).then_some(record))
+}
+
+/// Whether the newest ring names a node that was removed, or a pool's member that is ignored. The ring may need another
+/// witness then.
+pub(super) fn has_lost_member(view: &View, rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>) -> bool {
+    let has_gone = |node: &NodeName| !view.nodes.contains_key(node) || view.is_named_by_pool(node);
+    let named = &rollout.rings[rollout.active() - 1].nodes;
+    view.supports_service_verdicts() && named.iter().any(|node| !nodes.contains_key(node) && has_gone(node))
+}
