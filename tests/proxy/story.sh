@@ -68,6 +68,8 @@ machine_joins() {
   is dmz healthy
   eventually 'has "address = \"192.0.2.2\"" < dmz/etc/conf/global/cluster.toml'
   dmz eccfg node list | has dmz
+  dmz eccfg node list --server '[::ffff:127.0.0.1]:2027#n1' | has dmz
+  grep -F 'CONNECT [::ffff:7f00:1]:2027' proxy-8888.out
   fails dmz eccfg node list --proxy none | has 'cannot connect'
   eccfg node facts dmz | has 192.0.2.2
 }
@@ -107,6 +109,7 @@ agent_follows_another_proxy() {
   eventually 'has "the password of the proxy belongs into a file" < dmz/log'
   sed s/8888/8889/ boot.toml > dmz/etc/boot.toml
   eventually 'git -C dmz/etc/conf config remote.origin.proxy | has :8889'
+  eventually "! dmz ss -Htnp state established dport = :8888 | grep pid=$(cat dmz/pid),"
   kill -9 "$(cat proxy-8888.pid)"
   put default/later text
   eventually 'test -e dmz/etc/conf/default/later'

@@ -52,7 +52,7 @@ pub(crate) struct Requests {
 
 /// Returns the target of `node` as it changes, and the task that follows it until `stop`. While the stream is
 /// down the target is polled at the interval `poll`. Sending on `poll` also makes the task reconnect if the
-/// client's servers have changed. Targets of epochs before `seen` are ignored.
+/// client's servers or the proxy have changed. Targets of epochs before `seen` are ignored.
 pub(crate) fn follow(
     client: ApiClient,
     node: &str,
@@ -107,6 +107,7 @@ async fn run(
     // Serials begin at 1, so the first event after 0 is the current target.
     let mut stream = client.events(&path, Some("0".into()));
     let mut servers = client.servers();
+    let mut used_proxy = proxy::current();
     let mut poll = poll_interval(*poll_changes.borrow_and_update());
     let first_answer = tokio::time::sleep(FIRST_ANSWER_TIMEOUT);
     tokio::pin!(first_answer);
@@ -136,7 +137,8 @@ async fn run(
             },
             Ok(()) = poll_changes.changed() => {
                 poll = poll_interval(*poll_changes.borrow_and_update());
-                if client.servers() != servers {
+                if client.servers() != servers || proxy::current() != used_proxy {
+                    used_proxy = proxy::current();
                     servers = client.servers();
                     stream = client.events(&path, Some(stream.last_event_id().unwrap_or("0").to_owned()));
                     connection.restarted();
@@ -184,7 +186,7 @@ impl Connection {
         self.warned = None;
     }
 
-    /// Other servers are tried from now on.
+    /// Other servers, or another proxy, are tried from now on.
     fn restarted(&mut self) {
         self.is_established = false;
         self.warned = None;

@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, RETRY_AFTER};
+use nix::sys::socket::{setsockopt, sockopt};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use rustls::client::danger::ServerCertVerifier;
 use serde::Serialize;
@@ -51,7 +52,7 @@ use self::named_node::NamedNode;
 use self::silence::Activity;
 use crate::identity::tls::{self, PinnedCa};
 use crate::identity::{Admission, Fingerprint, Identity, IdentityError, ReloadingIdentity};
-use crate::proxy::{self, Proxy, TunnelError};
+use crate::proxy::{self, Proxy, Relay, TunnelError};
 use cluster_api::sync::{blocking, locked};
 use cluster_api::text::printable_with;
 use cluster_api::{Problem, X_REQUEST_ID, X_SERVERS};
@@ -199,7 +200,7 @@ struct Revoked {
 /// Connection pools for one identity and one proxy.
 struct Connections {
     /// Each is made when a request first needs it.
-    pools: Mutex<HashMap<PoolKind, reqwest::Client>>,
+    pools: Mutex<HashMap<PoolKind, Pool>>,
     identity: Option<Arc<Identity>>,
     proxy: Option<Arc<Proxy>>,
 }
@@ -215,8 +216,15 @@ impl Connections {
     }
 }
 
+struct Pool {
+    http: reqwest::Client,
+    _relay: Option<Relay>,
+}
+
 #[derive(PartialEq, Eq, Hash)]
 struct PoolKind {
+    /// The server, if a proxy reaches it only with a [`Relay`].
+    relayed: Option<ServerUrl>,
     /// The node whose certificate the server has to present. `None`: any certificate with the host of the URL.
     node: Option<String>,
     /// For uploads, and for a second attempt to connect.
@@ -297,16 +305,15 @@ impl ApiClient {
     fn pool(&self, connections: &Connections, kind: PoolKind) -> Result<reqwest::Client, ClientError> {
         let mut pools = locked(&connections.pools);
         if let Some(pool) = pools.get(&kind) {
-            return Ok(pool.clone());
+            return Ok(pool.http.clone());
         }
         let mut verifier = self.inner.verifier.clone();
         if let Some(node) = kind.node.clone() {
             verifier = Arc::new(NamedNode { node, verifier });
         }
         let tls = tls::client_with(verifier, self.inner.credentials.reloading_identity().cloned());
-        let pool = new_pool(tls.map_err(tls_error)?, &kind, connections.proxy.as_deref())?;
-        pools.insert(kind, pool.clone());
-        Ok(pool)
+        let pool = new_pool(tls.map_err(tls_error)?, &kind, connections.proxy.as_ref())?;
+        Ok(pools.entry(kind).or_insert(pool).http.clone())
     }
 
     /// In the order of the configuration.
@@ -471,7 +478,8 @@ impl ApiClient {
             return Err(ClientError::Api(Box::new(revoked.error.clone())));
         }
         let node = server.node().map(str::to_owned);
-        let kind = PoolKind { node, is_patient, is_for_streams: call.wants_own_connection() };
+        let relayed = (connections.proxy.is_some() && Relay::is_needed_for(server)).then(|| server.clone());
+        let kind = PoolKind { relayed, node, is_patient, is_for_streams: call.wants_own_connection() };
         let http = self.pool(&connections, kind)?;
         let mut request = http.request(call.method.clone(), server.join(&call.path)?);
         request = request.headers(call.headers.clone());
@@ -544,7 +552,6 @@ async fn through_proxy(proxy: &Proxy, server: &ServerUrl, error: reqwest::Error)
         return proxy.error(server, &TunnelError::TimedOut);
     }
     let failure = match tokio::time::timeout(CONNECT_TIMEOUT, proxy.probe(server)).await {
-        Ok(Ok(())) if server.authority().starts_with('[') => TunnelError::Ipv6Address,
         Ok(Ok(())) => return error,
         Ok(Err(failure)) => failure,
         Err(_) => TunnelError::TimedOut,
@@ -560,19 +567,22 @@ fn tls_error(error: IdentityError) -> ClientError {
     ClientError::Setup { what: ClientError::TLS_SETUP, why: cluster_api::error::Chain(&error).to_string() }
 }
 
-fn new_pool(
-    mut tls: rustls::ClientConfig,
-    kind: &PoolKind,
-    proxy: Option<&Proxy>,
-) -> Result<reqwest::Client, ClientError> {
+fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind, proxy: Option<&Arc<Proxy>>) -> Result<Pool, ClientError> {
     if kind.is_for_streams {
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     }
     let mut builder = reqwest::Client::builder().no_proxy();
-    if let Some(proxy) = proxy {
+    let mut relay = None;
+    if let Some((proxy, server)) = proxy.zip(kind.relayed.clone()) {
+        let started = Relay::start(Arc::clone(proxy), server);
+        let started =
+            started.map_err(|error| ClientError::Setup { what: ClientError::PROXY, why: error.to_string() })?;
+        builder = builder.unix_socket(started.socket.as_str());
+        relay = Some(started);
+    } else if let Some(proxy) = proxy {
         builder = builder.proxy(proxy.for_reqwest().map_err(http_error)?);
     }
-    builder
+    let http = builder
         .tls_backend_preconfigured(tls)
         .https_only(true)
         .redirect(reqwest::redirect::Policy::none())
@@ -585,7 +595,18 @@ fn new_pool(
         .tcp_nodelay(true)
         .user_agent(format!("eccluster/{}", cluster_api::version::of_program()))
         .build()
-        .map_err(http_error)
+        .map_err(http_error)?;
+    Ok(Pool { http, _relay: relay })
+}
+
+/// Gives the connection of a [`Relay`] the options that reqwest gives its own.
+pub(crate) fn configure_socket(stream: &tokio::net::TcpStream) -> std::io::Result<()> {
+    let interval_s = PROBE_INTERVAL.as_secs() as u32;
+    setsockopt(stream, sockopt::KeepAlive, &true)?;
+    setsockopt(stream, sockopt::TcpKeepIdle, &interval_s)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &interval_s)?;
+    setsockopt(stream, sockopt::TcpUserTimeout, &(LOST_AFTER.as_millis() as u32))?;
+    stream.set_nodelay(true)
 }
 
 fn http_error(error: reqwest::Error) -> ClientError {

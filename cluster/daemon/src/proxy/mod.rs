@@ -10,6 +10,7 @@
 //!
 //! Non-goals: TLS to the proxy, SOCKS, logins other than Basic, and connections between nodes.
 
+mod relay;
 mod tunnel;
 
 use std::fmt;
@@ -28,6 +29,7 @@ use http::HeaderValue;
 use percent_encoding::percent_decode_str;
 use zeroize::Zeroizing;
 
+pub(crate) use self::relay::Relay;
 pub use self::tunnel::TunnelError;
 use crate::os::files::{self, FileError};
 use crate::os::node_files::BOOT;

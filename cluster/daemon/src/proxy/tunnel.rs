@@ -1,4 +1,4 @@
-//! Finds out whether a proxy opens a tunnel, and why not. reqwest opens the tunnels that carry requests, but drops the
+//! Finds out whether a proxy opens a tunnel, and why not. reqwest opens most tunnels that carry requests, but drops the
 //! status with which a proxy refuses one.
 
 use cluster_api::proxy::NONE;
@@ -10,8 +10,8 @@ use zeroize::Zeroizing;
 
 use super::Proxy;
 
-/// Of the first line of a proxy's response.
-const STATUS_LINE_LIMIT_BYTES: u64 = 1024;
+/// Of the status line and the headers of a proxy's response.
+const HEAD_LIMIT_BYTES: u64 = 8 << 10;
 
 /// Why there is no tunnel to a server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -24,14 +24,16 @@ pub enum TunnelError {
     TimedOut,
     #[error("the proxy has answered {0}")]
     Refused(StatusCode),
-    /// In a tunnel, reqwest takes the brackets for a part of the server's name.
-    #[error("a server cannot be named by an IPv6 address here")]
-    Ipv6Address,
 }
 
 impl Proxy {
     /// Opens a tunnel to a server, and closes it again. The caller limits the time.
     pub async fn probe(&self, server: &ServerUrl) -> Result<(), TunnelError> {
+        self.open(server).await.map(drop)
+    }
+
+    /// Opens a tunnel to a server. The caller limits the time.
+    pub(super) async fn open(&self, server: &ServerUrl) -> Result<TcpStream, TunnelError> {
         let connected = TcpStream::connect(&self.authority).await;
         let mut stream = connected.map_err(|error| TunnelError::Unreachable(error.to_string()))?;
         let target = server.authority();
@@ -44,13 +46,19 @@ impl Proxy {
         request.push_str("\r\n");
         stream.write_all(request.as_bytes()).await.map_err(|_| TunnelError::NoResponse)?;
 
-        let mut line = String::new();
-        let mut response = BufReader::new(stream.take(STATUS_LINE_LIMIT_BYTES));
-        response.read_line(&mut line).await.map_err(|_| TunnelError::NoResponse)?;
-        match status_of(&line).ok_or(TunnelError::NoResponse)? {
-            StatusCode::OK => Ok(()),
-            status => Err(TunnelError::Refused(status)),
+        // In TLS the client speaks first, so this buffer gets nothing of the server.
+        let mut lines = BufReader::new((&mut stream).take(HEAD_LIMIT_BYTES)).lines();
+        let first = lines.next_line().await.ok().flatten();
+        let status = first.as_deref().and_then(status_of).ok_or(TunnelError::NoResponse)?;
+        if status != StatusCode::OK {
+            return Err(TunnelError::Refused(status));
         }
+        while let Ok(Some(header)) = lines.next_line().await {
+            if header.is_empty() {
+                return Ok(stream);
+            }
+        }
+        Err(TunnelError::NoResponse)
     }
 
     /// Returns the error of a request. The remedy is in the message, because agents and daemons only log that.
@@ -80,7 +88,6 @@ impl TunnelError {
             Self::Unreachable(_) | Self::NoResponse => {
                 format!("check its host and port, or connect directly with `--proxy {NONE}`")
             }
-            Self::Ipv6Address => "write the server as HOST#NODE, with a host name that the proxy resolves".to_owned(),
         }
     }
 }
