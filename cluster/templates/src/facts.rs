@@ -110,6 +110,30 @@ pub fn parse(path: &str, data: &[u8]) -> Result<serde_json::Value, Findings> {
     findings.into_result(facts)
 }
 
+/// Reduces the facts of a pool's member to those that `hostvars` has.
+///
+/// Whoever has the pool's token chooses them, and the servers commit them without the consent of an account with
+/// `control`. The servers do check the addresses, and never commit a member's `local`.
+pub(super) fn restrict_for_member(facts: &mut serde_json::Value) {
+    let Some(facts) = facts.as_object_mut() else { return };
+    facts.retain(|name, fact| match name.as_str() {
+        "local" | "all_ipv4_addresses" | "all_ipv6_addresses" => true,
+        "default_ipv4" | "default_ipv6" => keep_addresses(fact),
+        // Any unknown name is that of an interface.
+        name => !is_known(name) && keep_addresses(fact),
+    });
+}
+
+/// Removes all plain values other than those of the key `address`. Returns false if this is such a value itself.
+fn keep_addresses(fact: &mut serde_json::Value) -> bool {
+    match fact {
+        serde_json::Value::Object(fields) => fields.retain(|key, value| key == "address" || keep_addresses(value)),
+        serde_json::Value::Array(items) => items.retain_mut(keep_addresses),
+        _ => return false,
+    }
+    true
+}
+
 fn shape_of(fields: Fields, name: &str) -> Option<Shape> {
     fields.iter().find(|(names, _)| names.split(' ').any(|known| known == name)).map(|(_, shape)| *shape)
 }

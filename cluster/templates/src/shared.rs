@@ -69,6 +69,10 @@ pub(super) struct Shared<'a> {
     /// By subcluster, and by the node if it is [`arriving`].
     groups: Cache<(String, Option<String>), Value>,
     hosts: Cache<(String, Option<String>), Hosts>,
+    /// By node. Each arriving member has its own `hosts`, and all of those share these entries.
+    host_entries: Cache<String, Arc<Host>>,
+    /// The names in `cluster.toml`, in its order.
+    node_order: Cache<(), Rc<[String]>>,
     /// By path.
     references: RefCell<HashMap<String, Rc<References>>>,
     /// By name and layers.
@@ -98,6 +102,8 @@ impl<'a> Shared<'a> {
             file_rules: Cache::new(),
             groups: Cache::new(),
             hosts: Cache::new(),
+            host_entries: Cache::new(),
+            node_order: Cache::new(),
             references: RefCell::default(),
             documents: RefCell::default(),
             outcomes: RefCell::default(),
@@ -159,8 +165,12 @@ impl<'a> Shared<'a> {
     }
 
     pub(super) fn facts(&self, node: &str) -> Result<Parsed<Option<Value>>, FilesError> {
+        Ok(self.read_facts(node)?.map(|facts| facts.map(|facts| Serde(facts).into())))
+    }
+
+    fn read_facts(&self, node: &str) -> Result<Parsed<Option<serde_json::Value>>, FilesError> {
         let path = format!("{node}/{}", facts::FILE);
-        Ok(self.read(&path)?.map(|data| facts::parse(&path, &data).map(|facts| Serde(facts).into())).transpose())
+        Ok(self.read(&path)?.map(|data| facts::parse(&path, &data)).transpose())
     }
 
     /// The variable `groups`.
@@ -169,7 +179,7 @@ impl<'a> Shared<'a> {
         self.groups.get_or_try((conf.subcluster().to_owned(), arriving(conf)), || {
             let mut groups: IndexMap<&str, Vec<&str>> = [("all", Vec::new()), ("ungrouped", Vec::new())].into();
             groups.extend(dialect.group_order.keys().map(|group| (group.as_str(), Vec::new())));
-            for node in inventory(conf)? {
+            for node in self.inventory(conf)? {
                 let own = node.groups.iter().map(String::as_str).filter(|group| *group != "all");
                 for group in own.chain(["all"]).chain(node.groups.is_empty().then_some("ungrouped")) {
                     groups.entry(group).or_default().push(&node.name);
@@ -183,13 +193,32 @@ impl<'a> Shared<'a> {
     }
 
     pub(super) fn hosts(&self, conf: &NodeConf<'_>) -> Result<Hosts, ConfError> {
-        let host = |node: &Node| {
-            let (variables, facts) = (self.variables(&conf.for_node(&node.name))?, self.facts(&node.name)?);
-            Ok((node.name.clone(), Arc::new(Host { node: Serde(value_of(node)).into(), variables, facts })))
-        };
         self.hosts.get_or_try((conf.subcluster().to_owned(), arriving(conf)), || {
-            inventory(conf)?.into_iter().map(host).collect::<Result<_, _>>().map(Arc::new)
+            let entries = self.inventory(conf)?.into_iter().map(|node| Ok((node.name.clone(), self.host(node, conf)?)));
+            entries.collect::<Result<_, _>>().map(Arc::new)
         })
+    }
+
+    /// An entry of `hostvars`.
+    fn host(&self, node: &Node, conf: &NodeConf<'_>) -> Result<Arc<Host>, ConfError> {
+        self.host_entries.get_or_try(node.name.clone(), || {
+            let variables = self.variables(&conf.for_node(&node.name))?;
+            let mut facts = self.read_facts(&node.name)?;
+            if node.pool.is_some()
+                && let Ok(Some(facts)) = &mut facts
+            {
+                facts::restrict_for_member(facts);
+            }
+            let facts = facts.map(|facts| facts.map(|facts| Serde(facts).into()));
+            Ok(Arc::new(Host { node: Serde(value_of(node)).into(), variables, facts }))
+        })
+    }
+
+    /// The nodes of the subcluster, in the order in which `cluster.toml` has them.
+    fn inventory<'c>(&self, conf: &'c NodeConf<'_>) -> Result<Vec<&'c Node>, ConfError> {
+        let order = self.node_order.get_or_try((), || node_order(conf))?;
+        let nodes = order.iter().filter_map(|name| conf.cluster().nodes.get(name));
+        Ok(nodes.filter(|node| node.subcluster == conf.subcluster() && is_visible(node, conf)).collect())
     }
 
     /// The most specific file of a name.
@@ -321,12 +350,9 @@ impl<'a> Shared<'a> {
     }
 }
 
-/// The nodes of the subcluster, in the order in which `cluster.toml` has them.
-fn inventory<'c>(conf: &'c NodeConf<'_>) -> Result<Vec<&'c Node>, ConfError> {
+fn node_order(conf: &NodeConf<'_>) -> Result<Rc<[String]>, ConfError> {
     let document = conf.document(DocumentKind::Cluster)?.to_json();
-    let nodes =
-        document["node"].as_object().into_iter().flatten().filter_map(|(name, _)| conf.cluster().nodes.get(name));
-    Ok(nodes.filter(|node| node.subcluster == conf.subcluster() && is_visible(node, conf)).collect())
+    Ok(document["node"].as_object().into_iter().flatten().map(|(name, _)| name.clone()).collect())
 }
 
 fn is_cluster(name: &str) -> bool {

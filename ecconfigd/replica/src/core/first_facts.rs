@@ -1,8 +1,8 @@
 //! The commit of a managed node's own `facts.toml`.
 //!
 //! Invariants: a node makes one such commit for each enrolment. It has no `control` over other nodes, so the Committer
-//! refuses facts that would change their controlled plans. The members of [pools](super::pools) are exempt: an administrator
-//! has let them into the templates of other nodes.
+//! refuses facts that would change their controlled plans. The members of [pools](super::pools) are exempt: the templates
+//! of other nodes see only their addresses, which are in the pool's networks.
 
 use cluster_api::RevisionSpec;
 use cluster_api::sync::blocking;
