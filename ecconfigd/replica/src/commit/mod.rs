@@ -21,6 +21,7 @@ mod deployment;
 mod deployment_preview;
 mod dry_run;
 mod gate_check;
+mod pool_entries;
 mod proposer;
 mod push;
 mod pushed_keys;

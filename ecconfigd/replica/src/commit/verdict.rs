@@ -18,6 +18,7 @@ use repos::{Oid, Reader};
 use super::authority::Authority;
 use super::build::BatchBuilder;
 use super::gate_check::{self, Proposed};
+use super::pool_entries;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
 use crate::state::{Rights, View};
@@ -165,6 +166,7 @@ impl BatchBuilder {
         let mut report = gate_check::run(self, proposed, meanwhile, &reads, may_quote)?;
         if report.is_pass() {
             report.findings = authority.check_secrets(Instant::now() + self.limits.render_time)?;
+            report.findings.extend(pool_entries::check(self, proposed));
         }
         authority.conceal(&mut report)?;
         if report.is_pass() {
