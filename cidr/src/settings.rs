@@ -161,6 +161,11 @@ impl Settings {
         })
     }
 
+    /// Whether this is one of the other nodes in `cluster.toml`.
+    pub fn has_other_node(&self, node: &str) -> bool {
+        self.others.contains_key(node) || self.without_address.iter().any(|other| other == node)
+    }
+
     /// The addresses that the configuration protects.
     pub fn protected(&self) -> BlockSet {
         let mut blocks = self.never.clone();

@@ -3,15 +3,17 @@
 
 use std::process::Command;
 
+use lab::Need::{Root, Tool};
+
 const SCRIPTS: &str = "first_steps/helpers managed/site source/stories pools/stories pools/rings";
 
-fn play(story: &str) {
+fn play(mut bash: Command, story: &str) {
     let dir = tempfile::tempdir().unwrap();
     let script = format!("for file in {SCRIPTS}; do . \"$0/$file.sh\"; done\n{story}");
-    let mut bash = Command::new("bash");
     lab::clean(&mut bash, dir.path());
     bash.args(["-ec", &script, concat!(env!("CARGO_MANIFEST_DIR"), "/tests")]).current_dir(dir.path());
     bash.env("E", lab::binary()).env("NEWEST", cluster_api::version::NEWEST.to_string());
+    bash.env("DAEMON", lab::reserve_port([127, 0, 0, 1]).to_string());
     lab::ok(bash.env("LISTEN", lab::reserve_port([127, 0, 0, 1]).to_string()));
 }
 
@@ -20,7 +22,7 @@ macro_rules! stories {
         #[test]
         $(#[$attribute])*
         fn $story() {
-            play(stringify!($story));
+            play(Command::new("bash"), stringify!($story));
         }
     )*};
 }
@@ -36,6 +38,10 @@ stories! {
     secrets_need_the_administrators_word,
     #[ignore = "system tier"]
     refused_entry_names_the_template,
+    #[ignore = "system tier"]
+    others_see_only_addresses_among_facts,
+    #[ignore = "system tier"]
+    cidr_refuses_a_departed_member,
     #[ignore = "system tier"]
     entries_pass_a_hold_and_a_pause,
     #[ignore = "release tier"]
@@ -62,4 +68,14 @@ stories! {
     rotation_of_the_ca_ends_the_token,
     #[ignore = "release tier"]
     deployments_leave_the_members_alone,
+}
+
+/// In a network of its own, because a machine behind a local proxy gives the address of another interface, if it has one.
+#[test]
+#[ignore = "release tier"]
+fn outage_of_a_proxy_removes_no_member() {
+    lab::needs(&[Root, Tool("tinyproxy"), Tool("ip")]);
+    let mut bash = Command::new("unshare");
+    bash.args(["--net", "bash"]);
+    play(bash, "outage_of_a_proxy_removes_no_member");
 }

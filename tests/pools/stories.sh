@@ -25,8 +25,8 @@ on() { ECCLUSTER_CONFIG=$D/$1/etc ECCLUSTER_RUN=$D/$1/run "$E" "${@:2}"; }
 name() { sed '1d; /END/Q' "$1/etc/identity/cert.pem" | base64 -d | LC_ALL=C grep -aoE 'web-[0-9a-f]{12}' | sed -n 1p; }
 
 # Without units, `join` fails after the enrolment.
-enrol() { fails on "$1" join --token-file token | has 'Joined the pool web'; }
-arrive() { enrol "$1"; agent "$1"; }
+enrol() { fails on "$1" join --token-file token "${@:2}" | has 'Joined the pool web'; }
+arrive() { enrol "$@"; agent "$1"; }
 refused() { fails on refused join --token-file token --timeout 1s | has "$1"; test ! -e refused/etc/identity; }
 
 # backends MACHINE…: waits until the balancer lists these and no others.
@@ -96,8 +96,8 @@ token_admits_only_within_its_terms() {
 
   eccfg node token --pool web --network 192.0.2.0/24 --max-members 1 > token
   eccfg audit list | grep pool.token | has admin
-  refused 'not in the networks of the pool web'
-  pool
+  refused '`eccfg node token --pool web --network 192.0.2.0/24 --network 127.0.0.1/32`'
+  pool 2>&1 | has 'no longer has 192.0.2.0/24'
   fails pool --group other | has 'are fixed'
   pool
   fails on x join --token-file token --as-server | has 'admits no server'
@@ -110,6 +110,8 @@ token_admits_only_within_its_terms() {
   entries | sed "/^\[node.$(name x)\]/,\$ s/duravip = false/duravip = true/" > text
   fails eccfg put text global/cluster.toml -m DuraVIP | has 'takes no part in DuraVIP'
   fails put default/logd.toml "[managers.$(name x)]" | has 'cannot be a manager'
+  entries | sed 's/^groups = .*/groups = ["web", "db"]/' > text
+  fails eccfg put text global/cluster.toml -m Groups | has "$(name x) is a member of the pool web, so the servers set"
 
   eccfg node remove "$(name x)" 2>&1 | has 'eccfg node token revoke ID'
   for id in $(eccfg node token list | awk '/web-\*/ { print $1 }'); do eccfg node token revoke "$id"; done
@@ -173,6 +175,69 @@ refused_entry_names_the_template() {
   backends x
   has 8000 < lb/backends/ports
   eventually '! findings | grep node-unlisted'
+}
+
+others_see_only_addresses_among_facts() {
+  balancer
+  pool
+  arrive x
+  backends x
+  eventually "committed $(name x)/facts.toml"
+  put "$(name x)/facts.toml" "hostname = 'chosen'\ninterfaces = ['eth0']\nlocal = { key = 'reviewed' }
+    default_ipv4 = { address = '127.0.0.2', alias = 'chosen' }
+    eth0 = { device = 'chosen', ipv6 = [{ address = '::1', scope = 'chosen' }] }"
+  put lb/backends/facts.j2 "{{ hostvars[groups.web[0]].ansible_facts | to_json }}" --wait
+  for shown in 127.0.0.2 ::1 reviewed; do has $shown < lb/backends/facts; done
+  fails grep chosen lb/backends/facts
+  put web/own.j2 '{{ ansible_hostname }}'
+  committed web/own.j2
+  eccfg render --wc me own --node "$(name x)" | has chosen
+}
+
+cidr_refuses_a_departed_member() {
+  balancer
+  pool
+  enrol x
+  cp -rL x/etc/identity kept
+  ECCLUSTER_CONFIG=$D/lb/etc ECCLUSTER_RUN=$D/lb/run \
+    "$E" cidr run --server "$ECCFG_SERVER" --data "$D/lb/cidr" --listen "$DAEMON" >> lb/log 2>&1 &
+  ask="curl -sS --noproxy '*' --cacert $ECCFG_CA --cert kept/cert.pem --key kept/key.pem --connect-to ::$DAEMON"
+  eventually "$ask --fail https://lb/cluster/interfaces"
+  on x leave
+  for path in cluster/interfaces series; do eventually "$ask https://lb/$path | has 'has no entry'"; done
+}
+
+start_proxy() {
+  printf 'Listen 127.0.0.1\nPort %s\nTimeout 600\n' "${DAEMON#*:}" > proxy/conf
+  tinyproxy -d -c proxy/conf >> proxy/log &
+  echo $! > proxy/pid
+}
+
+outage_of_a_proxy_removes_no_member() {
+  ip link set lo up
+  mkdir proxy
+  start_proxy
+  balancer
+  pool --remove-after 10s
+  for machine in x y; do arrive $machine --proxy "$DAEMON"; done
+  arrive direct
+  backends x y direct
+  former=$(name x)
+
+  stop proxy
+  stop direct
+  # That takes longer than the pool's time.
+  is_silent x
+  eventually "findings | has 'all members behind the proxy or gateway 127.0.0.1 are silent'"
+  backends x y
+
+  # Once x is back, the silence of y counts, from the beginning.
+  stop y
+  start_proxy
+  eventually '! findings | grep pool-unreachable'
+  entries | has "$(name y)"
+  backends x
+  name x | has "$former"
 }
 
 entries_pass_a_hold_and_a_pause() {
@@ -258,6 +323,8 @@ silent_member_is_removed_and_enrols_again() {
   eccfg node remove "$removed"
   eventually "has 'an operator has removed' < y/log"
   name y | has "$removed"
+  has "with the pool's token" < y/log
+  fails grep 'enroll --replace' y/log
 
   kill -STOP "$(cat x/pid)"
   backends
@@ -318,6 +385,7 @@ silence_is_not_counted_in_an_outage() {
   # That takes longer than the pool's time.
   is_silent x
   entries | has "$(name x)"
+  eventually "findings | has 'most nodes outside of it are silent too'"
   agent lb
   backends
 }

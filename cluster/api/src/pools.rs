@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeHealth, NodeInfo};
 
+/// A member is named `POOL-SUFFIX`, and the suffix has this many random bytes in hex. No layer, grant, ring or document
+/// has a drawn name by chance.
+pub const MEMBER_SUFFIX_BYTES: usize = 6;
+
 /// Creates a token for a pool, and the pool if it is new. An existing pool keeps the terms that are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -51,6 +55,9 @@ pub struct PoolTokenResponse {
     /// The time of expiry.
     pub expires: String,
     pub pool: PoolInfo,
+    /// The networks that the pool had before, and that the request has left out.
+    #[serde(default)]
+    pub dropped_networks: Vec<String>,
 }
 
 /// Requests a name and a certificate for a new member. The pool's token authorizes it.
@@ -64,6 +71,9 @@ pub struct PoolEnrollRequest {
     /// The certificate of a machine that has been a member. It is admitted only if it was removed for its silence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_certificate_pem: Option<String>,
+    /// Whether the machine reaches the servers through an HTTP proxy.
+    #[serde(default)]
+    pub has_proxy: bool,
 }
 
 /// The place of a node in a pool.
@@ -119,6 +129,12 @@ impl<'a> FoldedNodes<'a> {
         }
         folded
     }
+}
+
+/// Returns the pool in a node's name, if that has the form of a member's.
+pub fn pool_in_name(node: &str) -> Option<&str> {
+    let (pool, suffix) = node.rsplit_once('-')?;
+    (suffix.len() == 2 * MEMBER_SUFFIX_BYTES && suffix.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(pool)
 }
 
 /// Counts the members in a pool's row, such as `4 healthy, 1 arriving`.

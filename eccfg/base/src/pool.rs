@@ -27,6 +27,7 @@ impl Application {
             token: token.expose().to_string(),
             csr_pem: key.csr_pem().to_owned(),
             former_certificate_pem: former.map(|identity| identity.cert_pem().to_owned()),
+            has_proxy: cluster_daemon::proxy::current().is_some(),
         };
         Ok(Self { token, key, request })
     }

@@ -6,6 +6,7 @@
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use cluster_api::pools::pool_in_name;
 use cluster_api::{AccountRole, Whoami};
 use cluster_daemon::http_server::{HttpError, authenticate, serve_while_logged_in};
 use cluster_daemon::identity::Peer;
@@ -47,6 +48,23 @@ pub(super) async fn nodes(request: Request, next: Next) -> Result<Response, Http
         Some(_) => Ok(next.run(request).await),
         None => Err(HttpError::forbidden("only nodes of the cluster may ask this, with their certificate")),
     }
+}
+
+/// Refuses a pool's member that has no entry in `cluster.toml`. The servers do not list the certificates of departed
+/// members as refused, because that list would grow without bound.
+pub(super) async fn no_former_members(
+    State(app): State<App>,
+    request: Request,
+    next: Next,
+) -> Result<Response, HttpError> {
+    if let Some(Peer { node, .. }) = peer_of(request.extensions())
+        && pool_in_name(node).is_some()
+        && *node != app.service.node
+        && !app.service.settings().has_other_node(node)
+    {
+        return Err(HttpError::forbidden(format!("{node} has no entry in global/cluster.toml")));
+    }
+    Ok(next.run(request).await)
 }
 
 /// The node that sent a request.

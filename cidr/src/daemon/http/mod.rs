@@ -64,7 +64,9 @@ pub fn router(service: Arc<Service>, accounts: Option<Accounts>, stop: Cancellat
         )
         .route_layer(axum::middleware::from_fn(access::nodes));
     let public = Router::new().route("/healthz", get(healthz)).route("/metrics", get(metrics));
-    let all = readers.merge(writers).layer(DefaultBodyLimit::max(MAX_BODY_BYTES)).merge(nodes).merge(public);
+    let guarded = readers.merge(writers).layer(DefaultBodyLimit::max(MAX_BODY_BYTES)).merge(nodes);
+    let all =
+        guarded.route_layer(axum::middleware::from_fn_with_state(app.clone(), access::no_former_members)).merge(public);
     all.fallback(|| async { HttpError::not_found("there is nothing at this path") }).with_state(app)
 }
 

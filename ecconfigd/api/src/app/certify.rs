@@ -41,7 +41,7 @@ pub enum CertificateRequest {
     /// A one-time token and a key, for a member of the Raft group.
     Join(JoinRequest),
     /// A pool's token and a key, for a new member with this address.
-    PoolMember { request: PoolEnrollRequest, address: IpAddr },
+    PoolMember { request: PoolEnrollRequest, address: IpAddr, intermediary: Option<IpAddr> },
     /// A new certificate for a node that has one.
     Renew {
         /// The node that the receiving server has authenticated by its present certificate.
@@ -160,8 +160,8 @@ impl App {
         match request {
             CertificateRequest::Enroll(request) => self.enroll(actor, ca, &request, None).await.map(Issued::Enroll),
             CertificateRequest::Join(request) => self.join(actor, ca, &request).await.map(Issued::Join),
-            CertificateRequest::PoolMember { request, address } => {
-                self.admit_to_pool(ca, &request, address).await.map(Issued::Enroll)
+            CertificateRequest::PoolMember { request, address, intermediary } => {
+                self.admit_to_pool(ca, &request, address, intermediary).await.map(Issued::Enroll)
             }
             CertificateRequest::Renew { node, csr_pem, names, as_client, former } => {
                 let contents = self.renewal(&node, &names, as_client, &verified_by).await?;

@@ -43,14 +43,13 @@ impl App {
     ) -> Result<IpAddr, ApiError> {
         let from = from.to_canonical();
         if !pool.has_address(from) {
-            let hint = "if that is the address of NAT, a proxy or a load balancer, add it to the pool with --network";
-            return Err(outside(pool, &format!("the request comes from {from}, which is")).hint(hint));
+            return Err(outside(pool, "the request comes from", from));
         }
         if claimed.is_empty() || claimed.contains(&from) {
             return Ok(from);
         }
         let Some(address) = claimed.iter().copied().find(|address| pool.has_address(*address)) else {
-            return Err(outside(pool, &format!("the machine has the address {}, which is", claimed[0])));
+            return Err(outside(pool, "the machine has the address", claimed[0]));
         };
         // Only the machine says so, and the address gets into its certificate. Its former holder may soon be removed.
         let unnamed = self.core.pools().new_name(pool)?;
@@ -84,10 +83,11 @@ impl App {
         ca: &CaKeys,
         request: &PoolEnrollRequest,
         address: IpAddr,
+        intermediary: Option<IpAddr>,
     ) -> Result<EnrollResponse, ApiError> {
         let (pool, token) = self.pool_for_token(&request.token).await?;
         if !pool.has_address(address) {
-            return Err(outside(&pool, &format!("{address} is")));
+            return Err(outside(&pool, "the machine has the address", address));
         }
         let node = self.core.pools().new_name(&pool)?;
         let mut chain = self.sign_for_member(ca, request, &pool, &node, address).await?;
@@ -106,7 +106,8 @@ impl App {
                 joined_time_ms: now_ms(),
                 certificates: vec![issued(&chain)?],
             };
-            let member = PoolMemberRecord { node, pool: pool.name.clone(), address, key_sha256, is_ready: false };
+            let member =
+                PoolMemberRecord { node, pool: pool.name.clone(), address, intermediary, key_sha256, is_ready: false };
             self.core.pools().admit(&pool, record, member, token).await?;
             tracing::info!(pool = pool.name, %address, "a machine joined a pool");
         }
@@ -132,7 +133,16 @@ impl App {
     }
 }
 
-fn outside(pool: &PoolRecord, subject: &str) -> ApiError {
-    let networks = pool.terms.networks.join(", ");
-    ApiError::new(Code::Forbidden, format!("{subject} not in the networks of the pool {}: {networks}", pool.name))
+/// The hint repeats the pool's networks, because `--network` replaces them.
+fn outside(pool: &PoolRecord, subject: &str, address: IpAddr) -> ApiError {
+    let name = &pool.name;
+    let networks = &pool.terms.networks;
+    let message =
+        format!("{subject} {address}, which is not in the networks of the pool {name}: {}", networks.join(", "));
+    let prefix = if address.is_ipv4() { 32 } else { 128 };
+    ApiError::new(Code::Forbidden, message).hint(format!(
+        "if that is your machine, proxy or gateway, an administrator admits it with \
+         `eccfg node token --pool {name} --network {} --network {address}/{prefix}`; this token stays valid",
+        networks.join(" --network ")
+    ))
 }

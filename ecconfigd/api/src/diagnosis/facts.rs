@@ -14,12 +14,13 @@ use cluster_plan::templates::RULES_FILE;
 use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
 use ecconfigd_replica::core::{Core, Group, Review};
 use ecconfigd_replica::entry::{
-    BackupRecord, ConfirmationRecord, FindingRecord, NodeRecord, PoolRecord, RepoName, RepoRecord, RevertRecord,
-    Rollout, TokenRecord,
+    BackupRecord, ConfirmationRecord, FindingRecord, NodeName, NodeRecord, PoolRecord, RepoName, RepoRecord,
+    RevertRecord, Rollout, TokenRecord,
 };
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
 use ecconfigd_replica::node_entries::owed::Owed;
+use ecconfigd_replica::node_entries::pools::silence::Outage;
 use ecconfigd_replica::rollout::{Pause, TakenAlong};
 use time::OffsetDateTime;
 
@@ -68,6 +69,8 @@ pub(super) struct Facts {
     pub maintenance: MaintenanceLock,
     pub nodes: Vec<NodeFacts>,
     pub pools: Vec<Arc<PoolRecord>>,
+    /// The silent members of pools that the servers do not remove.
+    pub outages: BTreeMap<NodeName, Outage>,
     pub address_groups: std::result::Result<Arc<Vec<AddressGroup>>, String>,
     /// The findings that have not ended.
     pub recorded: Vec<FindingRecord>,
@@ -166,6 +169,7 @@ impl Facts {
             maintenance: maintenance_lock(core)?,
             address_groups: app.address_groups().map_err(|error| error.problem().detail.clone()),
             pools: core.pools().all(),
+            outages: core.pools().outages(contacts),
             nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,
         })
     }

@@ -2,11 +2,11 @@
 //!
 //! These operations only write records. The leader's task in [`crate::node_entries::pools`] makes the repositories follow.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::pools::{MemberStage, PoolMembership};
+use cluster_api::pools::{MEMBER_SUFFIX_BYTES, MemberStage, PoolMembership};
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use cluster_daemon::identity::JoinToken;
@@ -18,14 +18,14 @@ use toml::Value;
 
 use super::{Core, check_done};
 use crate::actor::Actor;
-use crate::applied::SILENT_AFTER;
+use crate::applied::{Contacts, SILENT_AFTER};
 use crate::cluster_toml::text;
 use crate::commit::Propose as _;
 use crate::entry::{
-    MEMBER_SUFFIX_BYTES, NodeName, NodeRecord, Op, PoolChange, PoolMemberRecord, PoolRecord, PoolTerms, PoolToken,
-    RepoName,
+    NodeName, NodeRecord, Op, PoolChange, PoolMemberRecord, PoolRecord, PoolTerms, PoolToken, RepoName,
 };
 use crate::error::{Error, Result};
+use crate::node_entries::pools::silence::{self, Outage};
 use crate::rollout::{self, Heads};
 use crate::state::View;
 
@@ -60,6 +60,11 @@ impl Pools<'_> {
 
     pub fn of_node(self, node: &NodeName) -> Option<Arc<PoolRecord>> {
         self.core.view().pool_of(node).cloned()
+    }
+
+    /// Returns the members whose silence is no evidence that they are gone.
+    pub fn outages(self, contacts: &Contacts) -> BTreeMap<NodeName, Outage> {
+        silence::outages(&self.core.view(), contacts)
     }
 
     /// Returns the pool that has a token with this id, valid or not.
@@ -196,8 +201,8 @@ impl Pools<'_> {
     /// Has the leader commit the facts of a new member together with those of others. Returns whether they have become a
     /// revision by now.
     ///
-    /// They reach the templates of other nodes without the consent of an account with `control`. So the facts under
-    /// `local`, whose texts have no strict type, are left out. So are addresses outside of the pool's networks.
+    /// No account with `control` consents to them. The templates of other nodes see a member's addresses and its facts
+    /// under `local`. So the latter are left out, and so are addresses outside of the pool's networks.
     pub(super) async fn offer_facts(self, pool: &PoolRecord, record: Arc<NodeRecord>, text: &str) -> Result<bool> {
         let node = record.name.clone();
         let path = format!("{node}/{}", facts::FILE);

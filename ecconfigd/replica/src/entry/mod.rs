@@ -52,7 +52,7 @@ pub use names::{BadName, NodeName, RepoName};
 pub(crate) use paths::NO_FILES;
 pub use paths::{BadPattern, PathSet};
 pub use people::{Claim, MakerRecord, MappingRecord, PeopleChange, PersonRecord, ProviderLogin};
-pub use pools::{MEMBER_SUFFIX_BYTES, PoolChange, PoolMemberRecord, PoolRecord, PoolTerms, PoolToken};
+pub use pools::{PoolChange, PoolMemberRecord, PoolRecord, PoolTerms, PoolToken};
 pub use rebuild::RebuildRecord;
 pub use rollout::{
     CarriedRecord, ConfirmationRecord, CorrectionRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord,

@@ -3,16 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use cluster_api::pools::PoolInfo;
+use cluster_api::pools::{PoolInfo, pool_in_name};
 use cluster_api::units::HumanDuration;
 use cluster_documents::schema::values::Network;
 use serde::{Deserialize, Serialize};
 
 use super::{Moment, NodeName, NodeRecord, RepoName};
-
-/// A member is named `POOL-SUFFIX`, and the suffix has this many random bytes in hex. No layer, grant, ring or document
-/// has a drawn name by chance.
-pub const MEMBER_SUFFIX_BYTES: usize = 6;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PoolChange {
@@ -75,6 +71,8 @@ pub struct PoolMemberRecord {
     pub node: NodeName,
     pub pool: String,
     pub address: IpAddr,
+    /// The address of the proxy, NAT gateway or load balancer through which it has enrolled.
+    pub intermediary: Option<IpAddr>,
     /// SHA-256 of the public key that it has enrolled with. Makes the enrolment idempotent.
     pub key_sha256: [u8; 32],
     /// It has been healthy.
@@ -84,13 +82,7 @@ pub struct PoolMemberRecord {
 impl PoolRecord {
     /// Whether this is the name of a present or former member.
     pub fn has_named(&self, node: &str) -> bool {
-        Self::is_name_in(&self.name, node)
-    }
-
-    /// Whether a name has the form of the members of a pool.
-    pub fn is_name_in(pool: &str, node: &str) -> bool {
-        let suffix = node.strip_prefix(pool).and_then(|rest| rest.strip_prefix('-'));
-        suffix.is_some_and(|suffix| hex::decode(suffix).is_ok_and(|bytes| bytes.len() == MEMBER_SUFFIX_BYTES))
+        pool_in_name(node) == Some(self.name.as_str())
     }
 
     pub fn has_address(&self, address: IpAddr) -> bool {

@@ -71,6 +71,10 @@ pub(super) async fn create(pool: &str, args: &Args, cx: &mut Context<'_>) -> Res
     answer.token = invitation.expose().to_string();
 
     cx.ui.warning(consequences(&answer.pool));
+    if !answer.dropped_networks.is_empty() {
+        let dropped = answer.dropped_networks.join(" and ");
+        cx.ui.warning(format!("--network replaces the networks of the pool {pool}, which no longer has {dropped}"));
+    }
     cx.ui.note(format!("until {}, the token {id} admits {}", answer.expires, describe(&answer.pool)));
     if cx.ui.json() {
         cx.ui.json_document(&TokenJson { subcluster: answer.pool.subcluster.clone(), answer, ca_fingerprint, id })?;

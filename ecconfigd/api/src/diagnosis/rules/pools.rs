@@ -1,10 +1,13 @@
 //! The tokens of pools, and what their members are excused from.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use cluster_api::units::HumanDuration;
 use ecconfigd_replica::entry::{Moment, PoolRecord, rfc3339};
+use ecconfigd_replica::node_entries::pools::silence::Outage;
 
 use super::DAY_MS;
-use crate::diagnosis::facts::{Facts, NodeFacts};
+use crate::diagnosis::facts::Facts;
 use crate::findings::{Found, Verdicts, codes};
 
 /// The notice of a token's end, unless a tenth of its lifetime is shorter.
@@ -21,11 +24,8 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
             verdicts.add(Found::new(&codes::POOL_MEMBER_LISTED, why).about(&pool.name));
         }
     }
-    for node in &facts.nodes {
-        if let Some(pool) = &node.pool {
-            excuse(node, pool, verdicts);
-        }
-    }
+    let silent = excuse_members(facts, verdicts);
+    report_silent(facts, &silent, verdicts);
 }
 
 /// A pool whose tokens were all revoked is meant to end.
@@ -41,17 +41,45 @@ fn lack_of_token(pool: &PoolRecord, now: Moment) -> Option<String> {
     (end_ms < now.time_ms + notice_ms).then(|| format!("the token of the pool {name} expires at {}", rfc3339(end_ms)))
 }
 
-/// Members go without notice, and their own files are those of an image.
-fn excuse(node: &NodeFacts, pool: &PoolRecord, verdicts: &mut Verdicts) {
-    let has_kind =
-        |found: &Found, kind: &codes::Kind| found.kind.code == kind.code && found.node.as_deref() == Some(node.name());
-    let is_unheard =
-        |found: &Found| has_kind(found, &codes::NODE_SILENT) || has_kind(found, &codes::NODE_NEVER_REPORTED);
-    let is_silent = verdicts.found.iter().any(is_unheard);
-    verdicts.found.retain(|found| !is_unheard(found) && !has_kind(found, &codes::OWN_FILE_REPLACED));
-    if is_silent {
+/// Members go without notice, and their own files are those of an image. Returns the silent ones.
+fn excuse_members(facts: &Facts, verdicts: &mut Verdicts) -> BTreeSet<String> {
+    let members: BTreeSet<&str> =
+        facts.nodes.iter().filter(|node| node.pool.is_some()).map(|node| node.name()).collect();
+    let mut silent = BTreeSet::new();
+    verdicts.found.retain(|found| {
+        let Some(member) = found.node.as_deref().filter(|node| members.contains(node)) else { return true };
+        if [codes::NODE_SILENT.code, codes::NODE_NEVER_REPORTED.code].contains(&found.kind.code) {
+            silent.insert(member.to_owned());
+            return false;
+        }
+        found.kind.code != codes::OWN_FILE_REPLACED.code
+    });
+    silent
+}
+
+/// The members that an outage keeps share one finding of their pool.
+fn report_silent(facts: &Facts, silent: &BTreeSet<String>, verdicts: &mut Verdicts) {
+    let mut outages: BTreeMap<&str, BTreeSet<Outage>> = BTreeMap::new();
+    for node in facts.nodes.iter().filter(|node| silent.contains(node.name())) {
+        let Some(pool) = &node.pool else { continue };
+        if let Some(outage) = facts.outages.get(&node.record.name) {
+            outages.entry(&pool.name).or_default().insert(*outage);
+            continue;
+        }
         let message =
             format!("it is not heard, and is removed after {}", HumanDuration::from_millis(pool.terms.silence_ms));
         verdicts.add(Found::new(&codes::POOL_MEMBER_SILENT, message).on(node.name()));
+    }
+    for (pool, outages) in outages {
+        let reasons: Vec<String> = outages.into_iter().map(describe).collect();
+        let message = format!("the pool {pool} keeps silent members, because {}", reasons.join(", and "));
+        verdicts.add(Found::new(&codes::POOL_UNREACHABLE, message).about(pool));
+    }
+}
+
+fn describe(outage: Outage) -> String {
+    match outage {
+        Outage::Intermediary(address) => format!("all members behind the proxy or gateway {address} are silent"),
+        Outage::Network => "most nodes outside of it are silent too".to_owned(),
     }
 }

@@ -42,6 +42,11 @@ kinds! {
         "A member of a pool is not heard",
         "If the machine is gone, do nothing. The servers remove {NODE} by themselves.")
         .sent_after(3600);
+    POOL_UNREACHABLE = warn("pool-unreachable", topic::TARGET,
+        "Silent members of a pool are not removed, because their way to the servers may have failed",
+        "Repair the proxy, the gateway or the network. If the machines are gone, find them with \
+         `eccfg node list --pool {SUBJECT}`, and remove them with `eccfg node remove`.")
+        .sent_after(60);
     POOL_MEMBER_LISTED = warn("pool-member-listed", topic::TARGET,
         "The repository still has the entry or the facts of a pool's former member",
         "Correct the template that the message names, so that it does without that member of {SUBJECT}. The servers \

@@ -8,14 +8,14 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::names::{MAX_NAME, node_name_error};
-use cluster_api::pools::{PoolEnrollRequest, PoolTokenRequest, PoolTokenResponse};
+use cluster_api::pools::{MEMBER_SUFFIX_BYTES, PoolEnrollRequest, PoolTokenRequest, PoolTokenResponse};
 use cluster_api::units::HumanDuration;
 use cluster_api::{EnrollResponse, Problem};
 use cluster_daemon::identity::JoinToken;
 use cluster_documents::schema::values::Network;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::peer_of;
-use ecconfigd_replica::entry::{MEMBER_SUFFIX_BYTES, NodeName, PoolTerms, PoolToken, RepoName, rfc3339};
+use ecconfigd_replica::entry::{NodeName, PoolTerms, PoolToken, RepoName, rfc3339};
 use ecconfigd_replica::node_entries::pools::check_new_name;
 use http::{Extensions, HeaderMap, StatusCode};
 use utoipa_axum::router::OpenApiRouter;
@@ -62,7 +62,9 @@ async fn create_token(
     check_name(&pool)?;
     app.core.catch_up().await?;
     let present = app.core.pools().get(&pool).map(|present| present.terms.clone());
-    let terms = changed_terms(present.unwrap_or_else(|| default_terms(&pool)), &request)?;
+    let present = present.unwrap_or_else(|| default_terms(&pool));
+    let terms = changed_terms(present.clone(), &request)?;
+    let dropped_networks = present.networks.into_iter().filter(|network| !terms.networks.contains(network)).collect();
     check_groups(&app, &terms.groups)?;
     if app.core.pools().get(&pool).is_none() {
         check_new_name(&app.core, &pool, &terms.subcluster).await?;
@@ -85,7 +87,7 @@ async fn create_token(
     tracing::info!(by = caller.name(), id = token.id(), pool, "a pool's token was created");
 
     let stored = app.core.pools().get(&pool).ok_or_else(|| ApiError::not_found(format!("no such pool: {pool}")))?;
-    let body = PoolTokenResponse { token: token.expose().to_string(), expires, pool: stored.api() };
+    let body = PoolTokenResponse { token: token.expose().to_string(), expires, pool: stored.api(), dropped_networks };
     Ok((StatusCode::CREATED, no_store(), JsonBody(body)).into_response())
 }
 
@@ -102,13 +104,15 @@ async fn enroll(
     extensions: Extensions,
     Json(request): Json<PoolEnrollRequest>,
 ) -> Result<Response, ApiError> {
-    let from = extract::connection(&extensions)?.remote.ip();
+    let from = extract::connection(&extensions)?.remote.ip().to_canonical();
     let (pool, _) = app.pool_for_token(&request.token).await?;
     if let Some(former) = &request.former_certificate_pem {
         app.check_former_member(former)?;
     }
     let address = app.address_in_pool(&pool, from, &claimed_addresses(&headers)).await?;
-    let issued = app.certify(&Actor::anonymous(from), CertificateRequest::PoolMember { request, address }).await?;
+    let intermediary = (request.has_proxy || address != from).then_some(from);
+    let request = CertificateRequest::PoolMember { request, address, intermediary };
+    let issued = app.certify(&Actor::anonymous(from), request).await?;
     let Issued::Enroll(body) = issued else { return Err(unexpected_certificate()) };
 
     let certified = peer_of(&body.certificate_pem).map_err(|error| ApiError::internal(&error))?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster_api::RevisionSpec;
+use cluster_api::pools::pool_in_name;
 use cluster_api::sync::blocking;
 use cluster_documents::Files as _;
 use cluster_plan::services::accepted;
@@ -105,7 +106,7 @@ pub(super) fn namesake(core: &Core, pool: &str, subcluster: &RepoName) -> Result
     let mut names: Vec<String> = core.nodes().all().iter().map(|node| node.name.to_string()).collect();
     names.extend(Document::read(core)?.cluster.nodes.into_keys());
     names.extend(files(core, subcluster, core.repos().head(subcluster)?)?.root_names().map_err(Error::internal)?);
-    Ok(names.into_iter().find(|name| PoolRecord::is_name_in(pool, name)))
+    Ok(names.into_iter().find(|name| pool_in_name(name) == Some(pool)))
 }
 
 /// Commits what is due for these nodes.

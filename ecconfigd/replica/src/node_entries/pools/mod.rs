@@ -9,7 +9,7 @@
 
 mod due;
 mod live_trees;
-mod silence;
+pub mod silence;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

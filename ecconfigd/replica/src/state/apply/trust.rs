@@ -80,6 +80,10 @@ impl Applying<'_, '_> {
     }
 
     fn record_address(&mut self, node: &NodeName, address: &str, by: AddressAuthor) -> Result<(), StateError> {
+        // A member may depart while its entry is being committed. Nothing would remove this record.
+        if !self.view.nodes.contains_key(node) && self.view.pools.values().any(|pool| pool.has_named(node.as_str())) {
+            return Ok(());
+        }
         let key = keys::addresses(node);
         let mut known: Vec<AddressRecord> = self.table.get(&key)?.unwrap_or_default();
         let with_control = match by {
