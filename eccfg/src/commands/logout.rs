@@ -3,8 +3,10 @@
 use std::path::Path;
 
 use cluster_api::LOGIN_TOKEN_PREFIX;
+use cluster_daemon::identity::{Fingerprint, are_later_cas_of_cluster};
 use cluster_daemon::os::files;
 
+use super::login::issuer_file;
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
@@ -35,7 +37,9 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     };
     let options = CommonOptions {
         token_file: Some(token_file.clone()),
-        ca: stored.ca.clone().or_else(|| cx.options.ca.clone()),
+        ca: cx.options.ca.clone().or_else(|| stored.ca.clone()),
+        proxy: cx.options.proxy.clone(),
+        proxy_password_file: cx.options.proxy_password_file.clone(),
         server: cx.options.server.clone(),
         wc: cx.options.wc.clone(),
         ..CommonOptions::default()
@@ -43,17 +47,26 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let mut with_token = Context::new(cx.environment.clone(), options, cx.ui);
     let wc = with_token.working_copy_if_any()?;
     let client = with_token.connect(wc.as_ref(), Access::StoredLogin).await?;
-    revoke(&client, token.expose(), &token_file, cx).await?;
+    // The login of a former release has not recorded its issuer.
+    let issuer = Some(issuer_file(&token_file)).filter(|file| file.exists()).or_else(|| stored.ca.clone());
+    revoke(&client, token.expose(), &token_file, issuer.as_deref(), cx).await?;
     forget(&config, &token_file)?;
     cx.ui.progress("Logged out")?;
     Ok(0)
 }
 
 /// Revokes the token unless it has ended. The token of a program stays.
-async fn revoke(client: &ConfigClient, token: &str, file: &Path, cx: &mut Context<'_>) -> Result<(), CommandError> {
+async fn revoke(
+    client: &ConfigClient,
+    token: &str,
+    file: &Path,
+    issuer: Option<&Path>,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
     let listed = match client.tokens().await {
         Ok(listed) => listed,
         Err(error) if error.status() == Some(401) => {
+            require_issuer(client, issuer)?;
             cx.ui.note(format!("{} does not accept the token any more", client.preferred_server()));
             return Ok(());
         }
@@ -69,14 +82,32 @@ async fn revoke(client: &ConfigClient, token: &str, file: &Path, cx: &mut Contex
     Ok(client.revoke_token(id).await?)
 }
 
+/// Every other cluster refuses a token too, so only the refusal of its issuer shows that the token has ended.
+fn require_issuer(client: &ConfigClient, ca_file: Option<&Path>) -> Result<(), CommandError> {
+    let issuer = ca_file.and_then(|file| files::read_text(file).ok()).unwrap_or_default();
+    let asked = Fingerprint::of_pem_bundle(client.ca_pem());
+    let shares_a_ca = Fingerprint::of_pem_bundle(&issuer).iter().any(|ca| asked.contains(ca));
+    if shares_a_ca || are_later_cas_of_cluster(&issuer, client.ca_pem()) {
+        return Ok(());
+    }
+    let message =
+        format!("{} does not accept the token, which may be valid in another cluster", client.preferred_server());
+    let hint = "name the cluster of the login with --server and --ca; \
+                if it is this one, the login has ended, and you can remove `token_file` from eccfg.toml";
+    Err(CommandError::failed(message).or_hint(hint))
+}
+
 /// The key goes first, because all commands fail while it names a missing file.
 fn forget(config: &Path, token_file: &Path) -> Result<(), CommandError> {
     let text = files::read_text(config).map_err(|source| CommandError::io("read", config, source))?;
     let kept: String = text.split_inclusive('\n').filter(|line| !names_token_file(line)).collect();
     files::write_atomic(config, kept.as_bytes(), 0o600)
         .map_err(|error| CommandError::caused_by(format!("{} cannot be written", config.display()), error))?;
-    files::remove(token_file)
-        .map_err(|error| CommandError::caused_by(format!("{} cannot be removed", token_file.display()), error))
+    for file in [token_file.to_owned(), issuer_file(token_file)] {
+        files::remove(&file)
+            .map_err(|error| CommandError::caused_by(format!("{} cannot be removed", file.display()), error))?;
+    }
+    Ok(())
 }
 
 fn names_token_file(line: &str) -> bool {

@@ -2,7 +2,7 @@
 
 mod browser;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cluster_api::units::HumanDuration;
 use cluster_api::{LOGIN_TOKEN_PREFIX, TokenRequest};
@@ -70,6 +70,13 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     Ok(0)
 }
 
+/// The file with the CA of the cluster that has issued a login's token. `eccfg.toml` may name no CA, or another one.
+pub(super) fn issuer_file(token_file: &Path) -> PathBuf {
+    let mut name = token_file.as_os_str().to_owned();
+    name.push(".issuer");
+    name.into()
+}
+
 fn asks_for_password(settings: &Settings) -> bool {
     settings.username.is_some() || matches!(settings.login, Login::Password(_))
 }
@@ -81,7 +88,7 @@ enum Keep {
     /// It has no login: the first line is added.
     AddToken(String),
     /// It names the token's file.
-    TokenOnly(std::path::PathBuf),
+    TokenOnly(PathBuf),
 }
 
 impl Keep {
@@ -107,10 +114,12 @@ impl Keep {
                 .map_err(|error| CommandError::caused_by(format!("{} cannot be written", path.display()), error))
         };
         if let Self::TokenOnly(path) = self {
+            write(&issuer_file(path), ca_pem, 0o600)?;
             return write(path, &format!("{token}\n"), 0o600);
         }
         files::create_dirs(directory, 0o700)
             .map_err(|error| CommandError::caused_by(format!("{} cannot be created", directory.display()), error))?;
+        write(&issuer_file(&directory.join(TOKEN)), ca_pem, 0o600)?;
         write(&directory.join(TOKEN), &format!("{token}\n"), 0o600)?;
         match self {
             Self::AddToken(text) => write(config, &format!("token_file = \"{TOKEN}\"\n{text}"), 0o600),
