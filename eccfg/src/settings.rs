@@ -272,7 +272,7 @@ impl SecretSource {
         password: Option<&str>,
         password_file: Option<&Path>,
     ) -> Option<SecretSource> {
-        None.or_else(|| token.map(|text| SecretSource::Token(Secret::new(text))))
+        None.or_else(|| token.map(|text| SecretSource::Token(Secret::new(text.trim()))))
             .or_else(|| token_file.map(|path| SecretSource::TokenFile(path.to_owned())))
             .or_else(|| password.map(|text| SecretSource::Password(Secret::new(text))))
             .or_else(|| password_file.map(|path| SecretSource::PasswordFile(path.to_owned())))
