@@ -187,12 +187,16 @@ private_key_is_concealed_and_refused() {
     --json "{\"base\": $(revision | tr -d r), \"message\": \"m\", \"changes\": [$change]}" \
     "https://$LISTEN/api/v1/repos/default/dry-run?node=a" | is_concealed
 
+  # The file is larger than any that the gate parses.
+  { yes 'a line of a dump' | head -n 600000 || :; key C; } > dump
+  fails eccfg put dump default/dump -m Dump | has 'default/dump:600001: this is a private key'
+
   # A push brings its whole history.
   git clone --quiet https://admin@n1.example:2027/default.git clone
-  key C > clone/default/pushed.pem
+  cp dump clone/default/pushed.pem
   git -C clone add --all
   git -C clone commit --quiet -m Key
-  fails git -C clone push origin HEAD:other | has 'default/pushed.pem:1:1: this is a private key'
+  fails git -C clone push origin HEAD:other | has 'default/pushed.pem:600001:1: this is a private key'
   git -C clone revert --no-edit HEAD
   fails git -C clone push | has 'a later deletion leaves it in the history'
   git -C clone reset --quiet --hard origin/main

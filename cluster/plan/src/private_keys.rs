@@ -1,83 +1,94 @@
-//! Private keys in the PEM format, also those of OpenSSH and OpenPGP, and those in a string of another file.
+//! Private keys in text: PEM with OpenSSH and OpenPGP, PEM in base64, PuTTY and age. They may be in a string of another
+//! file, and that file may be in UTF-16.
 //!
-//! Invariant: only long words of base64 are concealed, and the word after each. Other text between the lines of a key
-//! stays visible to a review.
+//! Invariants: only long words of base64 are concealed, and the word after each. Other text between the lines of a key
+//! stays visible to a review. The search takes linear time.
 //!
-//! Non-goal: keys without these lines, such as binary ones.
+//! Non-goal: keys without a mark, such as binary ones and those of WireGuard.
 
+use std::borrow::Cow;
+use std::collections::HashSet;
 use std::ops::Range;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use memchr::memmem;
 use sha2::{Digest as _, Sha256};
 
-const BEGIN: &[u8] = b"-----BEGIN ";
 const DASHES: &[u8] = b"-----";
-/// Keys have 64 or more characters in a line. No placeholder of a secret has so long a word.
+/// Keys have 44 or more characters in a line. No placeholder of a secret has so long a word.
 const LONG_WORD_BYTES: usize = 40;
+/// The longest line of base64 that is wrapped.
+const WRAPPED_BYTES: usize = 76;
+/// So much base64 has the longest label of a key.
+const ENCODED_LABEL_BYTES: usize = 48;
+const AGE_KEY_BYTES: usize = 58;
 
-/// A private key in a file.
-pub(crate) struct PrivateKey {
-    /// The offset of its first line.
-    pub(crate) offset: usize,
+type Words = Vec<Range<usize>>;
+/// Returns the words with the data of a key, from the range of its mark.
+type WordsAt = fn(&[u8], Range<usize>) -> Option<Words>;
+
+/// The mark with which each format begins.
+const FORMATS: [(&str, WordsAt); 5] = [
+    ("-----BEGIN ", pem),
+    ("LS0tLS1CRUdJTi", encoded_pem),
+    ("Private-Lines: ", putty),
+    ("AGE-SECRET-KEY-1", age),
+    ("AGE-SECRET-KEY-PQ-1", age),
+];
+
+/// A private key in a text.
+struct PrivateKey {
+    /// The offset of its mark.
+    offset: usize,
     /// The words with its data. Not empty.
-    words: Vec<Range<usize>>,
+    words: Words,
 }
 
 /// Returns the content with a placeholder for each private key. The placeholder has a hash, so a diff shows a new key.
+/// UTF-16 with a key becomes UTF-8.
 pub fn conceal(data: Vec<u8>) -> Vec<u8> {
-    let keys = find(&data);
+    let (text, keys) = search(&data);
     if keys.is_empty() {
         return data;
     }
     let mut concealed = Vec::new();
     let mut copied = 0;
     for key in keys {
-        let hash = Sha256::digest(&data[key.span()]);
+        let hash = Sha256::digest(&text[key.span()]);
         let placeholder = format!("<private key {}>", hex::encode(&hash[..4]));
-        for word in key.words {
-            let between = &data[copied..word.start];
-            if !between.trim_ascii().is_empty() {
+        for (index, word) in key.words.into_iter().enumerate() {
+            // A key may stand within one of another format.
+            let between = text.get(copied..word.start).unwrap_or_default();
+            if index == 0 || !between.trim_ascii().is_empty() {
                 concealed.extend_from_slice(between);
                 concealed.extend_from_slice(placeholder.as_bytes());
             }
-            copied = word.end;
+            copied = copied.max(word.end);
         }
     }
-    concealed.extend_from_slice(&data[copied..]);
+    concealed.extend_from_slice(&text[copied..]);
     concealed
 }
 
-pub(crate) fn find(data: &[u8]) -> Vec<PrivateKey> {
-    memmem::find_iter(data, BEGIN).filter_map(|offset| PrivateKey::at(data, offset)).collect()
+/// Returns the line of the first key.
+pub fn first_line(data: &[u8]) -> Option<u32> {
+    first_new_line(data, &[])
+}
+
+/// Returns the line of the first key that `former` does not have.
+pub(crate) fn first_new_line(data: &[u8], former: &[u8]) -> Option<u32> {
+    let (former_text, former_keys) = search(former);
+    let known: HashSet<Vec<u8>> = former_keys.iter().map(|key| key.characters(&former_text)).collect();
+    let (text, keys) = search(data);
+    let new = keys.iter().find(|key| !known.contains(&key.characters(&text)))?;
+    Some(u32::try_from(memchr::memchr_iter(b'\n', &text[..new.offset]).count() + 1).unwrap_or(u32::MAX))
 }
 
 impl PrivateKey {
-    fn at(data: &[u8], offset: usize) -> Option<Self> {
-        let label_start = offset + BEGIN.len();
-        let label_end = label_start + memmem::find(&data[label_start..], DASHES)?;
-        memmem::find(&data[label_start..label_end], b"PRIVATE KEY")?;
-        let start = label_end + DASHES.len();
-        let end = memmem::find(&data[start..], DASHES).map_or(data.len(), |length| start + length);
-        let is_closed = data[end..].starts_with(b"-----END");
-
-        let mut words = Vec::new();
-        let mut follows_long_word = false;
-        for word in words_in(data, start..end) {
-            let is_long = word.len() >= LONG_WORD_BYTES;
-            if is_long || follows_long_word {
-                words.push(word);
-            } else if !is_closed {
-                // A text may only mention the first line of a key.
-                break;
-            }
-            follows_long_word = is_long;
-        }
-        (!words.is_empty()).then_some(Self { offset, words })
-    }
-
     /// The characters of the key, however its lines are indented or broken.
-    pub(crate) fn characters(&self, data: &[u8]) -> Vec<u8> {
-        self.words.iter().flat_map(|word| &data[word.clone()]).copied().collect()
+    fn characters(&self, text: &[u8]) -> Vec<u8> {
+        self.words.iter().flat_map(|word| &text[word.clone()]).copied().collect()
     }
 
     fn span(&self) -> Range<usize> {
@@ -85,17 +96,103 @@ impl PrivateKey {
     }
 }
 
-/// Returns the runs of characters of base64, with the backslashes of a string that has a key in one line.
-fn words_in(data: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
-    let mut words = Vec::new();
-    let mut start = range.start;
-    for word in data[range].split(|byte| !byte.is_ascii_alphanumeric() && !b"+/=\\".contains(byte)) {
-        if !word.is_empty() {
-            words.push(start..start + word.len());
+/// Returns the text of a file, and the keys in that text.
+fn search(data: &[u8]) -> (Cow<'_, [u8]>, Vec<PrivateKey>) {
+    let keys = find(data);
+    if keys.is_empty()
+        && let Some(text) = from_utf16(data)
+    {
+        let keys = find(&text);
+        return (Cow::Owned(text), keys);
+    }
+    (Cow::Borrowed(data), keys)
+}
+
+fn from_utf16(data: &[u8]) -> Option<Vec<u8>> {
+    let unit = match data {
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => u16::from_be_bytes,
+        _ => return None,
+    };
+    let (pairs, _) = data.as_chunks::<2>();
+    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+    Some(String::from_utf16_lossy(&units).into_bytes())
+}
+
+fn find(text: &[u8]) -> Vec<PrivateKey> {
+    let mut keys = Vec::new();
+    for (mark, words_at) in FORMATS {
+        let mut searched = 0;
+        for offset in memmem::find_iter(text, mark) {
+            if offset >= searched
+                && let Some(words) = words_at(text, offset..offset + mark.len())
+                && let Some(last) = words.last()
+            {
+                searched = last.end;
+                keys.push(PrivateKey { offset, words });
+            }
         }
-        start += word.len() + 1;
+    }
+    keys.sort_by_key(|key| key.offset);
+    keys
+}
+
+fn pem(text: &[u8], mark: Range<usize>) -> Option<Words> {
+    let label_end = mark.end + memmem::find(&text[mark.end..], DASHES)?;
+    // YAML may fold a string between the words of the label.
+    memmem::find(&text[mark.end..label_end], b"PRIVATE")?;
+    let start = label_end + DASHES.len();
+    let end = memmem::find(&text[start..], DASHES).map_or(text.len(), |length| start + length);
+    Some(data_words(text, start..end, text[end..].starts_with(b"-----END")))
+}
+
+/// As in a kubeconfig, or in a secret of Kubernetes.
+fn encoded_pem(text: &[u8], mark: Range<usize>) -> Option<Words> {
+    let label = STANDARD.decode(text.get(mark.start..mark.start + ENCODED_LABEL_BYTES)?).ok()?;
+    memmem::find(&label, b"PRIVATE KEY")?;
+    let first = words_in(text, mark.start..text.len()).next()?;
+    let end = if first.len() > WRAPPED_BYTES { first.end } else { text.len() };
+    Some(data_words(text, mark.start..end, false))
+}
+
+fn putty(text: &[u8], mark: Range<usize>) -> Option<Words> {
+    // The line `Private-MAC` follows the data.
+    let rest = text[mark.end..].split(|byte| *byte == b'-').next()?;
+    let lines = rest.strip_suffix(b"Private")?;
+    Some(data_words(text, mark.end..mark.end + lines.len(), true))
+}
+
+fn age(text: &[u8], mark: Range<usize>) -> Option<Words> {
+    let key = mark.end..mark.end + AGE_KEY_BYTES;
+    let is_key = text.get(key.clone())?.iter().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
+    is_key.then(|| vec![key])
+}
+
+/// Returns the long words of a range, and the word after each. `is_closed` says that a mark ends the range.
+fn data_words(text: &[u8], range: Range<usize>, is_closed: bool) -> Words {
+    let mut words = Vec::new();
+    let mut follows_long_word = false;
+    for word in words_in(text, range) {
+        let is_long = word.len() >= LONG_WORD_BYTES;
+        if is_long || follows_long_word {
+            words.push(word);
+        } else if !is_closed {
+            // A text may only mention the first line of a key.
+            break;
+        }
+        follows_long_word = is_long;
     }
     words
+}
+
+/// Returns the runs of characters of base64, with the backslashes of a string that has a key in one line.
+fn words_in(text: &[u8], range: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+    let mut start = range.start;
+    text[range].split(|byte| !byte.is_ascii_alphanumeric() && !b"+/=\\".contains(byte)).filter_map(move |run| {
+        let word = start..start + run.len();
+        start = word.end + 1;
+        (!word.is_empty()).then_some(word)
+    })
 }
 
 #[cfg(test)]
@@ -121,6 +218,9 @@ mod tests {
             framed("PRIVATE KEY", &format!("\n# {DATA}\n# Tail=\n# ")),
             framed("RSA PRIVATE KEY", &format!("\nProc-Type: 4,ENCRYPTED\n\n{DATA}\nTail=\n")),
             format!("-----BEGIN PRIVATE KEY-----\n{DATA}\nTail="),
+            framed("PGP PRIVATE KEY BLOCK", &format!("\nComment: a\n\n{DATA}\nTail\n=crc0\n")),
+            framed("RSA PRIVATE\n  KEY", &format!("\n\n  {DATA}\n\n  Tail=\n\n  ")),
+            format!("Private-Lines: 2\r\n{DATA}\r\nTail=\r\nPrivate-MAC: 00\r\n"),
         ] {
             let shown = concealed(&text);
             assert!(shown.contains("<private key ") && !shown.contains("MC4C") && !shown.contains("Tail"), "{shown}");
@@ -129,8 +229,32 @@ mod tests {
     }
 
     #[test]
+    fn only_the_key_of_a_line_is_concealed() {
+        let encoded = STANDARD.encode(format!("-----BEGIN ENCRYPTED PRIVATE KEY-----\n{DATA}\n"));
+        for (mark, key) in [("", encoded), ("AGE-SECRET-KEY-1", "Q7".repeat(29))] {
+            let hash = hex::encode(&Sha256::digest(format!("{mark}{key}"))[..4]);
+            assert_eq!(concealed(&format!("a: {mark}{key}\nb: c")), format!("a: {mark}<private key {hash}>\nb: c"));
+        }
+    }
+
+    #[test]
+    fn key_in_utf16_is_the_same_key() {
+        let plain = framed("PRIVATE KEY", &format!("\r\n{DATA}\r\n"));
+        for text in [format!("\u{feff}{plain}"), plain] {
+            for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+                let wide: Vec<u8> = text.encode_utf16().flat_map(bytes).collect();
+                assert_eq!(first_line(&wide), Some(2));
+                assert_eq!(first_new_line(&wide, text.as_bytes()), None);
+                assert_eq!(conceal(wide), concealed(&text).as_bytes());
+            }
+        }
+    }
+
+    #[test]
     fn other_text_stays() {
         for text in [
+            STANDARD.encode(format!("-----BEGIN CERTIFICATE-----\n{DATA}\n")),
+            format!("A key begins with AGE-SECRET-KEY-1 or Private-Lines: and is long.\n{DATA}\n"),
             framed("CERTIFICATE", &format!("\n{DATA}\n")),
             framed("PRIVATE KEY", "\n{{ secret('key') }}\n"),
             framed("PRIVATE KEY", "\n<secret key@5be0c4f1a97d2e36>\n"),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::rules::{self, GateRules};
 use super::syntax::{Language, check_syntax};
-use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, nodes};
+use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, keys, nodes};
 use cluster_api::version::Reached;
 use cluster_documents::Document;
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
@@ -15,7 +15,7 @@ use cluster_documents::secrets::{self, Reference};
 use cluster_documents::text::conflict_markers;
 
 /// Larger files without a known syntax are data, in which a merge leaves no markers.
-pub const MAX_TEXT_BYTES: u64 = 1 << 20;
+pub(super) const MAX_TEXT_BYTES: u64 = 1 << 20;
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
     for (repo, proposed) in &proposal.repos {
@@ -58,7 +58,7 @@ impl FileChecker<'_, '_> {
             findings.into_iter().for_each(|finding| self.refuse(finding));
             return Ok(());
         }
-        if secrets::private_key_line(&data).is_some() {
+        if keys::suspect_line(&data).is_some() {
             self.collector.with_private_keys.push((self.repo.to_owned(), path.to_owned()));
         }
         if let Some(finding) = lfs_pointer(path, &data) {

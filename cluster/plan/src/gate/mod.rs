@@ -48,10 +48,9 @@ pub(crate) use block_lists::LISTS;
 pub(crate) use cidr::FIREWALL_LISTS;
 use cluster_api::version::Reached;
 pub use cluster_documents::{Files, FilesError, Finding};
-pub use content::MAX_TEXT_BYTES;
 pub use costly::WasAccepted;
 pub(crate) use costly::perform_job;
-pub use keys::KeyRules;
+pub use keys::{KeyRules, UnlimitedFiles};
 pub use paths::oversized;
 pub(crate) use plans::is_new_mistake;
 pub use rules::{FILE as RULES_FILE, REFUSING_KEYS};
@@ -207,13 +206,23 @@ pub struct Context<'a> {
 /// Validates a change. Blocks while it reads files. An error means that a tree could not be read; invalid
 /// content results in findings.
 pub fn check(proposal: &Proposal<'_>, context: Context<'_>) -> Result<Report, FilesError> {
-    check_with_history(proposal, context, context.was_accepted)
+    check_limited(proposal, context, &BTreeMap::new())
+}
+
+/// The same for a proposal whose trees refuse to read large files. `unlimited` has its changed repositories.
+pub fn check_limited(
+    proposal: &Proposal<'_>,
+    context: Context<'_>,
+    unlimited: &BTreeMap<String, UnlimitedFiles<'_>>,
+) -> Result<Report, FilesError> {
+    check_with_history(proposal, context, unlimited, context.was_accepted)
 }
 
 /// `was_committed` says whether the history is known to have a file, so that its private keys are not new.
 fn check_with_history(
     proposal: &Proposal<'_>,
     context: Context<'_>,
+    unlimited: &BTreeMap<String, UnlimitedFiles<'_>>,
     was_committed: WasAccepted<'_>,
 ) -> Result<Report, FilesError> {
     let Context { limits, may_quote, was_accepted, .. } = context;
@@ -222,7 +231,7 @@ fn check_with_history(
     if collector.is_empty() {
         // A change that exceeds a limit is not read at all.
         costly::check(proposal, was_accepted, &mut collector)?;
-        keys::check(proposal, was_committed, &mut collector)?;
+        keys::check(proposal, unlimited, was_committed, &mut collector)?;
     }
     if collector.is_empty() {
         template_inputs::check(proposal, limits, &mut collector)?;

@@ -50,7 +50,7 @@ pub fn check_tree(tree: &Tree<'_>, version: Reached, context: Context<'_>) -> Re
         repos.insert(GLOBAL.to_owned(), global);
     }
     let proposal = Proposal { repos, nodes: tree.nodes.clone(), version, meanwhile: None };
-    let report = check_with_history(&proposal, context, &|_, _| false)?;
+    let report = check_with_history(&proposal, context, &BTreeMap::new(), &|_, _| false)?;
     let from_root = |findings: Vec<Finding>| {
         let shown = |finding: Finding| {
             if is_global { Finding { repo: String::new(), ..finding } } else { with_root_path(finding) }

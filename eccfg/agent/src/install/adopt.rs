@@ -530,11 +530,12 @@ pub(super) fn is_same(path: &str, wanted: &FileState, there: &FileState) -> bool
     }
 }
 
-/// True for keys in the PEM format, also those of OpenSSH.
+/// True for the keys that the gate finds, and for the first line of one in the PEM format.
 fn has_private_key(data: &[u8]) -> bool {
     let is_begin =
         |line: &[u8]| line.starts_with(b"-----BEGIN ") && line.windows(11).any(|part| part == b"PRIVATE KEY");
     data.split(|byte| matches!(byte, b'\n' | b'\r')).any(is_begin)
+        || cluster_plan::private_keys::first_line(data).is_some()
 }
 
 #[cfg(test)]

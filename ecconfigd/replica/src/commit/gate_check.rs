@@ -61,7 +61,7 @@ pub(super) fn run(
         changes.insert(name, changed.collect::<Result<Vec<_>>>()?);
     }
     let former: BTreeMap<&RepoName, FormerFiles<'_>> =
-        proposed.iter().map(|(name, repo)| (name, FormerFiles::new(repo))).collect();
+        proposed.iter().map(|(name, repo)| (name, FormerFiles::new(repo, MAX_DOCUMENT_BYTES))).collect();
     let repos: BTreeMap<String, ProposedRepo<'_>> = files
         .iter()
         .map(|(name, files)| {
@@ -79,7 +79,16 @@ pub(super) fn run(
     let former_trees = &trees.iter().map(|(name, tree)| (name.to_string(), tree as &dyn gate::Files)).collect();
     let context =
         gate::Context { nodes: &specs, limits: &builder.limits, may_quote, was_accepted: &was_accepted, former_trees };
-    gate::check(&proposal, context).map_err(Error::internal)
+    let unlimited = proposed.iter().map(|(name, repo)| (name.to_string(), unlimited_files(repo))).collect();
+    gate::check_limited(&proposal, context, &unlimited).map_err(Error::internal)
+}
+
+/// The gate reads no change that exceeds the limit of a file.
+fn unlimited_files<'a>(repo: &'a Proposed<'a>) -> gate::UnlimitedFiles<'a> {
+    gate::UnlimitedFiles {
+        before: Box::new(FormerFiles::new(repo, u64::MAX)),
+        after: Box::new(TreeFiles::new(repo.reader, repo.tree).with_limit(u64::MAX)),
+    }
 }
 
 /// Whether `main` has had the proposed content of a file before, as it has after a revert.
@@ -112,23 +121,24 @@ fn was_accepted(
 struct FormerFiles<'a> {
     reader: &'a Reader,
     by_path: HashMap<&'a [u8], Oid>,
+    limit_bytes: u64,
 }
 
 impl<'a> FormerFiles<'a> {
-    fn new(proposed: &'a Proposed<'a>) -> Self {
+    fn new(proposed: &'a Proposed<'a>, limit_bytes: u64) -> Self {
         let old_ids: HashSet<Oid> = proposed.changes.iter().filter_map(|change| Some(change.old?.1)).collect();
         let former = |change: &'a Change| {
             let moved = change.new.map(|(_, id)| id).filter(|id| proposed.is_copy || old_ids.contains(id));
             Some((change.path.as_bytes(), moved.or(change.old.map(|(_, id)| id))?))
         };
-        Self { reader: proposed.reader, by_path: proposed.changes.iter().filter_map(former).collect() }
+        Self { reader: proposed.reader, by_path: proposed.changes.iter().filter_map(former).collect(), limit_bytes }
     }
 }
 
 impl gate::Files for FormerFiles<'_> {
     fn read(&self, path: &str) -> std::result::Result<Option<Vec<u8>>, gate::FilesError> {
         let Some(id) = self.by_path.get(path.as_bytes()) else { return Ok(None) };
-        match self.reader.blob(*id, MAX_DOCUMENT_BYTES) {
+        match self.reader.blob(*id, self.limit_bytes) {
             Ok(data) => Ok(Some(data)),
             // It was too large to be checked.
             Err(repos::Error::TooLarge { .. }) => Ok(None),

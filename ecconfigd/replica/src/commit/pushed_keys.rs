@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use cluster_documents::Finding;
-use cluster_plan::gate::{KeyRules, MAX_TEXT_BYTES};
+use cluster_plan::gate::KeyRules;
 use repos::{Change, ObjectKind, Oid, Reader};
 
 use crate::error::{Error, Result};
@@ -27,7 +27,7 @@ pub(super) fn find(reader: &Reader, tip: PushedTip, main: Oid) -> Result<Option<
     if !rules.refuses() {
         return Ok(None);
     }
-    let present = TreeFiles::of_commit(reader, main).map_err(Error::internal)?;
+    let present = TreeFiles::of_commit(reader, main).map_err(Error::internal)?.with_limit(u64::MAX);
     let mut waiting = vec![commit];
     let mut seen = HashSet::new();
     while let Some(id) = waiting.pop() {
@@ -56,13 +56,10 @@ fn is_in_tree(reader: &Reader, tree: Oid, change: &Change) -> Result<bool> {
     Ok(entry.map(|entry| (entry.mode, entry.id)) == change.new)
 }
 
-/// Returns the new content of a file, if the push brings it and the gate would read it.
+/// Returns the new content of a file, if the push brings it. A push has no object over the limit of a file.
 fn received_text(reader: &Reader, change: &Change) -> Result<Option<Vec<u8>>> {
     let Some((_, id)) = change.new.filter(|(mode, id)| mode.is_file() && reader.is_received(*id)) else {
         return Ok(None);
     };
-    match reader.blob(id, MAX_TEXT_BYTES) {
-        Err(repos::Error::TooLarge { .. }) => Ok(None),
-        data => data.map(Some).map_err(Error::internal),
-    }
+    reader.blob(id, u64::MAX).map(Some).map_err(Error::internal)
 }
