@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cluster_daemon::identity::Ca;
 use lab::logs::{Client, Lab, check_at_least_once, free_port, text};
 use lab::{Program, eventually};
 use serde_json::{Value, json};
@@ -177,7 +178,8 @@ fn oversized_lines_are_stored_or_wait() {
 #[ignore = "system tier"]
 fn jetstream_over_tls_authenticates_both_sides() {
     let mut bus = Bus::new("nats+tls", "logd:secret\n");
-    bus.lab.issue_identities();
+    let ca = Ca::create("lab").unwrap();
+    bus.lab.issue_identities_by(&ca, &["n1".into()]);
     // The test's client has no TLS: it creates and reads the stream while the server runs without it.
     let plain = bus.serve("");
     bus.create_stream(&json!({}));
@@ -196,6 +198,9 @@ fn jetstream_over_tls_authenticates_both_sides() {
     other_password.kill();
     let secured = bus.serve(&tls("secret"));
     bus.wait_drained();
+    // The server keeps its certificate of a CA that ends.
+    bus.lab.issue_identities_by(&ca.successor().unwrap(), &["n1".into()]);
+    bus.wait_waiting();
     secured.kill();
     // A server without TLS receives nothing.
     let _plain = bus.serve("");

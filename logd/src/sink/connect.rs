@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::sync::blocking;
-use cluster_daemon::identity::ReloadingIdentity;
+use cluster_daemon::identity::{Fingerprint, ReloadingIdentity};
 use cluster_daemon::os::files::read_text;
 use cluster_documents::schema::values::{Host, HostPort};
 use nix::sys::socket::{setsockopt, sockopt};
@@ -41,6 +41,19 @@ impl Connector<'_> {
         let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
         let _ = setsockopt(&stream, sockopt::TcpKeepIdle, &30);
         Ok(stream)
+    }
+
+    /// Returns once one of the cluster's present CAs has ended. Never returns for a sink with a CA of its own.
+    pub(super) async fn until_ca_ends(&self) {
+        let Some(identity) = self.identity else { return std::future::pending().await };
+        let mut changes = identity.changes();
+        let former = Fingerprint::of_pem_bundle(identity.current().ca_pem());
+        while changes.changed().await.is_ok() {
+            let present = Fingerprint::of_pem_bundle(identity.current().ca_pem());
+            if former.iter().any(|ca| !present.contains(ca)) && !matches!(self.ca().await, Ok(Some(_))) {
+                return;
+            }
+        }
     }
 
     /// Adds TLS to a connection. The sink must prove the name by which it is addressed, with a certificate of

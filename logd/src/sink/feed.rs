@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use cluster_api::backoff::Backoff;
 use cluster_api::sync::blocking;
-use cluster_documents::schema::logd::{Sink as Settings, TooLarge};
+use cluster_documents::schema::logd::{Sink as Settings, SinkUrl, TooLarge};
 use logd_journal::{Item, JournalError, Reader};
 use tokio_util::sync::CancellationToken;
 
+use super::connect::Connector;
 use super::{Context, Delivery, Learned, Message, Sent, SinkConnection, SinkError, SinkMetrics, open};
 use crate::log::Log;
 use crate::log::problems::Kind;
@@ -74,7 +75,7 @@ impl Feed {
     async fn send_forever(&self) {
         let mut backoff = Backoff::new(BACKOFF.start, BACKOFF.end);
         let mut batch_records = BATCH_RECORDS;
-        while let Err(error) = self.send(&mut backoff, batch_records).await {
+        while let Err(error) = self.send_while_trusted(&mut backoff, batch_records).await {
             // Retry an oversized line alone, or the lines behind it would be sent with each attempt.
             let is_oversized = matches!(error, SinkError::TooLarge(_) | SinkError::StoreOversized { .. });
             batch_records = if is_oversized { 1 } else { BATCH_RECORDS };
@@ -94,6 +95,18 @@ impl Feed {
     fn end_failure(&self) {
         self.metrics.waiting.store(false, Ordering::Relaxed);
         self.log.problems.end(&self.about("waits"));
+    }
+
+    async fn send_while_trusted(&self, backoff: &mut Backoff, batch_records: usize) -> Result<(), SinkError> {
+        let Context { secrets, identity, .. } = &self.context;
+        let connector = Connector { sink: &self.sink, secrets, identity: identity.as_ref() };
+        // Sinks over HTTP never rely on the cluster's CA. A server of NATS may demand TLS whatever the URL says.
+        let may_use_ca = matches!(self.settings.url, SinkUrl::Nats(_) | SinkUrl::NatsTls(_) | SinkUrl::SyslogTls(_));
+        tokio::select! {
+            biased;
+            () = connector.until_ca_ends(), if may_use_ca => Err(SinkError::CaEnded),
+            result = self.send(backoff, batch_records) => result,
+        }
     }
 
     /// Connects and sends until an error occurs. Returns `Ok` when the log is closed.

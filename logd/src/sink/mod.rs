@@ -138,6 +138,8 @@ enum SinkError {
     Credentials(&'static str),
     #[error("it did not respond in time")]
     Timeout,
+    #[error("a CA of the cluster has ended, so the sink has to prove its name again")]
+    CaEnded,
     #[error("TLS cannot be used: {0}")]
     Tls(String),
     #[error("cannot read {}", path.display())]
