@@ -46,6 +46,8 @@ pub struct Events {
 
 struct Pending {
     events: Vec<AuditEvent>,
+    /// Counts the events that are over a bound.
+    unlisted: Option<AuditEvent>,
     /// When each login was last used.
     logins: HashMap<ActorRecord, Instant>,
     /// The budget of denials, as the time at which it is full again.
@@ -54,7 +56,8 @@ struct Pending {
 
 impl Default for Events {
     fn default() -> Self {
-        let pending = Pending { events: Vec::new(), logins: HashMap::new(), denials_full_at: Instant::now() };
+        let pending =
+            Pending { events: Vec::new(), unlisted: None, logins: HashMap::new(), denials_full_at: Instant::now() };
         Self { pending: Mutex::new(pending), added: Notify::new() }
     }
 }
@@ -88,20 +91,17 @@ impl Events {
         self.add(&mut locked(&self.pending), event);
     }
 
-    fn add(&self, pending: &mut Pending, mut event: AuditEvent) {
+    fn add(&self, pending: &mut Pending, event: AuditEvent) {
         if let Some(same) = pending.events.iter_mut().find(|other| is_same(other, &event)) {
             same.count = same.count.saturating_add(1);
             return;
         }
         let is_denial = event.result != AuditOutcome::Done;
         if (is_denial && !pending.take_denial(Instant::now())) || pending.events.len() >= MAX_EVENTS {
-            event = AuditEvent { origin: ActorRecord::default(), on: String::new(), detail: FURTHER.into(), ..event };
-            if let Some(same) = pending.events.iter_mut().find(|other| other.detail == FURTHER) {
-                same.count = same.count.saturating_add(1);
-                return;
-            }
+            pending.count_unlisted(event);
+        } else {
+            pending.events.push(event);
         }
-        pending.events.push(event);
         self.added.notify_one();
     }
 
@@ -115,11 +115,11 @@ impl Events {
                 tokio::time::sleep(wait).await;
             };
             stops = stopping.run_until_cancelled(collected).await.is_none();
-            let events = std::mem::take(&mut locked(&self.pending).events);
-            let is_flood = events.iter().any(|event| event.detail == FURTHER);
-            wait = if is_flood { COLLECT_FLOOD } else { COLLECT };
+            let (events, unlisted) = locked(&self.pending).take();
+            wait = if unlisted.is_some() { COLLECT_FLOOD } else { COLLECT };
+            let all: Vec<AuditEvent> = events.iter().chain(&unlisted).cloned().collect();
             // A server that stops without a leader does not wait for one.
-            let recorded = core.timing().within(RECORD_TIMEOUT, core.audit().record(events.clone())).await;
+            let recorded = core.timing().within(RECORD_TIMEOUT, core.audit().record(all.clone())).await;
             let failure = match recorded {
                 Ok(Ok(())) => None,
                 Ok(Err(error)) => Some(Chain(&error).to_string()),
@@ -129,24 +129,41 @@ impl Events {
             if let Some(why) = failure {
                 // Once: an outage may last for hours.
                 if !has_failed {
-                    tracing::warn!("{} events are not in the audit log yet: {why}", events.len());
+                    tracing::warn!("{} events are not in the audit log yet: {why}", all.len());
                 }
-                self.restore(events);
+                self.restore(events, unlisted);
             }
         }
     }
 
     /// Keeps events that could not be written, without a leader for example.
-    fn restore(&self, events: Vec<AuditEvent>) {
+    fn restore(&self, events: Vec<AuditEvent>, unlisted: Option<AuditEvent>) {
         let mut pending = locked(&self.pending);
         let newer = std::mem::replace(&mut pending.events, events);
         let room = MAX_EVENTS.saturating_sub(pending.events.len());
         pending.events.extend(newer.into_iter().take(room));
+        if let Some(unlisted) = unlisted {
+            pending.count_unlisted(unlisted);
+        }
         self.added.notify_one();
     }
 }
 
 impl Pending {
+    /// Removes the listed events, and the one that counts the others.
+    fn take(&mut self) -> (Vec<AuditEvent>, Option<AuditEvent>) {
+        (std::mem::take(&mut self.events), self.unlisted.take())
+    }
+
+    fn count_unlisted(&mut self, event: AuditEvent) {
+        if let Some(sum) = &mut self.unlisted {
+            sum.count = sum.count.saturating_add(event.count);
+        } else {
+            let origin = ActorRecord::default();
+            self.unlisted = Some(AuditEvent { origin, on: String::new(), detail: FURTHER.into(), ..event });
+        }
+    }
+
     /// Whether a further denial is listed.
     fn take_denial(&mut self, now: Instant) -> bool {
         let full_at = self.denials_full_at.max(now);
@@ -199,7 +216,8 @@ mod tests {
     }
 
     fn taken(events: &Events) -> Vec<AuditEvent> {
-        std::mem::take(&mut locked(&events.pending).events)
+        let (listed, unlisted) = locked(&events.pending).take();
+        listed.into_iter().chain(unlisted).collect()
     }
 
     #[tokio::test(start_paused = true)]
