@@ -11,14 +11,15 @@ use crate::entry::{NodeName, RepoName, Rollout, WitnessRecord};
 use crate::error::Result;
 use crate::state::{State, View};
 
-/// Returns the rollout in which the new nodes of the last ring count as having failed before, if that changes it.
+/// A node of the last ring whose first installation has the change counts as having failed before. Returns the rollout if
+/// that changes it.
 pub(super) fn excuse_new_nodes(rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>) -> Option<Rollout> {
     if !rollout.is_in_last_ring() {
         return None;
     }
     let last = rollout.active() - 1;
     let mut failing: BTreeSet<NodeName> = rollout.rings[last].failing.iter().cloned().collect();
-    let new = nodes.iter().filter(|(name, seen)| seen.is_new && rollout.ring_of(name) == last);
+    let new = nodes.iter().filter(|(name, seen)| seen.is_new && seen.has_fetched && rollout.ring_of(name) == last);
     failing.extend(new.map(|(name, _)| name.clone()));
 
     let mut excused = rollout.clone();
@@ -48,6 +49,12 @@ pub(super) fn add_witnesses(
         }
     }
     Ok((record != *known).then_some(record))
+}
+
+/// Whether the newest ring has no witness left for one of the subjects.
+pub(super) fn lacks_witness(rollout: &Rollout, known: &WitnessRecord, nodes: &BTreeMap<NodeName, Observation>) -> bool {
+    let is_in_ring = |node: &NodeName| nodes.contains_key(node) && rollout.ring_of(node) + 1 == rollout.active();
+    known.services.values().any(|affected| !affected.iter().any(is_in_ring))
 }
 
 /// Whether the newest ring names a node that was removed, or a pool's member that is ignored. The ring may need another

@@ -330,6 +330,7 @@ impl Count {
                 self.bystanders += 1;
             }
             NodeHealth::Silent | NodeHealth::Pending | NodeHealth::Unknown if was_absent => self.absent += 1,
+            NodeHealth::Pending if node.is_new && rollout.is_in_last_ring() => self.absent += 1,
             NodeHealth::Silent => self.failed.push(FailedNode::without_service(name, format!("{name} is silent"))),
             NodeHealth::Pending | NodeHealth::Unknown if is_late => {
                 let limit = HumanDuration::from_millis(ring.timeout_ms);
@@ -466,6 +467,13 @@ mod tests {
         assert!(
             matches!(verdict(&all_off, [Silent, Silent], 1000), Verdict::Stop(why) if why.whole.contains("no node"))
         );
+    }
+
+    #[test]
+    fn first_installation_is_never_late() {
+        let running = Rollout { active: 2, ..rollout(ring(&["a"], &[])) };
+        let new = Observation { is_new: true, ..Observation::new(NodeHealth::Pending) };
+        assert_eq!(assess(&running, None, &[(node("b"), new)].into(), 5000, false), Verdict::Hold);
     }
 
     #[test]

@@ -80,7 +80,7 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
 /// Released agents may not say what they run.
 fn has_accepted_nothing(agent: &Agent) -> bool {
     match agent.tried() {
-        Some(_) => agent.runs().is_empty() && agent.known_version() >= Feature::ServiceVerdicts.version(),
+        Some(_) => agent.runs_of_others().is_empty() && agent.known_version() >= Feature::ServiceVerdicts.version(),
         None => agent.exists(),
     }
 }

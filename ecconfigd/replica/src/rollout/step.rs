@@ -201,7 +201,9 @@ fn proceed(
         Verdict::Hold | Verdict::Pass => has_lost_node && rollout.rings[newest].promoted_by.is_none(),
         Verdict::Stop(_) => false,
     };
-    let needs_all_witnesses = verdict == Verdict::Pass || (may_borrow && has_lost_member);
+    let has_lost_witness =
+        has_lost_member && witnesses.is_some_and(|known| arrivals::lacks_witness(rollout, known, &nodes));
+    let needs_all_witnesses = verdict == Verdict::Pass || (may_borrow && has_lost_witness);
     if let Some(known) = witnesses.filter(|_| needs_all_witnesses && !rollout.is_in_last_ring())
         && let Some(found) = arrivals::add_witnesses(state, view, name, rollout, known, &nodes)?
     {

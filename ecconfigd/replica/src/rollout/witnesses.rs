@@ -165,6 +165,7 @@ pub(super) fn complete(
     let works = |node: &NodeName| matches!(health(node), Some(NodeHealth::Healthy | NodeHealth::Pending));
     let is_lost =
         |node: &NodeName| nodes.get(node).is_some_and(|seen| seen.reports_fetch && seen.health == NodeHealth::Silent);
+    let can_move = |node: &NodeName| !record.fixed.contains(node) && nodes.get(node).is_some_and(|seen| !seen.is_new);
     let rank = |rollout: &Rollout, node: &NodeName| {
         (!works(node), rollout.ring_of(node), health(node) != Some(NodeHealth::Healthy), is_important(node))
     };
@@ -190,7 +191,7 @@ pub(super) fn complete(
         }
         // The change may be what mends a node that has failed.
         let is_heard = |node: &&NodeName| works(node) || health(node) == Some(NodeHealth::Failed);
-        let later = affected.iter().filter(|node| rollout.ring_of(node) > at && !record.fixed.contains(*node));
+        let later = affected.iter().filter(|node| rollout.ring_of(node) > at && can_move(node));
         let Some(node) = later.filter(is_heard).filter(is_up).min_by_key(|node| rank(rollout, node)) else { continue };
         record.joined.push(borrow(rollout, at, node, service));
     }
@@ -201,7 +202,7 @@ pub(super) fn complete(
     let is_at_stake =
         record.services.values().flatten().any(|node| rollout.ring_of(node) > at && follows(health(node)));
     if !is_at_stake && !members.is_empty() && members.into_iter().all(is_lost) {
-        let later = nodes.keys().filter(|node| rollout.ring_of(node) > at && !record.fixed.contains(*node));
+        let later = nodes.keys().filter(|node| rollout.ring_of(node) > at && can_move(node));
         if let Some(node) = later.filter(|node| works(node)).min_by_key(|node| rank(rollout, node)) {
             record.joined.push(borrow(rollout, at, node, ""));
         }

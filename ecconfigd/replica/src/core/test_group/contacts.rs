@@ -55,3 +55,17 @@ async fn every_server_reaches_an_agent_of_another() {
     assert!(contacts.ago.contains_key(&node), "{contacts:?}");
     group.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_has_heard_the_agent_of_a_stored_report() {
+    let group = Group::start(3).await;
+    let node: crate::entry::NodeName = "n3".parse().unwrap();
+    let follower = group.members.iter().map(|member| member.core()).find(|core| !core.is_leader()).unwrap();
+    let report = crate::entry::ReportRecord { node: node.clone(), program: "agent".into(), json: b"{}".to_vec() };
+    follower.reports().store(report).await.unwrap();
+
+    // The leader may have changed since.
+    let mut known = group.members.iter().map(|member| member.core().agents().with_own_contacts(Contacts::default()));
+    assert!(known.any(|contacts| contacts.ago.contains_key(&node)));
+    group.stop().await;
+}
