@@ -12,9 +12,13 @@ pub struct Ticks {
 }
 
 impl Ticks {
-    /// Without `/proc/stat`, the processors never count as idle.
+    /// The processors never count as idle without `/proc/stat`, or in a container that may use only some of them.
     pub fn now() -> Self {
         let text = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+        let of_machine = text.lines().skip(1).filter(|line| line.starts_with("cpu")).count();
+        if of_machine != std::thread::available_parallelism().map_or(1, usize::from) {
+            return Self::default();
+        }
         let columns = text.split_whitespace().skip(1).take(GUEST_COLUMN);
         let times: Vec<u64> = columns.filter_map(|time| time.parse().ok()).collect();
         Self { idle: times.get(IDLE_COLUMN).copied().unwrap_or(0), all: times.iter().sum() }
