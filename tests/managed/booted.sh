@@ -158,8 +158,10 @@ units_and_rules_of_the_machine_stay() {
   echo -e "[service.nftables]\nuse = 'nftables'" >> ~/conf/default/services.toml
   commit
   fails nft list table inet former
+  systemctl cat nftables | has 00-eccluster.conf
   undo
   eventually 'nft list chain inet former input'
+  eventually '! systemctl cat nftables | grep 00-eccluster.conf'
 
   # A service that is only forgotten loses its secret.
   echo password > password
@@ -466,6 +468,16 @@ maintenance_spares_itself_and_other_tables() {
   test "$(cat /root/runs)" = begun
   nft list table inet containers
   eventually 'systemctl show --property ExecStop nftables | grep flush'
+
+  # No service declares these units. Only the one counts that ran before.
+  eccfg node maintain --abort
+  systemd-run --unit shop sleep infinity
+  run='systemd-run --wait --unit job false; systemctl kill --signal KILL shop'
+  file services.toml "[maintenance]\nrun = ['sh', '-c', '$run']"
+  commit
+  fails eccfg node maintain n1 --timeout 2s | has 'recovering: the unit shop.service fails'
+  systemctl reset-failed shop
+  eccfg node maintain --resume | has 'n1  done'
 }
 
 firewall_spares_the_tables_of_others() {
@@ -480,6 +492,15 @@ firewall_spares_the_tables_of_others() {
   has 'the table inet former is no longer declared, and stays' < said
   fails grep removed said
   nft delete table inet former
+
+  # An upgrade of the package restarts the unit. Only a stop removes all rules.
+  systemctl try-restart nftables
+  nft list chain inet containers forward
+  nft list chain inet filter input | grep -c accept | grep -x 1
+  systemctl stop nftables
+  test -z "$(nft list tables)"
+  systemctl start nftables
+  nft 'add table inet containers; add chain inet containers forward'
 
   nft add chain inet filter bans
   file nftables/nftables.conf "$own # again"
@@ -512,6 +533,16 @@ firewall_spares_the_tables_of_others() {
   file nftables/nftables.conf "$own"
   commit > said
   fails grep warning said
+
+  # Rules that do not empty their table outlast a rollback, but not a restart.
+  file nftables/nftables.conf 'table inet grows { chain input { tcp dport 1 accept; }; }'
+  commit
+  file nftables/nftables.conf 'table inet grows { chain input { tcp dport 2 accept; }; }'
+  file services.toml "[service.nftables]\nuse = 'nftables'\nverify = ['false']\ntimeout = '2s'"
+  fails commit
+  has_finding not-in-force
+  systemctl restart nftables
+  nft list table inet grows | grep dport | xargs | grep -x 'tcp dport 1 accept'
 }
 
 # app PACKAGES [MORE KEYS]: a service that names no unit.

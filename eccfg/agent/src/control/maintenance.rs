@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::drift::Expectations;
+use crate::os::former_units::FormerUnits;
 use crate::os::{self, packages};
 use crate::output::shown_output;
 use crate::recipe_steps::run_program;
@@ -56,12 +57,14 @@ struct Runs(PathBuf);
 #[derive(Clone)]
 struct Machine {
     runs: Arc<Mutex<Runs>>,
+    units: FormerUnits,
     expectations: Expectations,
 }
 
 /// Adds the commands.
 pub(crate) fn add_commands(router: Router, data: &Path, expectations: Expectations, prober: Prober) -> Router {
-    let machine = Machine { runs: Arc::new(Mutex::new(Runs(data.join(DIRECTORY)))), expectations };
+    let runs = Arc::new(Mutex::new(Runs(data.join(DIRECTORY))));
+    let machine = Machine { runs, units: FormerUnits::new(data), expectations };
     // The last run may have outlived the last agent, or have been cut off with packages held.
     tokio::spawn(follow_run(Arc::clone(&machine.runs)));
 
@@ -99,6 +102,7 @@ impl Machine {
             return Err(Failure::new("the name of a run has only letters and digits").code("usage"));
         }
         let pinned: Vec<String> = versions.iter().map(|entry| Package::of(entry).name.to_owned()).collect();
+        note_units(self.units).await?;
         let start = move || {
             let started = locked(&self.runs).start(&id, &command, pinned);
             // On this thread, because the request may be dropped meanwhile.
@@ -118,6 +122,7 @@ impl Machine {
             return Err(Failure::new("the maintenance command is still running"));
         }
         if boot == boot_id() {
+            note_units(self.units).await?;
             tracing::info!("rebooting for a maintenance");
             tokio::spawn(async {
                 tokio::time::sleep(REBOOT_DELAY).await;
@@ -131,7 +136,9 @@ impl Machine {
 
     async fn probe(self, prober: Prober) -> Result<Value, Failure> {
         self.expected()?;
-        Ok(json!(prober.failing().await))
+        let mut failing = prober.failing().await;
+        failing.extend(os::perform(move || self.units.failing()).await.map_err(|error| Failure::of(&error))?);
+        Ok(json!(failing))
     }
 
     fn expected(&self) -> Result<Expected, Failure> {
@@ -268,6 +275,10 @@ impl Runs {
         let text = serde_json::to_vec(record).expect("it has only strings");
         files::write_atomic(&self.0.join(RECORD), &text, 0o600).map_err(|error| Failure::of(&error))
     }
+}
+
+async fn note_units(units: FormerUnits) -> Result<(), Failure> {
+    os::perform(move || units.note()).await.map_err(|error| Failure::of(&error).code("busy"))
 }
 
 /// An upgrade of nftables restarts its unit, whose stop removes the tables of all programs, as may its start. This

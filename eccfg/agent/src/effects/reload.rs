@@ -112,7 +112,8 @@ impl CommandRunner<'_> {
     async fn begin_firewall_reload(&self, adapted: &Adapted) -> Option<FirewallReload> {
         adapted.acted_on.as_ref()?.units.iter().find(|unit| is_firewall(unit))?;
         let data = self.effects.data.clone();
-        let begun = os::perform(move || FirewallReload::begin(&data)).await;
+        let restarts = self.service.only_restarts();
+        let begun = os::perform(move || FirewallReload::begin(&data, restarts)).await;
         begun.inspect_err(|error| tracing::warn!(%error, "the firewall's tables are not compared")).ok()
     }
 

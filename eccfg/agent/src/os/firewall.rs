@@ -11,7 +11,7 @@ use cluster_daemon::os::files;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Obstacle;
+use super::{Obstacle, firewall_restart};
 use crate::recipe_steps::{Rules, run_program, run_with_input};
 
 /// Our daemons keep their own tables right.
@@ -78,10 +78,11 @@ impl FormerRules {
         if saved.is_due { saved.tables.into_keys().collect() } else { Vec::new() }
     }
 
-    /// Restores them for the last time.
+    /// Restores them for the last time, and the unit with them.
     pub(crate) fn finish(&self) -> Result<(), Obstacle> {
         if self.read().is_due {
             self.restore()?;
+            firewall_restart::restore_unit()?;
             files::remove(&self.0).map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))?;
         }
         Ok(())

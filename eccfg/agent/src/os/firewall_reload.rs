@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::Obstacle;
 use super::firewall::{FormerRules, OWN_PREFIX, read_record, write_record};
+use super::{Obstacle, firewall_restart};
 use crate::recipe_steps::{AddedRules, Rules, run_program, run_with_input};
 
 /// In the data directory: [`FirewallReload::declared`].
@@ -32,6 +32,8 @@ pub(crate) struct FirewallReload {
     data: PathBuf,
     rules: Rules,
     before: Rules,
+    /// The service loads its rules with a restart, and so may rely on the stop to remove the former ones.
+    restarts: bool,
     /// The tables and chains that these files declare, and those of earlier files that are still loaded.
     declared: BTreeMap<String, Origin>,
 }
@@ -49,7 +51,7 @@ pub(crate) fn note_former_rules(data: &Path) -> Result<(), Obstacle> {
 
 impl FirewallReload {
     /// Records what the installed files declare.
-    pub(crate) fn begin(data: &Path) -> Result<Self, Obstacle> {
+    pub(crate) fn begin(data: &Path, restarts: bool) -> Result<Self, Obstacle> {
         let mut declared = read(data);
         let rules = Rules::installed();
         let before = loaded()?;
@@ -63,7 +65,7 @@ impl FirewallReload {
             }
         }
         store(data, &declared)?;
-        Ok(Self { data: data.to_owned(), rules, before, declared })
+        Ok(Self { data: data.to_owned(), rules, before, restarts, declared })
     }
 
     /// After a successful reload: deletes what was created and is no longer declared. Returns warnings.
@@ -91,7 +93,18 @@ impl FirewallReload {
         if let Err(error) = AddedRules::note_reload(&self.rules) {
             tracing::warn!(%error, "rules that stay after this reload will raise no finding");
         }
+        if let Err(error) = self.adapt_unit() {
+            warnings.push(format!("a restart of the unit may remove the tables of other programs: {error}"));
+        }
         Ok(warnings)
+    }
+
+    /// A restart may keep the tables only if loading the files removes their former rules.
+    fn adapt_unit(&self) -> Result<(), Obstacle> {
+        if self.restarts || !self.rules.growing_tables().is_empty() {
+            return firewall_restart::restore_unit();
+        }
+        firewall_restart::spare_tables()
     }
 
     /// Returns a warning for each table that the reload has taken from other programs, or in which it has taken chains.
