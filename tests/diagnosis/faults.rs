@@ -45,6 +45,8 @@ pub const OF_SERVERS: &[Fault] = &[
 pub const OF_SETTINGS: &[Fault] = &[
     fault("source-differs", sh!("eccfg --wc me pull; git clone -q me source; eccfg deploy source --repo default", "direct"),
         sh!("eccfg deploy source --repo default --force"), "deploy it"),
+    fault("source-lacks-writer", sh!("echo a long password | eccfg user add job --role committer --password-stdin; \
+        eccfg source set global --account job; eccfg user remove job"), sh!("eccfg source unset global"), "source unset global"),
     fault("backup-failed", |f| f.configure("n1", &backups_in("/proc/none")),
         |f| f.configure("n1", &backups_in(&f.path("backups").to_string_lossy())), "correct `[backup]`"),
     fault("server-settings-refused", |f| f.configure("n1", "[["), sh!("cp n1/settings n1/ecconfigd/ecconfigd.toml"), "systemctl reload"),

@@ -199,8 +199,37 @@ source_has_one_writer() {
   eccfg audit list --action deploy.override | has 'lacks the change of the direct commit'
   eventually '! differs'
 
+  eccfg user set dev --role reader 2>&1 | has 'no account can deploy to default'
+  eccfg user set dev --role committer 2>&1 | fails grep 'no account'
+  eccfg user remove dev 2>&1 | has 'its only writer dev was removed'
+  shows 'no account can deploy'
+
   eccfg source unset default
   put default/a four
+}
+
+node_that_differs_fails_the_deployment() {
+  web_and_mail
+  project
+  deploy
+  echo hot > a/web/conf
+  rm a/mail/conf
+  shows "edited by hand on a: $D/a/mail/conf, $D/a/web/conf"
+  eccfg source show | fails grep -E 'nothing differs|default runs'
+  fails deploy > said
+  has 'eccfg node discard a' < said
+  fails grep 'is healthy' said
+  has hot < a/web/conf
+
+  # The source takes one edit over, and the other is undone.
+  echo one > a/mail/conf
+  write default/web/conf hot
+  save Hot
+  deploy | has 'default runs'
+
+  # The node still has the deployed revision, and has failed with one of the other repository.
+  fails put global/web/more BAD --wait
+  fails deploy | has 'not healthy on'
 }
 
 withdrawn_commit_needs_force_to_return() {

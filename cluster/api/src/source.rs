@@ -1,5 +1,7 @@
 //! Deployments from a repository's source: a project on a git host, whose job sends the tree of one commit.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::text::names;
@@ -95,6 +97,9 @@ pub struct SourceStatus {
     pub repo: String,
     /// The only account that may commit, if there is one.
     pub account: Option<String>,
+    /// True if that account was removed, or has lost the rights to deploy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_writer: bool,
     pub url: Option<String>,
     /// The newest deployment that the cluster has not reverted.
     pub current: Option<DeployedCommit>,
@@ -109,6 +114,9 @@ pub struct SourceStatus {
     /// Those of them that were silent before they could get any change since the last healthy deployment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent_nodes: Vec<String>,
+    /// The files that were edited or deleted by hand, by node. These nodes are lagging too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub edited: BTreeMap<String, Vec<String>>,
     /// A line for each changed service that the other nodes cannot prove without the absent ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unproven: Vec<String>,
@@ -189,6 +197,15 @@ impl SourceStatus {
         format!("{repo} {verb} commit {} of its source, by {}", current.name(), current.author)
     }
 
+    /// Says in a line that no account can deploy, if that is so.
+    pub fn writer_warning(&self) -> Option<String> {
+        let account = self.account.as_ref().filter(|_| self.lacks_writer)?;
+        Some(format!(
+            "no account can deploy to {}: its only writer {account} was removed or lacks the rights",
+            self.repo
+        ))
+    }
+
     /// Says why the repository differs from the newest deployment, and where. Empty if it does not.
     pub fn causes(&self) -> Vec<String> {
         let Some(newest) = self.newest().filter(|_| !self.differences.is_empty()) else { return Vec::new() };
@@ -220,6 +237,9 @@ impl SourceStatus {
         let mut lines = self.causes();
         if !lagging_nodes.is_empty() {
             lines.push(format!("it is not healthy on {}", listed(lagging_nodes)));
+        }
+        for (node, files) in &self.edited {
+            lines.push(format!("edited by hand on {node}: {}", files.join(", ")));
         }
         lines
     }

@@ -9,6 +9,7 @@ mod preview;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use cluster_api::source::{DeployRequest, SourceStatus, UnconfirmedRevision};
 use cluster_api::text::names;
@@ -28,6 +29,10 @@ use crate::connect::Access;
 use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::upload::Uploads;
+
+/// An agent scans for edits about once a second, so its first report of a revision may name edits that have ended.
+const EDITS_SETTLE: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Commit the tree of a git checkout, and wait until all nodes run it
 ///
@@ -201,7 +206,7 @@ async fn deploy(
     let served = ServedAddresses::during(repo, &changes, client).await;
     let until = Until::new(true, args.timeout).of_whole_nodes();
     let rollout = wait::until_done(client, repo, &revision, until, cx).await;
-    let status = client.check_deployment(repo).await;
+    let status = settled_status(client, repo).await;
     let absent = match &status {
         Ok(status) if args.allow_absent => status.absent_nodes.clone(),
         _ => Vec::new(),
@@ -223,7 +228,14 @@ async fn deploy(
     if changes.iter().any(|change| log_warnings::configures_logd(&change.path)) {
         log_warnings::show(&rollouts, client, until.deadline, cx.ui).await;
     }
-    wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
+    let has_edits = status.as_ref().is_ok_and(|status| !status.edited.is_empty());
+    let mut nodes = rollouts.iter().flat_map(|rollout| rollout.nodes.values());
+    if has_edits && nodes.all(|node| node.state == NodeHealth::Healthy) {
+        // The conclusion would call the revision healthy, and the edits fail the deployment below.
+        rollouts.iter().flat_map(Rollout::warnings).for_each(|warning| cx.ui.warning(warning));
+    } else {
+        wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
+    }
 
     let status = status?;
     require_running(args, &status, &checkout.head)?;
@@ -231,6 +243,18 @@ async fn deploy(
         cx.ui.note(waiting.describe(repo));
     }
     Ok(cx.ui.progress(status.headline())?)
+}
+
+/// Asks whether the nodes run the deployment. An edit by hand ends if the deployment brings the same change.
+async fn settled_status(client: &ConfigClient, repo: &str) -> Result<SourceStatus, ClientError> {
+    let deadline = Instant::now() + EDITS_SETTLE;
+    loop {
+        let status = client.check_deployment(repo).await?;
+        if status.edited.is_empty() || Instant::now() >= deadline {
+            return Ok(status);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Notes the absent nodes, and returns the rollout of the others. `None` if there are no others.
@@ -308,10 +332,14 @@ fn require_running(args: &Args, status: &SourceStatus, commit: &SourceCommit) ->
     if deviations.is_empty() {
         return Ok(());
     }
+    let hint = match status.edited.keys().next() {
+        Some(node) => format!("make the same change in the source, or drop the edits with `eccfg node discard {node}`"),
+        None => "`eccfg node list` shows the nodes, and `eccfg log` the revisions".to_owned(),
+    };
     Err(CommandError::Unhealthy {
         message: format!("the nodes of {repo} do not run the tree of {:.10}", commit.id),
         nodes: deviations,
-        hint: "`eccfg node list` shows the nodes, and `eccfg log` the revisions".to_owned(),
+        hint,
     })
 }
 

@@ -1,5 +1,6 @@
 //! `eccfg group remove`.
 
+use crate::commands::source::warn_of_lost_writers;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -19,5 +20,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         client.remove_group(name).await?;
         cx.ui.progress(format!("Removed the group {name}"))?;
     }
+    warn_of_lost_writers(&client, cx).await;
     Ok(0)
 }

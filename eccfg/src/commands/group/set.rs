@@ -2,6 +2,7 @@
 
 use cluster_api::GroupRequest;
 
+use crate::commands::source::warn_of_lost_writers;
 use crate::commands::user::show::warn_of_groups;
 use crate::commands::user::{Limits, Role};
 use crate::connect::Access;
@@ -38,5 +39,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     for member in stored.map(|group| group.members).unwrap_or_default() {
         warn_of_groups(&client, &member, cx).await;
     }
+    warn_of_lost_writers(&client, cx).await;
     Ok(0)
 }

@@ -58,7 +58,10 @@ pub(in crate::commands) fn print(source: &SourceStatus, cx: &mut Context<'_>) ->
     if deviations.is_empty() && source.unconfirmed.is_empty() && source.current.is_some() {
         cx.ui.line("  nothing differs")?;
     }
-    if let Some(account) = &source.account {
+    if let Some(warning) = source.writer_warning() {
+        let line = cx.ui.styled(Style::Red, &warning);
+        cx.ui.line(format!("  {line}"))?;
+    } else if let Some(account) = &source.account {
         let from = source.url.as_ref().map(|url| format!(" from {url}")).unwrap_or_default();
         cx.ui.line(format!("  only {account} deploys{from}"))?;
     }

@@ -2,6 +2,7 @@
 
 use cluster_api::logins::is_provider_account;
 
+use crate::commands::source::warn_of_lost_writers;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -26,5 +27,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             cx.ui.note(format!("{name} can log in again while the provider and a mapping admit that person"));
         }
     }
+    warn_of_lost_writers(&client, cx).await;
     Ok(0)
 }

@@ -7,6 +7,7 @@ use super::show::warn_of_groups;
 use super::{Limits, Role, limits_of, refuse_files_only_for, role_name};
 use crate::commands::commit::require;
 use crate::commands::password::{TokenChoice, new_password};
+use crate::commands::source::warn_of_lost_writers;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -103,6 +104,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if changed.audit || !changed.groups.is_empty() {
         warn_of_groups(&client, &args.name, cx).await;
     }
+    warn_of_lost_writers(&client, cx).await;
     Ok(0)
 }
 

@@ -8,12 +8,12 @@ use cluster_api::version::Feature;
 use super::Core;
 use super::effects::absence::{Follower, Progress};
 use crate::actor::Actor;
-use crate::applied::Contacts;
+use crate::applied::{Agent, Contacts};
 use crate::commit::{CommitRequest, Propose as _, RepoChange, TriedDeployment, try_deployment};
-use crate::entry::{Op, RepoName, SourceChange};
+use crate::entry::{Op, RepoName, SourceChange, SourceRecord};
 use crate::error::{Error, Result};
 use crate::source::{History, Standing, unconfirmed_revisions};
-use crate::state::View;
+use crate::state::{Action, View};
 
 #[derive(Clone, Copy)]
 pub struct Sources<'a> {
@@ -42,6 +42,12 @@ impl Sources<'_> {
     /// The same for a deployment that allows absent nodes.
     pub fn require_absence(self) -> Result<()> {
         self.core.replicated().require(Feature::TeamDeployments)
+    }
+
+    /// Whether an account exists, and has the rights that every deployment needs.
+    pub fn can_deploy(self, account: &str, repo: &RepoName) -> Result<bool> {
+        let rights = self.core.accounts().rights(account, None)?;
+        Ok(rights.is_some_and(|rights| rights.allow(Action::Commit(repo)) && rights.allow(Action::Read(repo))))
     }
 
     /// Makes an account the only writer of a repository.
@@ -79,7 +85,7 @@ impl Sources<'_> {
     pub fn standing(self, repo: &RepoName) -> Result<Option<SourceStatus>> {
         let state = self.core.replicated().state();
         let Some(record) = state.source(repo)? else { return Ok(None) };
-        Ok(Some(Standing::read(state, &self.core.view(), repo)?.status(record)))
+        self.status(repo, &Standing::read(state, &self.core.view(), repo)?, record).map(Some)
     }
 
     /// The same with the nodes and the confirmations, for those of these repositories that have a source.
@@ -130,7 +136,7 @@ impl Sources<'_> {
         let state = self.core.replicated().state();
         let view = self.core.view();
         let standing = Standing::read(state, &view, repo)?;
-        let mut status = standing.status(state.source(repo)?.unwrap_or_default());
+        let mut status = self.status(repo, &standing, state.source(repo)?.unwrap_or_default())?;
         status.unconfirmed = unconfirmed_revisions(state, &view, repo)?;
         let Some((newest, revision)) = standing.newest().zip(standing.revision_to_run()) else {
             return Ok(Examined { status, new_health: None });
@@ -139,6 +145,12 @@ impl Sources<'_> {
         let followers = self.followers(repo, revision, contacts)?;
         let lagging = followers.iter().filter(|follower| follower.progress != Progress::Healthy);
         status.lagging_nodes = lagging.map(|follower| follower.node.name.to_string()).collect();
+        for follower in followers.iter().filter(|follower| follower.progress == Progress::Lagging) {
+            let files = edited_files(&follower.agent, repo);
+            if !files.is_empty() {
+                status.edited.insert(follower.node.name.to_string(), files);
+            }
+        }
         if followers.iter().any(|follower| follower.progress == Progress::Silent) {
             self.add_absence(repo, revision, &followers, &mut status)?;
         }
@@ -150,6 +162,14 @@ impl Sources<'_> {
         Ok(Examined { status, new_health })
     }
 
+    fn status(self, repo: &RepoName, standing: &Standing, record: SourceRecord) -> Result<SourceStatus> {
+        let mut status = standing.status(record);
+        if let Some(account) = &status.account {
+            status.lacks_writer = !self.can_deploy(account, repo)?;
+        }
+        Ok(status)
+    }
+
     fn followers(self, repo: &RepoName, revision: u64, contacts: &Contacts) -> Result<Vec<Follower>> {
         let stages = self.core.rollouts().stages(repo, revision)?;
         let mut followers = Vec::new();
@@ -158,10 +178,8 @@ impl Sources<'_> {
                 continue;
             }
             let verdict = self.core.effects().verdict(&node, &agent, repo, revision, &stages);
-            // An earlier deployment may have broken it, whose change this one contains.
-            let has_broken_service = agent.probations().values().any(|probation| probation.failure.is_some());
             let progress = match verdict.map(|verdict| verdict.state) {
-                Some(NodeHealth::Healthy) if agent.failure().is_none() && !has_broken_service => Progress::Healthy,
+                Some(NodeHealth::Healthy) if runs_whole_tree(&agent, repo) => Progress::Healthy,
                 Some(NodeHealth::Silent) => Progress::Silent,
                 _ => Progress::Lagging,
             };
@@ -202,6 +220,20 @@ impl Sources<'_> {
         }
         Ok(Some(SourceChange::HealthyWithout { repo: repo.clone(), number, absent: status.absent_nodes.clone() }))
     }
+}
+
+/// The verdict on a revision covers the services that it changes. A deployment answers for all files and services.
+fn runs_whole_tree(agent: &Agent, repo: &RepoName) -> bool {
+    let has_broken_service = agent.probations().values().any(|probation| probation.failure.is_some());
+    agent.failure().is_none() && !has_broken_service && edited_files(agent, repo).is_empty()
+}
+
+/// Installed files count only for the subcluster. A job deploys `global` first, and has to reach the deployment that
+/// brings the same change as the edit.
+fn edited_files(agent: &Agent, repo: &RepoName) -> Vec<String> {
+    let mut files = agent.edited();
+    files.retain(|path| path.starts_with("global/") == repo.is_global());
+    files
 }
 
 /// Whether a revert of the repository is due, or a commit waits for its confirmation.

@@ -86,7 +86,7 @@ impl Standing {
         Some(if is_untouched { deployed } else { self.head.revision })
     }
 
-    /// The standing as the API shows it, without the nodes and the confirmations.
+    /// The standing as the API shows it, without the nodes, the confirmations and the writer's rights.
     pub(crate) fn status(&self, SourceRecord { account, url }: SourceRecord) -> SourceStatus {
         let direct_commits = self.direct_commits.iter().filter(|_| !self.differences.is_empty());
         SourceStatus {
@@ -97,10 +97,7 @@ impl Standing {
             reverted: self.reverted.iter().map(deployed_commit).collect(),
             differences: self.differences.iter().cloned().collect(),
             direct_commits: direct_commits.map(direct_commit).collect(),
-            lagging_nodes: Vec::new(),
-            absent_nodes: Vec::new(),
-            unproven: Vec::new(),
-            unconfirmed: Vec::new(),
+            ..SourceStatus::default()
         }
     }
 }

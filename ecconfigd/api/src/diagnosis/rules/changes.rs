@@ -15,6 +15,7 @@ use crate::findings::{Found, Verdicts, codes};
 pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     facts.repos.iter().for_each(|repo| repository(facts, repo, verdicts));
     verdicts.found.extend(facts.repos.iter().filter_map(differs_from_source));
+    verdicts.found.extend(facts.repos.iter().filter_map(lacks_writer));
     verdicts.found.extend(facts.owed_reverts.iter().filter_map(blocked));
     for (subcluster, pause) in &facts.pauses {
         let running = facts.rollouts.get(subcluster).and_then(running_revision);
@@ -63,6 +64,11 @@ fn differs_from_source(RepoFacts { name, source, .. }: &RepoFacts) -> Option<Fou
         Err(why) => format!("{name} cannot be compared with its source: {why}"),
     };
     Some(Found::new(&codes::SOURCE_DIFFERS, message).about_repo(name.as_str()))
+}
+
+fn lacks_writer(RepoFacts { name, source, .. }: &RepoFacts) -> Option<Found> {
+    let Ok(Some(status)) = source else { return None };
+    Some(Found::new(&codes::SOURCE_LACKS_WRITER, status.writer_warning()?).about_repo(name.as_str()))
 }
 
 fn blocked(revert: &RevertRecord) -> Option<Found> {

@@ -46,6 +46,10 @@ kinds! {
         "A repository differs from the commit of its source that was deployed last",
         "Make the source say what the nodes should run, and deploy it. `eccfg source show {REPO}` lists the reverted \
          and the direct commits.");
+    SOURCE_LACKS_WRITER = warn("source-lacks-writer", topic::ROLLOUT,
+        "The only writer of a repository was removed, or has lost its rights",
+        "Restore that account, or name another with `eccfg source set {REPO} --account NAME`. \
+         `eccfg source unset {REPO}` opens the repository to all committers.");
     CONFIRMATION_AWAITED = warn("confirmation-awaited", topic::ROLLOUT,
         "A commit is reverted unless it is confirmed",
         "Run `eccfg confirm {REV} --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.")

@@ -56,9 +56,10 @@ async fn set_source(
     }
     app.core.catch_up().await?;
     app.core.repos().get(&repo)?;
-    let rights = app.core.accounts().rights(&account, None)?;
-    let rights = rights.ok_or_else(|| ApiError::not_found(format!("no such user: {account}")))?;
-    if !rights.allow(Action::Commit(&repo)) || !rights.allow(Action::Read(&repo)) {
+    if app.core.accounts().rights(&account, None)?.is_none() {
+        return Err(ApiError::not_found(format!("no such user: {account}")));
+    }
+    if !app.core.sources().can_deploy(&account, &repo)? {
         let error = ApiError::new(Code::NotPossible, format!("{account} could not deploy to {repo}"));
         return Err(error.hint("it has to be a committer of that repository who may read all of it"));
     }
