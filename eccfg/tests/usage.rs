@@ -101,6 +101,7 @@ const COMMANDS: &[&[&str]] = &[
     &["provider", "map"],
     &["provider", "list"],
     &["provider", "unmap"],
+    &["provider", "passwords"],
     &["audit"],
     &["audit", "list"],
     &["audit", "verify"],

@@ -155,6 +155,7 @@ async fn check_sources(caller: &Caller<'_>) {
         (Method::DELETE, "users/reader/audit", None, is_admin),
         (Method::PUT, "users/reader/files-only", None, is_admin),
         (Method::DELETE, "users/reader/files-only", None, is_admin),
+        (Method::DELETE, "password-accounts", None, is_admin),
     ] {
         let mut request = caller.request(method.clone(), &format!("/api/v1/{path}"));
         if let Some(body) = body {

@@ -64,6 +64,14 @@ fn each_check_of_a_token_refuses_alone() {
     for answer in other_forms {
         assert_eq!(site.login(answer).whoami().as_deref(), Some("ann@sso reader"));
     }
+
+    // Claims that cannot be read are not claims that the person has lost.
+    let mut earlier = site.login(correct());
+    let (_, page) = site.try_login(correct().claim("groups", Value::Null).failing_userinfo());
+    assert!(page.status == 503 && page.text.contains("this login needs userinfo"), "{}", page.text);
+    assert!(earlier.whoami().is_some() && site.admin("user show ann@sso").contains("group web"));
+    site.login(correct().claim("email", "ann@example.com").claim("email_verified", true).failing_userinfo());
+
     let log = site.server.log() + &site.admin("audit list");
     assert!(![CLIENT_SECRET, "acce55", "eyJ"].iter().any(|secret| log.contains(secret)), "{log}");
 }

@@ -1,25 +1,19 @@
 //! The link and the code of `eccfg login`, and `eccfg logout`.
 
-use lab::voters::Ecconfigd;
-use lab::{Server, eventually, fails, ok};
+use std::net::{Ipv4Addr, TcpStream};
+use std::process::Command;
+
+use lab::{Program, Server, eventually, fails, ok, reserve_port};
 use serde_json::{Value, json};
 
 use super::scripted::{Answer, Scripted};
-use super::site::{Laptop, Site, Visitor};
+use super::site::{Laptop, Site, Visitor, WaitingLogin, three_servers};
 
 /// As behind a load balancer, each step reaches another server than the one before.
 #[test]
 fn any_server_continues_a_login() {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let servers = runtime.block_on(Ecconfigd::start());
     let provider = Scripted::start();
-    for number in 0..3 {
-        provider.settings().apply(&servers.data(number), servers.pid(number), &servers.url(number), "");
-    }
-    eventually("the cluster takes mappings", || {
-        let mut map = servers.eccfg(0, &["provider", "map", "--claim", "/ops", "--admin"]);
-        map.output().unwrap().status.success().then_some(())
-    });
+    let servers = three_servers(&provider);
     let ca = servers.data(0).join("ca.pem");
     let laptop = Laptop::new();
     let login = laptop.begin_login(&servers.url(0), &ca);
@@ -42,6 +36,78 @@ fn any_server_continues_a_login() {
     visitor.get(&provider.authorize(&link, Answer::about("ann", &["/ops"])));
     visitor.go_to(&servers.url(1));
     assert_eq!(visitor.whoami().as_deref(), Some("ann@sso admin"));
+
+    // A refusal at one server ends the wait at another.
+    let refused = laptop.begin_login(&servers.url(0), &ca);
+    assert_eq!(refused.type_code(&mut visitor, &provider, Answer::about("eve", &[])).status, 403);
+    assert!(refused.failure().contains("the login in the browser has failed"));
+}
+
+#[test]
+#[ignore = "release tier"]
+fn logins_work_behind_haproxy() {
+    let provider = Scripted::start();
+    let servers = three_servers(&provider);
+    let laptop = Laptop::new();
+    let address = reserve_port(Ipv4Addr::LOCALHOST);
+    let mut settings = format!(
+        "global\nmaxconn 100\nlisten eccluster\nmode tcp\nbind {address}\nbalance roundrobin\n\
+         timeout connect 5s\ntimeout client 5m\ntimeout server 5m\n"
+    );
+    for number in 0..3 {
+        settings += &format!("server s{number} {}\n", servers.url(number).trim_start_matches("https://"));
+    }
+    let file = laptop.home.path().join("haproxy.cfg");
+    std::fs::write(&file, settings).unwrap();
+    let _balancer = Program::start(Command::new("haproxy").arg("-f").arg(file));
+    eventually("HAProxy listens", || TcpStream::connect(address).ok());
+
+    // The visitor opens a connection for each request, so each reaches the next server.
+    let url = format!("https://{address}");
+    let ca = servers.data(0).join("ca.pem");
+    let mut visitor = Visitor::new(&url, &ca);
+    let link = visitor.get("/login/provider").location;
+    assert!(link.contains(&format!("%3A{}%2Flogin%2Fback", address.port())), "{link}");
+    visitor.get(&provider.authorize(&link, Answer::about("ann", &["/ops"])));
+    for _ in 0..3 {
+        assert_eq!(visitor.whoami().as_deref(), Some("ann@sso admin"));
+    }
+
+    let refused = laptop.begin_login(&url, &ca);
+    refused.type_code(&mut visitor, &provider, Answer::about("eve", &[]));
+    assert!(refused.failure().contains("the login in the browser has failed"));
+    let login = laptop.begin_login(&url, &ca);
+    assert_eq!(login.link, format!("{url}/login/code"));
+    login.type_code(&mut visitor, &provider, Answer::about("ann", &["/ops"]));
+    login.finish();
+    assert!(ok(&mut laptop.eccfg("user show")).contains("administer"));
+    assert_eq!(ok(&mut laptop.eccfg("logout")), "Logged out\n");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn login_works_through_a_proxy() {
+    let site = Site::start("");
+    let laptop = Laptop::new();
+    let address = reserve_port(Ipv4Addr::LOCALHOST);
+    let file = laptop.home.path().join("proxy.conf");
+    let log = laptop.home.path().join("proxy.log");
+    std::fs::write(&file, format!("Listen 127.0.0.1\nPort {}\nTimeout 600\nLogFile {log:?}\n", address.port()))
+        .unwrap();
+    let proxy = Program::start(Command::new("tinyproxy").args(["-d", "-c"]).arg(file));
+    eventually("the proxy listens", || TcpStream::connect(address).ok());
+
+    let mut command = laptop.eccfg(&format!("login --proxy http://{address} --server {} --ca", site.server.url()));
+    let login = WaitingLogin::start(command.arg(site.server.ca()));
+    login.type_code(&mut site.visitor(), &site.provider, Answer::about("ann", &["web-team"]));
+    login.finish();
+    assert!(std::fs::read_to_string(log).unwrap().contains(&format!("CONNECT {}", site.server.address())));
+    assert!(ok(&mut laptop.eccfg("user show")).contains("group web"));
+
+    // The login has stored the proxy.
+    proxy.kill();
+    assert!(fails(&mut laptop.eccfg("logout")).contains("the proxy cannot be reached"));
+    assert_eq!(ok(&mut laptop.eccfg("logout --proxy none")), "Logged out\n");
 }
 
 #[test]
@@ -61,7 +127,7 @@ fn codes_are_typed_throttled_and_not_stored() {
     // A person without a mapping makes no token valid.
     let link = visitor.post("/login/code", &format!("code={code}")).link();
     assert_eq!(visitor.get(&site.provider.authorize(&link, Answer::about("eve", &["guests"]))).status, 403);
-    assert_eq!(visitor.post_json("/api/v1/login-codes/poll", &poll).text, "{}");
+    assert_eq!(visitor.post_json("/api/v1/login-codes/poll", &poll).text, r#"{"failed":true}"#);
     assert!(!site.admin("token list").contains("eccfg on"));
 
     let guesses: Vec<u16> = (0..20).map(|_| visitor.post("/login/code", "code=AAAA-AAAA").status).collect();
@@ -92,6 +158,15 @@ fn logout_ends_only_a_login() {
     ok(&mut login);
     std::fs::copy(laptop.home.path().join("copy"), laptop.token_file()).unwrap();
     assert_eq!(ok(&mut laptop.eccfg("logout")), "Logged out\n");
+
+    // Another cluster refuses the token too, although it is valid.
+    let other = Server::start();
+    std::fs::write(laptop.token_file().with_file_name("eccfg.toml"), "").unwrap();
+    ok(&mut login);
+    let refusal = fails(laptop.eccfg("logout").env("ECCFG_SERVER", other.url()).env("ECCFG_CA", other.ca()));
+    assert!(refusal.contains("may be valid in another cluster") && laptop.token_file().exists(), "{refusal}");
+    ok(laptop.eccfg("logout").env("ECCFG_SERVER", server.url()).env("ECCFG_CA", server.ca()));
+    std::fs::remove_file(laptop.token_file().with_file_name("eccfg.toml")).unwrap();
 
     ok(&mut login);
     std::fs::write(laptop.token_file(), of_program).unwrap();

@@ -5,7 +5,9 @@
 
 mod checks;
 mod codes;
+mod findings;
 mod real;
+mod records;
 mod rights;
 mod scripted;
 mod site;

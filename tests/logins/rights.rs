@@ -54,7 +54,7 @@ fn only_mappings_give_rights() {
     assert!(fails(&mut site.admin_command("provider map --claim x --group typo")).contains("no group typo"));
     let limited = site.admin("token create job --role admin");
     let mut map = Laptop::new().eccfg(&format!("provider map --claim x --admin --server {} --ca", site.server.url()));
-    map.arg(site.server.ca()).env("ECCFG_TOKEN", limited.trim()).current_dir(site.server.dir.path());
+    map.arg(site.server.ca()).env("ECCFG_TOKEN", limited).current_dir(site.server.dir.path());
     assert!(fails(&mut map).contains("may not manage"));
 
     // A new mapping counts from the next login on. A changed one counts at once.
@@ -136,6 +136,7 @@ fn tokens_end_with_their_login() {
     ok(&mut with_password(as_local(&site, "helper", "user add hidden --role reader"), &site));
     ok(&mut with_password(site.admin_command("user add job --role reader"), &site));
     ok(&mut with_password(laptop.eccfg("user set job"), &site));
+    ok(&mut laptop.eccfg("user set job --role committer"));
     ok(&mut laptop.eccfg("provider map --mail ann@private.example --admin"));
     let private = Answer::about("private", &[]).claim("email", "ann@private.example").claim("email_verified", true);
     let spare = json!({ "role": "reader", "password": "a-long-password" });
@@ -149,6 +150,10 @@ fn tokens_end_with_their_login() {
     let made = "KIND NAME MADE BY\naccount hidden helper\npassword job ann@sso\naccount spare private@sso\n\
                 mapping mail ann@private.example ann@sso\n";
     assert_eq!(site.admin("user made ann@sso"), made);
+    let note = String::from_utf8(site.admin_command("user made ann@sso").output().unwrap().stderr).unwrap();
+    let suggested = note.split('`').nth(1).unwrap().strip_prefix("eccfg ").unwrap();
+    assert!(site.admin(suggested).contains("user.set job done: role committer"));
+    assert!(site.admin("audit list --user admin --action token.revoke").contains("done: of ann@sso"));
     assert!(fails(&mut site.admin_command("user made anne@sso")).contains("no such user"));
 }
 
@@ -157,12 +162,48 @@ fn hour_of(time: &Value) -> u32 {
 }
 
 #[test]
-fn settings_limit_passwords_and_logins() {
-    let site = Site::start("password_accounts = ['admin']\nlogin_life = '1s'");
+fn only_listed_accounts_keep_password_logins() {
+    const FORM: &str = "username=bob&password=a-long-password";
+    let site = Site::start("");
     ok(&mut with_password(site.admin_command("user add bob --role admin"), &site));
-    assert!(fails(&mut as_local(&site, "bob", "user list")).contains("only some accounts may log in with a password"));
-    assert_eq!(site.visitor().post("/login", "username=bob&password=a-long-password").status, 401);
+    ok(&mut with_password(site.admin_command("user add job --role reader"), &site));
+    let mut browser = site.visitor();
+    browser.post("/login", FORM);
+    assert!(site.admin("token list").contains("session of the console"));
+    ok(&mut with_password(site.admin_command("user set bob"), &site));
+    assert!(!site.admin("token list").contains("session of the console"), "a new password has ended it");
 
+    browser.post("/login", FORM);
+    ok(&mut as_local(&site, "bob", "login"));
+    ok(&mut as_local(&site, "bob", "token create of-program"));
+    assert!(fails(&mut site.admin_command("provider passwords --only admin bbo")).contains("no local account bbo"));
+    assert!(fails(&mut site.admin_command("provider passwords --only job")).contains("an administrator must keep"));
+    assert_eq!(browser.whoami().as_deref(), Some("bob admin"));
+
+    site.admin("provider passwords --only admin job");
+    assert!(site.admin("audit list --action password").contains("password.allow done: admin, job"));
+    assert!(fails(&mut as_local(&site, "bob", "user list")).contains("only some accounts may log in with a password"));
+    assert_eq!(site.visitor().post("/login", FORM).status, 401);
+    let left = site.admin("token list");
+    assert!(left.lines().count() == 2 && left.contains("of-program"), "{left}");
+    let mut reset = Laptop::new().eccfg(&format!("password --reset bob --server {}", site.server.url()));
+    reset.env("ECCFG_IDENTITY", site.server.data().join("identity")).current_dir(site.server.dir.path());
+    let refusal = fails(&mut with_password(reset, &site));
+    assert!(refusal.contains("an account that may: admin, job"), "{refusal}");
+
+    for words in ["user remove admin", "user set admin --role reader"] {
+        assert!(fails(&mut site.admin_command(words)).contains("the last administrator who may log in"));
+    }
+    site.admin("user remove job");
+    assert_eq!(site.admin("provider passwords"), "Only admin may log in with a password\n");
+    site.admin("provider passwords --all");
+    ok(&mut as_local(&site, "bob", "user list"));
+    assert_eq!(browser.whoami(), None);
+}
+
+#[test]
+fn login_ends_after_its_life() {
+    let site = Site::start("login_life = '1s'");
     let mut ann = site.login(Answer::about("ann", &["web-team"]));
     eventually("the login has ended", || ann.whoami().is_none().then_some(()));
 }
@@ -182,6 +223,7 @@ fn auditor_lists_access_and_changes_nothing() {
         ("group list", "readers reader aud@sso"),
         ("provider list", "claim web-team - group web"),
         ("token list", "job"),
+        ("provider passwords", "All local accounts"),
         ("user made admin", "mapping claim audit admin"),
     ];
     for (words, line) in lists {
@@ -191,7 +233,12 @@ fn auditor_lists_access_and_changes_nothing() {
     let tokens = site.admin("token list");
     let job = tokens.lines().find(|line| line.ends_with("job")).unwrap().split(' ').next().unwrap();
     assert!(fails(&mut laptop.eccfg(&format!("token revoke {job}"))).contains("no such token"));
-    for words in ["provider unmap --claim audit", "group remove web", "user set admin --end-tokens"] {
+    for words in [
+        "provider unmap --claim audit",
+        "provider passwords --only admin",
+        "group remove web",
+        "user set admin --end-tokens",
+    ] {
         assert!(fails(&mut laptop.eccfg(words)).contains("may not"), "{words}");
     }
 

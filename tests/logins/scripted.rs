@@ -62,6 +62,10 @@ impl Answer {
         self
     }
 
+    pub fn failing_userinfo(self) -> Answer {
+        Answer { userinfo: Value::Null, ..self }
+    }
+
     pub fn signer(self, signer: Signer) -> Answer {
         Answer { signer, ..self }
     }
@@ -156,7 +160,9 @@ impl State {
                 "userinfo_endpoint": format!("{issuer}/userinfo"),
             })),
             "/keys" => Some(self.keys()),
-            "/userinfo" if head.contains("authorization: Bearer acce55\r\n") => Some(login?.1.userinfo),
+            "/userinfo" if head.contains("authorization: Bearer acce55\r\n") => {
+                Some(login?.1.userinfo).filter(Value::is_object)
+            }
             "/token" => {
                 let (query, answer) = login?;
                 let verifier = fields(body).remove("code_verifier")?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, tls};
+use lab::voters::Ecconfigd;
 use lab::{Server, eccluster, eventually, ok, signal};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -104,13 +105,24 @@ impl Site {
     pub fn laptop(&self, answer: Answer) -> Laptop {
         let laptop = Laptop::new();
         let login = laptop.begin_login(&self.server.url(), &self.server.ca());
-        let mut visitor = self.visitor();
-        let link = visitor.post("/login/code", &format!("code={}", login.code)).link();
-        let page = visitor.get(&self.provider.authorize(&link, answer));
+        let page = login.type_code(&mut self.visitor(), &self.provider, answer);
         assert_eq!(page.status, 200, "{}", page.text);
         login.finish();
         laptop
     }
+}
+
+/// Starts three servers with this provider. The claim `/ops` makes administrators.
+pub fn three_servers(provider: &Scripted) -> Ecconfigd {
+    let servers = tokio::runtime::Runtime::new().unwrap().block_on(Ecconfigd::start());
+    for number in 0..3 {
+        provider.settings().apply(&servers.data(number), servers.pid(number), &servers.url(number), "");
+    }
+    eventually("the cluster takes mappings", || {
+        let mut map = servers.eccfg(0, &["provider", "map", "--claim", "/ops", "--admin"]);
+        map.output().unwrap().status.success().then_some(())
+    });
+    servers
 }
 
 pub fn single_spaced(table: &str) -> String {
@@ -235,8 +247,13 @@ impl Laptop {
     }
 
     pub fn begin_login(&self, url: &str, ca: &Path) -> WaitingLogin {
-        let mut command = self.eccfg(&format!("login --server {url} --ca"));
-        let mut child = command.arg(ca).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        WaitingLogin::start(self.eccfg(&format!("login --server {url} --ca")).arg(ca))
+    }
+}
+
+impl WaitingLogin {
+    pub fn start(command: &mut Command) -> WaitingLogin {
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut line).unwrap();
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -244,9 +261,20 @@ impl Laptop {
         assert_eq!(words[0], "Open", "{line}");
         login
     }
-}
 
-impl WaitingLogin {
+    /// Plays the person's part. Returns the last page.
+    pub fn type_code(&self, visitor: &mut Visitor, provider: &Scripted, answer: Answer) -> Page {
+        let link = visitor.post("/login/code", &format!("code={}", self.code)).link();
+        visitor.get(&provider.authorize(&link, answer))
+    }
+
+    /// Waits until the command has failed, and returns its error.
+    #[track_caller]
+    pub fn failure(mut self) -> String {
+        assert_eq!(eventually("eccfg login ends", || self.child.try_wait().unwrap()).code(), Some(1));
+        std::io::read_to_string(self.child.stderr.take().unwrap()).unwrap()
+    }
+
     #[track_caller]
     pub fn finish(mut self) {
         assert!(eventually("eccfg login ends", || self.child.try_wait().unwrap()).success());

@@ -74,6 +74,24 @@ impl MappingInfo {
     }
 }
 
+/// Which local accounts may log in with a password.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct PasswordAccounts {
+    /// Missing if all local accounts may.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only: Option<Vec<String>>,
+}
+
+/// Limits logins by password.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct PasswordAccountsRequest {
+    /// Local accounts, of which at least one is an administrator.
+    pub only: Vec<String>,
+}
+
 /// A way into the cluster that an account has made, and that outlasts its logins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -126,6 +144,9 @@ pub struct LoginPoll {
     /// Missing while the token is not valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<CompletedLogin>,
+    /// Whether the login in the browser has failed. That has used up the code.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
 }
 
 /// A login whose token is valid.

@@ -20,7 +20,6 @@ pub struct RawOidc {
     pub scopes: Option<Vec<String>>,
     pub groups_claim: Option<String>,
     pub login_life: Option<HumanDuration>,
-    pub password_accounts: Option<Vec<String>>,
 }
 
 /// The provider, and what this cluster is to it.
@@ -38,8 +37,6 @@ pub struct Oidc {
     pub groups_claim: String,
     /// How long a login through the provider lasts.
     pub login_life: HumanDuration,
-    /// The only accounts that may log in with a password. `None`: all local accounts.
-    pub password_accounts: Option<Vec<String>>,
 }
 
 impl Oidc {
@@ -72,7 +69,6 @@ impl Oidc {
             scopes,
             groups_claim: raw.groups_claim.unwrap_or_else(|| "groups".to_owned()),
             login_life,
-            password_accounts: raw.password_accounts,
         }
     }
 }

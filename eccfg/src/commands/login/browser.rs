@@ -46,10 +46,13 @@ pub(super) async fn complete(
         tokio::time::sleep(POLL_INTERVAL).await;
         let is_last = Instant::now() >= deadline;
         match client.api().post_json::<_, LoginPoll>("/api/v1/login-codes/poll", &request).await {
-            Ok(LoginPoll { login: Some(login) }) => return Ok(login),
+            Ok(LoginPoll { login: Some(login), .. }) => return Ok(login),
+            Ok(LoginPoll { failed: true, .. }) => {
+                return Err(CommandError::failed("the login in the browser has failed")
+                    .or_hint("the browser shows why; run the command again for a new code"));
+            }
             Ok(_) if is_last => {
-                return Err(CommandError::failed("the code has expired")
-                    .or_hint("run the command again; if the login was refused, the browser shows why"));
+                return Err(CommandError::failed("the code has expired").or_hint("run the command again"));
             }
             Err(error) if is_last || !error.is_temporary() => return Err(error.into()),
             Ok(_) | Err(_) => {}

@@ -2,6 +2,7 @@
 
 mod list;
 mod map;
+mod passwords;
 mod unmap;
 
 use cluster_api::logins::MappingKind;
@@ -26,6 +27,7 @@ enum ProviderCommand {
     Map(map::Args),
     List(list::Args),
     Unmap(unmap::Args),
+    Passwords(passwords::Args),
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -33,6 +35,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         ProviderCommand::Map(args) => map::run(args, cx).await,
         ProviderCommand::List(args) => list::run(args, cx).await,
         ProviderCommand::Unmap(args) => unmap::run(args, cx).await,
+        ProviderCommand::Passwords(args) => passwords::run(args, cx).await,
     }
 }
 

@@ -24,13 +24,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cluster_api::logins::is_provider_account;
 use cluster_api::{AccountRole, CallerKind, NodeRole, Whoami};
 use cluster_daemon::identity::Peer;
-use cluster_documents::schema::oidc::Oidc;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Author, NodeKind, NodeName, NodeRecord, RepoName, Role, TokenRecord, UserRecord};
@@ -195,6 +193,10 @@ impl Caller {
 pub(crate) const ENROL_AGAIN: &str = "to use the machine again, run `eccfg node enroll --replace` on it with a token of \
      `eccfg node token --client --node NAME`";
 
+/// The same for a member of a pool.
+const JOIN_POOL_AGAIN: &str = "a pool's member that was removed for its silence enrols again by itself; after \
+     `eccfg node remove`, run `eccluster leave` on the machine, and then `eccluster join` with the pool's token";
+
 /// How long a server may take to catch up with the majority before it rejects a caller that it does not know.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -203,8 +205,6 @@ pub struct Accounts {
     core: Core,
     logins: Logins,
     sessions: session::LocalSessions,
-    /// It may limit logins by password.
-    oidc: ArcSwapOption<Oidc>,
     pub key_uses: key_uses::KeyUses,
     pub token_uses: token_uses::TokenUses,
 }
@@ -221,14 +221,9 @@ impl Accounts {
             core,
             logins: Logins::new(password_checks)?,
             sessions: session::LocalSessions::default(),
-            oidc: ArcSwapOption::empty(),
             key_uses: key_uses::KeyUses::default(),
             token_uses: token_uses::TokenUses::default(),
         })
-    }
-
-    pub(crate) fn set_oidc(&self, oidc: Option<Oidc>) {
-        self.oidc.store(oidc.map(Arc::new));
     }
 
     /// Identifies the caller: `None` for a request without credentials, an error for credentials that are not
@@ -347,8 +342,7 @@ impl Accounts {
     /// An account that may not log in with a password is treated like one that does not exist, so that the answer
     /// reveals neither its password nor which accounts may.
     fn user_with_password(&self, name: &str) -> Result<Option<UserRecord>, ApiError> {
-        let oidc = self.oidc.load();
-        let allowed = oidc.as_ref().and_then(|oidc| oidc.password_accounts.as_ref());
+        let allowed = self.core.people().password_accounts()?;
         let is_allowed = allowed.is_none_or(|accounts| accounts.iter().any(|account| account == name));
         if !is_allowed || is_provider_account(name) {
             return Ok(None);
@@ -358,7 +352,7 @@ impl Accounts {
 
     fn wrong_password(&self) -> ApiError {
         let error = login_error(LoginError::Wrong);
-        if self.oidc.load().as_ref().is_none_or(|oidc| oidc.password_accounts.is_none()) {
+        if !matches!(self.core.people().password_accounts(), Ok(Some(_))) {
             return error;
         }
         error.hint("only some accounts may log in with a password; people log in through the provider")
@@ -377,7 +371,7 @@ impl Accounts {
 
     fn wrong_token(&self, address: IpAddr) -> ApiError {
         let error = login_error(self.logins.record_failure(address));
-        if self.oidc.load().is_none() {
+        if self.core.people().mappings().unwrap_or_default().is_empty() {
             return error;
         }
         error.hint("if your login has ended, run `eccfg login` again")
@@ -451,7 +445,9 @@ impl Accounts {
         // Certificates are on record before their nodes get them, so this one's node was removed.
         let unregistered = || {
             let message = format!("the node {} was removed from this cluster", peer.node);
-            ApiError::new(Code::Forbidden, message).hint(ENROL_AGAIN).certificate_revoked()
+            let was_member = self.core.pools().all().iter().any(|pool| pool.has_named(&peer.node));
+            let hint = if was_member { JOIN_POOL_AGAIN } else { ENROL_AGAIN };
+            ApiError::new(Code::Forbidden, message).hint(hint).certificate_revoked()
         };
         let name: NodeName = peer.node.parse().map_err(|_| unregistered())?;
         let record = self.core.nodes().get(&name).map_err(|_| unregistered())?;

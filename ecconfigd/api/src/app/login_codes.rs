@@ -66,7 +66,7 @@ impl App {
         }
     }
 
-    /// Uses up the code of a person who has logged in. It comes from a cookie, so it may be a guess too.
+    /// Uses up the code of a person who returns from the provider. It comes from a cookie, so it may be a guess too.
     pub(super) async fn take_login_code(&self, address: IpAddr, code: &str) -> Result<WaitingLogin, ApiError> {
         check_throttle(&self.code_throttles.guessed, address)?;
         let waiting = self.core.login_codes().take(code).await?;

@@ -8,6 +8,7 @@ mod client_names;
 mod former_addresses;
 mod login_codes;
 pub mod metrics;
+pub(crate) mod newest_cluster;
 pub(crate) mod node_address;
 pub(crate) mod node_repos;
 mod pool_members;
@@ -72,13 +73,14 @@ pub struct App {
     /// The entries of nodes in `global/cluster.toml`.
     pub(crate) entries: Arc<NodeEntries>,
     certified_addresses: Arc<certified_addresses::Cache>,
+    pub(crate) newest_cluster: Arc<newest_cluster::Cache>,
     virtual_addresses: Arc<virtual_addresses::Cache>,
     /// For requests to the outside.
     pub outbound: Outbound,
     /// Where alerts are sent.
     pub webhook: ArcSwapOption<Webhook>,
     /// The OpenID provider through which people log in.
-    provider: ArcSwapOption<Provider>,
+    pub(crate) provider: ArcSwapOption<Provider>,
     code_throttles: login_codes::CodeThrottles,
     /// Logins and denials on their way into the audit log.
     pub(crate) events: Arc<Events>,
@@ -111,6 +113,7 @@ impl App {
             shared_names: config.certificate_names.iter().map(ToString::to_string).collect(),
             entries: Arc::default(),
             certified_addresses: Arc::default(),
+            newest_cluster: Arc::default(),
             virtual_addresses: Arc::default(),
             outbound,
             webhook: ArcSwapOption::from_pointee(config.webhook.clone()),
@@ -157,7 +160,6 @@ impl App {
         if let Some(settings) = &mut settings {
             settings.secret_file = self.core.data_dir().join(&settings.secret_file);
         }
-        self.accounts.set_oidc(settings.clone());
         self.provider.store(settings.map(Provider::new).map(Arc::new));
     }
 

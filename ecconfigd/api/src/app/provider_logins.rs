@@ -52,6 +52,15 @@ pub enum LoggedIn {
     Eccfg { account: String, host: String },
 }
 
+/// A browser that has returned from the provider.
+struct Arrival {
+    provider: Arc<Provider>,
+    address: IpAddr,
+    way_back: String,
+    attempt: Attempt,
+    reply: ProviderReply,
+}
+
 impl App {
     /// The provider's host name, if this server has `[oidc]`.
     pub fn provider_host(&self) -> Option<String> {
@@ -70,31 +79,24 @@ impl App {
     pub async fn finish_provider_login(&self, parts: &Parts, reply: ProviderReply) -> Result<LoggedIn, ApiError> {
         let address = connection(&parts.extensions)?.remote.ip();
         let provider = self.require_provider()?;
-        let (target, identity) = match self.identify(&provider, parts, reply).await {
-            Ok(identified) => identified,
-            Err(error) => return Err(self.refuse_login(address, NO_ACCOUNT, error)),
+        let sent = cookie(&parts.headers, &self.attempt_cookie_name());
+        let Some(attempt) = sent.and_then(|sent| Attempt::resume(sent, &reply.state)) else {
+            let message = "this browser has not begun this login, or that was too long ago";
+            let error = ApiError::new(Code::Forbidden, message).hint("log in again");
+            return Err(self.refuse_login(address, NO_ACCOUNT, error));
         };
-        let person = self.admit(&provider, &identity, address).await?;
-        let account = person.account.clone();
-        let (token, logged_in) = match target {
-            LoginFor::Console { next } => {
-                let (token, session) =
-                    self.accounts.new_provider_session(&account, provider.settings.login_life.get())?;
-                (token, LoggedIn::Console { session, next })
-            }
+        let arrival = Arrival { provider, address, way_back: way_back(parts)?, attempt, reply };
+        match &arrival.attempt.target {
+            LoginFor::Console { next } => self.log_in_console(&arrival, next).await,
             LoginFor::Eccfg { code } => {
-                let waiting = self.take_login_code(address, &code).await?;
-                let token = self.token_of(&account, &waiting)?;
-                (token, LoggedIn::Eccfg { account: account.clone(), host: waiting.host })
+                let waiting = self.take_login_code(address, code).await?;
+                let logged_in = self.log_in_eccfg(&arrival, &waiting).await;
+                if logged_in.is_err() {
+                    self.core.login_codes().fail(&waiting).await?;
+                }
+                logged_in
             }
-        };
-        let email = identity.author_address().unwrap_or_else(|| format!("{account}.{}", self.cluster));
-        let login = ProviderLogin { person, full_name: identity.author_name(), email, token };
-        let actor = Actor::user(&account, None, address);
-        self.core.people().log_in(&actor, login).await?;
-        self.accounts.end_oldest_session(&actor, &account).await;
-        tracing::info!(user = account, "a user logged in through the provider");
-        Ok(logged_in)
+        }
     }
 
     /// The header that removes the cookie of a [`ProviderLink`].
@@ -117,29 +119,59 @@ impl App {
         error
     }
 
-    async fn identify(
+    async fn log_in_console(&self, arrival: &Arrival, next: &str) -> Result<LoggedIn, ApiError> {
+        let identity = self.identify(arrival).await?;
+        let person = self.admit(&arrival.provider, &identity, arrival.address).await?;
+        let life = arrival.provider.settings.login_life.get();
+        let (token, session) = self.accounts.new_provider_session(&person.account, life)?;
+        self.store_login(person, &identity, token, arrival.address).await?;
+        Ok(LoggedIn::Console { session, next: next.to_owned() })
+    }
+
+    async fn log_in_eccfg(&self, arrival: &Arrival, waiting: &WaitingLogin) -> Result<LoggedIn, ApiError> {
+        let identity = self.identify(arrival).await?;
+        let person = self.admit(&arrival.provider, &identity, arrival.address).await?;
+        let account = person.account.clone();
+        let token = self.token_of(&account, waiting)?;
+        self.store_login(person, &identity, token, arrival.address).await?;
+        Ok(LoggedIn::Eccfg { account, host: waiting.host.clone() })
+    }
+
+    async fn store_login(
         &self,
-        provider: &Provider,
-        parts: &Parts,
-        reply: ProviderReply,
-    ) -> Result<(LoginFor, Identity), ApiError> {
-        let sent = cookie(&parts.headers, &self.attempt_cookie_name());
-        let Some(attempt) = sent.and_then(|sent| Attempt::resume(sent, &reply.state)) else {
-            let message = "this browser has not begun this login, or that was too long ago";
-            return Err(ApiError::new(Code::Forbidden, message).hint("log in again"));
-        };
-        if let Some(error) = reply.error {
+        person: PersonRecord,
+        identity: &Identity,
+        token: TokenRecord,
+        address: IpAddr,
+    ) -> Result<(), ApiError> {
+        let account = person.account.clone();
+        let email = identity.author_address().unwrap_or_else(|| format!("{account}.{}", self.cluster));
+        let login = ProviderLogin { person, full_name: identity.author_name(), email, token };
+        let actor = Actor::user(&account, None, address);
+        self.core.people().log_in(&actor, login).await?;
+        self.accounts.end_oldest_session(&actor, &account).await;
+        tracing::info!(user = account, "a user logged in through the provider");
+        Ok(())
+    }
+
+    /// Returns who has logged in at the provider, or records the refusal.
+    async fn identify(&self, arrival: &Arrival) -> Result<Identity, ApiError> {
+        self.ask_provider(arrival).await.map_err(|error| self.refuse_login(arrival.address, NO_ACCOUNT, error))
+    }
+
+    async fn ask_provider(&self, arrival: &Arrival) -> Result<Identity, ApiError> {
+        let Arrival { provider, address, way_back, attempt, reply } = arrival;
+        if let Some(error) = &reply.error {
             let reason = excerpt(format!("{error} {}", reply.error_description).trim());
             return Err(ProviderError::Refused(reason).into());
         }
         // Any client can make up a cookie with its state, and so cause a request to the provider.
-        let address = connection(&parts.extensions)?.remote.ip();
-        check_throttle(&self.code_throttles.refused, address)?;
-        let identified = provider.identify(&self.outbound, &attempt, &way_back(parts)?, &reply.code).await;
+        check_throttle(&self.code_throttles.refused, *address)?;
+        let identified = provider.identify(&self.outbound, attempt, way_back, &reply.code).await;
         if matches!(identified, Err(ProviderError::Refused(_))) {
-            self.code_throttles.refused.record_failure(address, Instant::now());
+            self.code_throttles.refused.record_failure(*address, Instant::now());
         }
-        Ok((attempt.target, identified?))
+        Ok(identified?)
     }
 
     /// Returns the person with the claims that a mapping admits. A known person without any loses all logins.

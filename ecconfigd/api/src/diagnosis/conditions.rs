@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_api::diagnosis::{Condition, DaemonState};
 use cluster_api::error::Chain;
+use cluster_api::released_texts::ReportingMachine;
 use cluster_api::symptoms::Symptom;
 use cluster_api::sync::blocking;
 use cluster_daemon::control::probe::Probe;
@@ -53,7 +54,7 @@ impl Stored {
 
     /// The address from which the agent has reported first after its start.
     pub fn address(&self) -> Option<IpAddr> {
-        self.machine.rsplit_once(" at ")?.1.parse().ok()
+        ReportingMachine::of(&self.machine)?.address.parse().ok()
     }
 
     /// Two machines that both report as this node.
@@ -68,7 +69,8 @@ impl Stored {
         if condition.instance == self.condition.instance {
             return;
         }
-        let before = std::mem::replace(&mut self.machine, format!("{} at {address}", condition.host));
+        let machine = ReportingMachine { host: &condition.host, address };
+        let before = std::mem::replace(&mut self.machine, machine.to_string());
         if self.former.contains(&condition.instance) {
             self.twin = Some((before, clock_ms));
         }
@@ -112,6 +114,7 @@ pub(super) async fn report_own(app: &App) {
             let message = "ecconfigd.toml is invalid: the server's log has the line and the reason";
             symptoms.push(Symptom::new(codes::SERVER_SETTINGS_REFUSED.code, "", message));
         }
+        symptoms.extend(super::provider::symptom(app));
         symptoms.extend(damaged_ca_key(&app.core).await);
         if let Some(why) = app.console_certificate.failure() {
             symptoms.push(Symptom::new(codes::CONSOLE_CERTIFICATE_UNUSABLE.code, "", why));

@@ -15,6 +15,7 @@ mod examination;
 mod facts;
 pub(crate) mod forgotten;
 pub(crate) mod moved;
+mod provider;
 mod rules;
 mod survey;
 
@@ -46,7 +47,15 @@ pub async fn run(app: Arc<App>) {
             sleep(INTERVAL).await;
         }
     };
-    let all = async { tokio::join!(rounds, survey::repeat_checkups(&app), record(&app), conditions::report_own(&app)) };
+    let all = async {
+        tokio::join!(
+            rounds,
+            survey::repeat_checkups(&app),
+            record(&app),
+            conditions::report_own(&app),
+            provider::repeat_checks(&app)
+        )
+    };
     app.draining.run_until_cancelled(all).await;
 }
 

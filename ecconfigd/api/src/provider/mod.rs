@@ -1,7 +1,7 @@
 //! The OpenID provider: the code flow with PKCE, from the link to the provider to the identity of a person.
 //!
 //! Invariants:
-//! * Every request goes through [`crate::outbound`], and only a login causes one. So an outage of the provider affects
+//! * Every request goes through [`crate::outbound`], and only a login waits for one. So an outage of the provider affects
 //!   nothing else.
 //! * A server keeps nothing about a login that has begun. The browser has it ([`Attempt`]), so any server completes it.
 //! * The provider's keys are fetched for each login. A new key counts at once, and so does the withdrawal of one.
@@ -37,6 +37,8 @@ use crate::problem::{ApiError, Code};
 
 /// How long the provider's endpoints are remembered. Clients without a login can make a server ask for them.
 const ENDPOINTS_LIFE: Duration = Duration::from_secs(60);
+/// How long the result of [`Provider::check`] counts.
+const CHECK_LIFE: Duration = Duration::from_secs(60);
 /// Concurrent logins that wait for the provider. Further ones are refused at once.
 const MAX_CONCURRENT: usize = 64;
 
@@ -48,6 +50,12 @@ pub(crate) struct Provider {
     pub(crate) settings: Oidc,
     endpoints: Mutex<Option<(Instant, Arc<Endpoints>)>>,
     permits: Semaphore,
+    last_check: Mutex<Option<Check>>,
+}
+
+struct Check {
+    time: Instant,
+    failure: Option<String>,
 }
 
 /// The provider's discovery document.
@@ -86,6 +94,8 @@ pub(crate) enum ProviderError {
     Token(#[from] TokenError),
     #[error("the provider's userinfo is about another subject than its ID token")]
     OtherSubject,
+    #[error("this login needs userinfo, because the ID token lacks the groups, email or email_verified: {0}")]
+    NoUserinfo(Box<ProviderError>),
 }
 
 impl From<ProviderError> for ApiError {
@@ -99,6 +109,7 @@ impl From<ProviderError> for ApiError {
             ProviderError::Unreachable(_)
             | ProviderError::Answer { .. }
             | ProviderError::OtherIssuer(_)
+            | ProviderError::NoUserinfo(_)
             | ProviderError::Secret(_) => {
                 Self::new(Code::Unavailable, message).hint("existing logins, tokens and local accounts still work")
             }
@@ -108,7 +119,27 @@ impl From<ProviderError> for ApiError {
 
 impl Provider {
     pub(crate) fn new(settings: Oidc) -> Self {
-        Self { settings, endpoints: Mutex::default(), permits: Semaphore::new(MAX_CONCURRENT) }
+        Self {
+            settings,
+            endpoints: Mutex::default(),
+            permits: Semaphore::new(MAX_CONCURRENT),
+            last_check: Mutex::default(),
+        }
+    }
+
+    /// Tries the steps of a login that need no person, unless that was done recently.
+    pub(crate) async fn check(&self, outbound: &Outbound) {
+        if locked(&self.last_check).as_ref().is_some_and(|check| check.time.elapsed() < CHECK_LIFE) {
+            return;
+        }
+        let tried = tokio::try_join!(self.client_secret(), self.discover(outbound));
+        let failure = tried.err().map(|error| error.to_string());
+        *locked(&self.last_check) = Some(Check { time: Instant::now(), failure });
+    }
+
+    /// Why the last check has failed.
+    pub(crate) fn failure(&self) -> Option<String> {
+        locked(&self.last_check).as_ref()?.failure.clone()
     }
 
     /// The host name by which people know the provider.
@@ -178,13 +209,17 @@ impl Provider {
         if let Some((_, endpoints)) = known.filter(|(fetched, _)| fetched.elapsed() < ENDPOINTS_LIFE) {
             return Ok(endpoints);
         }
+        let endpoints = Arc::new(self.discover(outbound).await?);
+        *locked(&self.endpoints) = Some((Instant::now(), endpoints.clone()));
+        Ok(endpoints)
+    }
+
+    async fn discover(&self, outbound: &Outbound) -> Result<Endpoints, ProviderError> {
         let url = format!("{}/.well-known/openid-configuration", self.settings.issuer.trim_end_matches('/'));
         let endpoints: Endpoints = parse("discovery document", &outbound.get(&url, json_headers()).await?)?;
         if endpoints.issuer != self.settings.issuer {
             return Err(ProviderError::OtherIssuer(excerpt(&endpoints.issuer)));
         }
-        let endpoints = Arc::new(endpoints);
-        *locked(&self.endpoints) = Some((Instant::now(), endpoints.clone()));
         Ok(endpoints)
     }
 
@@ -251,7 +286,10 @@ async fn userinfo(outbound: &Outbound, url: &str, access_token: &str, subject: &
     bearer.set_sensitive(true);
     let mut headers = json_headers();
     headers.insert(header::AUTHORIZATION, bearer);
-    let claims: Claims = parse("userinfo", &outbound.get(url, headers).await?)?;
+    // Going on without these claims would take the rights that depend on them from the person's other logins.
+    let answer = outbound.get(url, headers).await.map_err(ProviderError::from);
+    let claims = answer.and_then(|answer| parse::<Claims>("userinfo", &answer));
+    let claims = claims.map_err(|error| ProviderError::NoUserinfo(Box::new(error)))?;
     if claims.get("sub").and_then(Value::as_str) != Some(subject) {
         return Err(ProviderError::OtherSubject);
     }

@@ -1,7 +1,8 @@
 //! Logins of `eccfg` that wait for a person to type their code.
 //!
 //! A client without a login can begin one, so it is only in the memory of the server that was asked, and never in the
-//! log. The browser may reach another server, which asks all members for the code.
+//! log. The browser may reach another server, which asks all members for the code. If the login then fails, that
+//! server notifies all members, so that each can answer the waiting client from its own memory.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -37,15 +38,21 @@ pub struct WaitingLogin {
     pub life_ms: u64,
 }
 
-/// The waiting logins of this server by their codes, each with the time at which it began.
+/// What this server knows of logins. An entry counts for [`CODE_LIFE`] from its time on.
 #[derive(Default)]
-pub(super) struct CodeBook(Mutex<HashMap<String, (Instant, WaitingLogin)>>);
+pub(super) struct CodeBook {
+    /// The logins that have begun here, by their codes.
+    waiting: Mutex<HashMap<String, (Instant, WaitingLogin)>>,
+    /// The logins that have failed on any server, by the ids of their tokens. Each has used up a code, which bounds them.
+    failed: Mutex<HashMap<String, Instant>>,
+}
 
 /// The request of [`Method::LOGIN_CODE`]. The response is an optional [`WaitingLogin`].
 #[derive(Serialize, Deserialize)]
-struct Lookup {
-    code: String,
-    uses_it_up: bool,
+enum Request {
+    Find { code: String },
+    Take { code: String },
+    Fail { token_id: String },
 }
 
 /// The codes of all servers.
@@ -62,37 +69,42 @@ impl Core {
 
 impl LoginCodes<'_> {
     pub fn add(self, code: String, login: WaitingLogin) -> Result<()> {
-        let mut waiting = locked(&self.core.inner.login_codes.0);
-        waiting.retain(|_, (begun, _)| begun.elapsed() < CODE_LIFE);
-        if waiting.len() >= MAX_WAITING || waiting.contains_key(&code) {
-            return Err(Error::NotDone("too many logins wait for their code".into()));
-        }
-        waiting.insert(code, (Instant::now(), login));
-        Ok(())
+        self.core.inner.login_codes.add(code, login, Instant::now())
     }
 
     /// Returns the login that waits for a code. The code stays valid.
     pub async fn find(self, code: &str) -> Result<Option<WaitingLogin>> {
-        self.look_up(Lookup { code: code.to_owned(), uses_it_up: false }).await
+        self.ask(Request::Find { code: code.to_owned() }).await
     }
 
     /// Uses up a code. Of concurrent callers, one gets its login.
     pub async fn take(self, code: &str) -> Result<Option<WaitingLogin>> {
-        self.look_up(Lookup { code: code.to_owned(), uses_it_up: true }).await
+        self.ask(Request::Take { code: code.to_owned() }).await
+    }
+
+    /// Notifies all members that a login has failed after its code was used up.
+    pub async fn fail(self, login: &WaitingLogin) -> Result<()> {
+        self.ask(Request::Fail { token_id: login.token_id.clone() }).await.map(drop)
+    }
+
+    pub fn has_failed(self, token_id: &str) -> bool {
+        locked(&self.core.inner.login_codes.failed).contains_key(token_id)
     }
 
     /// Answers [`Method::LOGIN_CODE`].
     pub(super) fn serve(self, body: &[u8]) -> Result<Bytes, Refusal> {
-        let lookup: Lookup = serde_json::from_slice(body).map_err(Refusal::bad)?;
-        serde_json::to_vec(&self.look_up_here(&lookup)).map(Bytes::from).map_err(Refusal::failed)
+        let request: Request = serde_json::from_slice(body).map_err(Refusal::bad)?;
+        let answer = self.core.inner.login_codes.answer(&request, Instant::now());
+        serde_json::to_vec(&answer).map(Bytes::from).map_err(Refusal::failed)
     }
 
-    async fn look_up(self, lookup: Lookup) -> Result<Option<WaitingLogin>> {
-        if let Some(login) = self.look_up_here(&lookup) {
+    /// Asks this server, and then all others until one returns a login.
+    async fn ask(self, request: Request) -> Result<Option<WaitingLogin>> {
+        if let Some(login) = self.core.inner.login_codes.answer(&request, Instant::now()) {
             return Ok(Some(login));
         }
         let Some(client) = &self.core.inner.client else { return Ok(None) };
-        let body = Bytes::from(serde_json::to_vec(&lookup).map_err(Error::internal)?);
+        let body = Bytes::from(serde_json::to_vec(&request).map_err(Error::internal)?);
         let timeout = self.core.timing().stretch(CALL_TIMEOUT);
         let targets = self.core.other_members();
         let mut calls = FuturesUnordered::new();
@@ -108,11 +120,55 @@ impl LoginCodes<'_> {
         }
         Ok(None)
     }
+}
 
-    fn look_up_here(self, lookup: &Lookup) -> Option<WaitingLogin> {
-        let mut waiting = locked(&self.core.inner.login_codes.0);
-        let found = if lookup.uses_it_up { waiting.remove(&lookup.code) } else { waiting.get(&lookup.code).cloned() };
-        let (begun, login) = found?;
-        (begun.elapsed() < CODE_LIFE).then_some(login)
+impl CodeBook {
+    fn add(&self, code: String, login: WaitingLogin, now: Instant) -> Result<()> {
+        let mut waiting = locked(&self.waiting);
+        waiting.retain(|_, (begun, _)| now < *begun + CODE_LIFE);
+        if waiting.len() >= MAX_WAITING || waiting.contains_key(&code) {
+            return Err(Error::NotDone("too many logins wait for their code".into()));
+        }
+        waiting.insert(code, (now, login));
+        Ok(())
+    }
+
+    fn answer(&self, request: &Request, now: Instant) -> Option<WaitingLogin> {
+        let (begun, login) = match request {
+            Request::Find { code } => locked(&self.waiting).get(code).cloned()?,
+            Request::Take { code } => locked(&self.waiting).remove(code)?,
+            Request::Fail { token_id } => {
+                let mut failed = locked(&self.failed);
+                failed.retain(|_, since| now < *since + CODE_LIFE);
+                failed.insert(token_id.clone(), now);
+                return None;
+            }
+        };
+        (now < begun + CODE_LIFE).then_some(login)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn code_expires_after_five_minutes() {
+        let book = CodeBook::default();
+        let begun = Instant::now();
+        let login = WaitingLogin {
+            address: "192.0.2.1".into(),
+            host: "pc".into(),
+            token_id: "0123456789ab".into(),
+            secret_sha256: [0; 32],
+            life_ms: 3_600_000,
+        };
+        book.add("CODE".into(), login, begun).unwrap();
+        let find = Request::Find { code: "CODE".into() };
+        assert!(book.answer(&find, begun + Duration::from_secs(299)).is_some());
+        for request in [find, Request::Take { code: "CODE".into() }] {
+            assert!(book.answer(&request, begun + Duration::from_secs(300)).is_none());
+        }
     }
 }

@@ -62,6 +62,16 @@ impl People<'_> {
         self.change(actor, PeopleChange::Exclude { account: account.to_owned() }, "user", account).await
     }
 
+    /// The only accounts that may log in with a password. `None`: all local accounts.
+    pub fn password_accounts(self) -> Result<Option<Vec<String>>> {
+        Ok(self.replicated.state().password_accounts()?)
+    }
+
+    /// Replaces those accounts, and ends the logins of all other local accounts.
+    pub async fn limit_passwords(self, actor: &Actor, only: Option<Vec<String>>) -> Result<()> {
+        self.change(actor, PeopleChange::LimitPasswords { only }, "limit", "passwords").await
+    }
+
     async fn change(self, actor: &Actor, change: PeopleChange, kind: &'static str, name: &str) -> Result<()> {
         self.require()?;
         self.replicated.propose_simple(actor, Op::People(change), kind, name).await

@@ -181,6 +181,13 @@ pub struct TokenRecord {
     pub expires_clock_ms: u64,
 }
 
+impl TokenRecord {
+    /// Whether this is a session of the console, or a link that begins one. The ids of API tokens are hexadecimal.
+    pub fn is_session(&self) -> bool {
+        self.id.starts_with(['s', 'l'])
+    }
+}
+
 /// A one-time token with which a node joins or enrols.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeTokenRecord {

@@ -24,6 +24,10 @@ pub enum PeopleChange {
     Exclude {
         account: String,
     },
+    /// Names the only accounts that may log in with a password. `None`: all local accounts.
+    LimitPasswords {
+        only: Option<Vec<String>>,
+    },
 }
 
 /// What the provider says about a person, and a mapping can name.

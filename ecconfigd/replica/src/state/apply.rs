@@ -22,6 +22,7 @@ mod join_tokens;
 mod maintenance;
 mod node_keys;
 mod nodes;
+mod password_accounts;
 mod people;
 mod pools;
 mod rollouts;
@@ -287,10 +288,11 @@ impl Applying<'_, '_> {
         self.is_outdated = proposal.ops.iter().any(|op| self.expects_older(op));
         let mut outcomes = Vec::with_capacity(proposal.ops.len());
         for op in &proposal.ops {
+            let description = self.describe_before(op)?;
             let outcome = self.op(op)?;
             match op {
                 Op::By(origin) => self.origin = Some(origin),
-                op => self.audit(op, &outcome)?,
+                op => self.audit(op, description, &outcome)?,
             }
             outcomes.push(outcome);
         }

@@ -143,6 +143,8 @@ pub(super) const GROUPS: &[u8] = b"group/";
 pub(super) const PEOPLE: &[u8] = b"person/";
 pub(super) const MAPPINGS: &[u8] = b"mapping/";
 pub(super) const MAKERS: &[u8] = b"maker/";
+/// The only accounts that may log in with a password. Without this record, all local accounts may.
+pub(super) const PASSWORD_ACCOUNTS: &[u8] = b"m/passwordaccounts";
 /// What tokens are limited to.
 pub(super) const TOKEN_LIMITS: &[u8] = b"tokenlimit/";
 pub(super) const TOKEN_USES: &[u8] = b"tokenuse/";

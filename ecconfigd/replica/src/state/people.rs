@@ -13,6 +13,10 @@ impl State {
         self.scan(keys::MAPPINGS)
     }
 
+    pub(crate) fn password_accounts(&self) -> Result<Option<Vec<String>>, StateError> {
+        self.get(keys::PASSWORD_ACCOUNTS)
+    }
+
     pub(crate) fn makers(&self) -> Result<Vec<MakerRecord>, StateError> {
         self.scan(keys::MAKERS)
     }

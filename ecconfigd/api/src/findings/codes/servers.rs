@@ -112,6 +112,18 @@ kinds! {
     TOKEN_EXPIRING = warn("token-expiring", topic::TOKENS,
         "An API token that a program has used expires within 14 days",
         "Give the program a new token, and then run `eccfg token revoke {SUBJECT}`.");
+    PROVIDER_UNUSABLE = bad("provider-unusable", topic::SETTINGS,
+        "A server cannot use the OpenID provider",
+        "Start the provider, or correct `[oidc]` and `[outbound]` in `ecconfigd.toml` of {NODE}. The server checks \
+         again every minute, and after `systemctl reload ecconfigd`.")
+        .reported_by(Reporter::Server)
+        .sent_after(90);
+    PROVIDER_MISSING = warn("provider-missing", topic::SETTINGS,
+        "The cluster has mappings, but a server has no OpenID provider",
+        "Add `[oidc]` to `ecconfigd.toml` of {NODE}. To end single sign-on and its logins instead, remove each \
+         mapping that `eccfg provider list` shows.")
+        .reported_by(Reporter::Server)
+        .sent_after(60);
     AUDIT_INCOMPLETE = bad("audit-incomplete", topic::AUDIT,
         "The audit log has gaps",
         "Start the servers that are down, which may have the entries. `eccfg audit verify` names the gaps.");

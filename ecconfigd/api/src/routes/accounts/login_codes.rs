@@ -14,6 +14,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::own::TOKEN_TTL_MAX;
 use crate::accounts::password::Secret;
+use crate::accounts::token;
 use crate::app::App;
 use crate::extract::{self, Json, Payload};
 use crate::problem::{ApiError, Code};
@@ -58,10 +59,11 @@ async fn poll(
     State(app): State<Arc<App>>,
     Json(request): Json<LoginPollRequest>,
 ) -> Result<JsonBody<LoginPoll>, ApiError> {
+    let failed = token::split(&request.token).is_some_and(|(id, _)| app.core.login_codes().has_failed(id));
     let token = app.accounts.find_token(&Secret::new(request.token))?;
     let token = token.filter(|token| is_provider_account(&token.user));
     let login = token.map(|token| CompletedLogin { user: token.user, expires: rfc3339(token.expires_time_ms) });
-    Ok(JsonBody(LoginPoll { login }))
+    Ok(JsonBody(LoginPoll { login, failed }))
 }
 
 /// The page of the code shows the name, so it must not be a sentence.

@@ -9,6 +9,7 @@ pub(super) mod login_links;
 mod made;
 mod mappings;
 pub(super) mod own;
+mod password_accounts;
 
 use std::sync::Arc;
 
@@ -46,6 +47,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .merge(login_codes::routes())
         .merge(made::routes())
         .merge(mappings::routes())
+        .merge(password_accounts::routes())
         .merge(files_only::routes())
         .routes(routes!(list_groups))
         .routes(routes!(put_group, remove_group))
@@ -175,6 +177,10 @@ async fn reset_password(
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::ResetPassword)?;
     find_user(&app, &name)?;
+    if let Some(only) = app.core.people().password_accounts()?.filter(|only| !only.contains(&name)) {
+        let hint = format!("reset the password of an account that may: {}", only.join(", "));
+        return Err(invalid(format!("{name} may not log in with a password")).hint(hint));
+    }
     set_password(&app, &caller, &name, request).await?;
     tracing::info!(by = caller.name(), user = name, "a password was reset");
     Ok(StatusCode::NO_CONTENT)

@@ -201,7 +201,7 @@ fn token_info(app: &App, record: TokenRecord) -> Result<TokenInfo, ApiError> {
         last_used: crate::accounts::token_uses::last_day(&app.core, &record.id)?,
         limit: app.core.accounts().token_limit(&record.id)?.map(grant),
         parent: app.core.accounts().token_parent(&record.id)?,
-        session: !token::is_id(&record.id),
+        session: record.is_session(),
         id: record.id,
         name: record.name,
         user: record.user,

@@ -1,7 +1,7 @@
 //! Accounts, their groups and tokens.
 //!
 //! Invariants: what an entry of the first release does, and which writes it hashes, stays as it was; a cluster of
-//! accounts always has a local administrator.
+//! accounts always has an administrator who may log in with a password.
 
 use cluster_api::logins::is_provider_account;
 use cluster_api::version::Feature;
@@ -26,8 +26,22 @@ impl Applying<'_, '_> {
             self.end_files_only(&user.name)?;
         }
         self.table.put_record(&key, &UserRecord { generation, ..user.clone() })?;
+        self.remove_sessions(&user.name)?;
         self.accounts_changed()?;
         Ok(Outcome::Done)
+    }
+
+    /// Removes the records of the sessions that a new generation of their account has ended.
+    fn remove_sessions(&mut self, user: &str) -> Result<(), StateError> {
+        if self.view.version < Feature::ProviderLogins.version() {
+            return Ok(());
+        }
+        for (_, token) in self.table.scan::<TokenRecord>(keys::TOKENS)? {
+            if token.user == user && token.is_session() {
+                self.delete_token(&token.id)?;
+            }
+        }
+        Ok(())
     }
 
     /// Keeps the password of an account that exists: another request may have changed it meanwhile.
@@ -47,7 +61,7 @@ impl Applying<'_, '_> {
             Some(before)
                 if before.role == Role::Admin && user.role != Role::Admin && self.is_last_admin(&user.name)? =>
             {
-                return Ok(last_admin(&user.name));
+                return self.refuse_last_admin(&user.name);
             }
             Some(before) => before.password_hash,
             None => user.password_hash.clone(),
@@ -82,7 +96,7 @@ impl Applying<'_, '_> {
 
     pub(super) fn delete_user(&mut self, name: &str) -> Result<Outcome, StateError> {
         if self.view.supports_accounts() && self.is_last_admin(name)? {
-            return Ok(last_admin(name));
+            return self.refuse_last_admin(name);
         }
         if !self.table.remove(&keys::user(name))? {
             return Ok(Outcome::NotFound);
@@ -93,6 +107,7 @@ impl Applying<'_, '_> {
             self.table.remove(&account)?;
         }
         self.end_files_only(name)?;
+        self.unlist_password_account(name)?;
         if self.table.get::<bool>(&keys::auditor(name))?.is_some() {
             self.table.remove(&keys::auditor(name))?;
         }
@@ -108,12 +123,21 @@ impl Applying<'_, '_> {
         Ok(Outcome::Done)
     }
 
+    /// Only those with a password count. The provider may be down, or stop admitting the others.
     fn is_last_admin(&self, name: &str) -> Result<bool, StateError> {
-        let mut users = self.table.scan::<UserRecord>(keys::USERS)?;
-        // The provider may be down, or stop admitting them.
-        users.retain(|(_, user)| !is_provider_account(&user.name));
-        let mut admins = users.iter().filter(|(_, user)| user.role == Role::Admin).map(|(_, user)| &user.name);
-        Ok(admins.next().is_some_and(|first| first == name) && admins.next().is_none())
+        let mut admins = self.local_users()?;
+        admins.retain(|user| user.role == Role::Admin);
+        if let Some(only) = self.password_accounts()? {
+            admins.retain(|user| only.contains(&user.name));
+        }
+        Ok(matches!(&admins[..], [last] if last.name == name))
+    }
+
+    fn refuse_last_admin(&self, name: &str) -> Result<Outcome, StateError> {
+        Ok(Outcome::Refused(match self.password_accounts()? {
+            Some(_) => format!("{name} is the last administrator who may log in with a password"),
+            None => format!("{name} is the last administrator: without one no account can be changed"),
+        }))
     }
 
     pub(super) fn put_group(&mut self, name: &str, grant: &GrantRecord) -> Result<Outcome, StateError> {
@@ -211,8 +235,4 @@ impl Applying<'_, '_> {
 
 fn not_local(name: &str) -> Outcome {
     Outcome::Refused(format!("{name} has no password, and gets its rights and its name from the provider's mappings"))
-}
-
-fn last_admin(name: &str) -> Outcome {
-    Outcome::Refused(format!("{name} is the last administrator: without one no account can be changed"))
 }

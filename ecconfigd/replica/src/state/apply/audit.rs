@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Applying;
 use crate::entry::{
     ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, JoinTokenChange, Limits, Op,
-    Outcome, PeopleChange, PoolChange, Role, SecretChange, SourceChange, TrustChange, rfc3339,
+    Outcome, PeopleChange, PoolChange, Role, SecretChange, SourceChange, TokenRecord, TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -35,15 +35,32 @@ pub struct AuditState {
 }
 
 /// What an operation did.
-struct Description {
+pub(super) struct Description {
     action: &'static str,
     on: String,
     detail: String,
 }
 
 impl Applying<'_, '_> {
+    /// Describes an operation before it runs, while the records that it removes still exist.
+    pub(super) fn describe_before(&self, op: &Op) -> Result<Option<Description>, StateError> {
+        let Some(mut description) = describe(op) else { return Ok(None) };
+        if let Op::DeleteToken { id } = op
+            && self.view.version >= Feature::ProviderLogins.version()
+            && let Some(token) = self.table.get::<TokenRecord>(&keys::token(id))?
+        {
+            description.detail = format!("of {}", token.user);
+        }
+        Ok(Some(description))
+    }
+
     /// Writes what an operation did to the audit log.
-    pub(super) fn audit(&mut self, op: &Op, outcome: &Outcome) -> Result<(), StateError> {
+    pub(super) fn audit(
+        &mut self,
+        op: &Op,
+        description: Option<Description>,
+        outcome: &Outcome,
+    ) -> Result<(), StateError> {
         if !self.view.supports_accounts() {
             return Ok(());
         }
@@ -65,7 +82,7 @@ impl Applying<'_, '_> {
             },
             op => {
                 let (cluster, revert) = origin.is_none().then(|| self.own_revert(op)).flatten().unzip();
-                let Some(Description { action, on, detail }) = revert.or_else(|| describe(op)) else { return Ok(()) };
+                let Some(Description { action, on, detail }) = revert.or(description) else { return Ok(()) };
                 // A node that joins or enrols has no login before.
                 let joining = match op {
                     Op::RegisterNode { record, .. }
@@ -315,6 +332,10 @@ fn describe_people(change: &PeopleChange) -> Description {
             ];
             details.extend(person.claims.iter().map(ToString::to_string));
             ("login", person.account.clone(), details)
+        }
+        PeopleChange::LimitPasswords { only } => {
+            let accounts = only.clone().unwrap_or_else(|| vec!["all local accounts".to_owned()]);
+            ("password.allow", String::new(), accounts)
         }
         PeopleChange::Exclude { account } => {
             ("token.revoke-all", account.clone(), vec!["no mapping admits it any more".to_owned()])

@@ -22,6 +22,7 @@ impl Applying<'_, '_> {
             PeopleChange::Unmap { claim } => self.unmap(claim),
             PeopleChange::LogIn(login) => self.log_in(login),
             PeopleChange::Exclude { account } => self.exclude(account),
+            PeopleChange::LimitPasswords { only } => self.limit_passwords(only.as_deref()),
         }
     }
 

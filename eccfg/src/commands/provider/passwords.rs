@@ -1,0 +1,53 @@
+//! `eccfg provider passwords`.
+
+use cluster_api::logins::{PasswordAccounts, PasswordAccountsRequest};
+use cluster_api::version::Feature;
+use cluster_daemon::client::Call;
+
+use crate::commands::commit::require;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+const PATH: &str = "/api/v1/password-accounts";
+
+/// Show or limit which accounts may log in with a password
+///
+/// A limit ends the logins of all other local accounts. The tokens that they have created for programs stay valid.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg provider passwords --only admin")]
+pub struct Args {
+    /// Allow only these local accounts, of which one must be an administrator
+    #[arg(long, value_name = "NAME", num_args = 1..)]
+    only: Vec<String>,
+    /// Allow all local accounts
+    #[arg(long, conflicts_with = "only")]
+    all: bool,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    require(&client, "a limit on passwords", Feature::ProviderLogins).await?;
+    // A change is not read back, because it may have ended the caller's own login.
+    let accounts = if args.all {
+        client.api().send(Call::delete(PATH)).await?;
+        PasswordAccounts { only: None }
+    } else if args.only.is_empty() {
+        client.api().get_json(PATH).await?
+    } else {
+        let request = PasswordAccountsRequest { only: args.only.clone() };
+        client.api().send(Call::put(PATH).json(&request)?).await?;
+        PasswordAccounts { only: Some(request.only) }
+    };
+    if cx.ui.json() {
+        cx.ui.json_document(&accounts)?;
+        return Ok(0);
+    }
+    match accounts.only {
+        Some(only) => cx.ui.line(format!("Only {} may log in with a password", only.join(", ")))?,
+        None => cx.ui.line("All local accounts may log in with a password")?,
+    }
+    Ok(0)
+}
