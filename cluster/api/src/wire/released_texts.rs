@@ -48,6 +48,25 @@ impl<'a> Unsupported<'a> {
     }
 }
 
+/// The machine of a node's agent, as the servers store it with the node's condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReportingMachine<'a> {
+    pub host: &'a str,
+    pub address: &'a str,
+}
+
+impl<'a> ReportingMachine<'a> {
+    pub fn of(text: &'a str) -> Option<Self> {
+        text.rsplit_once(" at ").map(|(host, address)| Self { host, address })
+    }
+}
+
+impl fmt::Display for ReportingMachine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}", self.host, self.address)
+    }
+}
+
 /// A line that the server sends with the report of a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PushMessage<'a> {
