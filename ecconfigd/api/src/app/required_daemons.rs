@@ -29,12 +29,16 @@ struct Inputs {
 
 /// The newest result.
 #[derive(Debug, Default)]
-pub(crate) struct RequiredDaemonsCache(Mutex<Option<(Inputs, Arc<RequiredDaemons>)>>);
+pub(crate) struct RequiredDaemonsCache {
+    known: Mutex<Option<(Inputs, Arc<RequiredDaemons>)>>,
+    /// Concurrent requests wait for one reading, whose cost grows with the number of nodes.
+    turn: tokio::sync::Mutex<()>,
+}
 
 impl RequiredDaemonsCache {
     /// As they were last read. Every round of the diagnosis reads them.
     pub(crate) fn last(&self) -> Arc<RequiredDaemons> {
-        locked(&self.0).as_ref().map(|(_, needs)| needs.clone()).unwrap_or_default()
+        locked(&self.known).as_ref().map(|(_, needs)| needs.clone()).unwrap_or_default()
     }
 }
 
@@ -48,6 +52,7 @@ impl App {
     }
 
     async fn read_required_daemons(&self) -> Result<Arc<RequiredDaemons>, ApiError> {
+        let _turn = self.required_daemons.turn.lock().await;
         let mut nodes: BTreeMap<RepoName, Vec<NodeName>> = BTreeMap::new();
         for record in self.core.nodes().all() {
             nodes.entry(record.subcluster.clone()).or_default().push(record.name.clone());
@@ -55,7 +60,7 @@ impl App {
         let global = RepoName::global();
         let heads = self.core.repos().heads(&nodes.keys().chain([&global]).collect::<Vec<_>>())?;
         let inputs = Inputs { nodes, heads };
-        let known = locked(&self.required_daemons.0)
+        let known = locked(&self.required_daemons.known)
             .as_ref()
             .filter(|(known, _)| *known == inputs)
             .map(|(_, needs)| needs.clone());
@@ -76,7 +81,7 @@ impl App {
             Ok(Arc::new(needs))
         };
         let needs = self.blocking(work).await?;
-        *locked(&self.required_daemons.0) = Some((inputs, needs.clone()));
+        *locked(&self.required_daemons.known) = Some((inputs, needs.clone()));
         Ok(needs)
     }
 }

@@ -39,8 +39,8 @@ use super::nodes::effective::named_nodes;
 use super::repos::MinRevision;
 use super::repos::read::with_revision;
 use crate::accounts::{Action, Caller, Principal, authorize};
-use crate::app::App;
 use crate::app::required_daemons::RequiredDaemons;
+use crate::app::{App, newest_cluster};
 use crate::extract::{Path, Query};
 use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;
@@ -301,7 +301,8 @@ impl App {
         let (contacts, needs) = tokio::join!(self.core.agents().contacts(), self.required_daemons());
         let (group, head) = (self.core.group(), self.core.repos().head(&global)?);
         let now = OffsetDateTime::now_utc();
-        Ok(NodesView { core: self.core.clone(), caller, details, group, head, contacts, needs, now })
+        let cluster = Arc::clone(&self.newest_cluster);
+        Ok(NodesView { core: self.core.clone(), caller, details, group, head, cluster, contacts, needs, now })
     }
 }
 
@@ -314,6 +315,7 @@ struct NodesView {
     details: Details,
     group: Group,
     head: Head,
+    cluster: Arc<newest_cluster::Cache>,
     contacts: Contacts,
     needs: Arc<RequiredDaemons>,
     now: OffsetDateTime,
@@ -326,7 +328,7 @@ impl NodesView {
         for record in self.core.nodes().all() {
             infos.insert(record.name.to_string(), self.registered(&record)?);
         }
-        for node in self.named().nodes.into_values() {
+        for node in self.named().nodes.values().cloned() {
             let info = infos.entry(node.name.clone()).or_insert_with(|| unregistered(&node));
             add_named(info, node);
         }
@@ -335,7 +337,7 @@ impl NodesView {
 
     fn node(&self, name: &NodeName) -> Result<NodeInfo, ApiError> {
         let registered = self.core.nodes().get(name).ok().map(|record| self.registered(&record)).transpose()?;
-        let named = self.named().nodes.into_values().find(|node| node.name == name.as_str());
+        let named = self.named().nodes.get(name.as_str()).cloned();
         let mut info = registered
             .or_else(|| named.as_ref().map(unregistered))
             .ok_or_else(|| ApiError::not_found(format!("no such node: {name}")))?;
@@ -347,8 +349,8 @@ impl NodesView {
 
     /// The nodes of `cluster.toml`. Empty if the file cannot be parsed, which must not hide the registered
     /// nodes.
-    fn named(&self) -> Cluster {
-        named_nodes(&self.core, self.head).unwrap_or_default()
+    fn named(&self) -> Arc<Cluster> {
+        self.cluster.get_or_read(self.head, || named_nodes(&self.core, self.head)).unwrap_or_default()
     }
 
     fn registered(&self, record: &NodeRecord) -> Result<NodeInfo, ApiError> {
