@@ -65,7 +65,7 @@ stories! {
     tree_larger_than_a_request_is_deployed,
     source_has_one_writer,
     #[ignore = "system tier"]
-    node_that_differs_fails_the_deployment,
+    deployment_names_a_node_that_differs,
     withdrawn_commit_needs_force_to_return,
     commit_reverted_by_hand_is_not_promoted,
     returning_files_are_named,

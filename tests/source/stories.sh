@@ -208,7 +208,7 @@ source_has_one_writer() {
   put default/a four
 }
 
-node_that_differs_fails_the_deployment() {
+deployment_names_a_node_that_differs() {
   web_and_mail
   project
   deploy
@@ -216,9 +216,9 @@ node_that_differs_fails_the_deployment() {
   rm a/mail/conf
   shows "edited by hand on a: $D/a/mail/conf, $D/a/web/conf"
   eccfg source show | fails grep -E 'nothing differs|default runs'
-  fails deploy > said
-  has 'eccfg node discard a' < said
-  fails grep 'is healthy' said
+  deploy > said 2>&1
+  has "warning: edited by hand on a: $D/a/mail/conf" < said
+  fails grep 'default runs' said
   has hot < a/web/conf
 
   # The source takes one edit over, and the other is undone.

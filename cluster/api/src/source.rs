@@ -114,7 +114,7 @@ pub struct SourceStatus {
     /// Those of them that were silent before they could get any change since the last healthy deployment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent_nodes: Vec<String>,
-    /// The files that were edited or deleted by hand, by node. These nodes are lagging too.
+    /// The files that were edited or deleted by hand, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub edited: BTreeMap<String, Vec<String>>,
     /// A line for each changed service that the other nodes cannot prove without the absent ones.
@@ -193,8 +193,13 @@ impl SourceStatus {
     pub fn headline(&self) -> String {
         let repo = &self.repo;
         let Some(current) = &self.current else { return format!("{repo} runs no commit of its source") };
-        let verb = if self.lagging_nodes.is_empty() { "runs" } else { "has" };
+        let verb = if self.lagging_nodes.is_empty() && self.edited.is_empty() { "runs" } else { "has" };
         format!("{repo} {verb} commit {} of its source, by {}", current.name(), current.author)
+    }
+
+    /// A line for each node with edits by hand.
+    pub fn edits(&self) -> Vec<String> {
+        self.edited.iter().map(|(node, files)| format!("edited by hand on {node}: {}", files.join(", "))).collect()
     }
 
     /// Says in a line that no account can deploy, if that is so.
@@ -237,9 +242,6 @@ impl SourceStatus {
         let mut lines = self.causes();
         if !lagging_nodes.is_empty() {
             lines.push(format!("it is not healthy on {}", listed(lagging_nodes)));
-        }
-        for (node, files) in &self.edited {
-            lines.push(format!("edited by hand on {node}: {}", files.join(", ")));
         }
         lines
     }

@@ -7,6 +7,7 @@ mod filters;
 mod markdown;
 mod preview;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -96,6 +97,9 @@ struct Deployed<'a> {
     /// The silent nodes that `--allow-absent` has excused.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     absent: Vec<String>,
+    /// The files that were edited or deleted by hand, by node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    edited: BTreeMap<String, Vec<String>>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -221,6 +225,7 @@ async fn deploy(
             rollout: rollout.as_ref().ok(),
             unconfirmed,
             absent: absent.clone(),
+            edited: status.as_ref().map(|status| status.edited.clone()).unwrap_or_default(),
         })?;
     }
     let rollouts = Vec::from_iter(without_absent(args, rollout?, &absent, cx));
@@ -228,17 +233,13 @@ async fn deploy(
     if changes.iter().any(|change| log_warnings::configures_logd(&change.path)) {
         log_warnings::show(&rollouts, client, until.deadline, cx.ui).await;
     }
-    let has_edits = status.as_ref().is_ok_and(|status| !status.edited.is_empty());
-    let mut nodes = rollouts.iter().flat_map(|rollout| rollout.nodes.values());
-    if has_edits && nodes.all(|node| node.state == NodeHealth::Healthy) {
-        // The conclusion would call the revision healthy, and the edits fail the deployment below.
-        rollouts.iter().flat_map(Rollout::warnings).for_each(|warning| cx.ui.warning(warning));
-    } else {
-        wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
-    }
+    wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
 
     let status = status?;
     require_running(args, &status, &checkout.head)?;
+    for edit in status.edits() {
+        cx.ui.warning(format!("{edit}; make the same change in the source, or drop it with `eccfg node discard`"));
+    }
     for waiting in &status.unconfirmed {
         cx.ui.note(waiting.describe(repo));
     }
@@ -332,14 +333,10 @@ fn require_running(args: &Args, status: &SourceStatus, commit: &SourceCommit) ->
     if deviations.is_empty() {
         return Ok(());
     }
-    let hint = match status.edited.keys().next() {
-        Some(node) => format!("make the same change in the source, or drop the edits with `eccfg node discard {node}`"),
-        None => "`eccfg node list` shows the nodes, and `eccfg log` the revisions".to_owned(),
-    };
     Err(CommandError::Unhealthy {
         message: format!("the nodes of {repo} do not run the tree of {:.10}", commit.id),
         nodes: deviations,
-        hint,
+        hint: "`eccfg node list` shows the nodes, and `eccfg log` the revisions".to_owned(),
     })
 }
 

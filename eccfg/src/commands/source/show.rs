@@ -46,7 +46,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 pub(in crate::commands) fn print(source: &SourceStatus, cx: &mut Context<'_>) -> Result<(), CommandError> {
     cx.ui.line(source.headline())?;
-    let deviations = source.deviations();
+    let deviations = [source.deviations(), source.edits()].concat();
     for deviation in &deviations {
         let line = cx.ui.styled(Style::Red, deviation);
         cx.ui.line(format!("  {line}"))?;

@@ -10,7 +10,7 @@ pub(super) fn list(sources: &[SourceStatus]) -> Markup {
 }
 
 fn item(source: &SourceStatus) -> Markup {
-    let deviations = source.deviations();
+    let deviations = [source.deviations(), source.edits()].concat();
     let web_address = source.url.as_ref().filter(|url| url.starts_with("https://") || url.starts_with("http://"));
     html! {
         @if !source.differences.is_empty() {

@@ -145,7 +145,7 @@ impl Sources<'_> {
         let followers = self.followers(repo, revision, contacts)?;
         let lagging = followers.iter().filter(|follower| follower.progress != Progress::Healthy);
         status.lagging_nodes = lagging.map(|follower| follower.node.name.to_string()).collect();
-        for follower in followers.iter().filter(|follower| follower.progress == Progress::Lagging) {
+        for follower in &followers {
             let files = edited_files(&follower.agent, repo);
             if !files.is_empty() {
                 status.edited.insert(follower.node.name.to_string(), files);
@@ -179,7 +179,7 @@ impl Sources<'_> {
             }
             let verdict = self.core.effects().verdict(&node, &agent, repo, revision, &stages);
             let progress = match verdict.map(|verdict| verdict.state) {
-                Some(NodeHealth::Healthy) if runs_whole_tree(&agent, repo) => Progress::Healthy,
+                Some(NodeHealth::Healthy) if has_no_failure(&agent) => Progress::Healthy,
                 Some(NodeHealth::Silent) => Progress::Silent,
                 _ => Progress::Lagging,
             };
@@ -222,14 +222,13 @@ impl Sources<'_> {
     }
 }
 
-/// The verdict on a revision covers the services that it changes. A deployment answers for all files and services.
-fn runs_whole_tree(agent: &Agent, repo: &RepoName) -> bool {
+/// The verdict on a revision covers the services that it changes. A deployment answers for all services.
+fn has_no_failure(agent: &Agent) -> bool {
     let has_broken_service = agent.probations().values().any(|probation| probation.failure.is_some());
-    agent.failure().is_none() && !has_broken_service && edited_files(agent, repo).is_empty()
+    agent.failure().is_none() && !has_broken_service
 }
 
-/// Installed files count only for the subcluster. A job deploys `global` first, and has to reach the deployment that
-/// brings the same change as the edit.
+/// Installed files count only for the subcluster.
 fn edited_files(agent: &Agent, repo: &RepoName) -> Vec<String> {
     let mut files = agent.edited();
     files.retain(|path| path.starts_with("global/") == repo.is_global());
