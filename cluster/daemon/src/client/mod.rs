@@ -572,9 +572,10 @@ fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind, proxy: Option<&Arc<P
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     }
     let mut builder = reqwest::Client::builder().no_proxy();
+    let lost_after = if kind.is_for_streams { STREAM_LOST_AFTER } else { LOST_AFTER };
     let mut relay = None;
     if let Some((proxy, server)) = proxy.zip(kind.relayed.clone()) {
-        let started = Relay::start(Arc::clone(proxy), server);
+        let started = Relay::start(Arc::clone(proxy), server, lost_after);
         let started =
             started.map_err(|error| ClientError::Setup { what: ClientError::PROXY, why: error.to_string() })?;
         builder = builder.unix_socket(started.socket.as_str());
@@ -591,7 +592,7 @@ fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind, proxy: Option<&Arc<P
         .http2_keep_alive_timeout(if kind.is_patient { PATIENT_PING_TIMEOUT } else { PING_TIMEOUT })
         .tcp_keepalive(PROBE_INTERVAL)
         .tcp_keepalive_interval(PROBE_INTERVAL)
-        .tcp_user_timeout(if kind.is_for_streams { STREAM_LOST_AFTER } else { LOST_AFTER })
+        .tcp_user_timeout(lost_after)
         .tcp_nodelay(true)
         .user_agent(format!("eccluster/{}", cluster_api::version::of_program()))
         .build()
@@ -600,12 +601,12 @@ fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind, proxy: Option<&Arc<P
 }
 
 /// Gives the connection of a [`Relay`] the options that reqwest gives its own.
-pub(crate) fn configure_socket(stream: &tokio::net::TcpStream) -> std::io::Result<()> {
+pub(crate) fn configure_socket(stream: &tokio::net::TcpStream, lost_after: Duration) -> std::io::Result<()> {
     let interval_s = PROBE_INTERVAL.as_secs() as u32;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     setsockopt(stream, sockopt::TcpKeepIdle, &interval_s)?;
     setsockopt(stream, sockopt::TcpKeepInterval, &interval_s)?;
-    setsockopt(stream, sockopt::TcpUserTimeout, &(LOST_AFTER.as_millis() as u32))?;
+    setsockopt(stream, sockopt::TcpUserTimeout, &(lost_after.as_millis() as u32))?;
     stream.set_nodelay(true)
 }
 

@@ -32,29 +32,29 @@ impl Relay {
         server.authority().starts_with('[')
     }
 
-    pub(crate) fn start(proxy: Arc<Proxy>, server: ServerUrl) -> io::Result<Self> {
+    pub(crate) fn start(proxy: Arc<Proxy>, server: ServerUrl, lost_after: Duration) -> io::Result<Self> {
         let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let socket = format!("\0eccluster-proxy-{random:016x}");
-        let task = tokio::spawn(accept(UnixListener::bind(&socket)?, proxy, server));
+        let task = tokio::spawn(accept(UnixListener::bind(&socket)?, proxy, server, lost_after));
         Ok(Self { socket, _task: AbortOnDropHandle::new(task) })
     }
 }
 
-async fn accept(listener: UnixListener, proxy: Arc<Proxy>, server: ServerUrl) {
+async fn accept(listener: UnixListener, proxy: Arc<Proxy>, server: ServerUrl, lost_after: Duration) {
     loop {
         match listener.accept().await {
-            Ok((client, _)) => drop(tokio::spawn(relay(client, Arc::clone(&proxy), server.clone()))),
+            Ok((client, _)) => drop(tokio::spawn(relay(client, Arc::clone(&proxy), server.clone(), lost_after))),
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
     }
 }
 
 /// A failure closes the connection. The client then finds the reason with a probe.
-async fn relay(mut client: UnixStream, proxy: Arc<Proxy>, server: ServerUrl) -> io::Result<()> {
+async fn relay(mut client: UnixStream, proxy: Arc<Proxy>, server: ServerUrl, lost_after: Duration) -> io::Result<()> {
     if client.peer_cred()?.pid() != Some(nix::unistd::getpid().as_raw()) {
         return Ok(());
     }
     let mut tunnel = tokio::time::timeout(OPEN_TIMEOUT, proxy.open(&server)).await?.map_err(io::Error::other)?;
-    crate::client::configure_socket(&tunnel)?;
+    crate::client::configure_socket(&tunnel, lost_after)?;
     tokio::io::copy_bidirectional(&mut client, &mut tunnel).await.map(drop)
 }
