@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cidr_engine::lists::List;
 use cidr_engine::{Address, Block, RetentionPolicy, Timestamp};
+use cluster_api::pools::pool_in_name;
 use cluster_api::units::HumanDuration;
 use cluster_daemon::subscription::{Snapshot, Wanted, WantedError};
 use cluster_documents::ConfError;
@@ -75,6 +76,8 @@ pub struct Settings {
     pub others: BTreeMap<String, HostPort>,
     /// The other nodes for which `cluster.toml` has no address.
     pub without_address: Vec<String>,
+    /// The nodes in `cluster.toml` that belong to a pool.
+    pub pool_members: BTreeSet<String>,
     /// Where other nodes reach this one.
     pub own_address: Option<HostPort>,
     /// `as_logger.base_dir` as written: the first release did not expand it.
@@ -137,6 +140,7 @@ impl Settings {
         let logd_document = conf.document(DocumentKind::Logd).map(|document| document.to_json()).unwrap_or_default();
         let is_written = document.get(&KeyPath::keys(["maintain"])).is_some();
         let has_default_retention = cidr.maintain.retention.is_some() && !is_written;
+        let pool_members = conf.cluster().nodes.values().filter(|node| node.pool.is_some());
         let neighbours = conf.cluster().nodes_of(conf.subcluster()).map(|node| node.name.clone());
         let Ports { ecconfigd, logd, duravip, cidr: own_port } = own.map(|own| own.ports).unwrap_or_default();
         Ok(Self {
@@ -154,6 +158,7 @@ impl Settings {
             never,
             others,
             without_address,
+            pool_members: pool_members.map(|node| node.name.clone()).collect(),
             own_address,
             literal_base_dir,
             has_default_retention,
@@ -161,9 +166,10 @@ impl Settings {
         })
     }
 
-    /// Whether this is one of the other nodes in `cluster.toml`.
-    pub fn has_other_node(&self, node: &str) -> bool {
-        self.others.contains_key(node) || self.without_address.iter().any(|other| other == node)
+    /// Whether a node is named like the members of a pool in `cluster.toml`, and is none of them.
+    pub fn is_former_member(&self, node: &str) -> bool {
+        let Some(pool) = pool_in_name(node) else { return false };
+        !self.pool_members.contains(node) && self.pool_members.iter().any(|member| pool_in_name(member) == Some(pool))
     }
 
     /// The addresses that the configuration protects.
@@ -227,6 +233,7 @@ impl Settings {
             never: Vec::new(),
             others: BTreeMap::new(),
             without_address: Vec::new(),
+            pool_members: BTreeSet::new(),
             own_address: None,
             literal_base_dir: None,
             has_default_retention: false,

@@ -198,6 +198,7 @@ cidr_refuses_a_departed_member() {
   balancer
   pool
   enrol x
+  enrol y
   cp -rL x/etc/identity kept
   ECCLUSTER_CONFIG=$D/lb/etc ECCLUSTER_RUN=$D/lb/run \
     "$E" cidr run --server "$ECCFG_SERVER" --data "$D/lb/cidr" --listen "$DAEMON" >> lb/log 2>&1 &

@@ -6,7 +6,6 @@
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use cluster_api::pools::pool_in_name;
 use cluster_api::{AccountRole, Whoami};
 use cluster_daemon::http_server::{HttpError, authenticate, serve_while_logged_in};
 use cluster_daemon::identity::Peer;
@@ -58,9 +57,8 @@ pub(super) async fn no_former_members(
     next: Next,
 ) -> Result<Response, HttpError> {
     if let Some(Peer { node, .. }) = peer_of(request.extensions())
-        && pool_in_name(node).is_some()
         && *node != app.service.node
-        && !app.service.settings().has_other_node(node)
+        && app.service.settings().is_former_member(node)
     {
         return Err(HttpError::forbidden(format!("{node} has no entry in global/cluster.toml")));
     }
