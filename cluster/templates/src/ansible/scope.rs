@@ -58,6 +58,9 @@ pub(super) fn hint_for(expression: &str) -> &'static str {
         "item" => "`each` in .files.toml makes one file for each item of a list",
         "vars" => "set it in a layer of vars.toml, or write `| default(VALUE)` behind it",
         "varargs" | "kwargs" => "a macro takes only the parameters that it names",
+        "hostvars" if words(expression).any(|word| word.starts_with("ansible_")) => {
+            "`eccfg node facts --commit` commits the facts of the nodes; of a pool's member, hostvars has only addresses"
+        }
         _ if words(expression).any(|word| word == "facts" || word.starts_with("ansible_")) => {
             "`eccfg node facts --commit` commits the facts of the nodes; set anything else in a layer of vars.yml"
         }

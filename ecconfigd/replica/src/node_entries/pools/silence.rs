@@ -22,6 +22,9 @@ const REPLACED_AFTER: Duration = Duration::from_secs(10);
 /// The time that agents get to connect again after an outage. They pause for up to ten seconds between two attempts.
 const RECONNECT_TIME: Duration = Duration::from_secs(20);
 
+/// After so long a silence, the machines behind an intermediary are more probably gone than cut off.
+const LONGEST_OUTAGE: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// A sign that the way to the servers has failed, and not the member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outage {
@@ -80,7 +83,8 @@ pub(crate) fn outages(view: &View, contacts: &Contacts) -> BTreeMap<NodeName, Ou
         let intermediaries = silent_intermediaries(view, &heard);
         let has_network_failed = are_most_others_silent(view, &pool.name, contacts, &heard);
         for member in view.members_of_pool(&pool.name).filter(|member| !heard.contains(&member.node)) {
-            if let Some(address) = member.intermediary.filter(|address| intermediaries.contains(address)) {
+            let is_recent = contacts.ago.get(&member.node).is_none_or(|unheard| *unheard < LONGEST_OUTAGE);
+            if let Some(address) = member.intermediary.filter(|address| is_recent && intermediaries.contains(address)) {
                 outages.insert(member.node.clone(), Outage::Intermediary(address));
             } else if has_network_failed {
                 outages.insert(member.node.clone(), Outage::Network);
