@@ -29,9 +29,12 @@ type Words = Vec<Range<usize>>;
 type WordsAt = fn(&[u8], Range<usize>) -> Option<Words>;
 
 /// The mark with which each format begins.
-const FORMATS: [(&str, WordsAt); 5] = [
+const FORMATS: [(&str, WordsAt); 7] = [
     ("-----BEGIN ", pem),
+    // The encoding depends on how many bytes come before the key, such as those of its certificate.
     ("LS0tLS1CRUdJTi", encoded_pem),
+    ("LS0tLUJFR0lO", encoded_pem),
+    ("LS0tQkVHSU4g", encoded_pem),
     ("Private-Lines: ", putty),
     ("AGE-SECRET-KEY-1", age),
     ("AGE-SECRET-KEY-PQ-1", age),
@@ -247,6 +250,14 @@ mod tests {
                 assert_eq!(first_new_line(&wide, text.as_bytes()), None);
                 assert_eq!(conceal(wide), concealed(&text).as_bytes());
             }
+        }
+    }
+
+    #[test]
+    fn encoded_key_is_found_after_any_text() {
+        for before in ["\n", "a\n", "ab\n"] {
+            let encoded = STANDARD.encode(format!("{before}-----BEGIN ENCRYPTED PRIVATE KEY-----\n{DATA}\n"));
+            assert!(concealed(&encoded)[4..].starts_with("<private key "), "{before:?}");
         }
     }
 
