@@ -52,6 +52,9 @@ pub(crate) fn note_former_rules(data: &Path) -> Result<(), Obstacle> {
 impl FirewallReload {
     /// Records what the installed files declare.
     pub(crate) fn begin(data: &Path, restarts: bool) -> Result<Self, Obstacle> {
+        if restarts {
+            firewall_restart::restore_unit()?;
+        }
         let mut declared = read(data);
         let rules = Rules::installed();
         let before = loaded()?;

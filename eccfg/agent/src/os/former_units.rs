@@ -1,6 +1,6 @@
 //! The units that ran before a maintenance, whether or not a service declares them.
 //!
-//! Invariant: a unit stays on record while systemd lists it, so a command that is repeated cannot hide what its first run
+//! Invariant: a unit stays on record until it is inactive, so a command that is repeated cannot hide what its first run
 //! has broken. The client excuses the units that failed before the machine's turn.
 //!
 //! Non-goal: units that have ended without a failure. Many run only on demand.
@@ -30,7 +30,7 @@ impl FormerUnits {
         }
         let known: BTreeSet<String> = read_record(&self.0);
         let mut units = active_states()?;
-        units.retain(|name, state| state == "active" || known.contains(name));
+        units.retain(|name, state| state == "active" || (state != "inactive" && known.contains(name)));
         write_record(&self.0, &Vec::from_iter(units.keys()))
     }
 
