@@ -46,6 +46,7 @@ fn any_server_continues_a_login() {
 #[test]
 #[ignore = "release tier"]
 fn logins_work_behind_haproxy() {
+    lab::needs(&[lab::Need::Tool("haproxy")]);
     let provider = Scripted::start();
     let servers = three_servers(&provider);
     let laptop = Laptop::new();
@@ -87,6 +88,7 @@ fn logins_work_behind_haproxy() {
 #[test]
 #[ignore = "system tier"]
 fn login_works_through_a_proxy() {
+    lab::needs(&[lab::Need::Tool("tinyproxy")]);
     let site = Site::start("");
     let laptop = Laptop::new();
     let address = reserve_port(Ipv4Addr::LOCALHOST);
@@ -159,12 +161,12 @@ fn logout_ends_only_a_login() {
     std::fs::copy(laptop.home.path().join("copy"), laptop.token_file()).unwrap();
     assert_eq!(ok(&mut laptop.eccfg("logout")), "Logged out\n");
 
-    // Another cluster refuses the token too, although it is valid.
+    // Another cluster does not get the token.
     let other = Server::start();
     std::fs::write(laptop.token_file().with_file_name("eccfg.toml"), "").unwrap();
     ok(&mut login);
     let refusal = fails(laptop.eccfg("logout").env("ECCFG_SERVER", other.url()).env("ECCFG_CA", other.ca()));
-    assert!(refusal.contains("may be valid in another cluster") && laptop.token_file().exists(), "{refusal}");
+    assert!(refusal.contains("has another CA than the issuer") && laptop.token_file().exists(), "{refusal}");
     ok(laptop.eccfg("logout").env("ECCFG_SERVER", server.url()).env("ECCFG_CA", server.ca()));
     std::fs::remove_file(laptop.token_file().with_file_name("eccfg.toml")).unwrap();
 

@@ -30,7 +30,7 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         cx.ui.note("you are not logged in");
         return Ok(0);
     };
-    // The stored token and CA count, whatever else the environment names.
+    // The stored token counts, whatever else the environment names.
     let stored = Settings::of_file(&config)?;
     let Login::Token(token) = &stored.login else {
         return Err(CommandError::failed(format!("{} has another login", config.display())));
@@ -49,7 +49,10 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let client = with_token.connect(wc.as_ref(), Access::StoredLogin).await?;
     // The login of a former release has not recorded its issuer.
     let issuer = Some(issuer_file(&token_file)).filter(|file| file.exists()).or_else(|| stored.ca.clone());
-    revoke(&client, token.expose(), &token_file, issuer.as_deref(), cx).await?;
+    if issuer.as_deref().is_some_and(|issuer| !is_of_cluster(&client, issuer)) {
+        return Err(other_cluster(&client, "has another CA than the issuer of the token"));
+    }
+    revoke(&client, token.expose(), &token_file, issuer.is_some(), cx).await?;
     forget(&config, &token_file)?;
     cx.ui.progress("Logged out")?;
     Ok(0)
@@ -60,13 +63,16 @@ async fn revoke(
     client: &ConfigClient,
     token: &str,
     file: &Path,
-    issuer: Option<&Path>,
+    is_issuer: bool,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
     let listed = match client.tokens().await {
         Ok(listed) => listed,
         Err(error) if error.status() == Some(401) => {
-            require_issuer(client, issuer)?;
+            // Every other cluster refuses the token too.
+            if !is_issuer {
+                return Err(other_cluster(client, "does not accept the token"));
+            }
             cx.ui.note(format!("{} does not accept the token any more", client.preferred_server()));
             return Ok(());
         }
@@ -82,19 +88,18 @@ async fn revoke(
     Ok(client.revoke_token(id).await?)
 }
 
-/// Every other cluster refuses a token too, so only the refusal of its issuer shows that the token has ended.
-fn require_issuer(client: &ConfigClient, ca_file: Option<&Path>) -> Result<(), CommandError> {
-    let issuer = ca_file.and_then(|file| files::read_text(file).ok()).unwrap_or_default();
+fn is_of_cluster(client: &ConfigClient, ca_file: &Path) -> bool {
+    let issuer = files::read_text(ca_file).unwrap_or_default();
     let asked = Fingerprint::of_pem_bundle(client.ca_pem());
     let shares_a_ca = Fingerprint::of_pem_bundle(&issuer).iter().any(|ca| asked.contains(ca));
-    if shares_a_ca || are_later_cas_of_cluster(&issuer, client.ca_pem()) {
-        return Ok(());
-    }
-    let message =
-        format!("{} does not accept the token, which may be valid in another cluster", client.preferred_server());
+    shares_a_ca || are_later_cas_of_cluster(&issuer, client.ca_pem())
+}
+
+fn other_cluster(client: &ConfigClient, why: &str) -> CommandError {
+    let message = format!("{} {why}, which may be valid in another cluster", client.preferred_server());
     let hint = "name the cluster of the login with --server and --ca; \
-                if it is this one, the login has ended, and you can remove `token_file` from eccfg.toml";
-    Err(CommandError::failed(message).or_hint(hint))
+                to forget the token without revoking it, remove `token_file` from eccfg.toml";
+    CommandError::failed(message).or_hint(hint)
 }
 
 /// The key goes first, because all commands fail while it names a missing file.
