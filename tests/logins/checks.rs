@@ -95,6 +95,12 @@ fn only_the_beginning_browser_completes_a_login() {
     assert_eq!(own.whoami().as_deref(), Some("ann@sso reader"));
     assert_eq!(own.get(&back).status, 403, "the attempt has ended");
 
+    let mut with_tabs = site.visitor();
+    let first = with_tabs.get("/login/provider?next=/nodes").location;
+    let second = with_tabs.get("/login/provider?next=/accounts").location;
+    assert_eq!(with_tabs.get(&site.provider.authorize(&first, correct())).location, "/nodes");
+    assert_eq!(with_tabs.get(&site.provider.authorize(&second, correct())).location, "/accounts");
+
     // The provider refuses the code of another attempt, by PKCE.
     let link = with_own_attempt.get("/login/provider").location;
     let foreign = site.provider.authorize(&link, correct());

@@ -15,6 +15,13 @@ fn with_password(mut command: Command, site: &Site) -> Command {
     command
 }
 
+#[track_caller]
+fn assert_warns(mut command: Command, warning: &str) {
+    let output = command.output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && stderr.contains(warning), "{stderr}");
+}
+
 /// `eccfg` as a local account with that password.
 fn as_local(site: &Site, name: &str, words: &str) -> Command {
     let mut command = lab::eccluster(&site.server.dir.path().join("elsewhere"));
@@ -67,7 +74,7 @@ fn only_mappings_give_rights() {
     assert_eq!(ann.whoami().as_deref(), Some("ann@sso reader"));
 
     // A later group of the same name has neither the mapping nor its people.
-    site.admin("group remove web");
+    assert_warns(site.admin_command("group remove web"), "the mapping of the claim web-team is removed");
     site.admin("group set web --role committer");
     assert_eq!(ann.whoami(), None);
     assert_eq!(site.admin("provider list"), "KIND VALUE BOUND TO RIGHTS\n");
@@ -98,8 +105,12 @@ fn subject_decides_who_a_person_is() {
         assert_eq!(site.try_login(answer).1.status, 403);
     }
     assert_eq!(name_of(with_mail("cy").claim("email_verified", true)), "cy@sso admin");
-    site.admin("provider map --mail cy@example.com --group web");
-    assert_eq!(site.try_login(with_mail("heir").claim("email_verified", true)).1.status, 403);
+    assert_warns(
+        site.admin_command("provider map --mail CY@example.com --group web"),
+        "lost these rights: administrator.",
+    );
+    let (_, refusal) = site.try_login(with_mail("heir").claim("email_verified", true));
+    assert!(refusal.status == 403 && refusal.text.contains("bound to another account"), "{}", refusal.text);
     assert!(site.admin("provider list").contains("mail cy@example.com cy@sso group web"));
 }
 
@@ -112,7 +123,7 @@ fn tokens_end_with_their_login() {
     assert_eq!(browser.post_json("/api/v1/tokens", &json!({ "name": "of-session", "ttl": "90d" })).status, 201);
     assert_eq!(browser.post_json("/api/v1/node-tokens", &json!({})).status, 201);
     let laptop = site.laptop(ann());
-    ok(&mut laptop.eccfg("token create of-laptop --ttl 90d"));
+    assert_warns(laptop.eccfg("token create of-laptop --ttl 90d"), "despite --ttl, this token ends at 20");
     ok(&mut laptop.eccfg("node token"));
     let join_tokens = || site.admin("node token list").matches("ann@sso").count();
     assert_eq!(join_tokens(), 2);
@@ -155,6 +166,14 @@ fn tokens_end_with_their_login() {
     assert!(site.admin(suggested).contains("user.set job done: role committer"));
     assert!(site.admin("audit list --user admin --action token.revoke").contains("done: of ann@sso"));
     assert!(fails(&mut site.admin_command("user made anne@sso")).contains("no such user"));
+
+    // A replaced password is listed until its tokens have ended.
+    ok(&mut as_local(&site, "job", "token create old"));
+    ok(&mut with_password(site.admin_command("user set job"), &site));
+    assert_eq!(site.admin("user made ann@sso"), made);
+    site.admin("user set job --end-tokens");
+    ok(&mut as_local(&site, "job", "token create new"));
+    assert_eq!(site.admin("user made ann@sso"), made.replace("password job ann@sso\n", ""));
 }
 
 fn hour_of(time: &Value) -> u32 {
@@ -180,7 +199,7 @@ fn only_listed_accounts_keep_password_logins() {
     assert!(fails(&mut site.admin_command("provider passwords --only job")).contains("an administrator must keep"));
     assert_eq!(browser.whoami().as_deref(), Some("bob admin"));
 
-    site.admin("provider passwords --only admin job");
+    assert_warns(site.admin_command("provider passwords --only admin job"), "may not log in with a password: bob\n");
     assert!(site.admin("audit list --action password").contains("password.allow done: admin, job"));
     assert!(fails(&mut as_local(&site, "bob", "user list")).contains("only some accounts may log in with a password"));
     assert_eq!(site.visitor().post("/login", FORM).status, 401);
@@ -192,7 +211,12 @@ fn only_listed_accounts_keep_password_logins() {
     assert!(refusal.contains("an account that may: admin, job"), "{refusal}");
 
     for words in ["user remove admin", "user set admin --role reader"] {
-        assert!(fails(&mut site.admin_command(words)).contains("the last administrator who may log in"));
+        let refusal = fails(&mut site.admin_command(words));
+        assert!(refusal.contains("the last administrator who may log in"), "{refusal}");
+        assert!(refusal.contains("`eccfg provider passwords`"), "{refusal}");
+    }
+    for words in ["user add cy --role reader", "user set cy"] {
+        assert_warns(with_password(site.admin_command(words), &site), "cy may not log in with a password");
     }
     site.admin("user remove job");
     assert_eq!(site.admin("provider passwords"), "Only admin may log in with a password\n");

@@ -16,7 +16,11 @@ late_commit_needs_force() {
   put default/a one
   at 01 project
   follower
-  deploy
+
+  # The project was copied before this commit.
+  put default/a newer
+  fails deploy | has "default/a: the source has this file as it was before $(revision) by admin"
+  deploy --force
   write default/a mistake
   at 02 save Mistake
   git clone --quiet project late
@@ -126,7 +130,9 @@ files_only_account_previews_and_asks_no_node() {
   eccfg user add dev --role reader --group readers --files-only --password-stdin <<< 'a long password'
   as_dev eccfg token create job > job.token
   job() { eccfg --token-file job.token "$@"; }
-  job deploy project --repo default --dry-run | has +two
+  job deploy project --repo default --dry-run > said 2>&1
+  has +two < said
+  has 'default/web/conf: the first deployment replaces this file' < said
   fails job unicast a agent status | has 'may not send commands'
   job node list | grep '^a ' | has hidden
   eccfg user list | grep ^dev | has 'files only'
@@ -250,6 +256,10 @@ filtered_file_is_refused() {
   fails grep old.conf said
   fails eccfg deploy project/site --repo default --dry-run --markdown | has '#### The deployment would be refused'
   shows '(Attributes) of its source'
+
+  write site/default/large $'version https://git-lfs.github.com/spec/v1\noid sha256:0'
+  save Pointer
+  fails deploy site | has 'export --include="site/default/large"'
 }
 
 markdown_fits_and_names_omissions() {
@@ -333,6 +343,9 @@ join_token_follows_its_node() {
   ECCLUSTER_CONFIG=$D/new/etc eccfg node enroll --node a --token "$(eccfg node token --client --node a)"
   eccfg node list | grep '^a ' | has staging
   eccfg node token --client --node b --json | has '"subcluster": "default"'
+
+  eccfg source set global --account admin
+  eccfg node remove a 2>&1 | has 'has an entry for a, delete it there'
 }
 
 team_features_wait_for_their_version() {

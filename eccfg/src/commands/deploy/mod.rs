@@ -341,8 +341,20 @@ fn require_running(args: &Args, status: &SourceStatus, commit: &SourceCommit) ->
 }
 
 /// Converts the server's refusal, with the paths as the source names them.
-fn refusal(args: &Args, checkout: &Checkout, error: ClientError) -> CommandError {
+fn refusal(args: &Args, checkout: &Checkout, mut error: ClientError) -> CommandError {
+    if let ClientError::Api(api) = &mut error {
+        adapt_lfs_hints(checkout, &mut api.problem.findings);
+    }
     CommandError::from_client_error(error, |repo, path| shown_path(args, checkout, repo, path))
+}
+
+/// The gate's command for Git LFS has a path of the repository, and the user runs it in the source.
+fn adapt_lfs_hints(checkout: &Checkout, findings: &mut [Finding]) {
+    const OPTION: &str = "--include=\"";
+    let with_directory = format!("{OPTION}{}", checkout.shown(""));
+    for hint in findings.iter_mut().filter_map(|finding| finding.hint.as_mut()) {
+        *hint = hint.replace(OPTION, &with_directory);
+    }
 }
 
 fn shown_path(args: &Args, checkout: &Checkout, repo: &str, path: &str) -> String {

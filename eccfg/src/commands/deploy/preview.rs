@@ -8,7 +8,7 @@ use cluster_api::{EffectGroup, Finding, RepoChanges};
 
 use super::checkout::Checkout;
 use super::markdown::{self, Section};
-use super::{Args, changes, note_line, refusal, shown_path};
+use super::{Args, adapt_lfs_hints, changes, note_line, refusal, shown_path};
 use crate::client::ConfigClient;
 use crate::commands::commit::PendingChange;
 use crate::commands::diff::print_patch;
@@ -31,6 +31,7 @@ pub(super) async fn run(
     }
     let preview = client.preview_deployment(&args.repo, &request).await;
     let mut preview = preview.map_err(|error| refusal(args, checkout, error))?;
+    adapt_lfs_hints(checkout, &mut preview.findings);
     preview.findings.extend(refusals);
     let notes: Vec<String> = preview.notes.iter().map(|note| note_line(args, checkout, note)).collect();
     let shown = |repo: &str, path: &str| shown_path(args, checkout, repo, path);

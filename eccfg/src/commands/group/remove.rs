@@ -1,5 +1,6 @@
 //! `eccfg group remove`.
 
+use crate::commands::provider::mappings;
 use crate::commands::source::warn_of_lost_writers;
 use crate::connect::Access;
 use crate::context::Context;
@@ -17,8 +18,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     for name in &args.names {
+        // A cluster before version 5 has no mappings.
+        let before = mappings(&client).await.unwrap_or_default();
         client.remove_group(name).await?;
         cx.ui.progress(format!("Removed the group {name}"))?;
+        for mapping in before.iter().filter(|mapping| mapping.groups.contains(name)) {
+            let stays = mapping.admin || mapping.groups.iter().any(|group| group != name);
+            let effect = if stays { "has lost that group" } else { "is removed with its only group" };
+            cx.ui.warning(format!("the mapping of the {} {} {effect}", mapping.kind.as_str(), mapping.value));
+        }
     }
     warn_of_lost_writers(&client, cx).await;
     Ok(0)

@@ -53,8 +53,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let verb = if nodes.len() == 1 { "was" } else { "were" };
         return Err(CommandError::failed(format!("{} {verb} not removed", nodes.join(", "))));
     }
+    let has_source = client.sources().await.is_ok_and(|sources| sources.iter().any(|source| source.repo == GLOBAL));
     for node in nodes {
         remove(node, &cluster, &args.wait, &client, cx).await?;
+        // The servers add their entries to a deployed document, so it does not show which ones the source has.
+        if has_source {
+            cx.ui.note(format!(
+                "if cluster.toml in the source of global has an entry for {node}, delete it there, or the next \
+                 deployment brings it back"
+            ));
+        }
     }
     Ok(0)
 }

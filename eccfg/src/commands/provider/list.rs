@@ -1,7 +1,6 @@
 //! `eccfg provider list`.
 
 use cluster_api::columns::columns;
-use cluster_api::logins::MappingInfo;
 use cluster_api::version::Feature;
 
 use crate::commands::commit::require;
@@ -19,7 +18,7 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     require(&client, "a mapping", Feature::ProviderLogins).await?;
-    let mappings: Vec<MappingInfo> = client.api().get_json("/api/v1/mappings").await?;
+    let mappings = super::mappings(&client).await?;
     if cx.ui.json() {
         cx.ui.json_document(&mappings)?;
         return Ok(0);

@@ -1,10 +1,10 @@
 //! `eccfg provider map`.
 
-use cluster_api::logins::MappingRequest;
+use cluster_api::logins::{MappingInfo, MappingRequest};
 use cluster_api::version::Feature;
 use cluster_daemon::client::Call;
 
-use super::People;
+use super::{People, mappings};
 use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
@@ -34,7 +34,20 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     require(&client, "a mapping", Feature::ProviderLogins).await?;
     let request = MappingRequest { groups: args.groups.clone(), admin: args.admin };
+    // A caller without rights should get the refusal of the change.
+    let before = mappings(&client).await.unwrap_or_default();
     client.api().send(Call::put(&args.people.path()).json(&request)?).await?;
     cx.ui.progress(format!("Mapped the {}", args.people.describe()))?;
+    let replaced = before.into_iter().find(|mapping| args.people.matches(mapping));
+    if let Some(lost) = replaced.and_then(|mapping| lost_rights(mapping, &request)) {
+        let people = args.people.describe();
+        cx.ui.warning(format!("the {people} has lost these rights: {lost}. To keep them, name them too"));
+    }
     Ok(0)
+}
+
+fn lost_rights(mut mapping: MappingInfo, request: &MappingRequest) -> Option<String> {
+    mapping.admin &= !request.admin;
+    mapping.groups.retain(|group| !request.groups.contains(group));
+    (mapping.admin || !mapping.groups.is_empty()).then(|| mapping.rights())
 }

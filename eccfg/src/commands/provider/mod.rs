@@ -2,12 +2,14 @@
 
 mod list;
 mod map;
-mod passwords;
+pub(super) mod passwords;
 mod unmap;
 
-use cluster_api::logins::MappingKind;
+use cluster_api::ClientError;
+use cluster_api::logins::{MappingInfo, MappingKind};
 use cluster_daemon::client::escape;
 
+use crate::client::ConfigClient;
 use crate::context::Context;
 use crate::error::CommandError;
 
@@ -39,6 +41,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
 }
 
+pub(super) async fn mappings(client: &ConfigClient) -> Result<Vec<MappingInfo>, ClientError> {
+    client.api().get_json("/api/v1/mappings").await
+}
+
 /// The people of a mapping.
 #[derive(clap::Args, Debug)]
 #[group(required = true, multiple = false)]
@@ -58,6 +64,13 @@ impl People {
 
     fn value(&self) -> &str {
         self.claim.as_deref().or(self.mail.as_deref()).unwrap_or_default()
+    }
+
+    fn matches(&self, mapping: &MappingInfo) -> bool {
+        match mapping.kind {
+            MappingKind::Claim => self.claim.as_ref() == Some(&mapping.value),
+            MappingKind::Mail => self.mail.as_ref().is_some_and(|mail| mail.eq_ignore_ascii_case(&mapping.value)),
+        }
     }
 
     fn path(&self) -> String {

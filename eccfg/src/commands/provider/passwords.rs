@@ -1,9 +1,10 @@
 //! `eccfg provider passwords`.
 
-use cluster_api::logins::{PasswordAccounts, PasswordAccountsRequest};
+use cluster_api::logins::{PasswordAccounts, PasswordAccountsRequest, is_provider_account};
 use cluster_api::version::Feature;
 use cluster_daemon::client::Call;
 
+use crate::client::ConfigClient;
 use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
@@ -38,7 +39,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         client.api().get_json(PATH).await?
     } else {
         let request = PasswordAccountsRequest { only: args.only.clone() };
+        let mut excluded: Vec<String> = client.users().await?.into_iter().map(|user| user.name).collect();
+        excluded.retain(|name| !is_provider_account(name) && !args.only.contains(name));
         client.api().send(Call::put(PATH).json(&request)?).await?;
+        if !excluded.is_empty() {
+            cx.ui.warning(format!("these local accounts may not log in with a password: {}", excluded.join(", ")));
+        }
         PasswordAccounts { only: Some(request.only) }
     };
     if cx.ui.json() {
@@ -50,4 +56,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         None => cx.ui.line("All local accounts may log in with a password")?,
     }
     Ok(0)
+}
+
+/// Returns a warning if the account is known to be excluded from logins by password.
+pub async fn exclusion_warning(client: &ConfigClient, name: &str) -> Option<String> {
+    let accounts: PasswordAccounts = client.api().get_json(PATH).await.ok()?;
+    let only = accounts.only?;
+    if only.iter().any(|allowed| allowed == name) {
+        return None;
+    }
+    let others = only.join(" ");
+    Some(format!("{name} may not log in with a password; `eccfg provider passwords --only {others} {name}` allows it"))
 }

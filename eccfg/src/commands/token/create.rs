@@ -3,6 +3,7 @@
 use cluster_api::TokenRequest;
 use cluster_api::units::HumanDuration;
 
+use crate::client::ConfigClient;
 use crate::commands::user::Role;
 use crate::connect::Access;
 use crate::context::Context;
@@ -57,10 +58,27 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     } else {
         cx.ui.line(&created.token)?;
     }
+    if args.ttl.is_some()
+        && let Some(parent) = limiting_parent(&client, &created.id).await
+    {
+        let end = &created.expires;
+        cx.ui.warning(format!(
+            "despite --ttl, this token ends at {end}, with the login or token that has created it ({parent}). For a \
+             longer life, create it with the password of a local account"
+        ));
+    }
     if args.role.is_none() && args.paths.is_empty() && args.read.is_empty() && args.secrets.is_empty() {
         cx.ui.note(
             "this token has no limits: it can do all that your account can. --role, --path and --read set limits",
         );
     }
     Ok(0)
+}
+
+/// Returns the name of a token's parent, if that has shortened the token's life.
+async fn limiting_parent(client: &ConfigClient, id: &str) -> Option<String> {
+    let tokens = client.tokens().await.ok()?;
+    let token = tokens.iter().find(|token| token.id == id)?;
+    let parent = tokens.iter().find(|other| token.parent.as_ref() == Some(&other.id))?;
+    (parent.expires == token.expires).then(|| parent.name.clone())
 }

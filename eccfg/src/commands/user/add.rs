@@ -7,6 +7,7 @@ use super::show::warn_of_groups;
 use super::{Limits, Role, refuse_files_only_for};
 use crate::commands::commit::require;
 use crate::commands::password::new_password;
+use crate::commands::provider::passwords::exclusion_warning;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -87,6 +88,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.ui.json_document(&created)?;
     } else {
         cx.ui.progress(format!("Created {}", args.name))?;
+    }
+    if let Some(warning) = exclusion_warning(&client, &args.name).await {
+        cx.ui.warning(warning);
     }
     if created.audit || !created.groups.is_empty() {
         warn_of_groups(&client, &args.name, cx).await;

@@ -7,6 +7,7 @@ use super::show::warn_of_groups;
 use super::{Limits, Role, limits_of, refuse_files_only_for, role_name};
 use crate::commands::commit::require;
 use crate::commands::password::{TokenChoice, new_password};
+use crate::commands::provider::passwords::exclusion_warning;
 use crate::commands::source::warn_of_lost_writers;
 use crate::connect::Access;
 use crate::context::Context;
@@ -82,6 +83,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         end_tokens,
     };
     let users = if args.role.is_some() { client.users().await? } else { Vec::new() };
+    // The new password may end the caller's own login.
+    let exclusion = if args.password_stdin { exclusion_warning(&client, &args.name).await } else { None };
     let mut changed = client.change_user(&args.name, &request).await?;
     if let Some(is_files_only) = args.files_only {
         client.set_files_only(&args.name, is_files_only).await?;
@@ -99,6 +102,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if let Some(warning) =
         users.iter().find(|user| user.name == args.name).and_then(|before| lost_limits(before, &changed))
     {
+        cx.ui.warning(warning);
+    }
+    if let Some(warning) = exclusion {
         cx.ui.warning(warning);
     }
     if changed.audit || !changed.groups.is_empty() {

@@ -28,6 +28,9 @@ use crate::transport::activity::connection;
 
 /// How long a person may take at the provider.
 const ATTEMPT_LIFE: Duration = Duration::from_secs(600);
+/// The cookie has the attempts of all tabs, newest first. Browsers store 4 KiB, so the oldest ones are dropped.
+const MAX_COOKIE_BYTES: usize = 3000;
+const ATTEMPT_SEPARATOR: &str = "~";
 
 /// The way to the provider.
 pub struct ProviderLink {
@@ -72,15 +75,17 @@ impl App {
         let provider = self.require_provider()?;
         let attempt = Attempt::new(target).map_err(|error| ApiError::internal_text(&error.to_string()))?;
         let url = provider.link(&self.outbound, &attempt, &way_back(parts)?).await?;
-        Ok(ProviderLink { url, cookie: self.attempt_cookie(&attempt.cookie, ATTEMPT_LIFE) })
+        let mut attempts = vec![attempt.cookie.as_str()];
+        attempts.extend(self.sent_attempts(parts));
+        Ok(ProviderLink { url, cookie: self.attempt_cookie(&attempts) })
     }
 
     /// Completes a login, or records its refusal.
     pub async fn finish_provider_login(&self, parts: &Parts, reply: ProviderReply) -> Result<LoggedIn, ApiError> {
         let address = connection(&parts.extensions)?.remote.ip();
         let provider = self.require_provider()?;
-        let sent = cookie(&parts.headers, &self.attempt_cookie_name());
-        let Some(attempt) = sent.and_then(|sent| Attempt::resume(sent, &reply.state)) else {
+        let sent = self.sent_attempts(parts);
+        let Some(attempt) = sent.into_iter().find_map(|sent| Attempt::resume(sent, &reply.state)) else {
             let message = "this browser has not begun this login, or that was too long ago";
             let error = ApiError::new(Code::Forbidden, message).hint("log in again");
             return Err(self.refuse_login(address, NO_ACCOUNT, error));
@@ -99,9 +104,11 @@ impl App {
         }
     }
 
-    /// The header that removes the cookie of a [`ProviderLink`].
-    pub fn end_provider_attempt(&self) -> HeaderValue {
-        self.attempt_cookie("", Duration::ZERO)
+    /// The header that removes the attempt of this reply from the cookie of a [`ProviderLink`].
+    pub fn end_provider_attempt(&self, parts: &Parts, reply: &ProviderReply) -> HeaderValue {
+        let mut attempts = self.sent_attempts(parts);
+        attempts.retain(|sent| Attempt::resume(sent, &reply.state).is_none());
+        self.attempt_cookie(&attempts)
     }
 
     pub(super) fn require_provider(&self) -> Result<Arc<Provider>, ApiError> {
@@ -184,6 +191,8 @@ impl App {
         let account = known.map_or_else(|| identity.new_account(&people), |person| person.account.clone());
         let sent = identity.claims();
         let mut mappings = self.core.people().mappings()?;
+        let is_bound_to_other =
+            mappings.iter().any(|mapping| sent.contains(&mapping.claim) && !mapping.admits(&account, &sent));
         mappings.retain(|mapping| mapping.admits(&account, &sent));
         if !mappings.is_empty() {
             let claims = mappings.into_iter().map(|mapping| mapping.claim).collect();
@@ -193,8 +202,14 @@ impl App {
             self.core.people().exclude(&Actor::user(&account, None, address), &account).await?;
         }
         let sent = identity.describe(&provider.settings.groups_claim);
-        let error = ApiError::new(Code::Forbidden, format!("no mapping admits you. The provider has sent {sent}"))
-            .hint("ask an administrator for a mapping; if your groups are missing, they should check scopes and groups_claim of [oidc]");
+        let error = if is_bound_to_other {
+            let message = format!("your mail address is bound to another account. The provider has sent {sent}");
+            ApiError::new(Code::Forbidden, message)
+                .hint("if the address is yours now, ask an administrator to unmap it, and to map it again")
+        } else {
+            ApiError::new(Code::Forbidden, format!("no mapping admits you. The provider has sent {sent}"))
+                .hint("ask an administrator for a mapping; if your groups are missing, they should check scopes and groups_claim of [oidc]")
+        };
         Err(self.refuse_login(address, if known.is_some() { &account } else { NO_ACCOUNT }, error))
     }
 
@@ -216,7 +231,17 @@ impl App {
         format!("{}-login", self.cookie_name())
     }
 
-    fn attempt_cookie(&self, value: &str, life: Duration) -> HeaderValue {
+    fn sent_attempts<'a>(&self, parts: &'a Parts) -> Vec<&'a str> {
+        let sent = cookie(&parts.headers, &self.attempt_cookie_name()).unwrap_or_default();
+        sent.split_terminator(ATTEMPT_SEPARATOR).collect()
+    }
+
+    fn attempt_cookie(&self, attempts: &[&str]) -> HeaderValue {
+        let mut value = attempts.join(ATTEMPT_SEPARATOR);
+        while value.len() > MAX_COOKIE_BYTES {
+            value.truncate(value.rfind(ATTEMPT_SEPARATOR).unwrap_or_default());
+        }
+        let life = if value.is_empty() { Duration::ZERO } else { ATTEMPT_LIFE };
         let name = self.attempt_cookie_name();
         let text = format!("{name}={value}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={}", life.as_secs());
         let mut header = HeaderValue::from_str(&text).expect("name, value and attributes are printable");

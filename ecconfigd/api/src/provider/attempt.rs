@@ -1,11 +1,11 @@
-//! A login between the link to the provider and the browser's return. It is a cookie of that browser.
+//! A login between the link to the provider and the browser's return. It is stored in a cookie of that browser.
 //!
 //! ```text
 //! <256 random bits>.console.<the next page, as base64>
 //! <256 random bits>.eccfg.<the code, as base64>
 //! ```
 //!
-//! The state, the nonce and the verifier of PKCE are different hashes of the whole cookie. The first two are public.
+//! The state, the nonce and the verifier of PKCE are different hashes of that whole text. The first two are public.
 //! Only the browser with the cookie can complete the login, and only for what it has begun it.
 
 use base64::Engine as _;

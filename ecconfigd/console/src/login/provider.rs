@@ -54,6 +54,7 @@ pub(crate) async fn finish(
     Query(reply): Query<ProviderReply>,
     parts: Parts,
 ) -> Response {
+    let other_attempts = console.app.end_provider_attempt(&parts, &reply);
     let mut response = match console.app.finish_provider_login(&parts, reply).await {
         Ok(LoggedIn::Console { session, next }) => enter(&console, &parts, &session, &next, &Fields::default()).await,
         Ok(LoggedIn::Eccfg { account, host }) => {
@@ -67,7 +68,7 @@ pub(crate) async fn finish(
         }
         Err(error) => return refused(&console, &error),
     };
-    response.headers_mut().append(header::SET_COOKIE, console.app.end_provider_attempt());
+    response.headers_mut().append(header::SET_COOKIE, other_attempts);
     response
 }
 

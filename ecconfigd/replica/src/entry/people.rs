@@ -1,6 +1,7 @@
 //! People who log in through the OpenID provider, and the mappings that give them rights. The order of variants and
 //! fields is the format.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -93,11 +94,13 @@ pub struct ProviderLogin {
 }
 
 /// Who may know the password of a local account. The record outlasts the account, because what that has made stays.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MakerRecord {
     pub account: String,
     /// `None` for an account from before cluster version 5.
     pub created_by: Option<String>,
     /// The last other account that has set the password.
     pub password_by: Option<String>,
+    /// The accounts that have set an earlier password, each with the ids of the tokens that have outlasted it.
+    pub former_setters: BTreeMap<String, BTreeSet<String>>,
 }

@@ -2,7 +2,7 @@
 //!
 //! All objections are reported together, so that a user who overrides one has seen the others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::Finding;
 use cluster_api::version::Feature;
@@ -65,7 +65,10 @@ impl Case<'_> {
         let is_forced = self.deployment.is_forced;
         let mut judgement = Judgement::default();
         match self.standing.newest() {
-            None => judgement.add(self.first_deletions(draft)?, is_forced),
+            None => {
+                judgement.add(self.first_deletions(draft)?, is_forced);
+                self.judge_first_changes(draft, &mut judgement)?;
+            }
             Some(newest) => {
                 self.judge_lineage(newest, &mut judgement)?;
                 judgement.add(self.other_directory(newest), is_forced);
@@ -168,6 +171,43 @@ impl Case<'_> {
             }
         }
         Ok(objections)
+    }
+
+    /// A file that returns to an earlier content was probably copied to the source before its last change.
+    fn judge_first_changes(&self, draft: &Draft, judgement: &mut Judgement) -> Result<()> {
+        let differing = differences(draft, self.repo, self.present, self.deployed)?;
+        let mut written = BTreeMap::new();
+        for change in draft.changes(Some(self.present), self.source).map_err(Error::internal)? {
+            let path = change.path.to_string();
+            if change.new.is_some() && differing.contains(&path) {
+                written.insert(path, change);
+            }
+        }
+
+        let hint = "make the same change in the source, or drop it with --force";
+        let newest = self.view.head(self.repo).map_or(0, |head| head.revision);
+        for record in self.state.revisions(self.repo, 1, newest.max(1))?.iter().rev() {
+            let RevisionRecord { revision, author, paths, .. } = record;
+            if !record.paths_truncated && !paths.iter().any(|path| written.contains_key(path)) {
+                continue;
+            }
+            let before = self.tree_at(draft, revision - 1)?;
+            let after = self.tree_at(draft, *revision)?;
+            for past in draft.changes(Some(before), after).map_err(Error::internal)? {
+                let path = past.path.to_string();
+                if written.get(&path).is_some_and(|change| change.new == past.old) {
+                    written.remove(&path);
+                    let message = format!("the source has this file as it was before r{revision} by {author}");
+                    judgement.add([self.objection(&path, message, hint)], self.deployment.is_forced);
+                }
+            }
+        }
+
+        written.retain(|_, change| change.old.is_some());
+        for path in written.keys() {
+            judgement.notes.push(self.note(path, "the first deployment replaces this file".into()));
+        }
+        Ok(())
     }
 
     fn other_directory(&self, newest: &DeploymentRecord) -> Option<Finding> {

@@ -43,7 +43,11 @@ async fn made(
 
 /// Blocks.
 fn made_by(core: &Core, name: String) -> Result<Vec<MadeItem>, ApiError> {
-    let makers = core.people().makers()?;
+    let mut makers = core.people().makers()?;
+    let valid_tokens: BTreeSet<String> = core.accounts().tokens(None)?.into_iter().map(|token| token.id).collect();
+    for record in &mut makers {
+        record.former_setters.retain(|_, ids| !ids.is_disjoint(&valid_tokens));
+    }
     let mappings = core.people().mappings()?;
     let reached = reached_from(&name, &makers, &mappings);
     let mut items = existing_items(core, &makers, &mappings)?;
@@ -61,7 +65,8 @@ fn reached_from<'a>(name: &'a str, makers: &'a [MakerRecord], mappings: &'a [Map
     let mut waiting = vec![name];
     while let Some(maker) = waiting.pop() {
         for record in makers {
-            let is_made = [record.created_by.as_deref(), record.password_by.as_deref()].contains(&Some(maker));
+            let is_made = [record.created_by.as_deref(), record.password_by.as_deref()].contains(&Some(maker))
+                || record.former_setters.contains_key(maker);
             if is_made && reached.insert(&record.account) {
                 waiting.push(&record.account);
             }
@@ -84,6 +89,7 @@ fn existing_items(core: &Core, makers: &[MakerRecord], mappings: &[MappingRecord
         if core.accounts().user(&record.account)?.is_some() {
             items.extend(record.created_by.as_ref().map(|by| item("account", &record.account, by)));
             items.extend(record.password_by.as_ref().map(|by| item("password", &record.account, by)));
+            items.extend(record.former_setters.keys().map(|by| item("password", &record.account, by)));
         }
     }
     for mapping in mappings {

@@ -135,7 +135,10 @@ impl Applying<'_, '_> {
 
     fn refuse_last_admin(&self, name: &str) -> Result<Outcome, StateError> {
         Ok(Outcome::Refused(match self.password_accounts()? {
-            Some(_) => format!("{name} is the last administrator who may log in with a password"),
+            Some(_) => format!(
+                "{name} is the last administrator who may log in with a password: first allow another one with \
+                 `eccfg provider passwords`"
+            ),
             None => format!("{name} is the last administrator: without one no account can be changed"),
         }))
     }
@@ -198,6 +201,7 @@ impl Applying<'_, '_> {
             Ok(_) => {}
         }
         self.table.put_record(&keys::token(&token.id), &token)?;
+        self.inherit_former_setters(&token)?;
         self.accounts_changed()?;
         Ok(Outcome::Done)
     }

@@ -44,16 +44,40 @@ impl Applying<'_, '_> {
 
     pub(super) fn record_creator(&mut self, account: &str) -> Result<(), StateError> {
         let Some(creator) = self.maker() else { return Ok(()) };
-        let record = MakerRecord { account: account.to_owned(), created_by: Some(creator), password_by: None };
+        let record = MakerRecord { account: account.to_owned(), created_by: Some(creator), ..MakerRecord::default() };
         self.table.put_record(&keys::maker(account), &record)
     }
 
     /// An account's own change keeps the record, because the one who had set the password may have made it.
     pub(super) fn record_password_setter(&mut self, account: &str) -> Result<(), StateError> {
         let Some(setter) = self.maker().filter(|setter| setter != account) else { return Ok(()) };
-        let created_by = self.table.get::<MakerRecord>(&keys::maker(account))?.and_then(|record| record.created_by);
-        let record = MakerRecord { account: account.to_owned(), created_by, password_by: Some(setter) };
+        let MakerRecord { created_by, password_by, mut former_setters, .. } =
+            self.table.get::<MakerRecord>(&keys::maker(account))?.unwrap_or_default();
+        let mut tokens = BTreeSet::new();
+        for (_, token) in self.table.scan::<TokenRecord>(keys::TOKENS)? {
+            if token.user == account {
+                tokens.insert(token.id);
+            }
+        }
+        if let Some(former) = password_by {
+            former_setters.insert(former, tokens.clone());
+        }
+        former_setters.retain(|former, ids| *former != setter && !ids.is_disjoint(&tokens));
+        let record = MakerRecord { account: account.to_owned(), created_by, password_by: Some(setter), former_setters };
         self.table.put_record(&keys::maker(account), &record)
+    }
+
+    /// A token may outlast the login that creates it, so it counts for the same former passwords as that login.
+    pub(super) fn inherit_former_setters(&mut self, token: &TokenRecord) -> Result<(), StateError> {
+        let Some(creator) = self.origin.and_then(|origin| origin.token.as_deref()) else { return Ok(()) };
+        let key = keys::maker(&token.user);
+        let Some(mut record) = self.table.get::<MakerRecord>(&key)? else { return Ok(()) };
+        for ids in record.former_setters.values_mut() {
+            if ids.contains(creator) {
+                ids.insert(token.id.clone());
+            }
+        }
+        self.table.put_record(&key, &record)
     }
 
     /// The account that causes this operation, if the cluster records that.
