@@ -70,12 +70,22 @@ stories! {
     deployments_leave_the_members_alone,
 }
 
-/// In a network of its own, because a machine behind a local proxy gives the address of another interface, if it has one.
 #[test]
 #[ignore = "release tier"]
 fn outage_of_a_proxy_removes_no_member() {
+    play_with_proxy("outage_of_a_proxy_removes_no_member");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn outage_of_a_proxy_decides_no_rollout() {
+    play_with_proxy("outage_of_a_proxy_decides_no_rollout");
+}
+
+/// In a network of its own, because a machine behind a local proxy gives the address of another interface, if it has one.
+fn play_with_proxy(story: &str) {
     lab::needs(&[Root, Tool("tinyproxy"), Tool("ip")]);
     let mut bash = Command::new("unshare");
     bash.args(["--net", "bash"]);
-    play(bash, "outage_of_a_proxy_removes_no_member");
+    play(bash, story);
 }

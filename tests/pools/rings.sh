@@ -74,3 +74,35 @@ service_that_stays_gets_entries() {
   eventually 'test ! -e lb/backends/limit'
   backends x
 }
+
+outage_of_a_proxy_decides_no_rollout() {
+  ip link set lo up
+  mkdir proxy
+  start_proxy
+  balancer
+  pool
+  for machine in x y; do arrive $machine --proxy "$DAEMON"; done
+  backends x y
+  put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '10s'" --wait
+
+  # The canary has a good change, and the other member falls silent without it.
+  put web/app/conf two --wait
+  good=$(revision)
+  stop proxy
+  eventually "eccfg rollout | has 'the silence of web-'"
+  start_proxy
+  for machine in x y; do eventually "eccfg node list --pool web | grep '^$(name $machine) ' | has 'agent healthy'"; done
+  eccfg rollout resume
+  eccfg wait "$good" --all-rings
+  has two < y/conf/web/app/conf
+
+  # A bad change waits for its canary, for longer than the hold.
+  stop proxy
+  is_silent x
+  is_silent y
+  fails put web/app/conf BAD --wait | has silent
+  fails eccfg wait --all-rings --timeout 15s
+  has two < lb/conf/web/app/conf
+  start_proxy
+  eventually "eccfg rollout | has 'was stopped and reverted'"
+}

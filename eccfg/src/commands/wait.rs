@@ -301,6 +301,9 @@ pub(super) fn conclude_for(
             note_to_come(rollout, cx);
         } else if count == 0 && by_hand > 0 {
             cx.ui.note(format!("every node that follows {repo} is updated by hand"));
+        } else if count == 0 && has_rings_to_come(rollout) {
+            return Err(CommandError::failed(format!("no node has revision {revision} of {repo} yet"))
+                .or_hint("`eccfg rollout` shows the rings, and `eccfg node list` the silent nodes"));
         } else if count == 0 {
             cx.ui.note(format!("no node that follows {repo} has an agent"));
         } else if bad.is_empty() {

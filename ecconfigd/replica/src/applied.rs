@@ -92,6 +92,8 @@ pub struct Agent {
     heard: Option<Duration>,
     presence: Presence,
     evidence: Evidence,
+    /// It is a pool's member whose proxy or gateway may have failed.
+    pub(crate) is_cut_off: bool,
 }
 
 impl Agent {
@@ -113,7 +115,7 @@ impl Agent {
             (_, None) => Presence::Silent,
         };
         let evidence = whole.map(Evidence::of).unwrap_or_default();
-        Agent { report, heard, presence, evidence }
+        Agent { report, heard, presence, evidence, is_cut_off: false }
     }
 
     /// False for a node without an agent, as far as the cluster knows.

@@ -55,7 +55,9 @@ impl App {
         let unnamed = self.core.pools().new_name(pool)?;
         match self.check_given_names(&unnamed, &[address.to_string()]).await {
             Err(error) if error.code() == Code::Invalid => {
-                Err(ApiError::new(Code::NotPossible, format!("the address {address} belongs to another node")))
+                Err(ApiError::new(Code::NotPossible, format!("the address {address} belongs to another node")).hint(
+                    "a member that has gone frees its address when it is removed, after the pool's time of silence",
+                ))
             }
             checked => checked.map(|_| address),
         }

@@ -71,7 +71,7 @@ pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
 pub use pauses::Pause;
 pub(crate) use pauses::{pauses, undone_during_pause};
-pub(crate) use pools::{POOL_TRAILER, has_fetched_change};
+pub(crate) use pools::{POOL_TRAILER, has_fetched_change, is_cut_off};
 pub(crate) use revert::{can_revert, revertible, tree_at, undo, with_contents};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};

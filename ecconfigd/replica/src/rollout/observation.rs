@@ -70,10 +70,9 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
             seen.probations = agent.probations().clone();
         }
         seen.is_new = view.supports_service_verdicts() && has_accepted_nothing(&agent);
-        if !pools::is_ignored(view, &node.name, &seen) {
-            observed.nodes.insert(node.name.clone(), seen);
-        }
+        observed.nodes.insert(node.name.clone(), seen);
     }
+    pools::discount_members(view, &mut observed.nodes);
     Ok(observed)
 }
 

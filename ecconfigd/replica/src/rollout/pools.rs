@@ -4,6 +4,8 @@
 //! `global` that have a pool's entries, unless they would pass a user's commit to `global` on the way.
 //!
 //! Members come and go by themselves. One that has not been healthy yet, or has gone without the change, is no evidence.
+//! But a pool that is silent as a whole, or behind a proxy that has failed, may return. Rings wait for its members as for
+//! other silent nodes, so that they do not all get an untested change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +16,7 @@ use super::history::{is_by_cluster, reverted_by};
 use super::step::running;
 use super::trees::Heads;
 use super::{carried, witnesses};
+use crate::applied::{Contacts, SILENT_AFTER};
 use crate::entry::{Head, NodeName, Op, RepoName, Rollout, RolloutRecord, WitnessRecord};
 use crate::error::Result;
 use crate::state::{State, View};
@@ -72,11 +75,44 @@ pub(crate) fn has_fetched_change(view: &View, node: &NodeName, tried: &BTreeMap<
     brought.all(|(repo, head)| tried.get(repo.as_str()).is_some_and(|tried| tried.revision == head.revision))
 }
 
-/// Whether rollouts ignore a node, because it is a pool's member that says nothing about any change.
-pub(super) fn is_ignored(view: &View, node: &NodeName, seen: &Observation) -> bool {
-    let Some(member) = view.pool_members.get(node) else { return false };
-    let has_change = seen.has_fetched && rollout_that_reached(view, node).is_some();
-    !member.is_ready || (seen.health == NodeHealth::Silent && !has_change)
+/// Removes the members that say nothing about any change, and clears the silence of those that are cut off.
+pub(super) fn discount_members(view: &View, nodes: &mut BTreeMap<NodeName, Observation>) {
+    nodes.retain(|node, _| view.pool_members.get(node).is_none_or(|member| member.is_ready));
+    let has_change =
+        |node: &NodeName, seen: &Observation| seen.has_fetched && rollout_that_reached(view, node).is_some();
+    let mut connected_pools = BTreeSet::new();
+    let mut working = BTreeSet::new();
+    // The intermediaries of members that have lost their connection without the change.
+    let mut suspected = BTreeSet::new();
+    for (node, seen) in &*nodes {
+        let Some(member) = view.pool_members.get(node) else { continue };
+        if !seen.is_disconnected {
+            connected_pools.insert(&member.pool);
+            working.extend(member.intermediary);
+        } else if !has_change(node, seen) {
+            suspected.extend(member.intermediary);
+        }
+    }
+
+    let failed = &suspected - &working;
+    nodes.retain(|node, seen| {
+        let Some(member) = view.pool_members.get(node).filter(|_| seen.health == NodeHealth::Silent) else {
+            return true;
+        };
+        if member.intermediary.is_some_and(|address| failed.contains(&address)) {
+            seen.has_fetched = false;
+            return true;
+        }
+        has_change(node, seen) || !connected_pools.contains(&member.pool)
+    });
+}
+
+/// Whether a node is a member behind a proxy or gateway that has several members, all of them silent.
+pub(crate) fn is_cut_off(view: &View, node: &NodeName, contacts: &Contacts) -> bool {
+    let Some(address) = view.pool_members.get(node).and_then(|member| member.intermediary) else { return false };
+    let behind = || view.pool_members.values().filter(|member| member.intermediary == Some(address));
+    let is_silent = |node: &NodeName| contacts.ago.get(node).is_none_or(|unheard| *unheard > SILENT_AFTER);
+    behind().all(|member| is_silent(&member.node)) && behind().count() > 1
 }
 
 fn rollout_that_reached<'a>(view: &'a View, node: &NodeName) -> Option<&'a Rollout> {

@@ -63,7 +63,7 @@ fn members<'a>(rollout: &Rollout, nodes: &'a BTreeMap<NodeName, Observation>) ->
     in_ring.filter(|(_, seen)| follows(Some(seen.health))).collect()
 }
 
-/// Returns the rollout with other absent nodes in its newest ring, if that changes.
+/// Returns the rollout with other absent nodes in its active rings, if that changes.
 ///
 /// A bystander that returns is not late, like a node that was off when the ring began. Only a ring without any other node
 /// waits for it, from now on.
@@ -87,5 +87,12 @@ pub(super) fn note_absent(
         }
     }
     noted.rings[newest].absent = absent.into_iter().collect();
+    // The members of a pool that were cut off with the change return one after the other.
+    for (name, _) in nodes.iter().filter(|(name, seen)| seen.is_bystander() && rollout.ring_of(name) < newest) {
+        let absent = &mut noted.rings[rollout.ring_of(name)].absent;
+        if let Err(at) = absent.binary_search(name) {
+            absent.insert(at, name.clone());
+        }
+    }
     (noted != *rollout).then_some(noted)
 }

@@ -28,8 +28,10 @@ impl Effects<'_> {
         }
         let now = OffsetDateTime::now_utc();
         let mut followers = Vec::new();
-        for node in self.state.view().nodes.values().filter(|node| repo.is_global() || node.subcluster == *repo) {
-            let agent = Agent::new(&node.name, &reports.remove(&node.name).unwrap_or_default(), contacts, now);
+        let view = self.state.view();
+        for node in view.nodes.values().filter(|node| repo.is_global() || node.subcluster == *repo) {
+            let mut agent = Agent::new(&node.name, &reports.remove(&node.name).unwrap_or_default(), contacts, now);
+            agent.is_cut_off = agent.is_silent() && rollout::is_cut_off(&view, &node.name, contacts);
             if agent.exists() {
                 followers.push((Arc::clone(node), agent));
             }
@@ -75,13 +77,20 @@ impl Effects<'_> {
         Some(self.judge_probations(node, agent, repo, revision, judged))
     }
 
-    /// Whether a node is a silent member of a pool. Its silence counts only against a revision that it has fetched, and
-    /// has never accepted.
+    /// Whether a node is a silent member of a pool. Its silence counts only against a revision that it has never accepted:
+    /// if it has fetched that revision, or if it is cut off and goes on serving without the revision's change.
     pub(crate) fn is_excused(self, node: &NodeRecord, agent: &Agent, repo: &RepoName, revision: u64) -> bool {
         let fetched = agent.tried().and_then(|tried| tried.get(repo.as_str()));
         let has_fetched = fetched.is_some_and(|head| head.revision >= revision);
         let has_accepted = agent.runs().get(repo.as_str()).is_some_and(|head| head.revision >= revision);
-        agent.is_silent() && self.state.view().pool_members.contains_key(&node.name) && (!has_fetched || has_accepted)
+        if !agent.is_silent() || !self.state.view().pool_members.contains_key(&node.name) {
+            return false;
+        }
+        if has_accepted || has_fetched {
+            return has_accepted;
+        }
+        !agent.is_cut_off
+            || matches!(self.changed_by(node, agent, repo, revision), Ok(Some(changed)) if changed.is_empty())
     }
 
     /// Judges a revert that a pause keeps from the node's target. It is in force once no service runs what it undoes.
