@@ -29,7 +29,6 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, RETRY_AFTER};
-use nix::sys::socket::{setsockopt, sockopt};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use rustls::client::danger::ServerCertVerifier;
 use serde::Serialize;
@@ -52,7 +51,7 @@ use self::named_node::NamedNode;
 use self::silence::Activity;
 use crate::identity::tls::{self, PinnedCa};
 use crate::identity::{Admission, Fingerprint, Identity, IdentityError, ReloadingIdentity};
-use crate::proxy::{self, Proxy, Relay, TunnelError};
+use crate::proxy::{self, Keepalive, Proxy, Relay, TunnelError};
 use cluster_api::sync::{blocking, locked};
 use cluster_api::text::printable_with;
 use cluster_api::{Problem, X_REQUEST_ID, X_SERVERS};
@@ -575,7 +574,7 @@ fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind, proxy: Option<&Arc<P
     let lost_after = if kind.is_for_streams { STREAM_LOST_AFTER } else { LOST_AFTER };
     let mut relay = None;
     if let Some((proxy, server)) = proxy.zip(kind.relayed.clone()) {
-        let started = Relay::start(Arc::clone(proxy), server, lost_after);
+        let started = Relay::start(Arc::clone(proxy), server, Keepalive { interval: PROBE_INTERVAL, lost_after });
         let started =
             started.map_err(|error| ClientError::Setup { what: ClientError::PROXY, why: error.to_string() })?;
         builder = builder.unix_socket(started.socket.as_str());
@@ -598,16 +597,6 @@ fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind, proxy: Option<&Arc<P
         .build()
         .map_err(http_error)?;
     Ok(Pool { http, _relay: relay })
-}
-
-/// Gives the connection of a [`Relay`] the options that reqwest gives its own.
-pub(crate) fn configure_socket(stream: &tokio::net::TcpStream, lost_after: Duration) -> std::io::Result<()> {
-    let interval_s = PROBE_INTERVAL.as_secs() as u32;
-    setsockopt(stream, sockopt::KeepAlive, &true)?;
-    setsockopt(stream, sockopt::TcpKeepIdle, &interval_s)?;
-    setsockopt(stream, sockopt::TcpKeepInterval, &interval_s)?;
-    setsockopt(stream, sockopt::TcpUserTimeout, &(lost_after.as_millis() as u32))?;
-    stream.set_nodelay(true)
 }
 
 fn http_error(error: reqwest::Error) -> ClientError {

@@ -29,7 +29,7 @@ use http::HeaderValue;
 use percent_encoding::percent_decode_str;
 use zeroize::Zeroizing;
 
-pub(crate) use self::relay::Relay;
+pub(crate) use self::relay::{Keepalive, Relay};
 pub use self::tunnel::TunnelError;
 use crate::os::files::{self, FileError};
 use crate::os::node_files::BOOT;

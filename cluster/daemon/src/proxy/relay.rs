@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::ServerUrl;
-use tokio::net::{UnixListener, UnixStream};
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Proxy;
@@ -27,34 +28,51 @@ pub(crate) struct Relay {
     _task: AbortOnDropHandle<()>,
 }
 
+/// How a tunnel notices that the proxy has gone.
+#[derive(Clone, Copy)]
+pub(crate) struct Keepalive {
+    pub(crate) interval: Duration,
+    pub(crate) lost_after: Duration,
+}
+
 impl Relay {
     pub(crate) fn is_needed_for(server: &ServerUrl) -> bool {
         server.authority().starts_with('[')
     }
 
-    pub(crate) fn start(proxy: Arc<Proxy>, server: ServerUrl, lost_after: Duration) -> io::Result<Self> {
+    pub(crate) fn start(proxy: Arc<Proxy>, server: ServerUrl, keepalive: Keepalive) -> io::Result<Self> {
         let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let socket = format!("\0eccluster-proxy-{random:016x}");
-        let task = tokio::spawn(accept(UnixListener::bind(&socket)?, proxy, server, lost_after));
+        let task = tokio::spawn(accept(UnixListener::bind(&socket)?, proxy, server, keepalive));
         Ok(Self { socket, _task: AbortOnDropHandle::new(task) })
     }
 }
 
-async fn accept(listener: UnixListener, proxy: Arc<Proxy>, server: ServerUrl, lost_after: Duration) {
+async fn accept(listener: UnixListener, proxy: Arc<Proxy>, server: ServerUrl, keepalive: Keepalive) {
     loop {
         match listener.accept().await {
-            Ok((client, _)) => drop(tokio::spawn(relay(client, Arc::clone(&proxy), server.clone(), lost_after))),
+            Ok((client, _)) => drop(tokio::spawn(relay(client, Arc::clone(&proxy), server.clone(), keepalive))),
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
     }
 }
 
 /// A failure closes the connection. The client then finds the reason with a probe.
-async fn relay(mut client: UnixStream, proxy: Arc<Proxy>, server: ServerUrl, lost_after: Duration) -> io::Result<()> {
+async fn relay(mut client: UnixStream, proxy: Arc<Proxy>, server: ServerUrl, keepalive: Keepalive) -> io::Result<()> {
     if client.peer_cred()?.pid() != Some(nix::unistd::getpid().as_raw()) {
         return Ok(());
     }
     let mut tunnel = tokio::time::timeout(OPEN_TIMEOUT, proxy.open(&server)).await?.map_err(io::Error::other)?;
-    crate::client::configure_socket(&tunnel, lost_after)?;
+    configure_socket(&tunnel, keepalive)?;
     tokio::io::copy_bidirectional(&mut client, &mut tunnel).await.map(drop)
+}
+
+/// Gives a tunnel the options that reqwest gives its own.
+fn configure_socket(stream: &TcpStream, keepalive: Keepalive) -> io::Result<()> {
+    let interval_s = keepalive.interval.as_secs() as u32;
+    setsockopt(stream, sockopt::KeepAlive, &true)?;
+    setsockopt(stream, sockopt::TcpKeepIdle, &interval_s)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &interval_s)?;
+    setsockopt(stream, sockopt::TcpUserTimeout, &(keepalive.lost_after.as_millis() as u32))?;
+    stream.set_nodelay(true)
 }
