@@ -83,7 +83,7 @@ outage_of_a_proxy_decides_no_rollout() {
   pool
   for machine in x y; do arrive $machine --proxy "$DAEMON"; done
   backends x y
-  put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '10s'" --wait
+  put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '20s'" --wait
 
   # The canary has a good change, and the other member falls silent without it.
   put web/app/conf two --wait
@@ -96,13 +96,15 @@ outage_of_a_proxy_decides_no_rollout() {
   eccfg wait "$good" --all-rings
   has two < y/conf/web/app/conf
 
-  # A bad change waits for its canary, for longer than the hold.
+  # A bad change waits for a member, also if the ring has another node that answers.
+  put .rollout.toml "[[ring]]\nnodes = ['lb']"
+  eccfg wait --all-rings
   stop proxy
   is_silent x
   is_silent y
   fails put web/app/conf BAD --wait | has silent
-  fails eccfg wait --all-rings --timeout 15s
-  has two < lb/conf/web/app/conf
+  eventually "eccfg rollout | has 'the silence of web-'"
   start_proxy
   eventually "eccfg rollout | has 'was stopped and reverted'"
+  grep -l 'verify of app failed' x/log y/log | wc -l | has 1
 }

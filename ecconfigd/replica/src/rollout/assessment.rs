@@ -36,6 +36,8 @@ pub(crate) struct Observation {
     pub(crate) has_fetched: bool,
     /// Its agent has no connection, although it may not count as silent yet.
     pub(crate) is_disconnected: bool,
+    /// It is a pool's member whose proxy or gateway may have failed.
+    pub(crate) is_cut_off: bool,
     /// It has never accepted a target.
     pub(crate) is_new: bool,
     /// The services that have not passed `health` since an update changed them.
@@ -55,6 +57,7 @@ impl Observation {
             reports_fetch: false,
             has_fetched: false,
             is_disconnected: false,
+            is_cut_off: false,
             is_new: false,
             probations: BTreeMap::new(),
         }
@@ -245,11 +248,12 @@ pub(super) fn assess(
     // A ring whose nodes are all off says nothing about the revision.
     let is_unproven = counts.iter().all(|count| count.answered == 0) && counts.iter().any(|count| count.absent > 0);
     let has_only_bystanders = counts.iter().all(|count| count.absent == count.bystanders);
-    if is_unproven && !has_only_bystanders && !rollout.is_in_last_ring() && is_late {
+    let is_paused = matches!(rollout.phase, Phase::Paused { .. });
+    if is_unproven && !has_only_bystanders && !rollout.is_in_last_ring() && is_late && !is_paused {
         return Verdict::Stop(counts[newest].without_proof(ring));
     }
     let is_unproven = is_unproven && !rollout.is_in_last_ring();
-    if is_unproven || counts[newest].pending > 0 || matches!(rollout.phase, Phase::Paused { .. }) {
+    if is_unproven || counts[newest].pending > 0 || is_paused {
         return Verdict::Wait;
     }
     match witnesses.and_then(|witnesses| unproven_service(rollout, witnesses, nodes)) {
@@ -467,6 +471,8 @@ mod tests {
         assert!(
             matches!(verdict(&all_off, [Silent, Silent], 1000), Verdict::Stop(why) if why.whole.contains("no node"))
         );
+        let paused = Rollout { phase: Phase::Paused { by: "u".into() }, ..all_off };
+        assert_eq!(verdict(&paused, [Silent, Silent], 1000), Verdict::Wait);
     }
 
     #[test]

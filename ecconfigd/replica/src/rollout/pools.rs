@@ -77,33 +77,36 @@ pub(crate) fn has_fetched_change(view: &View, node: &NodeName, tried: &BTreeMap<
 
 /// Removes the members that say nothing about any change, and clears the silence of those that are cut off.
 pub(super) fn discount_members(view: &View, nodes: &mut BTreeMap<NodeName, Observation>) {
-    nodes.retain(|node, _| view.pool_members.get(node).is_none_or(|member| member.is_ready));
     let has_change =
         |node: &NodeName, seen: &Observation| seen.has_fetched && rollout_that_reached(view, node).is_some();
-    let mut connected_pools = BTreeSet::new();
+    let mut heard_pools = BTreeSet::new();
     let mut working = BTreeSet::new();
     // The intermediaries of members that have lost their connection without the change.
     let mut suspected = BTreeSet::new();
     for (node, seen) in &*nodes {
         let Some(member) = view.pool_members.get(node) else { continue };
+        if seen.health != NodeHealth::Silent {
+            heard_pools.insert(&member.pool);
+        }
         if !seen.is_disconnected {
-            connected_pools.insert(&member.pool);
             working.extend(member.intermediary);
         } else if !has_change(node, seen) {
             suspected.extend(member.intermediary);
         }
     }
 
+    nodes.retain(|node, _| view.pool_members.get(node).is_none_or(|member| member.is_ready));
     let failed = &suspected - &working;
     nodes.retain(|node, seen| {
         let Some(member) = view.pool_members.get(node).filter(|_| seen.health == NodeHealth::Silent) else {
             return true;
         };
+        let had_change = has_change(node, seen);
+        // The others may take some seconds longer to count as silent.
         if member.intermediary.is_some_and(|address| failed.contains(&address)) {
             seen.has_fetched = false;
-            return true;
         }
-        has_change(node, seen) || !connected_pools.contains(&member.pool)
+        had_change || seen.is_cut_off || !heard_pools.contains(&member.pool)
     });
 }
 

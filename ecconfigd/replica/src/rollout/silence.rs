@@ -10,7 +10,7 @@ use cluster_api::NodeHealth;
 
 use super::assessment::Observation;
 use super::witnesses::follows;
-use crate::entry::{CarriedRecord, NodeName, Phase, Rollout};
+use crate::entry::{CarriedRecord, NodeName, Phase, Rollout, WitnessRecord};
 
 /// Silent nodes that a pause names.
 const NAMED: usize = 3;
@@ -22,17 +22,18 @@ pub(super) fn unheard(nodes: &BTreeMap<NodeName, Observation>) -> BTreeSet<NodeN
 }
 
 /// Returns the paused rollout if several nodes, and more than a tenth, have fallen silent since it began. Also if its ring
-/// has had only bystanders until its timeout, and so could borrow no node.
+/// has had only bystanders until its timeout, and so could borrow no node, or would pass without the `awaited` nodes.
 pub(super) fn pause(
     rollout: &Rollout,
     carried: &mut CarriedRecord,
     nodes: &BTreeMap<NodeName, Observation>,
+    awaited: Vec<NodeName>,
     clock_ms: u64,
 ) -> Option<Rollout> {
     let silent = nodes.iter().filter(|(_, seen)| seen.health == NodeHealth::Silent).map(|(name, _)| name);
     let mut fallen: Vec<NodeName> = silent.filter(|name| !carried.known_silent.contains(*name)).cloned().collect();
     if fallen.len() < 2 || fallen.len() * 10 <= nodes.len() {
-        fallen = lost_ring(rollout, nodes, clock_ms);
+        fallen = if awaited.is_empty() { lost_ring(rollout, nodes, clock_ms) } else { awaited };
     }
     if rollout.phase != Phase::Running || fallen.is_empty() {
         return None;
@@ -43,6 +44,25 @@ pub(super) fn pause(
     carried.known_silent.extend(fallen.iter().cloned());
     carried.fallen_silent = fallen;
     Some(Rollout { phase: Phase::Paused { by }, ..rollout.clone() })
+}
+
+/// Returns the witnesses of a subject of which all are cut off, unless the newest ring needs no evidence. They would all get
+/// the untested change when they return.
+pub(super) fn cut_off_witnesses(
+    rollout: &Rollout,
+    witnesses: &WitnessRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+) -> Vec<NodeName> {
+    if rollout.is_in_last_ring() || rollout.rings[rollout.active() - 1].promoted_by.is_some() {
+        return Vec::new();
+    }
+    for affected in witnesses.services.values() {
+        let known: Vec<NodeName> = affected.iter().filter(|node| nodes.contains_key(*node)).cloned().collect();
+        if known.len() > 1 && known.iter().all(|node| nodes[node].is_cut_off) {
+            return known;
+        }
+    }
+    Vec::new()
 }
 
 /// Returns the nodes of the first ring, if all of them are bystanders and its time is over.

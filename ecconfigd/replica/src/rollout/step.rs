@@ -186,7 +186,11 @@ fn proceed(
     let verdict = assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early);
     if view.supports_service_verdicts() && !matches!(verdict, Verdict::Stop(_)) {
         let mut noted = carried::of(view, name);
-        if let Some(paused) = silence::pause(rollout, &mut noted, &nodes, observed.clock_ms) {
+        let awaited = match witnesses {
+            Some(witnesses) if verdict != Verdict::Wait => silence::cut_off_witnesses(rollout, witnesses, &nodes),
+            _ => Vec::new(),
+        };
+        if let Some(paused) = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms) {
             let pause = set(name, record, paused, None);
             return Ok(Some([pause].into_iter().chain(carried::set(view, name, noted)).collect()));
         }
