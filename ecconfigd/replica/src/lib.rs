@@ -27,6 +27,7 @@ pub mod merge;
 pub mod node_addresses;
 pub mod node_entries;
 pub mod peer;
+pub mod pool_silence;
 pub mod raft;
 mod request;
 pub mod rollout;

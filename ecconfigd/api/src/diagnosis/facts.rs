@@ -20,7 +20,7 @@ use ecconfigd_replica::entry::{
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
 use ecconfigd_replica::node_entries::owed::Owed;
-use ecconfigd_replica::node_entries::pools::silence::Outage;
+use ecconfigd_replica::pool_silence::Outage;
 use ecconfigd_replica::rollout::{Pause, TakenAlong};
 use time::OffsetDateTime;
 

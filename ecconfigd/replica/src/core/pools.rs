@@ -25,7 +25,7 @@ use crate::entry::{
     NodeName, NodeRecord, Op, PoolChange, PoolMemberRecord, PoolRecord, PoolTerms, PoolToken, RepoName,
 };
 use crate::error::{Error, Result};
-use crate::node_entries::pools::silence::{self, Outage};
+use crate::pool_silence::{self, Outage};
 use crate::rollout::{self, Heads};
 use crate::state::View;
 
@@ -64,7 +64,7 @@ impl Pools<'_> {
 
     /// Returns the members whose silence is no evidence that they are gone.
     pub fn outages(self, contacts: &Contacts) -> BTreeMap<NodeName, Outage> {
-        silence::outages(&self.core.view(), contacts)
+        pool_silence::outages(&self.core.view(), contacts)
     }
 
     /// Returns the pool that has a token with this id, valid or not.

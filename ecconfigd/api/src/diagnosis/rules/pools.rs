@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::units::HumanDuration;
 use ecconfigd_replica::entry::{Moment, PoolRecord, rfc3339};
-use ecconfigd_replica::node_entries::pools::silence::Outage;
+use ecconfigd_replica::pool_silence::Outage;
 
 use super::DAY_MS;
 use crate::diagnosis::facts::Facts;

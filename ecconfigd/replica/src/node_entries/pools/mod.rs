@@ -9,7 +9,6 @@
 
 mod due;
 mod live_trees;
-pub mod silence;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +20,6 @@ use time::OffsetDateTime;
 use tokio::time::{Instant, sleep};
 
 use self::due::{Due, Subject};
-use self::silence::Silences;
 use super::owed::{self, Change, Owed};
 use super::{NodeEntries, add_entries, reason};
 use crate::actor::Actor;
@@ -29,6 +27,7 @@ use crate::applied::{Agent, Contacts, SILENT_AFTER, parse_reports};
 use crate::core::Core;
 use crate::entry::{Head, NodeName, PoolChange, PoolRecord, RepoName};
 use crate::error::{Error, Result};
+use crate::pool_silence::Silences;
 use crate::rollout;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);

@@ -35,7 +35,7 @@ pub enum Outage {
 }
 
 #[derive(Default)]
-pub(super) struct Silences {
+pub(crate) struct Silences {
     /// By member: no silence counts before this time.
     counted_from: BTreeMap<NodeName, Instant>,
     updated: Option<Instant>,
@@ -43,7 +43,7 @@ pub(super) struct Silences {
 
 impl Silences {
     /// Returns the members whose time is over, by pool.
-    pub(super) fn expired(
+    pub(crate) fn expired(
         &mut self,
         view: &View,
         contacts: &Contacts,
