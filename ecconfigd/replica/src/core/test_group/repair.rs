@@ -20,12 +20,13 @@ fn packs(data: &Path) -> Vec<PathBuf> {
 
 /// Flips a bit in the middle of a file.
 fn flip(path: &Path) {
-    use std::os::unix::fs::PermissionsExt as _;
+    use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o644)).unwrap();
-    let mut bytes = std::fs::read(path).unwrap();
+    let bytes = std::fs::read(path).unwrap();
     let middle = bytes.len() / 2;
-    bytes[middle] ^= 0x10;
-    std::fs::write(path, bytes).unwrap();
+    // In place: a running server has mapped its packs, and a truncation would kill it.
+    let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
+    file.write_all_at(&[bytes[middle] ^ 0x10], middle as u64).unwrap();
 }
 
 /// Flips bits all over a database: its middle alone may be unused.
