@@ -82,6 +82,12 @@ fn outage_of_a_proxy_decides_no_rollout() {
     play_with_proxy("outage_of_a_proxy_decides_no_rollout");
 }
 
+#[test]
+#[ignore = "release tier"]
+fn new_member_stands_in_for_those_cut_off() {
+    play_with_proxy("new_member_stands_in_for_those_cut_off");
+}
+
 /// In a network of its own, because a machine behind a local proxy gives the address of another interface, if it has one.
 fn play_with_proxy(story: &str) {
     lab::needs(&[Root, Tool("tinyproxy"), Tool("ip")]);

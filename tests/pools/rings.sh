@@ -108,3 +108,24 @@ outage_of_a_proxy_decides_no_rollout() {
   eventually "eccfg rollout | has 'was stopped and reverted'"
   grep -l 'verify of app failed' x/log y/log | wc -l | has 1
 }
+
+new_member_stands_in_for_those_cut_off() {
+  ip link set lo up
+  mkdir proxy
+  start_proxy
+  balancer
+  pool
+  for machine in x y; do arrive $machine --proxy "$DAEMON"; done
+  backends x y
+  put .rollout.toml "[[ring]]\nnodes = ['lb']"
+  eccfg wait --all-rings
+  stop proxy
+  is_silent x
+  is_silent y
+  put web/app/conf two
+  eventually "eccfg rollout | has 'the silence of web-'"
+
+  arrive z
+  eccfg rollout resume
+  eventually "has two < z/conf/web/app/conf"
+}

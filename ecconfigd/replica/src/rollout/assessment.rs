@@ -230,11 +230,14 @@ pub(super) fn assess(
     let held_ms = rollout.healthy_clock_ms.map(|since_ms| since_ms.saturating_add(ring.hold_ms));
     let since_ms = held_ms.unwrap_or(rollout.ring_clock_ms).max(rollout.ring_clock_ms);
     let is_late = !is_early && clock_ms.saturating_sub(since_ms) >= ring.timeout_ms;
+    let is_paused = matches!(rollout.phase, Phase::Paused { .. });
     let mut counts: Vec<Count> = (0..=newest).map(|_| Count::default()).collect();
     for (name, node) in nodes {
         let at = rollout.ring_of(name);
         if let Some(count) = counts.get_mut(at) {
-            count.add(name, node, rollout, at == newest && is_late);
+            // A node that returns during a pause has not had the ring's time. That time begins again after the pause.
+            let may_have_returned = is_paused && ring.absent.binary_search(name).is_ok();
+            count.add(name, node, rollout, at == newest && is_late && !may_have_returned);
         }
     }
     for (ring, count) in rollout.rings.iter().zip(&counts) {
@@ -248,7 +251,6 @@ pub(super) fn assess(
     // A ring whose nodes are all off says nothing about the revision.
     let is_unproven = counts.iter().all(|count| count.answered == 0) && counts.iter().any(|count| count.absent > 0);
     let has_only_bystanders = counts.iter().all(|count| count.absent == count.bystanders);
-    let is_paused = matches!(rollout.phase, Phase::Paused { .. });
     if is_unproven && !has_only_bystanders && !rollout.is_in_last_ring() && is_late && !is_paused {
         return Verdict::Stop(counts[newest].without_proof(ring));
     }
@@ -378,6 +380,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::entry::{Head, JoinedRing, RepoName, TargetRecord};
+    use crate::rollout::silence::cut_off_witnesses;
 
     fn node(text: &str) -> NodeName {
         text.parse().unwrap()
@@ -473,6 +476,28 @@ mod tests {
         );
         let paused = Rollout { phase: Phase::Paused { by: "u".into() }, ..all_off };
         assert_eq!(verdict(&paused, [Silent, Silent], 1000), Verdict::Wait);
+    }
+
+    #[test]
+    fn node_that_returns_during_a_pause_is_not_late() {
+        let paused = Rollout { phase: Phase::Paused { by: "u".into() }, ..rollout(ring(&["a", "b"], &["b"])) };
+        let on_probation = Observation { failed: ["web".to_owned()].into(), ..Observation::new(NodeHealth::Pending) };
+        let verdict = |name| assess(&paused, None, &[(node(name), on_probation.clone())].into(), 5000, false);
+        assert_eq!(verdict("b"), Verdict::Wait);
+        assert!(matches!(verdict("a"), Verdict::Stop(_)), "it was there all the time");
+    }
+
+    #[test]
+    fn cut_off_witnesses_are_awaited_unless_another_answers() {
+        let running = rollout(ring(&["a"], &[]));
+        let services = BTreeMap::from([("web".to_owned(), [node("x"), node("y"), node("z")].into())]);
+        let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let cut_off = Observation { is_cut_off: true, ..Observation::new(NodeHealth::Silent) };
+        for (health, awaited) in [(NodeHealth::Manual, 2), (NodeHealth::Silent, 2), (NodeHealth::Healthy, 0)] {
+            let nodes = [("x", cut_off.clone()), ("y", cut_off.clone()), ("z", Observation::new(health))];
+            let nodes = nodes.map(|(name, seen)| (node(name), seen)).into();
+            assert_eq!(cut_off_witnesses(&running, &witnesses, &nodes).len(), awaited, "{health:?}");
+        }
     }
 
     #[test]

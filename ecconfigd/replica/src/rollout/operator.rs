@@ -73,8 +73,8 @@ pub(crate) fn resume(view: &View, repo: &RepoName) -> Vec<Op> {
     let mut ops = Vec::new();
     for (name, record, rollout) in running_of(view, repo) {
         let mut resumed = Rollout { phase: Phase::Running, ..rollout.clone() };
-        // The ring's time has run out while its nodes were silent.
-        if !carried::of(view, name).fallen_silent.is_empty() {
+        // The ring's time may have run out while its nodes were silent.
+        if matches!(rollout.phase, Phase::Paused { .. }) {
             resumed.ring_clock_ms = view.clock_now_ms();
         }
         ops.push(set(name, record, resumed, None));

@@ -85,7 +85,7 @@ pub(super) fn discount_members(view: &View, nodes: &mut BTreeMap<NodeName, Obser
     let mut suspected = BTreeSet::new();
     for (node, seen) in &*nodes {
         let Some(member) = view.pool_members.get(node) else { continue };
-        if seen.health != NodeHealth::Silent {
+        if member.is_ready && seen.health != NodeHealth::Silent {
             heard_pools.insert(&member.pool);
         }
         if !seen.is_disconnected {
@@ -102,7 +102,7 @@ pub(super) fn discount_members(view: &View, nodes: &mut BTreeMap<NodeName, Obser
             return true;
         };
         let had_change = has_change(node, seen);
-        // The others may take some seconds longer to count as silent.
+        // The other members behind it may take some seconds longer to count as silent.
         if member.intermediary.is_some_and(|address| failed.contains(&address)) {
             seen.has_fetched = false;
         }

@@ -46,8 +46,8 @@ pub(super) fn pause(
     Some(Rollout { phase: Phase::Paused { by }, ..rollout.clone() })
 }
 
-/// Returns the witnesses of a subject of which all are cut off, unless the newest ring needs no evidence. They would all get
-/// the untested change when they return.
+/// Returns the witnesses of a subject that are cut off, if it has no other witness that answers and the newest ring needs
+/// evidence. They would all get the untested change when they return.
 pub(super) fn cut_off_witnesses(
     rollout: &Rollout,
     witnesses: &WitnessRecord,
@@ -57,9 +57,10 @@ pub(super) fn cut_off_witnesses(
         return Vec::new();
     }
     for affected in witnesses.services.values() {
-        let known: Vec<NodeName> = affected.iter().filter(|node| nodes.contains_key(*node)).cloned().collect();
-        if known.len() > 1 && known.iter().all(|node| nodes[node].is_cut_off) {
-            return known;
+        let following = || affected.iter().filter(|node| follows(nodes.get(*node).map(|seen| seen.health)));
+        let cut_off: Vec<NodeName> = following().filter(|node| nodes[*node].is_cut_off).cloned().collect();
+        if cut_off.len() > 1 && following().all(|node| nodes[node].health == NodeHealth::Silent) {
+            return cut_off;
         }
     }
     Vec::new()

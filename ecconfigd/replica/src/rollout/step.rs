@@ -184,17 +184,10 @@ fn proceed(
     }
 
     let verdict = assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early);
-    if view.supports_service_verdicts() && !matches!(verdict, Verdict::Stop(_)) {
-        let mut noted = carried::of(view, name);
-        let awaited = match witnesses {
-            Some(witnesses) if verdict != Verdict::Wait => silence::cut_off_witnesses(rollout, witnesses, &nodes),
-            _ => Vec::new(),
-        };
-        if let Some(paused) = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms) {
-            let pause = set(name, record, paused, None);
-            return Ok(Some([pause].into_iter().chain(carried::set(view, name, noted)).collect()));
-        }
-    }
+    let awaited = match (witnesses, &verdict) {
+        (Some(witnesses), Verdict::Hold | Verdict::Pass) => silence::cut_off_witnesses(rollout, witnesses, &nodes),
+        _ => Vec::new(),
+    };
     // The other nodes of a ring may be healthy because the change does not concern them.
     let newest = rollout.active() - 1;
     let has_lost_member = arrivals::has_lost_member(view, rollout, &nodes);
@@ -207,12 +200,19 @@ fn proceed(
     };
     let has_lost_witness =
         has_lost_member && witnesses.is_some_and(|known| arrivals::lacks_witness(rollout, known, &nodes));
-    let needs_all_witnesses = verdict == Verdict::Pass || (may_borrow && has_lost_witness);
+    let needs_all_witnesses = verdict == Verdict::Pass || !awaited.is_empty() || (may_borrow && has_lost_witness);
     if let Some(known) = witnesses.filter(|_| needs_all_witnesses && !rollout.is_in_last_ring())
         && let Some(found) = arrivals::add_witnesses(state, view, name, rollout, known, &nodes)?
     {
         let add = Op::SetWitnesses { subcluster: name.clone(), record: found };
         return Ok(Some(vec![set(name, record, rollout.clone(), None), add]));
+    }
+    if view.supports_service_verdicts() && !matches!(verdict, Verdict::Stop(_)) {
+        let mut noted = carried::of(view, name);
+        if let Some(paused) = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms) {
+            let pause = set(name, record, paused, None);
+            return Ok(Some([pause].into_iter().chain(carried::set(view, name, noted)).collect()));
+        }
     }
     if let Some(witnesses) = witnesses.filter(|_| may_borrow)
         && let Some(ops) = replace_blocked_witnesses(view, name, record, rollout, witnesses, nodes, observed.clock_ms)?

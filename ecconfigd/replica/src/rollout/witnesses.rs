@@ -190,9 +190,9 @@ pub(super) fn complete(
             continue;
         }
         // The change may be what mends a node that has failed. Members that are cut off return together.
-        let has_none = !affected.iter().filter(in_ring).any(|node| nodes.contains_key(node));
+        let lacks_witness = !affected.iter().filter(in_ring).any(|node| nodes.contains_key(node));
         let may_answer = |node: &&NodeName| {
-            works(node) || health(node) == Some(NodeHealth::Failed) || (has_none && nodes[*node].is_cut_off)
+            works(node) || health(node) == Some(NodeHealth::Failed) || (lacks_witness && nodes[*node].is_cut_off)
         };
         let later = affected.iter().filter(|node| rollout.ring_of(node) > at && can_move(node));
         let Some(node) = later.filter(may_answer).filter(is_up).min_by_key(|node| rank(rollout, node)) else {
