@@ -501,6 +501,17 @@ mod tests {
     }
 
     #[test]
+    fn ring_with_a_manual_witness_borrows_a_member() {
+        let mut running = rollout(ring(&["a"], &[]));
+        let services = BTreeMap::from([("web".to_owned(), [node("a"), node("x")].into())]);
+        let mut witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let cut_off = Observation { is_cut_off: true, ..Observation::new(NodeHealth::Silent) };
+        let nodes = [(node("a"), Observation::new(NodeHealth::Manual)), (node("x"), cut_off)].into();
+        crate::rollout::witnesses::complete(&mut running, 0, &mut witnesses, &nodes, |_| (false, false));
+        assert_eq!(running.rings[0].nodes, [node("a"), node("x")]);
+    }
+
+    #[test]
     fn first_installation_is_never_late() {
         let running = Rollout { active: 2, ..rollout(ring(&["a"], &[])) };
         let new = Observation { is_new: true, ..Observation::new(NodeHealth::Pending) };

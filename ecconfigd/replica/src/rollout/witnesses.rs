@@ -190,7 +190,7 @@ pub(super) fn complete(
             continue;
         }
         // The change may be what mends a node that has failed. Members that are cut off return together.
-        let lacks_witness = !affected.iter().filter(in_ring).any(|node| nodes.contains_key(node));
+        let lacks_witness = !affected.iter().filter(in_ring).any(|node| follows(health(node)));
         let may_answer = |node: &&NodeName| {
             works(node) || health(node) == Some(NodeHealth::Failed) || (lacks_witness && nodes[*node].is_cut_off)
         };
