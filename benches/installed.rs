@@ -38,7 +38,7 @@ fn main() {
             update(&server, [path.clone()], &round.to_string());
         }
         let (used, took) = ((processor_time(agent.pid()) - before) / ROUNDS, start.elapsed() / ROUNDS);
-        println!("{what}: {used:.0?} of the agent's processor time, healthy after {took:.0?}");
+        println!("{what}: {used:.2?} of the agent's processor time, healthy after {took:.0?}");
     }
     let status = std::fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
     for (what, field) in [("now", "VmRSS:"), ("at most", "VmHWM:")] {
