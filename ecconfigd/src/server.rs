@@ -140,7 +140,7 @@ impl Server {
         )
         .with_peers(app.core.peers().clone());
         for listener in listeners {
-            tokio::spawn(acceptor.clone().listen(listener));
+            Web::spawn_listener(acceptor.clone(), listener);
         }
         // Tracked, so that nothing holds the state open after shutdown.
         acceptor.tasks.spawn(cluster_daemon::program_trust::follow(

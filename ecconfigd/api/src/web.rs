@@ -18,6 +18,7 @@ use futures::FutureExt as _;
 use http::{HeaderValue, Method, Request, Response, Version};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
+use tokio::net::TcpListener;
 use tower::ServiceExt as _;
 use tracing::Instrument as _;
 
@@ -27,7 +28,7 @@ use crate::problem::{ApiError, Code};
 use crate::routes::Route;
 use crate::transport::activity::{ConnectionInfo, InFlight};
 use crate::transport::body_drain::DrainedBody;
-use crate::transport::connection::{Handler, add_request_id};
+use crate::transport::connection::{Acceptor, Handler, add_request_id};
 
 /// The router with the outermost layer.
 pub struct Web {
@@ -38,6 +39,13 @@ pub struct Web {
 impl Web {
     pub fn new(app: Arc<App>, router: Router) -> Arc<Self> {
         Arc::new(Self { app, router })
+    }
+
+    /// Serves a socket until the server drains. This is neither generic nor `async`, so that HTTP and the connections of
+    /// peers are compiled in this crate, which is optimised for speed.
+    #[inline(never)]
+    pub fn spawn_listener(acceptor: Arc<Acceptor<Self>>, listener: TcpListener) {
+        tokio::spawn(acceptor.listen(listener));
     }
 }
 

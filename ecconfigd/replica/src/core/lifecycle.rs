@@ -8,6 +8,7 @@ use cluster_api::sync::{blocking, locked};
 use cluster_api::version::Feature;
 use cluster_daemon::identity::ReloadingIdentity;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -166,7 +167,18 @@ impl Core {
         Core::start(options, identity.raft_id, tls).await
     }
 
-    async fn start(options: CoreOptions, raft_id: u64, tls: Option<Arc<ReloadingIdentity>>) -> Result<Core> {
+    /// An `async fn` is compiled in the crate that awaits it, with all tasks that it spawns. The box keeps Raft and the
+    /// Committer in this crate, which is optimised for speed.
+    #[inline(never)]
+    fn start(
+        options: CoreOptions,
+        raft_id: u64,
+        tls: Option<Arc<ReloadingIdentity>>,
+    ) -> BoxFuture<'static, Result<Core>> {
+        Box::pin(Self::load_and_spawn(options, raft_id, tls))
+    }
+
+    async fn load_and_spawn(options: CoreOptions, raft_id: u64, tls: Option<Arc<ReloadingIdentity>>) -> Result<Core> {
         let limits = options.limits.clone();
         let data = options.data.clone();
         let opened = blocking(move || -> Result<_> {
