@@ -40,6 +40,9 @@ impl Reader {
     /// The parent that is the newest revision, or else the first one. So a merge that was pushed together with
     /// later commits does not claim the revisions that it has pulled.
     fn parent_on_main(&self, parents: &[Oid]) -> Result<Option<Oid>> {
+        if let [parent] = parents {
+            return Ok(Some(*parent));
+        }
         let mut numbered = Vec::new();
         for parent in parents {
             numbered.extend(self.revision_number(*parent)?.map(|number| (number, *parent)));
