@@ -79,8 +79,13 @@ impl Search {
         }
         self.queue.push((reader.links(commit, &mut Vec::new())?.time_s, commit));
         let suspect = self.suspects.entry(commit).or_insert_with(|| Suspect { blob, lines: Vec::new() });
-        suspect.lines.extend(lines);
-        suspect.lines.sort_unstable_by_key(|(_, here)| *here);
+        if suspect.lines.is_empty() {
+            // The lines of one child are sorted already.
+            suspect.lines = lines;
+        } else {
+            suspect.lines.extend(lines);
+            suspect.lines.sort_unstable_by_key(|(_, here)| *here);
+        }
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 //! that is.
 
 use std::cmp::Reverse;
+use std::collections::hash_map::Entry;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 
 use crate::object::CommitLinks;
@@ -221,11 +222,12 @@ impl<'a> Walk<'a> {
     }
 
     fn push(&mut self, id: Oid, hide: bool) -> Result<()> {
-        let is_new = !self.links.contains_key(&id);
-        if is_new {
-            let links = self.reader.links(id, &mut self.buffer)?;
-            self.links.insert(id, links);
-        }
+        let slot = self.links.entry(id);
+        let is_new = matches!(slot, Entry::Vacant(_));
+        let time_s = match slot {
+            Entry::Occupied(known) => known.get().time_s,
+            Entry::Vacant(slot) => slot.insert(self.reader.links(id, &mut self.buffer)?).time_s,
+        };
         let newly_hidden = hide && self.hidden.insert(id);
         if newly_hidden {
             self.open.remove(&id);
@@ -235,7 +237,7 @@ impl<'a> Walk<'a> {
                 self.open.insert(id);
             }
             self.count += 1;
-            self.queue.push((self.links[&id].time_s, Reverse(self.count), id));
+            self.queue.push((time_s, Reverse(self.count), id));
         }
         Ok(())
     }
