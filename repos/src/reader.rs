@@ -5,7 +5,7 @@
 //! objects that exist only in memory, those of a [`Draft`](crate::Draft). Every object is checked against its
 //! id when it is read: a corrupt disk causes errors, never wrong content.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::HashSet;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -106,7 +106,8 @@ pub struct Reader {
     pub(crate) new_objects: RefCell<NewObjects>,
     /// The pack of a quarantine.
     received: Option<gix::odb::HandleArc>,
-    odb: gix::odb::HandleArc,
+    /// Created on first use: it has a zlib state and a list of all packs, and many readers need only the memtable.
+    odb: OnceCell<gix::odb::HandleArc>,
     store: Arc<gix::odb::Store>,
     /// Installed objects that are in no pack yet.
     memtable: Arc<Memtable>,
@@ -246,11 +247,10 @@ impl Reader {
         damaged_reads: Arc<AtomicU64>,
         commit_index: Arc<CommitIndex>,
     ) -> Reader {
-        let odb = handle(&store);
         Reader {
             new_objects: RefCell::default(),
             received: None,
-            odb,
+            odb: OnceCell::new(),
             store,
             memtable,
             damaged_reads,
@@ -296,12 +296,16 @@ impl Reader {
             || self.received.as_ref().is_some_and(|odb| self.guarded(id, || exists(odb)).unwrap_or(false))
     }
 
+    fn odb(&self) -> &gix::odb::HandleArc {
+        self.odb.get_or_init(|| handle(&self.store))
+    }
+
     fn is_stored(&self, id: Oid) -> bool {
         if self.memtable.header(id).is_some() {
             return true;
         }
         let exists = |odb: &gix::odb::HandleArc| Ok(gix::objs::Exists::exists(odb, id.as_ref()));
-        let odbs = self.received.iter().chain([&self.odb]);
+        let odbs = self.received.iter().chain([self.odb()]);
         odbs.into_iter().any(|odb| self.guarded(id, || exists(odb)).unwrap_or(false))
     }
 
@@ -346,7 +350,7 @@ impl Reader {
             self.unpack_buffered(id, &object, buffer)?;
             return Ok(Some(object.kind));
         }
-        if let Some(kind) = self.find_in(&self.odb, id, buffer)? {
+        if let Some(kind) = self.find_in(self.odb(), id, buffer)? {
             return Ok(Some(kind));
         }
         if id == Oid::EMPTY_TREE {
@@ -427,7 +431,7 @@ impl Reader {
         if let Some(header) = self.memtable.header(id) {
             return Ok(Some(header));
         }
-        for odb in self.received.iter().chain([&self.odb]) {
+        for odb in self.received.iter().chain([self.odb()]) {
             let header = || gix::odb::Header::try_header(odb, id.as_ref()).map_err(odb_error(id));
             if let Some(header) = self.guarded(id, header)? {
                 return Ok(Some((header.kind().into(), header.size())));
@@ -544,7 +548,7 @@ impl Reader {
         let Ok(prefix) = gix::hash::Prefix::from_hex(hex) else { return Ok(None) };
         let buffered = self.memtable.commits_with_prefix(hex);
         let mut candidates = HashSet::new();
-        let lookup = || self.odb.lookup_prefix(prefix, Some(&mut candidates)).map_err(odb_error(Oid::NULL));
+        let lookup = || self.odb().lookup_prefix(prefix, Some(&mut candidates)).map_err(odb_error(Oid::NULL));
         self.guarded(Oid::NULL, lookup)?;
         let mut found = None;
         let candidates: HashSet<Oid> = candidates.into_iter().map(Oid::from).chain(buffered).collect();

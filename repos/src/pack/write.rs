@@ -14,7 +14,8 @@ pub(crate) struct PackWriter<W: Write> {
     out: W,
     /// Of our own output, so it need not detect collisions, which costs several times as much.
     checksum: Sha1,
-    compress: Compress,
+    /// Created for the first object that is compressed: it has some hundred KiB to clear.
+    compress: Option<Compress>,
     scratch: Vec<u8>,
     offset: u64,
 }
@@ -23,26 +24,14 @@ impl<W: Write> PackWriter<W> {
     /// Begins a pack of exactly `objects` entries. Compression favours speed: most data here is trees, whose
     /// ids do not compress, and small files.
     pub(crate) fn new(out: W, objects: u32) -> io::Result<Self> {
-        let mut writer = PackWriter {
-            out,
-            checksum: Sha1::new(),
-            compress: Compress::new(Compression::fast(), true),
-            scratch: Vec::new(),
-            offset: 0,
-        };
+        let mut writer = PackWriter { out, checksum: Sha1::new(), compress: None, scratch: Vec::new(), offset: 0 };
         writer.put(&pack_header(objects))?;
         Ok(writer)
     }
 
     /// Continues a pack: `out` gets the entries from this offset on, and the caller completes it.
     pub(crate) fn continuing(out: W, offset: u64) -> Self {
-        PackWriter {
-            out,
-            checksum: Sha1::new(),
-            compress: Compress::new(Compression::fast(), true),
-            scratch: Vec::new(),
-            offset,
-        }
+        PackWriter { out, checksum: Sha1::new(), compress: None, scratch: Vec::new(), offset }
     }
 
     pub(crate) fn into_inner(self) -> W {
@@ -59,7 +48,8 @@ impl<W: Write> PackWriter<W> {
         let mut entry = std::mem::take(&mut self.scratch);
         entry.clear();
         entry_header(kind_number(kind), data.len() as u64, &mut entry);
-        deflate(&mut self.compress, data, &mut entry)?;
+        let compress = self.compress.get_or_insert_with(|| Compress::new(Compression::fast(), true));
+        deflate(compress, data, &mut entry)?;
         let result = self.entry(&entry);
         self.scratch = entry;
         result
@@ -108,7 +98,10 @@ impl<W: Write> Write for RawEntries<'_, W> {
 
 /// Appends `data` to `out` as a zlib stream.
 pub(crate) fn deflate(compress: &mut Compress, data: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
-    compress.reset();
+    // A reset clears 128 KiB, which an unused state does not need.
+    if compress.total_in() > 0 || compress.total_out() > 0 {
+        compress.reset();
+    }
     loop {
         let consumed = compress.total_in() as usize;
         // zlib's bound for incompressible data, so that one round nearly always suffices.
