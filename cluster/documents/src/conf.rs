@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
+use super::cluster_cache::ClusterCache;
 use super::effective::{self, Effective, EffectiveError, EffectiveFile};
 use super::files::{Files, FilesError};
 use super::finding::{Finding, Findings};
@@ -25,6 +26,8 @@ use super::location::KeyPath;
 use super::schema::cluster::Cluster;
 use super::schema::{self, Context, DocumentKind, Schema, misplaced};
 use super::search_path::{SearchPath, SearchPathError};
+
+static CLUSTERS: ClusterCache = ClusterCache::new();
 
 /// A node's configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +81,7 @@ impl<'a> NodeConf<'a> {
     /// certificate; without a certificate it comes from `cluster.toml`, else it is `default`. A
     /// `cluster.toml` that contradicts the certificate is refused.
     pub fn read(files: &'a dyn Files, node: &str, subcluster: Option<&str>) -> Result<Self, ConfError> {
-        let cluster = read_cluster(files)?;
+        let cluster = CLUSTERS.read(files)?;
         let named = cluster.nodes.get(node).map(|node| node.subcluster.as_str());
         if let (Some(named), Some(certified)) = (named, subcluster)
             && named != certified
@@ -88,7 +91,7 @@ impl<'a> NodeConf<'a> {
         }
         let subcluster = subcluster.or(named).unwrap_or("default").to_owned();
         let search_path = SearchPath::of_node(node, cluster.groups_of(node));
-        Ok(Self { files, node: node.to_owned(), subcluster, search_path, cluster: Arc::new(cluster) })
+        Ok(Self { files, node: node.to_owned(), subcluster, search_path, cluster })
     }
 
     /// Replaces the search path by that of `EC_CONF_SEARCH_PATH` when the variable is set. The second value
@@ -185,6 +188,11 @@ impl<'a> NodeConf<'a> {
 
 /// Reads `global/cluster.toml`; when it does not exist, there are no nodes.
 pub fn read_cluster(files: &dyn Files) -> Result<Cluster, ConfError> {
+    CLUSTERS.read(files).map(Arc::unwrap_or_clone)
+}
+
+/// Like [`read_cluster`], without the cache.
+pub(crate) fn parse_cluster(files: &dyn Files) -> Result<Cluster, ConfError> {
     let document = effective::document(files, &SearchPath::shared(), DocumentKind::Cluster.file_name())?;
     if let Some(finding) = document
         .layers()
