@@ -13,9 +13,7 @@ use cluster_documents::services::is_source;
 use cluster_documents::{DocumentKind, Files, FilesError};
 
 use crate::daemons::DAEMONS;
-use crate::listing::is_shared;
 use crate::planner::{Node, Part};
-use crate::scope::paths_below;
 use crate::tree::{NodeTree, name_in_layer};
 use crate::{CLUSTER_FILE, DaemonDiff, Names, NodeSpec, PlanDiff, PlanError, Planner, Scope, ServiceDiff};
 
@@ -50,9 +48,9 @@ pub struct Change<'a> {
 
 /// A directory as all nodes have it whose existing layers are these.
 #[derive(PartialEq, Eq, Hash)]
-struct SharedDirectory {
-    layers: Vec<String>,
-    from: String,
+pub(crate) struct SharedDirectory {
+    pub(crate) layers: Vec<String>,
+    pub(crate) from: String,
 }
 
 impl<'a> Change<'a> {
@@ -152,7 +150,7 @@ impl<'a> Change<'a> {
         if node.services.iter().all(|service| service.declared.directories.is_empty()) {
             return Ok(scope);
         }
-        let layers = self.existing_layers(&node.tree)?;
+        let layers = self.after.existing_layers(&node.tree, self.changed)?;
         let mut known = self.touched.borrow_mut();
         for from in node.services.iter().flat_map(|service| service.declared.sources()) {
             let names = known.entry(SharedDirectory { layers: layers.clone(), from: from.to_owned() });
@@ -160,18 +158,6 @@ impl<'a> Change<'a> {
             scope.add(from, Rc::clone(names));
         }
         Ok(scope)
-    }
-
-    /// Returns the layers of a node that one of the two trees has.
-    fn existing_layers(&self, tree: &NodeTree<'a>) -> Result<Vec<String>, FilesError> {
-        let mut layers = Vec::new();
-        for layer in tree.layers.directories() {
-            let is_changed = paths_below(self.changed, layer).next().is_some();
-            if is_shared(layer) || is_changed || self.after.listings.exists(tree.files, layer)? {
-                layers.push(layer.clone());
-            }
-        }
-        Ok(layers)
     }
 
     fn touched_daemons(&self, tree: &NodeTree<'a>) -> Vec<DocumentKind> {

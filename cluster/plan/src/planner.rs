@@ -6,12 +6,12 @@ use std::rc::Rc;
 
 use cluster_api::spec::{DeclaredBy, InstalledDirectory};
 use cluster_documents::services::NodeServices;
-use cluster_documents::{DocumentKind, Files, SearchPath};
+use cluster_documents::{DocumentKind, Files, FilesError, SearchPath};
 use cluster_templates::{LayerFile, Renderer};
 
 use crate::daemons::DAEMONS;
-use crate::listing::Listings;
-use crate::scope::Touched;
+use crate::listing::{Listings, is_shared};
+use crate::scope::{Touched, paths_below};
 use crate::services::Catalog;
 use crate::tree::NodeTree;
 use crate::{
@@ -128,6 +128,24 @@ impl<'a> Planner<'a> {
 
     pub(crate) fn touched_in(&self, tree: &NodeTree<'a>, from: &str, changed: &BTreeSet<String>) -> Names {
         Touched { tree, changed, templates: self.templates }.in_directory(from)
+    }
+
+    /// Returns the layers of a node that this tree has, or had before these paths changed.
+    pub(crate) fn existing_layers(
+        &self,
+        tree: &NodeTree<'a>,
+        changed: &BTreeSet<String>,
+    ) -> Result<Vec<String>, FilesError> {
+        let mut layers = Vec::new();
+        for layer in tree.layers.directories() {
+            if is_shared(layer)
+                || paths_below(changed, layer).next().is_some()
+                || self.listings.exists(tree.files, layer)?
+            {
+                layers.push(layer.clone());
+            }
+        }
+        Ok(layers)
     }
 
     pub(crate) fn tree(&self, node: &str, subcluster: &str) -> Rc<NodeTree<'a>> {

@@ -5,8 +5,10 @@
 //! on the next node. An author who only changes values learns no more than that a template with hidden inputs fails.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
+use crate::change::SharedDirectory;
 use crate::error::unless_mistake;
 use crate::gate::GLOBAL;
 use crate::tree::NodeTree;
@@ -112,31 +114,51 @@ fn affected_templates<'a>(
         let name = template.split_once('/').map_or(template, |(_, name)| name);
         changed.contains(CLUSTER_FILE) || names.contains(rendered_name(name).unwrap_or(name))
     };
-    let (mut affected, mut listed) = (Vec::new(), BTreeMap::new());
     let former = comparison
         .nodes
         .iter()
         .any(|node| node.declarations.systems.is_some())
         .then(|| Planner::new(comparison.before));
     let planners: Vec<&Planner<'_>> = former.iter().flatten().chain([planner]).collect();
+    let mut affected = Vec::new();
+    // Templates are not rendered here, so nodes with the same existing layers have the same answer.
+    let mut answers: HashMap<SharedDirectory, Vec<String>> = HashMap::new();
+    let mut listed = HashMap::new();
     for spec in comparison.nodes {
-        let planner = planner.tree(&spec.name, comparison.subcluster);
+        let tree = planner.tree(&spec.name, comparison.subcluster);
         for from in directories_of(spec, &planners) {
-            for layer in planner.layers.directories() {
-                let directory = format!("{layer}/{from}");
-                if !listed.contains_key(&directory) {
-                    let mut paths = after.list(&directory)?;
-                    paths.retain(|path| is_evaluated(path));
-                    listed.insert(directory.clone(), paths);
+            let layers = planner.existing_layers(&tree, changed)?;
+            let templates = match answers.entry(SharedDirectory { layers, from }) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => {
+                    let mut templates = evaluated_files(after, unknown.key(), &mut listed)?;
+                    templates.retain(|path| may_be_uncovered(path) || tree.is_input(path, changed));
+                    unknown.insert(templates)
                 }
-                let is_affected = |path: &&String| may_be_uncovered(path) || planner.is_input(path, changed);
-                affected.extend(
-                    listed[&directory].iter().filter(is_affected).map(|path| (spec.name.as_str(), path.clone())),
-                );
-            }
+            };
+            affected.extend(templates.iter().map(|path| (spec.name.as_str(), path.clone())));
         }
     }
     Ok(affected)
+}
+
+/// Returns the evaluated files of a directory, most specific layer first. `listed` keeps those of each layer.
+fn evaluated_files(
+    files: &dyn Files,
+    directory: &SharedDirectory,
+    listed: &mut HashMap<String, Vec<String>>,
+) -> Result<Vec<String>, FilesError> {
+    let mut found = Vec::new();
+    for layer in &directory.layers {
+        let in_layer = format!("{layer}/{}", directory.from);
+        if !listed.contains_key(&in_layer) {
+            let mut paths = files.list(&in_layer)?;
+            paths.retain(|path| is_evaluated(path));
+            listed.insert(in_layer.clone(), paths);
+        }
+        found.extend_from_slice(&listed[&in_layer]);
+    }
+    Ok(found)
 }
 
 /// The directories that a node installs at present, or at one of these trees.
@@ -206,5 +228,61 @@ impl Files for Watched<'_> {
 
     fn kind(&self, path: &str) -> Result<Option<FileKind>, FilesError> {
         self.files.kind(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_api::spec::DeclaredService;
+    use cluster_documents::MemoryFiles;
+    use cluster_templates::{ANSIBLE_RULES, RULES_FILE};
+
+    use super::*;
+
+    const FIXED: [(&str, &str); 3] = [
+        (CLUSTER_FILE, "[node.n2]\ngroups = ['a', 'b']\n[node.n3]\ngroups = ['b', 'a']"),
+        ("default/app/main.j2", "{% include '/part.j2' %}"),
+        ("default/web/site.j2", "{{ vars.port }}"),
+    ];
+    const OPTIONAL: [(&str, &str); 6] = [
+        (RULES_FILE, ANSIBLE_RULES),
+        ("default/vars.toml", "port = 1"),
+        ("a/part.j2", "{{ vars.port }}"),
+        ("b/part.j2", "plain"),
+        ("n1/vars.toml", "port = 2"),
+        ("n4/app/own.j2", "{{ vars.port }}"),
+    ];
+
+    fn node(name: &str) -> NodeSpec {
+        let bare = NodeSpec { name: name.into(), subcluster: "default".into(), ..NodeSpec::default() };
+        bare.with_only(vec![DeclaredService::of_directory("app"), DeclaredService::of_directory("web")])
+    }
+
+    /// Each bit selects an optional file.
+    fn tree_of(bits: usize) -> MemoryFiles {
+        let selected = (0..OPTIONAL.len()).filter(|index| bits & (1 << *index) != 0);
+        MemoryFiles::from_texts(selected.map(|index| OPTIONAL[index]).chain(FIXED))
+    }
+
+    #[test]
+    fn shared_answers_match_those_of_single_nodes() {
+        let nodes = ["n1", "n2", "n3", "n4", "n5"].map(node);
+        let mut affected_count = 0;
+        for bits in 0..1_usize << OPTIONAL.len() {
+            for (index, (path, _)) in OPTIONAL.into_iter().enumerate() {
+                let before = &tree_of(bits ^ (1 << index));
+                let after = &tree_of(bits);
+                let changed = &BTreeSet::from([path.to_owned()]);
+                let all = Comparison { subcluster: "default", nodes: &nodes, before, after, changed };
+                let planner = Planner::new(after).unwrap();
+                let mut expected = Vec::new();
+                for single in nodes.chunks(1) {
+                    expected.extend(affected_templates(Comparison { nodes: single, ..all }, &planner).unwrap());
+                }
+                assert_eq!(affected_templates(all, &planner).unwrap(), expected, "{path} in tree {bits:b}");
+                affected_count += expected.len();
+            }
+        }
+        assert!(affected_count > 0, "no change has affected a template");
     }
 }
