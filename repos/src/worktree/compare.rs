@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::entries::{Chunk, Entries};
 use super::error::Result;
 use super::inner::Inner;
 use super::journal::{self, Seen};
@@ -24,7 +25,7 @@ use super::tree::Tree;
 
 /// The parts of a manifest by identity rather than by value.
 struct ManifestIdentity {
-    entries: Arc<Vec<Entry>>,
+    entries: Arc<Entries>,
     dirs: Arc<Vec<(PathKey, DirMeta)>>,
 }
 
@@ -59,6 +60,31 @@ fn is_plain(entry: &Entry) -> bool {
     entry.base.is_some() && entry.on_disk.as_ref().and_then(DiskFile::leaf) == entry.base
 }
 
+/// The paths in which two chunks of equal length differ; `None` if they differ in more than contents.
+fn differing_paths(live: &Chunk, spare: &Arc<Chunk>) -> Option<Vec<PathKey>> {
+    let mut differing = Vec::new();
+    if live.has_twin(spare) {
+        return Some(differing);
+    }
+    for (l, s) in live.entries.iter().zip(spare.entries.iter()) {
+        // Nearly always the same allocation.
+        if !Arc::ptr_eq(&l.path, &s.path) && l.path != s.path {
+            return None;
+        }
+        if l.base == s.base && is_up_to_date(l, s) {
+            continue;
+        }
+        if !is_plain(l) || !is_plain(s) {
+            return None;
+        }
+        differing.push(PathKey::clone(&l.path));
+    }
+    if differing.is_empty() {
+        live.set_twin(spare);
+    }
+    Some(differing)
+}
+
 impl ComparedMount {
     /// `None` if the trees differ in more than contents.
     pub(crate) fn of(live: &Manifest, spare: &Manifest) -> Option<ComparedMount> {
@@ -68,20 +94,9 @@ impl ComparedMount {
             return None;
         }
         let mut differing = Vec::new();
-        let mut spare_is_clean = spare.staged.is_empty();
-        for (l, s) in live.entries.iter().zip(spare.entries.iter()) {
-            // Nearly always the same allocation.
-            if !Arc::ptr_eq(&l.path, &s.path) && l.path != s.path {
-                return None;
-            }
-            spare_is_clean &= s.base.is_none() || is_plain(s);
-            if l.base == s.base && is_up_to_date(l, s) {
-                continue;
-            }
-            if !is_plain(l) || !is_plain(s) {
-                return None;
-            }
-            differing.push(PathKey::clone(&l.path));
+        let spare_is_clean = spare.staged.is_empty() && spare.entries.dirty().all(|entry| entry.base.is_none());
+        for (live, spare) in live.entries.chunks().iter().zip(spare.entries.chunks()) {
+            differing.extend(differing_paths(live, spare)?);
         }
         let comparison = Comparison { differing, seen: journal::seen(live), spare_is_clean };
         Some(ComparedMount { live: ManifestIdentity::of(live), spare: ManifestIdentity::of(spare), comparison })
@@ -223,5 +238,27 @@ mod tests {
         assert!(compared.fits(&live.clone(), &spare.clone()));
         live.patch(vec![Entry { path: SAME.0.as_bytes().into(), base: Some(leaf(1)), on_disk: None }]);
         assert!(!compared.fits(&live, &spare));
+    }
+
+    fn differences(live: &Manifest, spare: &Manifest) -> Option<Vec<PathKey>> {
+        ComparedMount::of(live, spare).map(|compared| compared.comparison.differing)
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn repeated_comparison_equals_a_first_one(
+            steps in proptest::collection::vec((0..2usize, 0..7usize, 1..3u8, 0..10u8), 1..40),
+        ) {
+            let mut files = [["a", "b", "c", "d", "e", "f", "g"].map(|path| (path, Some(1u8), Some(1u8))); 2];
+            let mut trees = [manifest(100, &files[0]), manifest(200, &files[1])];
+            for (tree, at, content, edit) in steps {
+                files[tree][at].1 = Some(content);
+                files[tree][at].2 = Some(if edit == 0 { 9 } else { content });
+                let fresh = [manifest(100, &files[0]), manifest(200, &files[1])];
+                trees[tree].patch(vec![fresh[tree].entries[at].clone()]);
+                assert_eq!(differences(&trees[0], &trees[1]), differences(&fresh[0], &fresh[1]));
+                assert_eq!(differences(&trees[1], &trees[0]), differences(&fresh[1], &fresh[0]));
+            }
+        }
     }
 }

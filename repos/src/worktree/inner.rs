@@ -283,7 +283,7 @@ impl Inner {
                 .map(|c| super::manifest::Entry { path: c.path.as_bytes().into(), base: leaf_of(c.new), on_disk: None })
                 .collect();
             entries.sort_by(|a, b| a.path.cmp(&b.path));
-            manifest.entries = std::sync::Arc::new(entries);
+            manifest.entries = std::sync::Arc::new(entries.into_iter().collect());
         }
         Ok(manifest)
     }

@@ -76,7 +76,7 @@ pub(crate) struct Seen {
 }
 
 pub(crate) fn seen(manifest: &Manifest) -> Vec<Seen> {
-    let dirty = manifest.entries.iter().filter(|e| e.base.is_some() && e.is_dirty());
+    let dirty = manifest.entries.dirty().filter(|e| e.base.is_some());
     dirty
         .map(|e| Seen { path: hex::encode(&e.path), on_disk: e.on_disk.and_then(|h| Some((h.stat, h.oid?))) })
         .collect()

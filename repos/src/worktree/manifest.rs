@@ -17,6 +17,7 @@
 
 use std::sync::Arc;
 
+use super::entries::Entries;
 use super::fs_at::{FileKind, StatData};
 use super::sync::boot_id;
 use crate::{Mode, Oid};
@@ -120,7 +121,7 @@ pub(crate) struct Manifest {
     /// When the stat data was taken. It proves nothing about files that changed around that time.
     pub taken_ns: i64,
     /// Shared, because a manifest is cached, planned from and compared at the same time.
-    pub entries: Arc<Vec<Entry>>,
+    pub entries: Arc<Entries>,
     /// Sorted by path, with the root as the empty path.
     pub dirs: Arc<Vec<(PathKey, DirMeta)>>,
     /// The stat data of the git index that `staged` was read from.
@@ -132,12 +133,8 @@ pub(crate) struct Manifest {
 const RACY_NS: i64 = 20_000_000;
 
 impl Manifest {
-    pub(crate) fn position(&self, path: &[u8]) -> Result<usize, usize> {
-        self.entries.binary_search_by(|e| (*e.path).cmp(path))
-    }
-
     pub(crate) fn get(&self, path: &[u8]) -> Option<&Entry> {
-        self.position(path).ok().map(|i| &self.entries[i])
+        self.entries.position(path).map(|i| &self.entries[i])
     }
 
     pub(crate) fn base(&self, path: &[u8]) -> Option<Leaf> {
@@ -145,18 +142,10 @@ impl Manifest {
     }
 
     /// The entries strictly below a directory.
-    pub(crate) fn below(&self, dir: &[u8]) -> &[Entry] {
-        if dir.is_empty() {
-            return &self.entries;
-        }
-        let start = self.entries.partition_point(|e| (*e.path) < *dir);
-        let mut from = start;
+    pub(crate) fn below<'a>(&'a self, dir: &[u8]) -> impl Iterator<Item = &'a Entry> + use<'a> {
         // Names like `a-b` and `a.b` sort between `a` and `a/…`.
-        let mut slash = dir.to_vec();
-        slash.push(b'/');
-        from += self.entries[from..].partition_point(|e| (*e.path) < *slash);
-        let len = self.entries[from..].partition_point(|e| e.path.starts_with(&slash));
-        &self.entries[from..from + len]
+        let slash = if dir.is_empty() { Vec::new() } else { [dir, b"/"].concat() };
+        self.entries.with_prefix(0..self.entries.len(), &slash).map(move |at| &self.entries[at])
     }
 
     pub(crate) fn dir(&self, path: &[u8]) -> Option<DirMeta> {
@@ -167,6 +156,11 @@ impl Manifest {
     /// such an index entry racy.
     pub(crate) fn is_racy(&self, stat: &StatData) -> bool {
         self.is_young(stat.mtime_ns.max(stat.ctime_ns))
+    }
+
+    /// The entries whose files are [racy](Self::is_racy).
+    pub(crate) fn racy(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.changed_after(self.taken_ns.saturating_sub(RACY_NS))
     }
 
     /// True for a time within [`RACY_NS`] of the scan, or later.
@@ -180,6 +174,10 @@ impl Manifest {
             return;
         }
         let old = &self.entries;
+        if changes.iter().all(|c| (c.base.is_some() || c.on_disk.is_some()) && old.position(&c.path).is_some()) {
+            self.entries = Arc::new(old.with_replaced(&changes));
+            return;
+        }
         let mut out = Vec::with_capacity(old.len() + changes.len());
         let mut changes = changes.into_iter().peekable();
         for entry in old.iter() {
@@ -193,7 +191,7 @@ impl Manifest {
         }
         out.extend(changes);
         out.retain(|e| e.base.is_some() || e.on_disk.is_some());
-        self.entries = Arc::new(out);
+        self.entries = Arc::new(out.into_iter().collect());
     }
 
     /// The range of the directories strictly below `dir`, all of which must be within `range`.
@@ -211,7 +209,7 @@ impl Manifest {
 
     /// True if there are files on disk below `dir`.
     pub(crate) fn holds_below(&self, dir: &[u8]) -> bool {
-        self.below(dir).iter().any(|e| e.on_disk.is_some())
+        self.below(dir).any(|e| e.on_disk.is_some())
     }
 }
 
@@ -309,7 +307,8 @@ impl Manifest {
             let (mode, uid, gid) = (from.u32()?, from.u32()?, from.u32()?);
             dirs.push((path, DirMeta { mode, uid, gid, ino: from.u64()?, mtime_ns: from.i64()? }));
         }
-        (manifest.entries, manifest.dirs) = (Arc::new(entries), Arc::new(dirs));
+        manifest.entries = Arc::new(entries.into_iter().collect());
+        manifest.dirs = Arc::new(dirs);
         for _ in 0..from.u32()? {
             let path = from.path()?;
             let flags = from.u8()?;
@@ -435,7 +434,7 @@ mod tests {
     }
 
     fn sample() -> Manifest {
-        let entries = vec![
+        let entries = [
             entry("a", Some(1), Some(1)),
             entry("b-c", None, Some(9)),
             entry("b/x", Some(2), None),
@@ -445,7 +444,7 @@ mod tests {
         Manifest {
             commit: Some(Oid::from_bytes([7; 20])),
             taken_ns: 5,
-            entries: Arc::new(entries),
+            entries: Arc::new(entries.into_iter().collect()),
             dirs: Arc::new(vec![(b""[..].into(), meta), (b"b"[..].into(), meta)]),
             index_stat: None,
             staged: vec![Staged { path: b"b/x"[..].into(), leaf: None, intent_to_add: false }],
@@ -480,9 +479,8 @@ mod tests {
     #[test]
     fn below_skips_similar_names() {
         let manifest = sample();
-        let names = |dir: &[u8]| {
-            manifest.below(dir).iter().map(|e| String::from_utf8_lossy(&e.path).into_owned()).collect::<Vec<_>>()
-        };
+        let names =
+            |dir: &[u8]| manifest.below(dir).map(|e| String::from_utf8_lossy(&e.path).into_owned()).collect::<Vec<_>>();
         assert_eq!(names(b"b"), ["b/x", "b/y"]);
         assert_eq!(names(b"a"), Vec::<String>::new());
         assert_eq!(names(b"").len(), 4);

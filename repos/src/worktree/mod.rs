@@ -66,6 +66,7 @@ mod copy;
 mod create;
 mod directory;
 mod edit;
+mod entries;
 mod error;
 pub mod fault;
 mod fs_at;

@@ -85,7 +85,7 @@ pub(crate) fn steps(spare: &Manifest, live: &Manifest, plan: &MountPlan) -> Step
 /// The steps for a partial plan, whose paths exist in both trees.
 fn partial_steps(spare: &Manifest, live: &Manifest, plan: &MountPlan) -> Steps {
     let step = |file: &PlannedFile| {
-        let at = spare.position(&file.path).ok();
+        let at = spare.entries.position(&file.path);
         let on_disk = at.and_then(|at| spare.entries[at].on_disk.as_ref());
         let there = live.get(&file.path).and_then(|entry| entry.on_disk.as_ref());
         (action(file, on_disk, there), on_disk.and(at))
@@ -137,8 +137,7 @@ impl Steps {
     /// True if a file stays whose stat data does not prove that it is unchanged.
     fn keeps_racy_file(&self, plan: &MountPlan, spare: &Manifest) -> bool {
         let touched: std::collections::HashSet<&[u8]> = self.touched(plan, spare).into_iter().collect();
-        let mut racy = spare.entries.iter().filter(|entry| entry.on_disk.is_some_and(|file| spare.is_racy(&file.stat)));
-        racy.any(|entry| !touched.contains(&*entry.path))
+        spare.racy().any(|entry| !touched.contains(&*entry.path))
     }
 
     /// The directories in which names are added or removed.
@@ -170,13 +169,7 @@ pub(crate) struct Patcher<'a> {
 
 impl Patcher<'_> {
     /// Executes the steps and returns the new manifest of the spare tree.
-    pub(crate) fn apply(
-        mut self,
-        steps: &Steps,
-        mut old: Manifest,
-        live: &Manifest,
-        plan: &MountPlan,
-    ) -> Result<Manifest> {
+    pub(crate) fn apply(mut self, steps: &Steps, old: Manifest, live: &Manifest, plan: &MountPlan) -> Result<Manifest> {
         let mut cursor = self.spare.cursor();
         // All removals come first, because a new file may take the place of a directory, or the other way
         // round.
@@ -229,16 +222,9 @@ impl Patcher<'_> {
         }
         now.dirs = Arc::new(dirs);
         now.entries = if plan.is_partial {
-            // This is the only reference to the list, so it is changed in place.
-            let all = Arc::make_mut(&mut old.entries);
-            for entry in entries {
-                if let Ok(at) = all.binary_search_by(|known| known.path.cmp(&entry.path)) {
-                    all[at] = entry;
-                }
-            }
-            old.entries
+            Arc::new(old.entries.with_replaced(&entries))
         } else {
-            Arc::new(entries)
+            Arc::new(entries.into_iter().collect())
         };
         Ok(now)
     }

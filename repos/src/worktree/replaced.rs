@@ -92,7 +92,7 @@ pub(crate) fn manifest_of(mut paths: Vec<&[u8]>, displaced: &Manifest, live: &Ma
         let file = DiskFile { oid: file.oid.filter(|_| is_versioned), ..file };
         entries.push(Entry { path: Arc::clone(&entry.path), base: file.leaf(), on_disk: Some(file) });
     }
-    Manifest { taken_ns: displaced.taken_ns, entries: Arc::new(entries), ..Manifest::default() }
+    Manifest { taken_ns: displaced.taken_ns, entries: Arc::new(entries.into_iter().collect()), ..Manifest::default() }
 }
 
 /// Moves a file to `path` in `replaced`.

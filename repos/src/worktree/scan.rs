@@ -319,7 +319,7 @@ impl Pool<'_> {
             // Files in subdirectories belong to the jobs below.
             if let Some(slash) = name.iter().position(|b| *b == b'/') {
                 let sub = &entry.path[..prefix.len() + slash + 1];
-                at += entries[at..range.end].partition_point(|e| e.path.starts_with(sub));
+                at = entries.partition_point(at..range.end, |e| e.path.starts_with(sub));
                 continue;
             }
             at += 1;
@@ -342,11 +342,9 @@ impl Pool<'_> {
 
     fn job(&self, parent: &Arc<OwnedFd>, path: Vec<u8>, range: &Range<usize>, dirs: &Range<usize>) -> Job {
         let slash = [path.as_slice(), b"/"].concat();
-        let part = &self.manifest.entries[range.clone()];
-        let from = part.partition_point(|e| *e.path < *slash);
-        let len = part[from..].partition_point(|e| e.path.starts_with(&slash));
+        let range = self.manifest.entries.with_prefix(range.clone(), &slash);
         let dirs = self.manifest.dirs_below(&path, dirs.clone());
-        Job { path, parent: Arc::clone(parent), range: range.start + from..range.start + from + len, dirs }
+        Job { path, parent: Arc::clone(parent), range, dirs }
     }
 
     fn push(&self, jobs: Vec<Job>) {
@@ -378,11 +376,11 @@ impl Pool<'_> {
             }
             self.missing(from..at, out);
             if name.is_dir {
-                let len = entries[at..end].partition_point(|e| key.contains(&e.path[prefix.len()..]));
+                let next = entries.partition_point(at..end, |e| key.contains(&e.path[prefix.len()..]));
                 let path = [prefix, bytes].concat();
                 let dirs = self.manifest.dirs_below(&path, dirs.clone());
-                jobs.push(Job { path, parent: Arc::clone(dir), range: at..at + len, dirs });
-                at += len;
+                jobs.push(Job { path, parent: Arc::clone(dir), range: at..next, dirs });
+                at = next;
                 continue;
             }
             let known = (at < end && &entries[at].path[prefix.len()..] == bytes).then(|| &entries[at]);
@@ -422,7 +420,7 @@ impl Pool<'_> {
     }
 
     fn missing(&self, range: Range<usize>, out: &mut Scanned) {
-        self.manifest.entries[range].iter().for_each(|entry| push_missing(entry, out));
+        range.for_each(|at| push_missing(&self.manifest.entries[at], out));
     }
 }
 

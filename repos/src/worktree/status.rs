@@ -62,7 +62,7 @@ impl Inner {
         let mut ignored = Ignored::new(&survey.tree.mounts[mount]);
         let mut ignored_count = 0;
         let mut found = Vec::new();
-        for entry in manifest.entries.iter().filter(|e| e.is_dirty()) {
+        for entry in manifest.entries.dirty() {
             let staged =
                 manifest.staged.binary_search_by(|s| s.path.cmp(&entry.path)).ok().map(|i| &manifest.staged[i]);
             let head = branch.head(manifest, &entry.path);
