@@ -176,6 +176,14 @@ pub(crate) fn write_atomic_at(dir: impl AsFd, name: &[u8], data: &[u8], perm: u3
     Ok(())
 }
 
+/// Opens a file to patch it in place. `None` unless its stat data is `expected` and it has no other name.
+pub(crate) fn open_unchanged_at(dir: impl AsFd, name: &[u8], expected: &StatData) -> io::Result<Option<std::fs::File>> {
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let Ok(fd) = fs::openat(dir, name, flags, fs::Mode::empty()) else { return Ok(None) };
+    let stat = fs::fstat(&fd)?;
+    Ok((StatData::of(&stat) == *expected && stat.st_nlink == 1).then(|| fd.into()))
+}
+
 /// A unique temporary name.
 pub(crate) fn temp_name() -> Vec<u8> {
     format!(".eccfg-tmp-{}", unique_id()).into_bytes()

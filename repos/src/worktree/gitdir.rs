@@ -177,33 +177,6 @@ pub(crate) fn write_private(
     Ok(())
 }
 
-/// Patches a file in place if its stat data is `expected`. `patch` returns the changed byte ranges. False if
-/// it is another file or cannot be patched.
-pub(crate) fn patch_private(
-    git: &OwnedFd,
-    path: &[u8],
-    expected: &StatData,
-    patch: impl FnOnce(&mut [u8]) -> Option<Vec<std::ops::Range<usize>>>,
-    to_sync: &mut PendingSync,
-) -> io::Result<bool> {
-    use std::os::unix::fs::FileExt;
-    let flags = fs::OFlags::RDWR | fs::OFlags::NOFOLLOW | fs::OFlags::NONBLOCK | fs::OFlags::CLOEXEC;
-    let Ok(fd) = fs::openat(git, path, flags, fs::Mode::empty()) else { return Ok(false) };
-    let stat = fs::fstat(&fd)?;
-    if StatData::of(&stat) != *expected || stat.st_nlink != 1 {
-        return Ok(false);
-    }
-    let file = std::fs::File::from(fd);
-    let mut bytes = vec![0; expected.size as usize];
-    file.read_exact_at(&mut bytes, 0)?;
-    let Some(parts) = patch(&mut bytes) else { return Ok(false) };
-    for part in parts {
-        file.write_all_at(&bytes[part.clone()], part.start as u64)?;
-    }
-    to_sync.push(file.into());
-    Ok(true)
-}
-
 /// The page size, in which the kernel caches files and writes them to disk.
 const PAGE: usize = 4096;
 

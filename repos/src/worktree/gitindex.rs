@@ -11,11 +11,14 @@
 //! ```
 //! All numbers are big-endian.
 
+use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use gix::index::entry::Flags;
+use sha1::{Digest, Sha1};
 
 use super::error::{Result, WorktreeError};
 use super::fs_at::{StatData, try_lstat_at};
@@ -99,19 +102,79 @@ pub(crate) fn encode<'a>(entries: impl IntoIterator<Item = IndexEntry<'a>>, size
     out
 }
 
-/// Replaces entries, which must be sorted by path, in an encoded index, and returns the changed byte ranges.
-/// Returns `None` and changes nothing unless the index is a plain one of ours with exactly one entry for each
-/// path.
-pub(crate) fn patch(bytes: &mut [u8], entries: &[IndexEntry<'_>]) -> Option<Vec<Range<usize>>> {
-    let end = bytes.len().checked_sub(CHECKSUM_BYTES)?;
-    let number = |at: usize| bytes.get(at..at + 4).map(|four| u32::from_be_bytes([four[0], four[1], four[2], four[3]]));
-    if !bytes.starts_with(b"DIRC") || number(4)? != 2 {
-        return None;
+/// Patches index files. It reads and hashes an index that it has patched before only from the first changed entry
+/// on. The checksum cannot be left out, because `git fsck` before 2.40 requires it.
+#[derive(Default)]
+pub(crate) struct IndexPatcher {
+    /// The checkpoints of the last results by their checksum, the oldest first.
+    known: Vec<([u8; CHECKSUM_BYTES], Vec<Checkpoint>)>,
+}
+
+/// The state of parsing and hashing before an entry.
+struct Checkpoint {
+    path: Vec<u8>,
+    offset: usize,
+    /// The number of entries from here on.
+    remaining: u32,
+    hasher: Sha1,
+}
+
+/// Enough for both trees with four mounts. The oldest index is forgotten, and its next patch hashes all of it.
+const KNOWN_INDEXES: usize = 8;
+/// The distance between checkpoints. Unit tests need several with few entries.
+const CHECKPOINT_ENTRIES: u32 = if cfg!(test) { 4 } else { 256 };
+
+impl IndexPatcher {
+    /// Replaces entries, which must be sorted by path. Returns false and changes nothing unless the index is a plain
+    /// one of ours with exactly one entry for each path.
+    pub(crate) fn patch(&mut self, file: &File, entries: &[IndexEntry<'_>]) -> std::io::Result<bool> {
+        let size = file.metadata()?.len() as usize;
+        let Some(end) = size.checked_sub(CHECKSUM_BYTES) else { return Ok(false) };
+        let mut sum = [0; CHECKSUM_BYTES];
+        file.read_exact_at(&mut sum, end as u64)?;
+
+        // The checkpoints up to the first change stay valid.
+        let known = self.known.iter().position(|(known, _)| *known == sum);
+        let mut checkpoints = known.map(|at| self.known.remove(at).1).unwrap_or_default();
+        checkpoints
+            .retain(|point| point.offset < end && entries.first().is_none_or(|first| *point.path <= *first.path));
+        let start = checkpoints.last().map_or(0, |point| point.offset);
+
+        let mut bytes = vec![0; size - start];
+        file.read_exact_at(&mut bytes, start as u64)?;
+        let Some(parts) = patch(&mut bytes, entries, &mut checkpoints) else { return Ok(false) };
+        for part in parts {
+            file.write_all_at(&bytes[part.clone()], (start + part.start) as u64)?;
+        }
+
+        sum.copy_from_slice(&bytes[end - start..]);
+        if self.known.len() == KNOWN_INDEXES {
+            self.known.remove(0);
+        }
+        self.known.push((sum, checkpoints));
+        Ok(true)
     }
+}
+
+/// The number of entries, if the index has version 2.
+fn entry_count(bytes: &[u8]) -> Option<u32> {
+    let count = bytes.strip_prefix(b"DIRC\0\0\0\x02")?.first_chunk::<4>()?;
+    Some(u32::from_be_bytes(*count))
+}
+
+/// Replaces entries in `bytes`, which is the index from the last checkpoint on, or all of it if there is none. Adds
+/// the later checkpoints, and returns the changed ranges of `bytes`. `None` if the index cannot be patched.
+fn patch(bytes: &mut [u8], entries: &[IndexEntry<'_>], checkpoints: &mut Vec<Checkpoint>) -> Option<Vec<Range<usize>>> {
+    let end = bytes.len().checked_sub(CHECKSUM_BYTES)?;
+    let mut at = if checkpoints.is_empty() { HEAD_BYTES } else { 0 };
+    let start = match checkpoints.pop() {
+        Some(checkpoint) => checkpoint,
+        None => Checkpoint { path: Vec::new(), offset: 0, remaining: entry_count(bytes)?, hasher: Sha1::new() },
+    };
     let mut places = Vec::with_capacity(entries.len());
+    let mut stops = Vec::new();
     let mut wanted = entries.iter().peekable();
-    let mut at = HEAD_BYTES;
-    for _ in 0..number(8)? {
+    for remaining in (1..=start.remaining).rev() {
         let entry = bytes.get(at..end)?;
         let flags = u16::from_be_bytes([*entry.get(FLAGS_AT)?, *entry.get(FLAGS_AT + 1)?]);
         // Larger flags mean a conflict, an extended entry or a long path, none of which is patched.
@@ -123,6 +186,9 @@ pub(crate) fn patch(bytes: &mut [u8], entries: &[IndexEntry<'_>]) -> Option<Vec<
         let next = at + padded(PATH_AT + len);
         if wanted.next_if(|wanted| wanted.path == path).is_some() {
             places.push(at..next);
+        }
+        if remaining.is_multiple_of(CHECKPOINT_ENTRIES) {
+            stops.push((at, remaining, path.to_vec()));
         }
         at = next;
     }
@@ -137,7 +203,15 @@ pub(crate) fn patch(bytes: &mut [u8], entries: &[IndexEntry<'_>]) -> Option<Vec<
         // The path is the same, so the length is, too.
         bytes[place.clone()].copy_from_slice(&new);
     }
-    let sum = checksum(&bytes[..end]);
+    let mut hasher = start.hasher;
+    let mut hashed = 0;
+    for (at, remaining, path) in stops {
+        hasher.update(&bytes[hashed..at]);
+        hashed = at;
+        checkpoints.push(Checkpoint { path, offset: start.offset + at, remaining, hasher: hasher.clone() });
+    }
+    hasher.update(&bytes[hashed..end]);
+    let sum: [u8; CHECKSUM_BYTES] = hasher.finalize().into();
     bytes[end..].copy_from_slice(&sum);
     places.push(end..end + CHECKSUM_BYTES);
     Some(places)
@@ -157,8 +231,7 @@ fn padded(len: usize) -> usize {
 
 /// Plain SHA-1: an index is no target of collision attacks, and detecting them takes five times as long.
 fn checksum(bytes: &[u8]) -> [u8; 20] {
-    use sha1::Digest;
-    sha1::Sha1::digest(bytes).into()
+    Sha1::digest(bytes).into()
 }
 
 fn put_u32(out: &mut Vec<u8>, value: u32) {
@@ -229,7 +302,7 @@ mod tests {
         [3, 4, 18].iter().zip(&changes).for_each(|(i, change)| new[*i] = change.clone());
         let mut bytes = encode(old.clone(), 0);
         let before = bytes.clone();
-        let places = patch(&mut bytes, &changes).unwrap();
+        let places = patch(&mut bytes, &changes, &mut Vec::new()).unwrap();
         assert_eq!(bytes, encode(new, 0));
         let mut rest = before.clone();
         places.into_iter().for_each(|place| rest[place.clone()].copy_from_slice(&bytes[place]));
@@ -237,7 +310,7 @@ mod tests {
 
         let refused = |bytes: &[u8], change: &IndexEntry<'_>| {
             let mut copy = bytes.to_vec();
-            let refused = patch(&mut copy, std::slice::from_ref(change)).is_none();
+            let refused = patch(&mut copy, std::slice::from_ref(change), &mut Vec::new()).is_none();
             refused && copy == bytes
         };
         assert!(refused(&before, &entry(b"zz", 2)), "an unknown path");
@@ -248,6 +321,33 @@ mod tests {
         assert!(refused(&extended, &changes[0]), "an extension");
         for len in 0..before.len() {
             assert!(refused(&before[..len], &changes[0]), "{len}");
+        }
+    }
+
+    fn version(path: &str, content: u8) -> IndexEntry<'_> {
+        let leaf = Leaf { mode: Mode::File, oid: Oid::from_bytes([content; 20]) };
+        IndexEntry { path: path.as_bytes(), leaf, stage: 0, stat: None, intent_to_add: false }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn resumed_checksum_equals_a_whole_one(
+            steps in proptest::collection::vec(proptest::collection::btree_map(0..19usize, 0..4u8, 0..3), 1..20),
+        ) {
+            let paths: Vec<String> = (1..20).map(|len| "x".repeat(len)).collect();
+            let mut all: Vec<_> = paths.iter().map(|path| version(path, 0)).collect();
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), encode(all.clone(), 0)).unwrap();
+            let mut patcher = IndexPatcher::default();
+            for step in steps {
+                let mut changes = Vec::new();
+                for (at, content) in step {
+                    all[at] = version(&paths[at], content);
+                    changes.push(all[at].clone());
+                }
+                assert!(patcher.patch(file.as_file(), &changes).unwrap());
+                assert_eq!(std::fs::read(file.path()).unwrap(), encode(all.clone(), 0));
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ use super::compare::ComparedMount;
 use super::error::{At, Result, WorktreeError};
 use super::fs_at;
 use super::gitdir::{self, MountState};
+use super::gitindex::IndexPatcher;
 use super::lock::Lock;
 use super::manifest::Manifest;
 use super::saved::Saved;
@@ -68,6 +69,7 @@ pub(crate) struct Cache {
     /// The comparison of the two trees per mount; `None` if it was not made, or if they differ in more than
     /// contents.
     pub compared: Option<Vec<ComparedMount>>,
+    pub index_patcher: IndexPatcher,
 }
 
 #[derive(Clone)]

@@ -324,7 +324,8 @@ impl Inner {
     ) -> Result<()> {
         let ownership = &self.settings.ownership;
         let main = self.branch_commit(mount, plan)?;
-        if !patch_index(git, old_index, plan, manifest, to_sync).at("write", &git_path.join("index"))? {
+        let patched = patch_index(&mut self.cache().index_patcher, git, old_index, plan, manifest, to_sync);
+        if !patched.at("write", &git_path.join("index"))? {
             let index = index_bytes(manifest, plan);
             gitdir::write_private(git, b"index", &index, ownership, to_sync).at("write", &git_path.join("index"))?;
         }

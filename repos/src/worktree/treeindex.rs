@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 
-use super::fs_at::StatData;
-use super::gitdir;
-use super::gitindex::{self, IndexEntry};
+use super::fs_at::{self, StatData};
+use super::gitindex::{self, IndexEntry, IndexPatcher};
 use super::manifest::{DiskFile, Entry, Leaf, Manifest, PathKey};
 use super::plan::MountPlan;
 use super::sync::PendingSync;
@@ -13,6 +12,7 @@ use super::sync::PendingSync;
 /// Patches the changed entries of the spare tree's index, if its stat data is `old`. False if the index must
 /// be written anew.
 pub(crate) fn patch_index(
+    patcher: &mut IndexPatcher,
     git: &OwnedFd,
     old: Option<StatData>,
     plan: &MountPlan,
@@ -21,7 +21,12 @@ pub(crate) fn patch_index(
 ) -> std::io::Result<bool> {
     let Some(old) = old.filter(|_| plan.is_partial) else { return Ok(false) };
     let entries: Vec<_> = plan.files.iter().filter_map(|file| manifest.get(&file.path)).filter_map(upstream).collect();
-    gitdir::patch_private(git, b"index", &old, |bytes| gitindex::patch(bytes, &entries), to_sync)
+    let Some(file) = fs_at::open_unchanged_at(git, b"index", &old)? else { return Ok(false) };
+    let is_patched = patcher.patch(&file, &entries)?;
+    if is_patched {
+        to_sync.push(file.into());
+    }
+    Ok(is_patched)
 }
 
 /// Encodes the index for a tree with this manifest, with the planned HEAD, staged changes and conflicts.
