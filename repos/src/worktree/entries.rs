@@ -9,9 +9,11 @@
 //! * All chunks but the last are full. Adding or removing a path therefore rebuilds the list.
 
 use std::ops::{Index, Range};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use super::manifest::Entry;
+use flate2::Crc;
+
+use super::manifest::{Entry, put_entries};
 use crate::sync::locked;
 
 /// Near the square root of a large tree's size, because a change copies one chunk and the list of chunks. Unit
@@ -32,6 +34,7 @@ pub(crate) struct Chunk {
     newest_ns: i64,
     /// The chunk of the other tree that was last found to be up to date with this one.
     twin: Mutex<Weak<Chunk>>,
+    crc: OnceLock<Crc>,
 }
 
 impl Entries {
@@ -136,8 +139,24 @@ impl Chunk {
             has_dirty: entries.iter().any(Entry::is_dirty),
             newest_ns: entries.iter().map(changed_ns).max().unwrap_or(i64::MIN),
             twin: Mutex::default(),
+            crc: OnceLock::new(),
             entries,
         }
+    }
+
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        put_entries(&mut bytes, &self.entries);
+        bytes
+    }
+
+    /// The checksum and the length of the encoded form.
+    pub(crate) fn crc(&self) -> &Crc {
+        self.crc.get_or_init(|| {
+            let mut crc = Crc::new();
+            crc.update(&self.to_bytes());
+            crc
+        })
     }
 
     pub(crate) fn has_twin(&self, other: &Arc<Chunk>) -> bool {

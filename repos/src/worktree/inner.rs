@@ -15,6 +15,7 @@ use super::gitdir::{self, MountState};
 use super::gitindex::IndexPatcher;
 use super::lock::Lock;
 use super::manifest::Manifest;
+use super::manifest_files::ManifestFiles;
 use super::saved::Saved;
 use super::tree::{Tree, TreeMount, leaf_of};
 use super::types::{Mount, Ownership};
@@ -70,6 +71,7 @@ pub(crate) struct Cache {
     /// contents.
     pub compared: Option<Vec<ComparedMount>>,
     pub index_patcher: IndexPatcher,
+    pub manifest_files: ManifestFiles,
 }
 
 #[derive(Clone)]
@@ -292,10 +294,18 @@ impl Inner {
 
     /// Writes the cache files of a tree. Not synced: a damaged one is detected and rebuilt.
     pub(crate) fn write_manifests(&self, tree: &CachedTree) -> Result<()> {
+        self.write_manifests_reusing(tree, None)
+    }
+
+    /// Like [`write_manifests`](Self::write_manifests), but may consume the files of `obsolete_id`.
+    pub(crate) fn write_manifests_reusing(&self, tree: &CachedTree, obsolete_id: Option<&str>) -> Result<()> {
         for (i, manifest) in tree.manifests.iter().enumerate() {
             let name = Self::manifest_name(&tree.id, i);
             let path = self.state_dir.join(&name);
-            fs_at::write_atomic_at(&self.state_fd, name.as_bytes(), &manifest.to_bytes(), 0o600, false)
+            let obsolete = obsolete_id.map(|id| Self::manifest_name(id, i));
+            self.cache()
+                .manifest_files
+                .write(&self.state_fd, &name, manifest, obsolete.as_deref())
                 .at("write", &path)?;
         }
         Ok(())
@@ -310,6 +320,7 @@ impl Inner {
                 fs_at::remove_all_at(&self.state_fd, &name).at("remove", &self.state_dir)?;
             }
         }
+        self.cache().manifest_files.forget_removed(&self.state_fd);
         Ok(())
     }
 

@@ -218,28 +218,32 @@ const MAGIC: &[u8; 8] = b"ECMAN4\n\0";
 impl Manifest {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.entries.len() * 160);
+        out.extend(self.head_bytes());
+        for chunk in self.entries.chunks() {
+            put_entries(&mut out, &chunk.entries);
+        }
+        out.extend(self.tail_bytes());
+        let mut crc = flate2::Crc::new();
+        crc.update(&out);
+        put_u32(&mut out, crc.sum());
+        out
+    }
+
+    /// The encoded form before the entries. Its length is constant.
+    pub(crate) fn head_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::new();
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(boot_id());
         out.extend_from_slice(&self.taken_ns.to_le_bytes());
         out.extend_from_slice(self.commit.unwrap_or(Oid::NULL).as_bytes());
         put_stat(&mut out, &self.index_stat.unwrap_or_default());
         put_u32(&mut out, self.entries.len() as u32);
-        for entry in self.entries.iter() {
-            put_path(&mut out, &entry.path);
-            let on_disk = entry.on_disk.as_ref();
-            let flags = u8::from(entry.base.is_some())
-                | u8::from(on_disk.is_some()) << 1
-                | u8::from(on_disk.is_some_and(|h| h.oid.is_some())) << 2
-                | u8::from(on_disk.is_some_and(|h| h.shared)) << 3;
-            out.push(flags);
-            if let Some(leaf) = &entry.base {
-                put_leaf(&mut out, leaf);
-            }
-            if let Some(on_disk) = on_disk {
-                put_stat(&mut out, &on_disk.stat);
-                out.extend_from_slice(on_disk.oid.unwrap_or(Oid::NULL).as_bytes());
-            }
-        }
+        out
+    }
+
+    /// The encoded form between the entries and the checksum.
+    pub(crate) fn tail_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::new();
         put_u32(&mut out, self.dirs.len() as u32);
         for (path, meta) in self.dirs.iter() {
             put_path(&mut out, path);
@@ -257,9 +261,6 @@ impl Manifest {
                 put_leaf(&mut out, leaf);
             }
         }
-        let mut crc = flate2::Crc::new();
-        crc.update(&out);
-        put_u32(&mut out, crc.sum());
         out
     }
 
@@ -316,6 +317,25 @@ impl Manifest {
             manifest.staged.push(Staged { path, leaf, intent_to_add: flags & 2 != 0 });
         }
         from.0.is_empty().then_some((boot, manifest))
+    }
+}
+
+pub(crate) fn put_entries(out: &mut Vec<u8>, entries: &[Entry]) {
+    for entry in entries {
+        put_path(out, &entry.path);
+        let on_disk = entry.on_disk.as_ref();
+        let flags = u8::from(entry.base.is_some())
+            | u8::from(on_disk.is_some()) << 1
+            | u8::from(on_disk.is_some_and(|h| h.oid.is_some())) << 2
+            | u8::from(on_disk.is_some_and(|h| h.shared)) << 3;
+        out.push(flags);
+        if let Some(leaf) = &entry.base {
+            put_leaf(out, leaf);
+        }
+        if let Some(on_disk) = on_disk {
+            put_stat(out, &on_disk.stat);
+            out.extend_from_slice(on_disk.oid.unwrap_or(Oid::NULL).as_bytes());
+        }
     }
 }
 

@@ -79,6 +79,7 @@ mod inner;
 mod journal;
 mod lock;
 mod manifest;
+mod manifest_files;
 mod metadata;
 mod objects;
 mod patch;

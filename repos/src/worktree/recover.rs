@@ -169,7 +169,7 @@ impl Inner {
             sync: true,
             scan: Scan::Full,
         };
-        self.settle(displaced, live_id.into(), live).map(|_| ())
+        self.settle(displaced, live_id.into(), live, None).map(|_| ())
     }
 
     /// Caches the manifests of the spare tree, also on disk for other processes.

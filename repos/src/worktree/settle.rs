@@ -74,12 +74,18 @@ impl Inner {
             sync: options.durability != Durability::Never,
             scan: options.scan,
         };
-        self.settle(displaced, staged_tree.id, staged_tree.manifests)
+        self.settle(displaced, staged_tree.id, staged_tree.manifests, staged_tree.old_id.as_deref())
     }
 
     /// Carries late edits over and caches the displaced tree as the spare tree. `live` are the manifests of
-    /// the live tree.
-    pub(crate) fn settle(&self, displaced: Displaced, live_id: String, mut live: Vec<Manifest>) -> Result<Settled> {
+    /// the live tree, and `obsolete_id` is the id that it had before it was staged.
+    pub(crate) fn settle(
+        &self,
+        displaced: Displaced,
+        live_id: String,
+        mut live: Vec<Manifest>,
+        obsolete_id: Option<&str>,
+    ) -> Result<Settled> {
         let tree = self.live()?;
         let mut settled = Settled::default();
         let mut spare = Vec::new();
@@ -110,14 +116,15 @@ impl Inner {
         settled.carried.dedup();
         let live = CachedTree { id: live_id, manifests: live };
         let spare = CachedTree { id: displaced.id, manifests: spare };
-        self.write_manifests(&live)?;
-        fault::point("settle.manifest-live");
         self.write_manifests(&spare)?;
         fault::point("settle.manifest-spare");
         self.empty_trash()?;
         if displaced.sync {
             self.sync_names()?;
         }
+        // Until the exchange is durable, recovery may need the obsolete manifests.
+        self.write_manifests_reusing(&live, obsolete_id)?;
+        fault::point("settle.manifest-live");
         // Until the journal moves on, recovery settles again, which is idempotent.
         if displaced.is_original {
             self.journal_displaced(&spare.id, displaced.sync)?;

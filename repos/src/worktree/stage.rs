@@ -68,6 +68,8 @@ pub(crate) struct StagedTree {
     /// It was live before this update, and the exchange reinstates it.
     pub is_displaced: bool,
     pub id: String,
+    /// Its id before it was patched.
+    pub old_id: Option<String>,
     pub manifests: Vec<Manifest>,
     /// The user's files in the live `.git` directories, when they were mirrored.
     pub git_seen: Vec<GitFiles>,
@@ -224,7 +226,7 @@ impl Inner {
             .enumerate()
             .map(|(i, s)| s.touched(&plans[i], &spare[i]).into_iter().map(hex::encode).collect())
             .collect();
-        let spare_before = Spare { id: old_id, touched, is_displaced };
+        let spare_before = Spare { id: old_id.clone(), touched, is_displaced };
         self.write_journal(&Journal::Staging(spare_before.clone()))?;
         fault::point("stage.journal-staging");
         self.cache().spare = None;
@@ -294,7 +296,7 @@ impl Inner {
             self.sync_all(to_sync)?;
         }
         fault::point("stage.synced");
-        Ok(StagedTree { tree, is_displaced, id, manifests, git_seen, git_staged })
+        Ok(StagedTree { tree, is_displaced, id, old_id, manifests, git_seen, git_staged })
     }
 
     /// Makes the staged tree the live one. `settle` makes the exchange durable.

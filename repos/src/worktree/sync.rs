@@ -110,7 +110,7 @@ fn sync_each(files: &[OwnedFd]) -> io::Result<()> {
 }
 
 /// Starts writing a file's pages to disk without waiting. The following sync reports failures.
-fn start_writing(file: &OwnedFd) {
+pub(crate) fn start_writing(file: &OwnedFd) {
     #[allow(unsafe_code)] // Neither rustix nor nix has this call; it takes a descriptor and plain numbers.
     // SAFETY: the descriptor stays open while `file` is borrowed, and the kernel does not write to our
     // memory.
