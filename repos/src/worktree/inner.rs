@@ -217,7 +217,7 @@ impl Inner {
         RepoPath::from_tree(crate::path::join_bytes(at, path))
     }
 
-    fn manifest_name(id: &str, mount: usize) -> String {
+    pub(crate) fn manifest_name(id: &str, mount: usize) -> String {
         format!("manifest-{id}-{mount}")
     }
 

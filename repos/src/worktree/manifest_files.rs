@@ -1,7 +1,8 @@
 //! Writes the files of manifests, at the cost of what has changed.
 //!
 //! A tree gets a new id with every update, and its manifest a new file name. The file of the former id is obsolete
-//! then, and has nearly the right content. So it is patched and renamed.
+//! then, and has nearly the right content. So it is patched and renamed. A manifest is written whole after a full scan, and
+//! if paths were added or removed.
 //!
 //! # Invariants
 //! * A file that recovery may need is never patched. It is kept as it is, or replaced atomically.
@@ -18,7 +19,6 @@ use flate2::Crc;
 
 use super::fs_at::{self, StatData};
 use super::manifest::{DirMeta, Manifest};
-use super::sync::start_writing;
 
 /// Enough for both trees and the replaced files with four mounts. The oldest file is forgotten, and is written
 /// whole the next time.
@@ -47,11 +47,9 @@ impl ManifestFiles {
         manifest: &Manifest,
         obsolete: Option<&str>,
     ) -> io::Result<()> {
-        if let Some((written, file)) = self.take(dir, name)?
+        if let Some((written, _)) = self.take(dir, name)?
             && stands_for(&written.manifest, manifest)
         {
-            // Replacing the file would start its writeback too. It helps to find late edits after power loss.
-            start_writing(&OwnedFd::from(file));
             self.known.push(written);
             return Ok(());
         }
@@ -141,7 +139,36 @@ fn patch(file: &File, old: &Manifest, new: &Manifest) -> io::Result<[u8; 4]> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::entries::tests::history;
+    use super::super::manifest::Staged;
     use super::*;
+    use crate::Oid;
+
+    #[test]
+    fn every_changed_field_is_stored() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = fs_at::open_dir(temp.path()).unwrap();
+        let mut files = ManifestFiles::default();
+        let mut manifest = Manifest::default();
+        files.write(&dir, "old", &manifest, None).unwrap();
+        let edits: [fn(&mut Manifest); 6] = [
+            |manifest| manifest.taken_ns = 1,
+            |manifest| manifest.commit = Some(Oid::from_bytes([1; 20])),
+            |manifest| manifest.index_stat = Some(StatData { size: 1, ..StatData::default() }),
+            |manifest| manifest.dirs = Arc::new(vec![(b""[..].into(), DirMeta::wanted(0o755, 0, 0))]),
+            |manifest| manifest.dirs = Arc::new(vec![(b""[..].into(), DirMeta::wanted(0o700, 0, 0))]),
+            |manifest| manifest.staged.push(Staged { path: b"a"[..].into(), leaf: None, intent_to_add: false }),
+        ];
+        for edit in edits {
+            edit(&mut manifest);
+            files.write(&dir, "old", &manifest, None).unwrap();
+            assert_eq!(std::fs::read(temp.path().join("old")).unwrap(), manifest.to_bytes());
+        }
+
+        let inode = fs_at::lstat_at(&dir, b"old").unwrap().ino;
+        files.write(&dir, "new", &Manifest::default(), Some("old")).unwrap();
+        assert_eq!(std::fs::read(temp.path().join("new")).unwrap(), Manifest::default().to_bytes());
+        assert_eq!(fs_at::lstat_at(&dir, b"new").unwrap().ino, inode, "the obsolete file is reused");
+    }
 
     proptest::proptest! {
         #[test]

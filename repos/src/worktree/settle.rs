@@ -120,6 +120,7 @@ impl Inner {
         fault::point("settle.manifest-spare");
         self.empty_trash()?;
         if displaced.sync {
+            self.sync_manifests(&spare)?;
             self.sync_names()?;
         }
         // Until the exchange is durable, recovery may need the obsolete manifests.

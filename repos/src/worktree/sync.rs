@@ -23,7 +23,7 @@ use rustix::fs::{self, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::error::{At, Result};
-use super::inner::Inner;
+use super::inner::{CachedTree, Inner};
 use crate::store::syncfs_reports_errors;
 
 /// Files to sync.
@@ -110,7 +110,7 @@ fn sync_each(files: &[OwnedFd]) -> io::Result<()> {
 }
 
 /// Starts writing a file's pages to disk without waiting. The following sync reports failures.
-pub(crate) fn start_writing(file: &OwnedFd) {
+fn start_writing(file: &OwnedFd) {
     #[allow(unsafe_code)] // Neither rustix nor nix has this call; it takes a descriptor and plain numbers.
     // SAFETY: the descriptor stays open while `file` is borrowed, and the kernel does not write to our
     // memory.
@@ -118,6 +118,17 @@ pub(crate) fn start_writing(file: &OwnedFd) {
 }
 
 impl Inner {
+    /// After power loss, late edits in a displaced tree are found with its manifests. A patched one could be torn.
+    pub(crate) fn sync_manifests(&self, tree: &CachedTree) -> Result<()> {
+        let mut files = Vec::new();
+        for mount in 0..tree.manifests.len() {
+            let name = Self::manifest_name(&tree.id, mount);
+            let opened = fs::openat(&self.state_fd, name.as_str(), OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
+            files.push(opened.map_err(io::Error::from).at("open", &self.state_dir.join(name))?);
+        }
+        sync_each(&files).at("sync", &self.state_dir)
+    }
+
     /// Syncs everything that was written, with the packs that the stores have installed.
     pub(crate) fn sync_all(&self, mut to_sync: PendingSync) -> Result<()> {
         for store in &self.stores {
