@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use redb::{ReadOnlyTable, ReadableDatabase as _};
+use redb::{Database, ReadOnlyTable, ReadableDatabase as _};
 use repos::{Oid, Revisions, RevisionsError};
 
 use super::db::{State, StateError, TABLE};
@@ -15,6 +15,8 @@ type Table = ReadOnlyTable<&'static [u8], &'static [u8]>;
 struct StoredRevisions {
     /// A log looks up every commit, and beginning a transaction costs more than a lookup.
     table: OnceLock<Table>,
+    /// Keeps the table readable if a repair replaces the database.
+    db: Arc<Database>,
     state: Arc<State>,
     repo: RepoName,
 }
@@ -23,7 +25,12 @@ impl State {
     /// For [`repos::Reader::with_revisions`]. The numbers are read in one transaction, which begins with the first
     /// lookup. It keeps the database from reusing pages, so the reader must not outlive its request.
     pub(crate) fn revisions_for_reader(self: &Arc<Self>, repo: &RepoName) -> Box<dyn Revisions> {
-        Box::new(StoredRevisions { table: OnceLock::new(), state: Arc::clone(self), repo: repo.clone() })
+        Box::new(StoredRevisions {
+            table: OnceLock::new(),
+            db: self.db.load_full(),
+            state: Arc::clone(self),
+            repo: repo.clone(),
+        })
     }
 }
 
@@ -38,7 +45,7 @@ impl StoredRevisions {
         if let Some(table) = self.table.get() {
             return Ok(table);
         }
-        let table = self.state.db.load().begin_read()?.open_table(TABLE)?;
+        let table = self.db.begin_read()?.open_table(TABLE)?;
         Ok(self.table.get_or_init(|| table))
     }
 }
