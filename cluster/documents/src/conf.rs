@@ -14,11 +14,13 @@
 //! # Ok::<(), cluster_documents::ConfError>(())
 //! ```
 
+mod cluster_cache;
+
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use super::cluster_cache::ClusterCache;
+use self::cluster_cache::ClusterCache;
 use super::effective::{self, Effective, EffectiveError, EffectiveFile};
 use super::files::{Files, FilesError};
 use super::finding::{Finding, Findings};
@@ -192,7 +194,7 @@ pub fn read_cluster(files: &dyn Files) -> Result<Cluster, ConfError> {
 }
 
 /// Like [`read_cluster`], without the cache.
-pub(crate) fn parse_cluster(files: &dyn Files) -> Result<Cluster, ConfError> {
+fn parse_cluster(files: &dyn Files) -> Result<Cluster, ConfError> {
     let document = effective::document(files, &SearchPath::shared(), DocumentKind::Cluster.file_name())?;
     if let Some(finding) = document
         .layers()

@@ -19,7 +19,6 @@
 //! Non-goals: writing documents, and merging formats other than TOML.
 
 pub mod checkout;
-mod cluster_cache;
 pub mod conf;
 pub mod decode;
 pub mod effective;

@@ -8,18 +8,18 @@ use std::sync::{Arc, Mutex};
 
 use cluster_api::sync::locked;
 
-use super::conf::{ConfError, parse_cluster};
-use super::files::{Files, FilesError, MemoryFiles};
-use super::schema::DocumentKind;
-use super::schema::cluster::Cluster;
-use super::search_path::SearchPath;
+use super::{ConfError, parse_cluster};
+use crate::files::{Files, FilesError, MemoryFiles};
+use crate::schema::DocumentKind;
+use crate::schema::cluster::Cluster;
+use crate::search_path::SearchPath;
 
 /// Enough for both sides of a commit and both sides of a rollout. A further entry replaces the oldest.
 const MAX_ENTRIES: usize = 4;
 /// Enough for some thousand nodes. A larger document is parsed on every call.
 const MAX_TEXT_BYTES: usize = 512 << 10;
 
-pub(crate) struct ClusterCache {
+pub(super) struct ClusterCache {
     /// Newest first.
     entries: Mutex<VecDeque<Entry>>,
 }
@@ -30,12 +30,12 @@ struct Entry {
 }
 
 impl ClusterCache {
-    pub(crate) const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self { entries: Mutex::new(VecDeque::new()) }
     }
 
     /// Returns what [`parse_cluster`] returns. Errors are not kept.
-    pub(crate) fn read(&self, files: &dyn Files) -> Result<Arc<Cluster>, ConfError> {
+    pub(super) fn read(&self, files: &dyn Files) -> Result<Arc<Cluster>, ConfError> {
         let layers = read_layers(files)?;
         if let Some(known) = locked(&self.entries).iter().find(|entry| entry.layers == layers) {
             return Ok(Arc::clone(&known.cluster));
