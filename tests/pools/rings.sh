@@ -126,6 +126,7 @@ new_member_stands_in_for_those_cut_off() {
   eventually "eccfg rollout | has 'the silence of web-'"
 
   arrive z
+  backends x y z
   eccfg rollout resume
   eventually "has two < z/conf/web/app/conf"
 }
