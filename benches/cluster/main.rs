@@ -8,7 +8,7 @@
 //! the machine affects all of them: the ratios say more than the milliseconds. A ratio is the figure of ecconfigd
 //! divided by that of the etcd before it.
 //!
-//! `etcd` has to be on the `PATH`. The manual's figures are of 3.5.16, from Debian 13's package `etcd-server`. On Debian 12,
+//! `etcd` has to be on the `PATH`. Use 3.5.16, from Debian 13's package `etcd-server`. On Debian 12,
 //! unpack that package with `dpkg -x`.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 

@@ -1,8 +1,8 @@
 //! Writes the files of manifests, at the cost of what has changed.
 //!
 //! A tree gets a new id with every update, and its manifest a new file name. The file of the former id is obsolete
-//! then, and has nearly the right content. So it is patched and renamed. A manifest is written whole after a full scan, and
-//! if paths were added or removed.
+//! then, and has nearly the right content. So it is patched and renamed. A manifest can still be written whole, as after a
+//! full scan, or if paths were added or removed.
 //!
 //! # Invariants
 //! * A file that recovery may need is never patched. It is kept as it is, or replaced atomically.
