@@ -121,8 +121,25 @@ impl Manager for Apt {
     fn reason<'o>(&self, output: &'o str) -> Option<&'o str> {
         // apt only says that dpkg has failed. dpkg says why, in the line after the package.
         let of_dpkg = output.lines().skip_while(|line| !line.starts_with("dpkg: error processing")).nth(1);
-        of_dpkg.or_else(|| output.lines().find_map(|line| line.strip_prefix("E: ")))
+        of_dpkg.or_else(|| unmet_dependency(output)).or_else(|| first_error(output))
     }
+}
+
+/// apt's error only speaks of "held broken packages".
+fn unmet_dependency(output: &str) -> Option<&str> {
+    let mut list = output.lines().skip_while(|line| !line.ends_with("have unmet dependencies:"));
+    list.nth(1).filter(|line| line.contains(" : ")).map(str::trim)
+}
+
+fn first_error(output: &str) -> Option<&str> {
+    let error = output.lines().find_map(|line| line.strip_prefix("E: "))?;
+    Some(signature_warning(output, error).unwrap_or(error))
+}
+
+/// If an error says that a source is not signed, returns the warning that names the key.
+fn signature_warning<'o>(output: &'o str, error: &str) -> Option<&'o str> {
+    let source = error.strip_prefix("The repository '")?.strip_suffix("' is not signed.")?;
+    output.lines().filter_map(|line| line.strip_prefix("W: ")).find(|warning| warning.contains(source))
 }
 
 /// Returns the names in a requirement such as `a:any (>= 1) | b`.
@@ -150,6 +167,27 @@ fn read_database(text: &str) -> Database {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reason_names_the_missing_key() {
+        let other = "W: GPG error: http://other.example ./ InRelease: NO_PUBKEY 0123456789ABCDEF";
+        let error = "The repository 'http://shop.example ./ InRelease' is not signed.";
+        for warning in [
+            "GPG error: http://shop.example ./ InRelease: NO_PUBKEY 27BD8E50411F7914",
+            "OpenPGP signature verification failed: http://shop.example ./ InRelease: Missing key 27BD8E50411F7914",
+        ] {
+            assert_eq!(Apt.reason(&format!("{other}\nW: {warning}\nE: {error}\n")), Some(warning));
+        }
+        assert_eq!(Apt.reason(&format!("{other}\nE: {error}\n")), Some(error));
+    }
+
+    #[test]
+    fn reason_names_the_missing_dependency() {
+        let output = "The following packages have unmet dependencies:\n \
+            shop : Depends: libshop but it is not installable\n\
+            E: Unable to correct problems, you have held broken packages.\n";
+        assert_eq!(Apt.reason(output), Some("shop : Depends: libshop but it is not installable"));
+    }
 
     #[test]
     fn only_finished_packages_count_as_installed() {
