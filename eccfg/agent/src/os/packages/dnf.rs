@@ -144,6 +144,7 @@ impl Manager for Dnf {
                  `dnf history info {package}` has its output"
             ));
         }
+        warnings.extend(output.lines().filter_map(failed_script_of_dnf_5));
         warnings
     }
 
@@ -154,8 +155,27 @@ impl Manager for Dnf {
     }
 }
 
+fn failed_script_of_dnf_5(line: &str) -> Option<String> {
+    let failure = line.trim().strip_prefix(">>> Non-critical error in ")?;
+    let (script, package) = failure.split_once(" scriptlet: ")?;
+    Some(format!("the {script} script of the package {package} has failed, so the package may not be set up"))
+}
+
 /// Returns the names in a requirement such as `a` or `(a >= 1 or b)`.
 fn alternatives_in(requirement: &str) -> Vec<String> {
     let bare = requirement.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(requirement);
     bare.split(" or ").filter_map(|one| one.split(' ').next()).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_script_of_dnf_5_is_named() {
+        let output = ">>> Running %post scriptlet: shop-0:1-1.noarch\n\
+            >>> Non-critical error in %post scriptlet: shop-0:1-1.noarch\n";
+        let warning = "the %post script of the package shop-0:1-1.noarch has failed, so the package may not be set up";
+        assert_eq!(Dnf.failed_scripts(output), [warning]);
+    }
 }
