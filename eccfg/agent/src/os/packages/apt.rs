@@ -13,6 +13,8 @@ const INSTALL: &str = "apt-get install --quiet --yes -oAPT::Cmd::Pattern-Only=tr
 const CONFIGURE: &str = "dpkg --configure --pending --force-confdef --force-confold";
 /// It has files while dpkg runs, and after dpkg was interrupted.
 const JOURNAL: &str = "/var/lib/dpkg/updates";
+/// How apt begins its warning about the signature of a source that it has read before. It then exits with 0.
+const KEEPS_OLD_LISTS: &str = "W: An error occurred during the signature verification. ";
 
 pub(super) struct Apt;
 
@@ -114,14 +116,19 @@ impl Manager for Apt {
         (line.starts_with("E: ") || line.starts_with("W: ")) && marks.iter().any(|mark| line.contains(mark))
     }
 
+    fn is_wrong_key(&self, line: &str) -> bool {
+        line.starts_with(KEEPS_OLD_LISTS)
+    }
+
     fn is_unsigned(&self, line: &str) -> bool {
-        line.starts_with("E: The repository ") && line.ends_with(" signed.")
+        self.is_wrong_key(line) || (line.starts_with("E: The repository ") && line.ends_with(" signed."))
     }
 
     fn reason<'o>(&self, output: &'o str) -> Option<&'o str> {
         // apt only says that dpkg has failed. dpkg says why, in the line after the package.
         let of_dpkg = output.lines().skip_while(|line| !line.starts_with("dpkg: error processing")).nth(1);
-        of_dpkg.or_else(|| unmet_dependency(output)).or_else(|| first_error(output))
+        let error = of_dpkg.or_else(|| unmet_dependency(output)).or_else(|| first_error(output));
+        error.or_else(|| output.lines().find_map(|line| line.strip_prefix(KEEPS_OLD_LISTS)))
     }
 }
 
@@ -187,6 +194,17 @@ mod tests {
             shop : Depends: libshop but it is not installable\n\
             E: Unable to correct problems, you have held broken packages.\n";
         assert_eq!(Apt.reason(output), Some("shop : Depends: libshop but it is not installable"));
+    }
+
+    #[test]
+    fn wrong_key_counts_despite_old_lists() {
+        let why = "The repository is not updated and the previous index files will be used. \
+            GPG error: http://shop.example ./ InRelease: NO_PUBKEY 27BD8E50411F7914";
+        let warning = format!("W: An error occurred during the signature verification. {why}");
+        let summary = "W: Some index files failed to download. They have been ignored, or old ones used instead.";
+        assert!(Apt.is_wrong_key(&warning) && Apt.is_unsigned(&warning));
+        assert!(!Apt.is_unsigned(summary));
+        assert_eq!(Apt.reason(&format!("{warning}\n{summary}\n")), Some(why));
     }
 
     #[test]

@@ -53,9 +53,7 @@ pub(crate) trait Manager: Sync {
     /// Whether a line of output says that a source cannot be reached.
     fn is_unreachable(&self, line: &str) -> bool;
     /// Whether a line of output says that a source's key is wrong or missing, although the command may have succeeded.
-    fn is_wrong_key(&self, _line: &str) -> bool {
-        false
-    }
+    fn is_wrong_key(&self, line: &str) -> bool;
     /// Whether a line of output says that a source has no valid signature, for whatever reason.
     fn is_unsigned(&self, line: &str) -> bool {
         self.is_wrong_key(line)
