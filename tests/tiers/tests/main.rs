@@ -77,6 +77,15 @@ fn late_crate_is_in_the_system_tier() {
 }
 
 #[test]
+fn part_runs_only_its_own_tests() {
+    let suite = Suite::compile(r#"#[test] #[ignore = "release tier"] fn large() {}"#);
+    let (passed, printed) = suite.run(&["--tier=release", "--part=rest"]);
+    assert!(passed && printed.contains("1 passed; 0 failed"), "{printed}");
+    let (passed, printed) = suite.run(&["--tier=release", "--part=recipes"]);
+    assert!(!passed && printed.contains("has no such test"), "{printed}");
+}
+
+#[test]
 fn test_without_a_tier_is_refused() {
     for attribute in ["#[ignore]", "#[ignore = \"flaky\"]"] {
         let suite = Suite::compile(&format!("#[test] fn small() {{}} #[test] {attribute} fn hidden() {{}}"));

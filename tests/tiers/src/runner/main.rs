@@ -6,6 +6,7 @@
 
 mod catalog;
 mod execute;
+mod parts;
 mod processors;
 
 use std::path::PathBuf;
@@ -18,6 +19,7 @@ use clap::Parser;
 use execute::Verdict;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use parts::Part;
 use processors::Ticks;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -31,6 +33,9 @@ const IDLE_TIME: Duration = Duration::from_secs(1);
 struct Options {
     #[arg(long)]
     tier: Tier,
+    /// Runs only this part of the release tier
+    #[arg(long)]
+    part: Option<Part>,
     /// The file with the output of `cargo test --no-run --message-format=json`
     #[arg(long)]
     built: PathBuf,
@@ -46,7 +51,8 @@ struct Options {
 
 impl Options {
     fn selects(&self, test: &Test) -> bool {
-        self.words.is_empty() || self.words.iter().any(|word| test.title.contains(word))
+        let is_named = self.words.is_empty() || self.words.iter().any(|word| test.title.contains(word));
+        is_named && self.part.is_none_or(|part| part == Part::of(&test.title))
     }
 
     /// Longer than the deadlines of the labs, so that a test which waits in vain says for what.

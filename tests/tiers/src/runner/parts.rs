@@ -1,0 +1,64 @@
+//! The parts of the release tier, each of which should take at most an hour on two cores.
+//!
+//! Invariant: a test is in exactly one part. The first rule that matches decides, and `rest` takes all other tests.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Part {
+    Upgrades,
+    Packages,
+    Kernels,
+    Recipes,
+    Machines,
+    Simulations,
+    Interfaces,
+    Daemons,
+    Rest,
+}
+
+/// The tests that run released programs. `tests/run` builds those programs for no other part.
+const UPGRADES: &[&str] = &[
+    "alerts::released_",
+    "cluster::upgrade::",
+    "first_steps::packages::",
+    "managed::moved_released_",
+    "managed::released_",
+    "managed::upgraded_",
+    "source::auditor_sees_no_old_login_names",
+    "steps::released_",
+    "tests/compat released_data::",
+];
+
+/// The prefixes of the titles in each part.
+const RULES: &[(Part, &[&str])] = &[
+    (Part::Upgrades, UPGRADES),
+    (Part::Packages, &["first_steps::portable::"]),
+    (Part::Kernels, &["kernels::"]),
+    (Part::Recipes, &["recipes::"]),
+    (Part::Machines, &["first_steps::", "managed::booted::"]),
+    (Part::Simulations, &["duravip/core ", "eccfg/agent", "ecconfigd/replica "]),
+    (Part::Interfaces, &["ansible_import::", "console::", "release_checks::", "tests/compat "]),
+    (Part::Daemons, &["cidr::", "diagnosis::", "duravip::", "logd::"]),
+];
+
+impl Part {
+    pub fn of(title: &str) -> Part {
+        for (part, prefixes) in RULES {
+            if prefixes.iter().any(|prefix| title.starts_with(prefix)) {
+                return *part;
+            }
+        }
+        Part::Rest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_matching_rule_decides_the_part() {
+        assert_eq!(Part::of("first_steps::packages::upgrade"), Part::Upgrades);
+        assert_eq!(Part::of("first_steps::guides::shop"), Part::Machines);
+        assert_eq!(Part::of("new_module::recipes::case"), Part::Rest);
+    }
+}
