@@ -12,8 +12,11 @@ use crate::duravip::{PATIENT, SETTINGS, shell, vips, wait_for_state, wait_for_sy
 const WWW: &str = "[vip.'10.77.1.1']\nname = 'www'\npreference = 'n1'\n";
 
 /// A check that leaves a file with this name when it starts, and passes once there is a file `go-NAME`.
+/// The check outlives a killed daemon, so it also ends when the lab's directory is removed.
 fn gated_check(check: &str, name: &str) -> String {
-    let script = format!("cd $ECCLUSTER_RUN; touch {name}; until [ -e go-{name} ]; do sleep 0.05; done");
+    let script = format!(
+        "cd $ECCLUSTER_RUN; touch {name}; until [ -e go-{name} ]; do [ -e {name} ] || exit 1; sleep 0.05; done"
+    );
     format!("[check.{check}]\nexec = ['sh', '-c', '{script}']\ninterval = '100ms'\ntimeout = '10m'\n")
 }
 
