@@ -70,10 +70,10 @@ pub fn forms(ready: Ready) -> Vec<Form> {
 
 fn sshd() -> Vec<Form> {
     vec![
-        form(is_sshd, r"Failed password for .* from IP port [0-9]+ ssh2$"),
-        form(is_sshd, r"error: PAM: Authentication failure for .* from (?:IP|(?P<name>[^ ]+))$"),
+        form(is_sshd, r"Failed password for .* from IP port [0-9]+ ssh2 *$"),
+        form(is_sshd, r"error: PAM: Authentication failure for .* from (?:IP|(?P<name>[^ ]+)) *$"),
         // The only line where passwords are switched off.
-        form(is_sshd, r"(?P<early>Invalid user) .* from IP(?: port [0-9]+)?$"),
+        form(is_sshd, r"(?P<early>Invalid user) .* from IP(?: port [0-9]+)? *$"),
     ]
 }
 
@@ -81,7 +81,7 @@ fn sshd() -> Vec<Form> {
 /// of its keys until one fits.
 fn sshd_without_key() -> Form {
     let end = "(?:Connection (?:closed|reset) by|Disconnected from)";
-    form(is_sshd, &format!(r"{end} authenticating user .* IP port [0-9]+ \[preauth\]$"))
+    form(is_sshd, &format!(r"{end} authenticating user .* IP port [0-9]+ \[preauth\] *$"))
 }
 
 /// Rejections for what the client is or does: relaying, a blocklist, a wrong greeting. Honest servers deliver mail with

@@ -64,6 +64,20 @@ fn address_is_found_in_what_a_pattern_captures() {
 }
 
 #[test]
+fn trailing_spaces_hide_no_line_of_sshd() {
+    for message in [
+        FAILED,
+        "error: PAM: Authentication failure for root from 192.0.2.76",
+        "Invalid user x from 192.0.2.9  from 192.0.2.76 port 42393",
+        "Connection closed by authenticating user root 192.0.2.76 port 42393 [preauth]",
+    ] {
+        let line = format!("Dec 18 07:13:43 h sshd[9]: {message}  ");
+        let mut matcher = matcher(Some(Ready::SshdKeys), &[]);
+        assert_eq!(events(&mut matcher, [line]), [("192.0.2.76".to_owned(), 1)], "{message}");
+    }
+}
+
+#[test]
 fn line_counts_once_by_its_first_pattern() {
     let mut matcher = matcher(Some(Ready::Sshd), &[PATTERN, r"locked (?P<ip>\S+)"]);
     let lines = [format!("Dec 18 07:13:43 h sshd[9]: {FAILED}"), "locked 192.0.2.1".into()];
