@@ -50,6 +50,7 @@ impl Columns {
         }
         let address = fields.iter().position(|field| is_address(field) && !is_end(field))?;
         let end = fields.iter().position(|field| is_end(field)).filter(|end| *end > address);
+        let end = end.or_else(|| fields.iter().position(|field| is_end_of(field, &fields[address])));
         let is_length = |(index, field): (usize, &String)| index > address && has_word(field, LENGTH_WORDS);
         let length = fields.iter().enumerate().position(is_length);
         Some(Self { separator: separator.unwrap_or(','), address, end, length })
@@ -82,6 +83,12 @@ fn is_address(field: &str) -> bool {
 /// `End`, `end_ip`; not `last_online`.
 fn is_end(field: &str) -> bool {
     has_word(field, END_WORDS) && (has_word(field, ADDRESS_WORDS) || !field.contains(['_', ' ']))
+}
+
+/// `end_ip` for `start_ip`. Only such a pair is a range in either order: `to_ip,from_ip` may be a connection.
+fn is_end_of(field: &str, start: &str) -> bool {
+    let start = start.to_ascii_lowercase();
+    start.contains("start") && field.eq_ignore_ascii_case(&start.replace("start", "end"))
 }
 
 /// Splits a row into its fields, without quotes and surrounding blanks.
