@@ -158,24 +158,25 @@ impl OpenEntry {
 
     /// True if the line belongs to the entry before it.
     pub(super) fn is_continued_by(&self, rule: &Multiline, line: &[u8]) -> bool {
-        if !self.is_open() {
-            return false;
-        }
+        let Some(entry) = &self.entry else { return false };
         if let Multiline::Start(pattern) = rule {
             return !pattern.regex().is_match(&String::from_utf8_lossy(line));
         }
         is_indented(line)
             || self.in_traceback
             || (self.has_traceback && (line.is_empty() || starts_with_any(line, &CHAINED)))
-            || (self.entry.as_ref().is_some_and(|entry| starts_with_any(entry, &PANIC)) && continues_panic(line))
+            || (continues_go_panic(line) && is_go_panic(entry))
+            || continues_rust_panic(entry, line)
+            || (matches!(line, [b'#', b'0'..=b'9', ..]) && contains(entry, PHP_TRACE))
             || (self.is_message && is_exception(line))
             || starts_with_any(line, &MORE)
     }
 }
 
 const TRACEBACK: &[u8] = b"Traceback (most recent call last)";
+const PHP_TRACE: &[u8] = b"Stack trace:";
 /// What Java, Python, .NET and others print below the first line of an error without indenting it.
-const MORE: [&[u8]; 5] = [TRACEBACK, b"Caused by: ", b"Suppressed: ", b"...", b"--- End of"];
+const MORE: [&[u8]; 6] = [TRACEBACK, PHP_TRACE, b"Caused by: ", b"Suppressed: ", b"...", b"--- End of"];
 /// What Python prints between two tracebacks.
 const CHAINED: [&[u8]; 2] = [b"During handling of the above exception", b"The above exception was the direct cause"];
 /// How the last words of a Go program begin.
@@ -185,8 +186,26 @@ fn starts_with_any(line: &[u8], starts: &[&[u8]]) -> bool {
     starts.iter().any(|start| line.starts_with(start))
 }
 
+fn contains(text: &[u8], part: &[u8]) -> bool {
+    text.windows(part.len()).any(|window| window == part)
+}
+
+/// Rust prints the location of a panic, its message on the next line, and then a note or a backtrace.
+fn continues_rust_panic(entry: &[u8], line: &[u8]) -> bool {
+    if !entry.starts_with(b"thread '") || !contains(entry, b" panicked at ") {
+        return false;
+    }
+    let lacks_message = entry.ends_with(b":") && !contains(entry, b"#012");
+    lacks_message || starts_with_any(line, &[b"note: ", b"stack backtrace:"])
+}
+
+/// Go's HTTP server recovers from a panic, and logs it after the time.
+fn is_go_panic(entry: &[u8]) -> bool {
+    starts_with_any(entry, &PANIC) || contains(entry, b": panic serving ")
+}
+
 /// True for the lines of Go's stack traces that are not indented, such as `main.f(0x1, 0x2)`.
-fn continues_panic(line: &[u8]) -> bool {
+fn continues_go_panic(line: &[u8]) -> bool {
     let is_call = line.ends_with(b")") && line.iter().find(|byte| matches!(byte, b' ' | b'(')) == Some(&b'(');
     line.is_empty() || is_call || starts_with_any(line, &[b"goroutine ", b"created by ", b"[signal "])
 }
@@ -243,6 +262,19 @@ mod tests {
         for trace in [python.as_str(), "panic: x\n\ngoroutine 1 [running]:\nmain.f(0x1, 0x2)\n\t/a.go:1 +0x1"] {
             let joined = trace.replace('\n', "#012");
             assert_eq!(entries("auto", &[trace, "\nup (again)\n\n"]), [joined.as_str(), "up (again)", ""]);
+        }
+    }
+
+    #[test]
+    fn php_rust_and_go_traces_are_joined() {
+        for trace in [
+            "PHP Fatal error:  Uncaught Exception: x\nStack trace:\n#0 /a.php(5): f()\n#1 {main}\n  thrown in /a.php",
+            "thread 'main' panicked at a.rs:2:5:\nno file\nstack backtrace:\n   0: a::main\nnote: Some details",
+            "07:13:43 http: panic serving [::1]:9: x\ngoroutine 6 [running]:\nnet/http.(*conn).serve()\n\t/a.go:1",
+        ] {
+            let joined = trace.replace('\n', "#012");
+            let found = entries("auto", &[trace, "\nnext\n#1 job\nnote: a\nf()\n"]);
+            assert_eq!(found, [joined.as_str(), "next", "#1 job", "note: a", "f()"]);
         }
     }
 
