@@ -318,7 +318,7 @@ fn server_hint(error: &ClientError) -> Option<String> {
         } else if let ClientError::Certificate { .. } = error {
             "`eccfg node enroll --replace` makes a new identity with a token of `eccfg node token --client --node NAME`"
         } else if error.is_about_certificate() {
-            "is --ca the CA of this cluster, and is the server named as in its certificate?"
+            "is --ca the CA of this cluster, and is the server named as in its certificate? If the CA was rotated, copy the new ca.pem from a server"
         } else if error.is_temporary() && !error.is_about_proxy() {
             "is ecconfigd running there?"
         } else {
