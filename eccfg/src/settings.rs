@@ -400,6 +400,15 @@ mod tests {
     }
 
     #[test]
+    fn line_break_after_a_token_is_ignored() {
+        let home = tempfile::tempdir().unwrap();
+        let env =
+            Environment::empty("/").with("HOME", home.path()).with("ECCFG_SERVER", "a:1").with("ECCFG_TOKEN", "t\n");
+        let settings = Settings::resolve(&CommonOptions::default(), &env).unwrap();
+        assert_eq!(settings.login, Login::Token(Secret::new("t")));
+    }
+
+    #[test]
     fn invalid_file_names_the_line() {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join(".config/eccluster");
