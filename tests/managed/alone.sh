@@ -343,6 +343,17 @@ canary_has_to_stay_healthy() {
   has one < b/mail/conf
 }
 
+failure_before_an_update_reverts_nothing() {
+  web_and_mail "health = ['test', '!', '-e', '$D/dead']\nhealth_interval = '1h'\nhealth_fall = 1"
+  canary 0s
+  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  touch dead
+  put default/mail/conf two
+  eventually 'has two < b/mail/conf'
+  eventually "eccfg service list --node a | grep ^mail | has failing"
+  has two < a/mail/conf
+}
+
 confirm_needs_a_node_that_runs_it() {
   web_and_mail
   fails put default/web/conf BAD --wait

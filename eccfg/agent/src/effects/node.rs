@@ -1,6 +1,6 @@
 //! Probes, findings, and the way to the servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::sync::locked;
 use cluster_daemon::os::files::write_atomic;
@@ -16,6 +16,10 @@ impl Effects {
     pub(super) async fn change_node(&mut self, work: NodeWork) -> Event {
         match work {
             NodeWork::Watch(plan) => self.watch(&plan),
+            NodeWork::Probe(services) => {
+                let Some(machine) = &self.machine else { return Event::Names(BTreeSet::new()) };
+                return Event::Names(machine.watcher.prober().failing_before_update(&services).await);
+            }
             NodeWork::Probations(probations) => self.put_on_probation(probations),
             NodeWork::Expect(expected) => self.expect(expected),
             NodeWork::StartDaemons(started) => return Event::Names(self.start_daemons(&started).await),

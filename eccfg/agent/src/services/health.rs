@@ -7,7 +7,7 @@
 
 mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use super::command::{CommandLine, Role, TERM_GRACE, why_failed};
 use super::leftover;
 use super::systemd::{self, UnitCommand};
-use super::turns::Turns;
+use super::turns::{GRACE, Turns};
 use crate::report::Reporter;
 use crate::states::probation::Probation;
 use crate::stop::Stop;
@@ -79,6 +79,28 @@ impl Prober {
     /// Probes each service once. That changes no state.
     pub(crate) async fn failing(&self) -> FailingServices {
         let probes = locked(&self.probes).clone();
+        self.start(probes).join_all().await.into_iter().flatten().collect()
+    }
+
+    /// Probes these services once, and returns those that fail within [`GRACE`]. That changes no state.
+    pub(crate) async fn failing_before_update(&self, services: &BTreeSet<String>) -> BTreeSet<String> {
+        let mut probes = locked(&self.probes).clone();
+        probes.retain(|name, _| services.contains(name));
+        let mut running = self.start(probes);
+        let deadline = tokio::time::Instant::now() + GRACE;
+        let mut failing = BTreeSet::new();
+        while let Ok(Some(result)) = tokio::time::timeout_at(deadline, running.join_next()).await {
+            if let Ok(Some((name, _))) = result {
+                failing.insert(name);
+            }
+        }
+        // Slower probes run on. The update ends them if it needs their service's turn.
+        running.detach_all();
+        failing
+    }
+
+    /// The task of a probe that fails returns the service's name and the reason.
+    fn start(&self, probes: BTreeMap<String, Probe>) -> JoinSet<Option<(String, String)>> {
         let mut running = JoinSet::new();
         for (name, probe) in probes {
             let environment = self.environment.clone();
@@ -89,7 +111,7 @@ impl Prober {
                 (found.state == ServiceHealth::Failing).then(|| (name, found.reason.unwrap_or_default()))
             });
         }
-        running.join_all().await.into_iter().flatten().collect()
+        running
     }
 }
 

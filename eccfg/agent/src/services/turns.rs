@@ -12,7 +12,7 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use crate::stop::Stop;
 
 /// How long an update waits for a running probe before it ends the probe.
-const GRACE: Duration = Duration::from_secs(2);
+pub(super) const GRACE: Duration = Duration::from_secs(2);
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]

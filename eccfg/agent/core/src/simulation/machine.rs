@@ -131,7 +131,9 @@ impl Machine {
             Work::Node(NodeWork::IsUnready) | Work::Units(UnitWork::HaveLoaded { .. } | UnitWork::HasFailed(_)) => {
                 Event::Answer(false)
             }
-            Work::Node(NodeWork::StartDaemons(_) | NodeWork::CheckedByAddresses(_)) => Event::Names(BTreeSet::new()),
+            Work::Node(NodeWork::Probe(_) | NodeWork::StartDaemons(_) | NodeWork::CheckedByAddresses(_)) => {
+                Event::Names(BTreeSet::new())
+            }
             Work::Sources(_) | Work::Accounts(_) | Work::Units(_) | Work::Node(_) | Work::Pass(_) => Event::Done,
         }
     }

@@ -167,7 +167,7 @@ fn record_beginning(cx: &mut Context<'_>) {
 
 /// Returns the entry of the way back with what the update is going to change.
 fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
-    let Run { affected, difference, compared, .. } = &*cx.run;
+    let Run { affected, difference, compared, broken, .. } = &*cx.run;
     entry.services = affected.iter().map(|service| service.name.clone()).collect();
     entry.stopped = difference.stopping.iter().cloned().collect();
     let reverted = &cx.run.transition.reverted;
@@ -176,6 +176,8 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     }
     let judged: Vec<String> = entry.services.iter().chain(entry.inherited()).cloned().collect();
     entry.worked = judged.iter().filter(|name| cx.seen.working.contains(*name)).cloned().collect();
+    // An earlier update of the rollout may be what has broken an inherited service.
+    entry.worked.retain(|name| !broken.contains(name) || !entry.services.contains(name));
     entry.ties = cx.run.progress.clone().filter(|_| entry.in_rings).map(Box::new);
     // Each service is listed after those that it names.
     for service in difference.plan.services().iter().filter(|service| !judged.contains(&service.name)) {
@@ -184,7 +186,7 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
             entry.dependants.insert(service.name.clone(), cause);
         }
     }
-    entry.dependants.retain(|name, _| cx.seen.working.contains(name));
+    entry.dependants.retain(|name, _| cx.seen.working.contains(name) && !broken.contains(name));
     entry.services.extend(difference.redeclared.iter().filter(|name| difference.plan.get(name).is_none()).cloned());
     entry.needs_tree = difference.is_redeclared || !compared.readers.is_empty() || compared.changes_documents;
     entry
@@ -295,7 +297,7 @@ fn probations(run: &Run) -> BTreeMap<String, Option<NewProbation>> {
     for service in run.affected.iter().chain(run.to.services().iter().filter(has_other_health)) {
         let is_testable = service.health().is_some() && !service.is_idle && !service.health_depends_on_users;
         let from = run.transition.from.of(&service.name).clone();
-        let has_worked = !from.is_empty() && run.healthy.contains(&service.name);
+        let has_worked = !from.is_empty() && run.healthy.contains(&service.name) && !run.broken.contains(&service.name);
         let probation = NewProbation { from, to: run.transition.to.of(&service.name).clone(), has_worked };
         probations.insert(service.name.clone(), is_testable.then_some(probation));
     }

@@ -26,6 +26,7 @@ mod admission;
 mod checks;
 mod directories;
 mod files;
+mod health;
 mod interim;
 mod last_file;
 mod loading;
@@ -64,6 +65,7 @@ const UPDATE: &[Phase] = &[
     repetition::guard_new,
     interim::wait_for_earlier,
     own_files::guard,
+    health::find_broken,
     sources::place,
     packages::complete,
     packages::install,

@@ -101,6 +101,8 @@ pub(crate) struct Run {
     pub(crate) affected: Vec<Arc<Service>>,
     /// The services that were healthy before any has loaded a file.
     pub(crate) healthy: BTreeSet<String>,
+    /// Those of them that failed a probe just before the update.
+    pub(crate) broken: BTreeSet<String>,
     /// The affected services that run with their new files already.
     pub(crate) in_force: BTreeSet<String>,
     /// What an update records when it begins.

@@ -13,6 +13,8 @@ use crate::{Heads, Plan};
 pub enum NodeWork {
     /// Declares these services to the servers, and probes them.
     Watch(Arc<Plan>),
+    /// Probes these services once. Answer: the names of those that fail.
+    Probe(BTreeSet<String>),
     /// By service: the change that its `health` has to confirm. `None` ends a probation.
     Probations(BTreeMap<String, Option<NewProbation>>),
     /// Has the machine compared with this, for findings.
