@@ -179,7 +179,7 @@ wait_outlasts_a_warm_up() {
   app_with_health
   put default/app/conf deadly
   is a degraded
-  fails eccfg wait --timeout 2s | has 'app has not passed its health'
+  fails eccfg wait --timeout 2s | has 'health check of app is pending'
   touch warm
   eccfg wait > said 2>&1
   has 'is healthy on 1 node' < said
@@ -199,7 +199,7 @@ wait_awaits_a_changed_health() {
   : > a/steps
   redeclare_app "health = ['false']\nhealth_interval = '50ms'"
   is a degraded
-  fails eccfg wait --timeout 2s | has 'app has not passed its health'
+  fails eccfg wait --timeout 2s | has 'health check of app is pending'
 
   # The probation ends with the health. The first probe of a new one does not wait for the interval.
   redeclare_app '' --wait

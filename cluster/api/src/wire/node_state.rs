@@ -176,7 +176,7 @@ impl NodeFailure {
             }
             (FailureCause::Unreviewed, _) => format!("read the files, then run `eccfg service accept {node}`"),
             (FailureCause::MissingProgram, _) => {
-                format!("install the missing program of {service} on {node}, or correct agent.toml, then run {retry}")
+                format!("install the missing program of {service} on {node}, or correct its path, then run {retry}")
             }
             (FailureCause::ImmutableFile, _) => {
                 format!("run `chattr -ia {}` on {node}, then {retry}", path.as_deref().unwrap_or("FILE"))

@@ -468,7 +468,7 @@ impl Search<'_> {
         let is_private = matches!(state.kind, Kind::File { mode, .. } if !is_open || mode & 0o004 == 0);
         let why = match (wanted, accepted) {
             (Some(wanted), Some(accepted)) if is_same(path, &wanted.state, state) && is_same(path, accepted, state) => {
-                "only its owner or mode was changed, and agent.toml decides those"
+                "only its owner or mode was changed, and the service's `install` decides those"
             }
             (Some(wanted), _) if is_same(path, &wanted.state, state) => return Origin::Repository,
             (_, None) if is_installed => return Origin::Repository,

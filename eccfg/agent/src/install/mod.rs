@@ -420,7 +420,7 @@ impl Installer {
         if let Some((path, mode)) = plan.narrowed.first_key_value() {
             let others = plan.narrowed.len() - 1;
             let others = if others == 0 { String::new() } else { format!(", and {others} more keep theirs") };
-            remarks.push(format!("{path} keeps the mode {mode:04o}{others}; `mode` in agent.toml sets another one"));
+            remarks.push(format!("{path} keeps the mode {mode:04o}{others}; `mode` in `install` sets another one"));
         }
         remarks
     }

@@ -9,7 +9,7 @@ kinds! {
          that has `control`. A comment is enough.");
     FILES_LEFT_OUT = warn("files-left-out", topic::SERVICES,
         "Files in the directory of a service are not installed",
-        "Remove them from the repository, or add them to `files` in the service's `install` in `agent.toml`. Copies \
+        "Remove them from the repository, or add them to `files` in the service's `install`. Copies \
          that were installed earlier stay on the machines until you remove them.");
     SECRET_EXPIRING = warn("secret-expiring", topic::SERVICES,
         "A certificate among the secrets expires within `secret_notice`",

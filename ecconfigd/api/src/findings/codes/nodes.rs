@@ -89,7 +89,7 @@ kinds! {
         "Make the file or disk writable, and run `eccfg node retry {NODE}`.");
     PROGRAM_MISSING = bad("program-missing", topic::TARGET,
         "A command of a service is not installed",
-        "Install it or correct `agent.toml`, and run `eccfg node retry {NODE}`.");
+        "Install it or correct the service's command, and run `eccfg node retry {NODE}`.");
     ROLLBACK_FAILED = bad("rollback-failed", topic::TARGET,
         "A service also fails with its former files",
         "Repair the service, and run `eccfg node retry {NODE}`.");

@@ -26,7 +26,7 @@ impl Effects<'_> {
             }
             let Some(why) = &probation.failure else {
                 node.state = NodeHealth::Pending;
-                node.reason = Some(format!("{service} has not passed its health since the update"));
+                node.reason = Some(format!("the health check of {service} is pending"));
                 continue;
             };
             // A report may name revisions that a restore has lost. The failure is true all the same.
