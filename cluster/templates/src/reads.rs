@@ -1,6 +1,6 @@
 //! Which changes can affect a node's templates, found without rendering them.
 //!
-//! Invariant: no answer is false wrongly. It may be true without need, as for a branch that is never taken.
+//! Invariant: there are no false negatives. An answer may be true without need, as for a branch that is never taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -17,6 +17,10 @@ use cluster_documents::{ConfError, Document, DocumentKind, Effective, secrets};
 const OTHER_NODES: &str = "/hostvars";
 /// Among changed names: [`RULES_FILE`].
 const RULES: &str = "/rules";
+
+/// Every tag or call that adds to the `templates` or `documents` of [`Mentions`] has one of these words, whatever the
+/// delimiters are.
+const READING_WORDS: [&str; 5] = ["include", "import", "extends", "document", "secret"];
 
 /// What the parts of a file mention: each variable of a `vars.yml`, each rule of a `.files.toml`, or a whole template.
 pub(super) type Scan = BTreeMap<String, Mentions>;
@@ -55,6 +59,11 @@ fn source_of(name: &str) -> Option<Source> {
     }
 }
 
+/// Whether the value of a variable may come from one of these names.
+fn may_affect_variables(names: &BTreeSet<&str>) -> bool {
+    names.iter().any(|name| source_of(name).is_some() || secrets::name_at(name).is_some())
+}
+
 impl Renderer<'_> {
     /// What changed paths of the tree are to this node, for [`may_read`](Self::may_read): those in its layers without
     /// the layer, and marks for the others that can affect it.
@@ -80,6 +89,23 @@ impl Renderer<'_> {
         if !self.follows_ansible()? {
             return self.may_read_by_basic_rules(path, names);
         }
+        // A scan is a request to a worker, and most changes of plain files need none.
+        if Role::of(path) == Role::Template && !may_affect_variables(names) && !self.may_name_files(path)? {
+            return Ok(false);
+        }
+        self.may_read_by_scans(path, names)
+    }
+
+    /// Whether a template may name another file. Its text is not parsed.
+    fn may_name_files(&self, path: &str) -> Result<bool, ConfError> {
+        self.shared.naming_files.get_or_try(path.to_owned(), || {
+            let data = self.shared.read(path)?.unwrap_or_default();
+            let text = String::from_utf8_lossy(&data);
+            Ok(READING_WORDS.into_iter().any(|word| text.contains(word)))
+        })
+    }
+
+    fn may_read_by_scans(&self, path: &str, names: &BTreeSet<&str>) -> Result<bool, ConfError> {
         let role = Role::of(path);
         if role == Role::FileRules && self.has_rule_for(path, names)? {
             return Ok(true);
@@ -134,11 +160,11 @@ impl Renderer<'_> {
 
     /// Whether the variables that these files mention, or those that they refer to, come from one of the names.
     fn may_use(&self, path: &str, scans: &[Rc<Scan>], names: &BTreeSet<&str>) -> Result<bool, ConfError> {
-        let changed: BTreeSet<Source> = names.iter().copied().filter_map(source_of).collect();
-        let has_secrets = names.iter().any(|name| secrets::name_at(name).is_some());
-        if changed.is_empty() && !has_secrets {
+        if !may_affect_variables(names) {
             return Ok(false);
         }
+        let changed: BTreeSet<Source> = names.iter().copied().filter_map(source_of).collect();
+        let has_secrets = names.iter().any(|name| secrets::name_at(name).is_some());
         let all_of =
             |scan: &Rc<Scan>| scan.values().flat_map(|mentions| mentions.variables.clone()).collect::<Vec<_>>();
         let (mut seen, mut rest) = (BTreeSet::new(), scans.iter().flat_map(all_of).collect::<Vec<_>>());
@@ -304,4 +330,55 @@ fn may_be_among(mentions: &Mentions, names: &BTreeSet<&str>) -> bool {
 pub(super) fn file_rules_above(path: &str) -> impl Iterator<Item = String> {
     let name = path.split_once('/').map_or(path, |(_, name)| name);
     name.match_indices('/').map(move |(end, _)| format!("{}/{FILE_RULES}", &name[..end]))
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_documents::MemoryFiles;
+
+    use super::*;
+    use crate::ANSIBLE_RULES;
+
+    const TEMPLATE: &str = "default/app/main.j2";
+
+    fn tree_with(text: &str) -> MemoryFiles {
+        let variables = ("default/vars.yml", "password: \"{{ secret('db') }}\"");
+        MemoryFiles::from_texts([(RULES_FILE, ANSIBLE_RULES), variables, (TEMPLATE, text)])
+    }
+
+    #[test]
+    fn skipping_scans_changes_no_answer() {
+        let secret = secrets::path_of("db");
+        let cases = [
+            ("{% include 'part' %}", "app/part"),
+            ("{% include name %}", "other/notes.txt"),
+            ("{% import 'part' as part %}", "app/part"),
+            ("{% from 'part' import a %}", "app/part"),
+            ("{% extends 'part' %}", "app/part"),
+            ("{{ document('a.toml').key }}", "a.toml"),
+            ("{{ secret('db') }}", secret.as_str()),
+            ("{{ password }}", secret.as_str()),
+            ("{{ port }}", VARIABLES),
+            ("{{ node.name }}", "cluster.toml"),
+        ];
+        for (text, input) in cases {
+            let files = tree_with(text);
+            let renderer = Renderer::new(&files, "n1", None).unwrap();
+            assert!(renderer.may_read(TEMPLATE, &BTreeSet::from([input])).unwrap(), "{text}");
+            for (_, name) in cases {
+                let names = BTreeSet::from([name]);
+                let scanned = renderer.may_read_by_scans(TEMPLATE, &names).unwrap();
+                assert_eq!(renderer.may_read(TEMPLATE, &names).unwrap(), scanned, "{name} in {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn unrelated_file_needs_no_scan() {
+        let files = tree_with("{{ node.name }}:{{ port }}");
+        let renderer = Renderer::new(&files, "n1", None).unwrap();
+        assert!(!renderer.may_read(TEMPLATE, &BTreeSet::from(["other/notes.txt"])).unwrap());
+        let scan = renderer.shared.scans.get_or_try((TEMPLATE.to_owned(), Role::Template), || Err(()));
+        assert!(scan.is_err(), "the template was scanned");
+    }
 }

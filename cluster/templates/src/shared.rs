@@ -59,6 +59,8 @@ pub(super) struct Shared<'a> {
     ansible: OnceCell<ansible::Engine>,
     /// By path.
     existing: Cache<String, bool>,
+    /// By path: whether a template may name another file.
+    pub naming_files: Cache<String, bool>,
     pub scans: Cache<(String, Role), Rc<Scan>>,
     /// The path of every `vars.yml` in the tree.
     pub variable_files: Cache<(), Rc<[String]>>,
@@ -95,6 +97,7 @@ impl<'a> Shared<'a> {
             dialect: Cache::new(),
             ansible: OnceCell::new(),
             existing: Cache::new(),
+            naming_files: Cache::new(),
             scans: Cache::new(),
             variable_files: Cache::new(),
             templates: Cache::new(),

@@ -35,7 +35,7 @@ pub(super) enum Form<'a> {
     Expression,
 }
 
-/// The names in a text.
+/// The names in a text. A new way to name a file also needs its word in `READING_WORDS` of `reads.rs`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Mentions {
     /// Those that the text does not set itself. `vars.x` counts as `vars.x`, and any other use of `vars` as `vars`.
