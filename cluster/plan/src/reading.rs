@@ -5,13 +5,13 @@
 //! on the next node. An author who only changes values learns no more than that a template with hidden inputs fails.
 
 use std::cell::RefCell;
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::rc::Rc;
 
 use crate::change::SharedDirectory;
 use crate::error::unless_mistake;
 use crate::gate::GLOBAL;
-use crate::tree::NodeTree;
+use crate::tree::{NodeTree, name_in_layer};
 use crate::{CLUSTER_FILE, Comparison, NodeSpec, Planner};
 use cluster_documents::{FileKind, Files, FilesError};
 use cluster_templates::{FILE_RULES, Renderer, rendered_name};
@@ -28,62 +28,146 @@ pub enum Reading {
 
 /// `may_read` says whether the author may read a path of the working copy.
 pub fn check_reading(comparison: Comparison<'_>, may_read: &dyn Fn(&str) -> bool) -> Result<Reading, FilesError> {
-    let Comparison { after, changed, subcluster, .. } = comparison;
-    if !changed.iter().any(|path| is_evaluated(path))
-        && comparison.nodes.iter().all(|node| node.declarations.is_empty())
-    {
+    let changes_template = comparison.changed.iter().any(|path| is_evaluated(path));
+    let has_services = comparison.nodes.iter().any(|node| !node.declarations.is_empty());
+    if !changes_template && !has_services {
         return Ok(Reading::Everything);
     }
     // The gate reports an invalid `cluster.toml`.
-    let Some(planner) = unless_mistake(Planner::new(after))? else { return Ok(Reading::Outcome) };
+    let Some(planner) = unless_mistake(Planner::new(comparison.after))? else { return Ok(Reading::Outcome) };
     let affected = affected_templates(comparison, &planner)?;
-    let (expressions, reads_documents) = changed_expressions(comparison)?;
-    if affected.is_empty() && !expressions.iter().any(|path| is_evaluated(path)) {
+    let expressions = changed_expressions(comparison)?;
+    if affected.is_empty() && !expressions.paths.iter().any(|path| is_evaluated(path)) {
         return Ok(Reading::Everything);
     }
-    let all = after.list("")?;
-    // Every account may list the nodes, which is what `node` and `nodes` show of `cluster.toml`.
-    let is_hidden = |path: &&String| !may_read(path) && (reads_documents || *path != CLUSTER_FILE);
-    let hidden: BTreeSet<String> = all.iter().filter(is_hidden).cloned().collect();
 
-    // Whichever node installs a template later has the template's own layer, and the shared ones.
-    let in_global = hidden.iter().filter(|path| layer_of(path) == GLOBAL).cloned().collect();
-    for path in expressions.iter().filter(|path| is_evaluated(path)) {
-        let hidden = if layer_of(path) == GLOBAL { &in_global } else { &hidden };
-        if planner.tree(layer_of(path), subcluster).is_input(path, hidden) {
-            return Ok(Reading::Refused(path.clone()));
+    let mut hidden: BTreeSet<String> = comparison.after.list("")?.into_iter().filter(|path| !may_read(path)).collect();
+    if !expressions.may_read_documents {
+        // Every account may list the nodes, which is what `node` and `nodes` show of `cluster.toml`.
+        hidden.remove(CLUSTER_FILE);
+    }
+    let case = Case { comparison, planner, affected, expressions: expressions.paths, hidden };
+    Ok(case.verdict())
+}
+
+/// A change, and what is hidden from its author. Each `leaking_` rule returns the changed file that it refuses.
+struct Case<'a> {
+    comparison: Comparison<'a>,
+    planner: Planner<'a>,
+    affected: Vec<Affected<'a>>,
+    /// The changed files that have expressions.
+    expressions: Vec<String>,
+    /// The files that the author may not read.
+    hidden: BTreeSet<String>,
+}
+
+impl Case<'_> {
+    fn verdict(&self) -> Reading {
+        let leak = self.leaking_template().or_else(|| self.leaking_part()).or_else(|| self.leaking_value());
+        match leak {
+            Some(path) => Reading::Refused(path.clone()),
+            None if self.errors_may_quote_hidden() => Reading::Outcome,
+            None => Reading::Everything,
         }
     }
 
-    let layers: HashSet<&str> = all.iter().map(|path| layer_of(path)).collect();
-    let (mut reading, mut seen, mut computing) = (Reading::Everything, HashSet::new(), Vec::new());
-    for (node, template) in &affected {
-        let planner = planner.tree(node, subcluster);
-        if !hidden.is_empty() && computes_names(&planner, template) {
-            computing.push((*node, template.as_str()));
+    /// A changed template must have no hidden input, even if no node installs it yet. Whichever node installs it later
+    /// has the template's own layer, and the shared ones.
+    fn leaking_template(&self) -> Option<&String> {
+        let in_global: BTreeSet<String> = self.hidden.iter().filter(|path| layer_of(path) == GLOBAL).cloned().collect();
+        for path in self.expressions.iter().filter(|path| is_evaluated(path)) {
+            let layer = layer_of(path);
+            let hidden = if layer == GLOBAL { &in_global } else { &self.hidden };
+            if self.planner.tree(layer, self.comparison.subcluster).is_input(path, hidden) {
+                return Some(path);
+            }
         }
-        let mut own = planner.layers.directories().to_vec();
-        own.retain(|layer| layers.contains(layer.as_str()));
-        if !seen.insert((own, template)) {
-            continue;
-        }
-        let reads_hidden = planner.is_input(template, &hidden);
-        let is_part = |path: &&String| *path == template || planner.is_input(template, &[(*path).clone()].into());
-        if reads_hidden && let Some(part) = expressions.iter().find(is_part) {
-            return Ok(Reading::Refused(part.clone()));
-        }
-        if reads_hidden || hidden.contains(template) {
-            reading = Reading::Outcome;
-        }
+        None
     }
 
-    // A value can name the file that another author's template includes.
-    let read = |files| hidden_reads(files, subcluster, &computing, &hidden);
-    match changed.first() {
-        Some(path) if !computing.is_empty() && !read(after).is_subset(&read(comparison.before)) => {
-            Ok(Reading::Refused(path.clone()))
+    /// A changed expression must not be part of an installed template that has a hidden input.
+    fn leaking_part(&self) -> Option<&String> {
+        if self.expressions.is_empty() {
+            return None;
         }
-        _ => Ok(reading),
+        for template in &self.affected {
+            if template.may_read(&self.hidden)
+                && let Some(part) = self.expressions.iter().find(|path| template.has_part(path))
+            {
+                return Some(part);
+            }
+        }
+        None
+    }
+
+    /// A value can name the file that another author's template includes. No template may newly read a hidden file
+    /// that way. The value is not known, so the first changed file is refused.
+    fn leaking_value(&self) -> Option<&String> {
+        if self.hidden.is_empty() {
+            return None;
+        }
+        let mut nodes_by_template: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for template in self.affected.iter().filter(|template| template.computes_names()) {
+            let nodes = nodes_by_template.entry(template.path.as_str()).or_default();
+            nodes.extend(template.audience.nodes.iter().copied());
+        }
+        for (template, nodes) in nodes_by_template {
+            let after = self.hidden_reads(self.comparison.after, template, &nodes);
+            let before = self.hidden_reads(self.comparison.before, template, &nodes);
+            if !after.is_subset(&before) {
+                return self.comparison.changed.first();
+            }
+        }
+        None
+    }
+
+    /// An error can quote its template and all inputs of that template.
+    fn errors_may_quote_hidden(&self) -> bool {
+        self.affected.iter().any(|template| self.hidden.contains(&template.path) || template.may_read(&self.hidden))
+    }
+
+    /// Renders a template for these nodes, and returns the hidden files that it reads.
+    fn hidden_reads(&self, files: &dyn Files, template: &str, nodes: &BTreeSet<&str>) -> BTreeSet<String> {
+        let watched = Watched { files, read: RefCell::default() };
+        if let Ok(first) = Renderer::new(&watched, "", None) {
+            for node in nodes {
+                // The gate reports failures.
+                drop(first.for_node(node, self.comparison.subcluster).check(template));
+            }
+        }
+        let read = watched.read.take();
+        &read & &self.hidden
+    }
+}
+
+/// The nodes that install a directory from the same existing layers. Its templates can reach the same files on all of
+/// them.
+struct Audience<'a> {
+    directory: SharedDirectory,
+    nodes: Vec<&'a str>,
+    /// The tree of the first node, which stands for all.
+    tree: Rc<NodeTree<'a>>,
+}
+
+/// A template that the change may affect.
+struct Affected<'a> {
+    path: String,
+    audience: Rc<Audience<'a>>,
+}
+
+impl Affected<'_> {
+    fn may_read(&self, paths: &BTreeSet<String>) -> bool {
+        self.audience.tree.is_input(&self.path, paths)
+    }
+
+    /// Whether a file is the template itself or one of its inputs.
+    fn has_part(&self, path: &str) -> bool {
+        self.path == path || self.may_read(&BTreeSet::from([path.to_owned()]))
+    }
+
+    /// Only a computed name can be one that no file can have.
+    fn computes_names(&self) -> bool {
+        self.has_part("default/\0.toml")
     }
 }
 
@@ -96,50 +180,55 @@ fn is_evaluated(path: &str) -> bool {
     rendered_name(path).is_some() || path.rsplit('/').next() == Some(FILE_RULES)
 }
 
-/// Only a computed name can be one that no file can have.
-fn computes_names(planner: &NodeTree<'_>, template: &str) -> bool {
-    planner.is_input(template, &["default/\0.toml".to_owned()].into())
+/// Returns `app/a.conf` for `default/app/a.conf.j2`.
+fn installed_name(path: &str) -> Option<&str> {
+    name_in_layer(path).map(|name| rendered_name(name).unwrap_or(name))
 }
 
-/// The templates that a change may affect, each with a node that installs its directory.
-fn affected_templates<'a>(
-    comparison: Comparison<'a>,
-    planner: &Planner<'a>,
-) -> Result<Vec<(&'a str, String)>, FilesError> {
+/// Returns the templates that a change may affect, once for each audience.
+fn affected_templates<'a>(comparison: Comparison<'a>, planner: &Planner<'a>) -> Result<Vec<Affected<'a>>, FilesError> {
     let Comparison { after, changed, .. } = comparison;
-    // Another name for the same file, or other groups, can make a template the one that counts.
-    let name = |path: &'a String| path.split_once('/').map(|(_, name)| rendered_name(name).unwrap_or(name));
-    let names: HashSet<&str> = changed.iter().filter_map(name).collect();
-    let may_be_uncovered = |template: &str| {
-        let name = template.split_once('/').map_or(template, |(_, name)| name);
-        changed.contains(CLUSTER_FILE) || names.contains(rendered_name(name).unwrap_or(name))
-    };
-    let former = comparison
-        .nodes
-        .iter()
-        .any(|node| node.declarations.systems.is_some())
-        .then(|| Planner::new(comparison.before));
-    let planners: Vec<&Planner<'_>> = former.iter().flatten().chain([planner]).collect();
+    let may_regroup = changed.contains(CLUSTER_FILE);
+    let changed_names: HashSet<&str> = changed.iter().filter_map(|path| installed_name(path)).collect();
     let mut affected = Vec::new();
-    // Templates are not rendered here, so nodes with the same existing layers have the same answer.
-    let mut answers: HashMap<SharedDirectory, Vec<String>> = HashMap::new();
     let mut listed = HashMap::new();
-    for spec in comparison.nodes {
-        let tree = planner.tree(&spec.name, comparison.subcluster);
-        for from in directories_of(spec, &planners) {
-            let layers = planner.existing_layers(&tree, changed)?;
-            let templates = match answers.entry(SharedDirectory { layers, from }) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(unknown) => {
-                    let mut templates = evaluated_files(after, unknown.key(), &mut listed)?;
-                    templates.retain(|path| may_be_uncovered(path) || tree.is_input(path, changed));
-                    unknown.insert(templates)
-                }
-            };
-            affected.extend(templates.iter().map(|path| (spec.name.as_str(), path.clone())));
+    for audience in audiences(comparison, planner)?.into_iter().map(Rc::new) {
+        for path in evaluated_files(after, &audience.directory, &mut listed)? {
+            // Other groups, or a change of a file of the same name, can make a template the one that counts.
+            let has_changed_name = installed_name(&path).is_some_and(|name| changed_names.contains(name));
+            if may_regroup || has_changed_name || audience.tree.is_input(&path, changed) {
+                affected.push(Affected { path, audience: Rc::clone(&audience) });
+            }
         }
     }
     Ok(affected)
+}
+
+/// Returns the audiences of all directories that nodes install before or after the change.
+fn audiences<'a>(comparison: Comparison<'a>, planner: &Planner<'a>) -> Result<Vec<Audience<'a>>, FilesError> {
+    let has_managed_nodes = comparison.nodes.iter().any(|node| node.declarations.systems.is_some());
+    let former = if has_managed_nodes { Planner::new(comparison.before).ok() } else { None };
+    let planners: Vec<&Planner<'_>> = former.iter().chain([planner]).collect();
+    let mut found: Vec<Audience<'a>> = Vec::new();
+    let mut indexes: HashMap<SharedDirectory, usize> = HashMap::new();
+    for spec in comparison.nodes {
+        let directories = directories_of(spec, &planners);
+        if directories.is_empty() {
+            continue;
+        }
+        let tree = planner.tree(&spec.name, comparison.subcluster);
+        let layers = planner.existing_layers(&tree, comparison.changed)?;
+        for from in directories {
+            let directory = SharedDirectory { layers: layers.clone(), from: from.clone() };
+            let index = *indexes.entry(directory).or_insert(found.len());
+            if index == found.len() {
+                let directory = SharedDirectory { layers: layers.clone(), from };
+                found.push(Audience { directory, nodes: Vec::new(), tree: Rc::clone(&tree) });
+            }
+            found[index].nodes.push(spec.name.as_str());
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the evaluated files of a directory, most specific layer first. `listed` keeps those of each layer.
@@ -164,15 +253,26 @@ fn evaluated_files(
 /// The directories that a node installs at present, or at one of these trees.
 fn directories_of(spec: &NodeSpec, planners: &[&Planner<'_>]) -> BTreeSet<String> {
     let mut directories: BTreeSet<String> = spec.declarations.directories().into_iter().map(str::to_owned).collect();
+    // A tree declares services only for managed nodes.
+    if spec.declarations.systems.is_none() {
+        return directories;
+    }
     for service in planners.iter().flat_map(|planner| planner.services(spec)) {
         directories.extend(service.declared.sources().map(str::to_owned));
     }
     directories
 }
 
-/// The changed files that would have expressions as part of a template, and whether one may call `document`.
-fn changed_expressions(comparison: Comparison<'_>) -> Result<(Vec<String>, bool), FilesError> {
-    let (mut paths, mut reads_documents) = (Vec::new(), false);
+/// The changed files that would have expressions as part of a template.
+#[derive(Default)]
+struct Expressions {
+    paths: Vec<String>,
+    /// Whether one of them may call `document`.
+    may_read_documents: bool,
+}
+
+fn changed_expressions(comparison: Comparison<'_>) -> Result<Expressions, FilesError> {
+    let mut found = Expressions::default();
     for path in comparison.changed {
         let content = match comparison.after.read(path) {
             Err(error) if error.is_too_large() => None,
@@ -183,34 +283,14 @@ fn changed_expressions(comparison: Comparison<'_>) -> Result<(Vec<String>, bool)
         // YAML can write a brace as an escape, or in another encoding.
         let may_hide_tags = (path.ends_with(".yml") || path.ends_with(".yaml")) && text.contains(['\\', '\0']);
         if is_evaluated(path) || may_hide_tags || ["{{", "{%", "#jinja2:"].iter().any(|tag| text.contains(tag)) {
-            paths.push(path.clone());
-            reads_documents |= text.contains("document(") || text.contains("cluster.toml");
+            found.paths.push(path.clone());
+            found.may_read_documents |= text.contains("document(") || text.contains("cluster.toml");
         }
     }
-    Ok((paths, reads_documents))
+    Ok(found)
 }
 
-/// The hidden files that these templates read on their nodes, each with its template.
-fn hidden_reads<'t>(
-    files: &dyn Files,
-    subcluster: &str,
-    templates: &[(&str, &'t str)],
-    hidden: &BTreeSet<String>,
-) -> BTreeSet<(&'t str, String)> {
-    let mut found = BTreeSet::new();
-    for template in templates.iter().map(|(_, template)| *template).collect::<BTreeSet<_>>() {
-        let watched = Watched { files, read: RefCell::default() };
-        if let Ok(first) = Renderer::new(&watched, "", None) {
-            for (node, _) in templates.iter().filter(|(_, other)| *other == template) {
-                // The gate reports failures.
-                drop(first.for_node(node, subcluster).check(template));
-            }
-        }
-        found.extend(watched.read.take().intersection(hidden).map(|path| (template, path.clone())));
-    }
-    found
-}
-
+/// Records the paths that are read.
 struct Watched<'a> {
     files: &'a dyn Files,
     read: RefCell<BTreeSet<String>>,
@@ -264,6 +344,32 @@ mod tests {
         MemoryFiles::from_texts(selected.map(|index| OPTIONAL[index]).chain(FIXED))
     }
 
+    /// Returns pairs of a node and a template.
+    fn affected_pairs(comparison: Comparison<'_>) -> BTreeSet<(String, String)> {
+        let planner = Planner::new(comparison.after).unwrap();
+        let mut pairs = BTreeSet::new();
+        for template in affected_templates(comparison, &planner).unwrap() {
+            pairs.extend(template.audience.nodes.iter().map(|node| ((*node).to_owned(), template.path.clone())));
+        }
+        pairs
+    }
+
+    #[test]
+    fn hidden_layer_of_a_later_node_counts() {
+        let nodes = ["n5", "n6", "n1"].map(node);
+        let files = &tree_of(0b01_0011);
+        let template = "default/web/site.j2";
+        for (path, expected) in [
+            (template, Reading::Refused(template.to_owned())),
+            ("default/vars.toml", Reading::Outcome),
+            ("default/notes.txt", Reading::Everything),
+        ] {
+            let changed = &BTreeSet::from([path.to_owned()]);
+            let all = Comparison { subcluster: "default", nodes: &nodes, before: files, after: files, changed };
+            assert_eq!(check_reading(all, &|path| layer_of(path) != "n1").unwrap(), expected, "{path}");
+        }
+    }
+
     #[test]
     fn shared_answers_match_those_of_single_nodes() {
         let nodes = ["n1", "n2", "n3", "n4", "n5"].map(node);
@@ -274,12 +380,11 @@ mod tests {
                 let after = &tree_of(bits);
                 let changed = &BTreeSet::from([path.to_owned()]);
                 let all = Comparison { subcluster: "default", nodes: &nodes, before, after, changed };
-                let planner = Planner::new(after).unwrap();
-                let mut expected = Vec::new();
+                let mut expected = BTreeSet::new();
                 for single in nodes.chunks(1) {
-                    expected.extend(affected_templates(Comparison { nodes: single, ..all }, &planner).unwrap());
+                    expected.extend(affected_pairs(Comparison { nodes: single, ..all }));
                 }
-                assert_eq!(affected_templates(all, &planner).unwrap(), expected, "{path} in tree {bits:b}");
+                assert_eq!(affected_pairs(all), expected, "{path} in tree {bits:b}");
                 affected_count += expected.len();
             }
         }
