@@ -12,8 +12,7 @@ use super::nodes::{in_repo, layer_of};
 use super::{Collector, FilesError, Finding, GLOBAL};
 use cluster_documents::schema::cluster::Cluster;
 use cluster_documents::schema::duravip::owners::{self, Layers};
-use cluster_documents::schema::{self, Context};
-use cluster_documents::{DocumentKind, SearchPath};
+use cluster_documents::{ConfError, DocumentKind, MemoryFiles, Mounted, conf};
 
 /// `after` is `cluster.toml` with the change.
 pub(super) fn check(view: &View<'_>, after: &Cluster, collector: &mut Collector) -> Result<(), FilesError> {
@@ -23,7 +22,7 @@ pub(super) fn check(view: &View<'_>, after: &Cluster, collector: &mut Collector)
     if affected.is_empty() {
         return Ok(());
     }
-    let Some(before) = former_cluster(view)? else { return Ok(()) };
+    let Some(before) = former_cluster(view, after)? else { return Ok(()) };
     note_witnesses(&before, after, collector);
     for subcluster in affected {
         check_subcluster(view, subcluster, &before, after, collector)?;
@@ -65,11 +64,17 @@ fn changes_owners(view: &View<'_>, repo: &str) -> bool {
 }
 
 /// `None` if it is not known, or was invalid.
-fn former_cluster(view: &View<'_>) -> Result<Option<Cluster>, FilesError> {
-    let no_nodes = Cluster::default();
-    let context = Context { cluster: &no_nodes, subcluster: "default", node: None };
-    let former = view.former(GLOBAL, &SearchPath::shared(), DocumentKind::Cluster)?;
-    Ok(former.and_then(|former| schema::resolve(&former, &context).ok()))
+fn former_cluster(view: &View<'_>, after: &Cluster) -> Result<Option<Cluster>, FilesError> {
+    let Some(global) = view.proposal.repos.get(GLOBAL) else { return Ok(Some(Cluster::default())) };
+    let is_changed = global.changes.iter().any(|change| change.path == DocumentKind::Cluster.file_name().as_bytes());
+    if !is_changed {
+        return Ok(Some(after.clone()));
+    }
+    let Some(former) = global.before else { return Ok(None) };
+    match conf::read_cluster(&Mounted { subcluster: MemoryFiles::default(), global: former }) {
+        Err(ConfError::Files(error)) => Err(error),
+        cluster => Ok(cluster.ok()),
+    }
 }
 
 fn check_subcluster(

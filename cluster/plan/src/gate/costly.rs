@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cluster_api::version::{Obstacle, Reached};
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::{DocumentKind, FileKind, services};
+use cluster_documents::{FileKind, services};
 use cluster_templates::{JobError, run_job};
 use serde::{Deserialize, Serialize};
 
@@ -117,7 +117,7 @@ fn parsed_files(proposal: &Proposal<'_>) -> Vec<Parsed> {
 fn has_patterns(repo: &str, path: &str) -> bool {
     match nodes::file_of_layer(repo, path) {
         Some((services::FILE, _)) => true,
-        _ => density::has_patterns(repo, path) && nodes::document_of(path) != Some(DocumentKind::Cluster),
+        _ => density::has_patterns(repo, path),
     }
 }
 

@@ -6,7 +6,7 @@ use toml_parser::lexer::TokenKind;
 use super::syntax::Language;
 use super::{ChangeKind, Collector, FilesError, Finding, Proposal, nodes, rules};
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::{Document, Value};
+use cluster_documents::{Document, DocumentKind, Value};
 
 /// Each takes up to a kilobyte while it is parsed. 10,240 addresses with all their settings need half of it.
 const MAX_PARTS: usize = 500_000;
@@ -51,7 +51,10 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
 
 /// Whether a file may have keys whose values are compiled.
 pub(super) fn has_patterns(repo: &str, path: &str) -> bool {
-    path == rules::FILE || nodes::layer_of(repo, path).is_some() && !path.ends_with("duravip.toml")
+    match nodes::layer_of(repo, path) {
+        Some((kind, _)) => !matches!(kind, DocumentKind::Cluster | DocumentKind::Duravip),
+        None => path == rules::FILE,
+    }
 }
 
 /// The finding for a TOML file with too many keys and values.
@@ -93,5 +96,19 @@ fn patterns(value: &Value, is_pattern: bool) -> usize {
             .sum(),
         Value::Array(items) => items.iter().map(|item| patterns(&item.value, is_pattern)).sum(),
         _ => usize::from(is_pattern),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_documents_with_patterns_are_counted() {
+        for (path, expected) in
+            [("cluster.toml", false), ("duravip.toml", false), ("logd.toml", true), (rules::FILE, true)]
+        {
+            assert_eq!(has_patterns("global", path), expected, "{path}");
+        }
     }
 }
