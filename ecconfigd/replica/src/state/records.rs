@@ -114,11 +114,6 @@ impl State {
         Ok(self.get(&keys::together(subcluster))?.unwrap_or(false))
     }
 
-    /// The newest revision at which `main` pointed to a commit.
-    pub fn revision_of(&self, repo: &RepoName, commit: Oid) -> Result<Option<u64>, StateError> {
-        self.get(&keys::commit(repo, commit))
-    }
-
     /// The answer that is stored under an idempotency key.
     pub fn idempotent_answer(&self, user: &str, key: &str) -> Result<Option<IdempotentAnswer>, StateError> {
         self.get(&keys::idempotency(user, key))
