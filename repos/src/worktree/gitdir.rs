@@ -346,8 +346,9 @@ fn collect(dir: &OwnedFd, prefix: &[u8], files: &mut GitFiles) -> io::Result<()>
 }
 
 /// Larger files count as equal if size and time are. Smaller ones are compared byte by byte, because two
-/// values of a reference have the same size.
-const COMPARE_BYTES: u64 = 64 << 10;
+/// values of a reference have the same size. That must include the reflogs: their times always differ between the
+/// trees, and a copy costs a sync of the whole file system.
+const COMPARE_BYTES: u64 = 2 * REFLOG_BYTES as u64;
 
 /// True if the file has the same content, mode and owner in both directories.
 pub(crate) fn same_file(
@@ -547,5 +548,21 @@ mod tests {
         assert_eq!(read("b/hooks/x").as_deref(), Some("new"));
         assert_eq!(read("b/refs/heads/topic").as_deref(), Some("t"));
         assert_eq!((read("b/refs/stash"), read("b/index").as_deref()), (None, Some("j")));
+    }
+
+    #[test]
+    fn equal_full_reflog_is_not_copied() {
+        let trees = [1, 2].map(|seconds| {
+            let temp = tempfile::tempdir().unwrap();
+            std::fs::create_dir(temp.path().join("logs")).unwrap();
+            let log = std::fs::File::create(temp.path().join("logs/HEAD")).unwrap();
+            log.set_len(REFLOG_BYTES as u64 + 200).unwrap();
+            log.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds)).unwrap();
+            temp
+        });
+        let from = fs_at::open_dir(trees[0].path()).unwrap();
+        let to = fs_at::open_dir(trees[1].path()).unwrap();
+        mirror(&from, &to, &mut PendingSync::default()).unwrap();
+        assert_eq!(fs_at::lstat_at(&to, b"logs/HEAD").unwrap().mtime_ns, 2_000_000_000);
     }
 }
