@@ -105,10 +105,14 @@ pub(crate) fn open_dir_at(dir: impl AsFd, name: &[u8]) -> io::Result<OwnedFd> {
 
 /// The names in a directory, unsorted, without `.` and `..`. The type is `Unknown` on some file systems.
 pub(crate) fn list(dir: impl AsFd) -> io::Result<Vec<(Vec<u8>, FileType)>> {
-    let mut buffer = [MaybeUninit::<u8>::uninit(); 16 * 1024];
     // Descriptors share their read position with their duplicates; a new one starts at the beginning.
-    let reopened = open_dir_at(dir, b".")?;
-    let mut entries = RawDir::new(&reopened, &mut buffer);
+    list_unread(&open_dir_at(dir, b".")?)
+}
+
+/// Like [`list`], for a descriptor that was just opened.
+pub(crate) fn list_unread(dir: &OwnedFd) -> io::Result<Vec<(Vec<u8>, FileType)>> {
+    let mut buffer = [MaybeUninit::<u8>::uninit(); 16 * 1024];
+    let mut entries = RawDir::new(dir, &mut buffer);
     let mut names = Vec::new();
     while let Some(entry) = entries.next() {
         let entry = entry?;
@@ -120,11 +124,19 @@ pub(crate) fn list(dir: impl AsFd) -> io::Result<Vec<(Vec<u8>, FileType)>> {
     Ok(names)
 }
 
+/// Enough for references, ids and states, of which an update reads hundreds.
+const SMALL_FILE_BYTES: usize = 512;
+
 pub(crate) fn read_at(dir: impl AsFd, name: &[u8]) -> io::Result<Vec<u8>> {
     let fd =
         fs::openat(dir, name, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Perm::empty())?;
-    let mut data = Vec::new();
-    io::Read::read_to_end(&mut std::fs::File::from(fd), &mut data)?;
+    let mut file = std::fs::File::from(fd);
+    let mut data = Vec::with_capacity(SMALL_FILE_BYTES);
+    // Without a limit, `read_to_end` first makes two system calls for the size and the position.
+    let mut start = io::Read::take(&file, SMALL_FILE_BYTES as u64);
+    if io::Read::read_to_end(&mut start, &mut data)? == SMALL_FILE_BYTES {
+        io::Read::read_to_end(&mut file, &mut data)?;
+    }
     Ok(data)
 }
 
@@ -380,5 +392,16 @@ mod tests {
         remove_all_at(&dir, b"t").unwrap();
         remove_all_at(&dir, b"t").unwrap();
         assert!(!temp.path().join("t").exists() && Path::new("/etc/passwd").exists());
+    }
+
+    #[test]
+    fn small_and_large_files_are_read_whole() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = open_dir(temp.path()).unwrap();
+        for len in [0, SMALL_FILE_BYTES - 1, SMALL_FILE_BYTES, SMALL_FILE_BYTES + 1, 100_000] {
+            let data: Vec<u8> = (0..251).cycle().take(len).collect();
+            std::fs::write(temp.path().join("file"), &data).unwrap();
+            assert_eq!(read_at(&dir, b"file").unwrap(), data);
+        }
     }
 }

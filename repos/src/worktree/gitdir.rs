@@ -12,7 +12,7 @@ use std::path::Path;
 use rustix::fs::{self, AtFlags, FileType};
 use serde::{Deserialize, Serialize};
 
-use super::fs_at::{self, StatData, list, open_dir_at, split, try_lstat_at, try_read_at, write_atomic_at};
+use super::fs_at::{self, StatData, list_unread, open_dir_at, split, try_lstat_at, try_read_at, write_atomic_at};
 use super::sync::PendingSync;
 use super::types::{Base, ConflictState, Mount, Ownership};
 use crate::Oid;
@@ -319,12 +319,13 @@ pub(crate) type GitFiles = BTreeMap<Vec<u8>, StatData>;
 
 pub(crate) fn user_files(git: &OwnedFd) -> io::Result<GitFiles> {
     let mut files = GitFiles::new();
-    collect(git, b"", &mut files)?;
+    collect(&open_dir_at(git, b".")?, b"", &mut files)?;
     Ok(files)
 }
 
+/// `dir` must not have been listed before.
 fn collect(dir: &OwnedFd, prefix: &[u8], files: &mut GitFiles) -> io::Result<()> {
-    for (name, _) in list(dir)? {
+    for (name, _) in list_unread(dir)? {
         let path = if prefix.is_empty() { name.clone() } else { [prefix, b"/", &name].concat() };
         if (prefix.is_empty() && is_private(&path)) || name.ends_with(b".lock") {
             continue;
