@@ -30,8 +30,8 @@ impl CommittedFiles {
     /// The files of the revisions that the working copy is at.
     pub fn open(wc: &WorkingCopy) -> Result<Self, UpdateError> {
         let mut commits = BTreeMap::new();
-        for mount in wc.mounts() {
-            if let Some(base) = wc.base(&mount.name)? {
+        for (mount, base) in wc.mounts().iter().zip(wc.bases()?) {
+            if let Some(base) = base {
                 commits.insert(mount.name.clone(), base.commit);
             }
         }

@@ -100,8 +100,8 @@ async fn heads(client: &ConfigClient, wc: &WorkingCopy) -> Result<cluster_api::T
 /// The revision that each mount of the working copy is at.
 pub fn bases(wc: &WorkingCopy) -> Result<BTreeMap<String, Head>, WorktreeError> {
     let mut heads = BTreeMap::new();
-    for mount in wc.mounts() {
-        if let Some(base) = wc.base(&mount.name)? {
+    for (mount, base) in wc.mounts().iter().zip(wc.bases()?) {
+        if let Some(base) = base {
             heads.insert(mount.name.clone(), Head { revision: base.revision, commit: base.commit.to_string() });
         }
     }

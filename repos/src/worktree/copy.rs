@@ -157,6 +157,12 @@ impl WorkingCopy {
         self.inner.read_unlocked(|| Ok(self.inner.live()?.mounts[i].state()?.base))
     }
 
+    /// The [`base`](Self::base) of each of the [`mounts`](Self::mounts), in their order.
+    pub fn bases(&self) -> Result<Vec<Option<Base>>> {
+        let states = self.inner.read_unlocked(|| self.inner.states(&self.inner.live()?))?;
+        Ok(states.into_iter().map(|state| state.base).collect())
+    }
+
     /// The upstream commit beyond the base that `git pull` or `git push` has brought the branch `main` to. An update
     /// merges from that commit, and [`revert`](Self::revert) returns to it. Everything else counts its changes as local
     /// edits, until an update has moved the base.

@@ -294,10 +294,11 @@ pub(crate) fn encode_state(state: &MountState) -> Vec<u8> {
 
 /// The id of a tree. It changes with every update and ties cached manifests to the state that they describe.
 pub(crate) fn read_tree_id(git: &OwnedFd) -> io::Result<Option<String>> {
-    Ok(try_read_at(git, b"eccfg/tree")?
-        .and_then(|data| String::from_utf8(data).ok())
-        .map(|id| id.trim().to_owned())
-        .filter(|id| !id.is_empty()))
+    Ok(try_read_at(git, b"eccfg/tree")?.and_then(parse_tree_id))
+}
+
+pub(crate) fn parse_tree_id(data: Vec<u8>) -> Option<String> {
+    String::from_utf8(data).ok().map(|id| id.trim().to_owned()).filter(|id| !id.is_empty())
 }
 
 /// Names directly in `.git` that are not mirrored: objects are shared, the others are written by updates or

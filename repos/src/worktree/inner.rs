@@ -190,13 +190,23 @@ impl Inner {
     /// tree which the reader has opened.
     pub(crate) fn read_unlocked<T>(&self, mut read: impl FnMut() -> Result<T>) -> Result<T> {
         for _ in 1..READ_ATTEMPTS {
-            let id = self.live()?.id()?;
+            let id = self.live_id()?;
             let result = read();
-            if self.live()?.id()? == id {
+            if self.live_id()? == id {
                 return result;
             }
         }
         read()
+    }
+
+    /// Returns the id of the live tree without opening its mounts.
+    fn live_id(&self) -> Result<Option<String>> {
+        let path = self.root.join(".git/eccfg/tree");
+        match fs_at::read_at(rustix::fs::CWD, path.as_os_str().as_bytes()) {
+            Ok(data) => Ok(gitdir::parse_tree_id(data)),
+            // Opening the tree shows which part of the path is at fault.
+            Err(_) => self.live()?.id(),
+        }
     }
 
     pub(crate) fn spare_path(&self) -> PathBuf {
