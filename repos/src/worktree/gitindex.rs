@@ -143,8 +143,11 @@ impl IndexPatcher {
         let mut bytes = vec![0; size - start];
         file.read_exact_at(&mut bytes, start as u64)?;
         let Some(parts) = patch(&mut bytes, entries, &mut checkpoints) else { return Ok(false) };
-        for part in parts {
-            file.write_all_at(&bytes[part.clone()], (start + part.start) as u64)?;
+        // An unchanged index stays clean, so that its sync has nothing to write.
+        if !bytes.ends_with(&sum) {
+            for part in parts {
+                file.write_all_at(&bytes[part.clone()], (start + part.start) as u64)?;
+            }
         }
 
         sum.copy_from_slice(&bytes[end - start..]);
@@ -327,6 +330,15 @@ mod tests {
     fn version(path: &str, content: u8) -> IndexEntry<'_> {
         let leaf = Leaf { mode: Mode::File, oid: Oid::from_bytes([content; 20]) };
         IndexEntry { path: path.as_bytes(), leaf, stage: 0, stat: None, intent_to_add: false }
+    }
+
+    #[test]
+    fn unchanged_index_is_not_written() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), encode([version("a", 1)], 0)).unwrap();
+        let read_only = File::open(file.path()).unwrap();
+        assert!(IndexPatcher::default().patch(&read_only, &[]).unwrap());
+        assert!(IndexPatcher::default().patch(&read_only, &[version("a", 2)]).is_err());
     }
 
     proptest::proptest! {

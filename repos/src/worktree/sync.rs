@@ -102,8 +102,10 @@ fn sync_each(files: &[OwnedFd]) -> io::Result<()> {
         return Ok(wait(files)?);
     }
     std::thread::scope(|scope| {
-        let parts = files.chunks(files.len().div_ceil(THREADS));
+        let mut parts = files.chunks(files.len().div_ceil(THREADS));
+        let own = parts.next().unwrap_or_default();
         let threads: Vec<_> = parts.map(|part| scope.spawn(move || wait(part))).collect();
+        wait(own)?;
         threads.into_iter().try_for_each(|t| t.join().unwrap_or(Err(Errno::IO)))
     })?;
     Ok(())
