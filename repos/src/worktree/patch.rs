@@ -144,6 +144,9 @@ impl Steps {
     fn touched_dirs<'a>(&'a self, plan: &'a MountPlan, spare: &'a Manifest) -> std::collections::HashSet<&'a [u8]> {
         let mut dirs: std::collections::HashSet<&[u8]> =
             self.touched(plan, spare).into_iter().map(|path| fs_at::split(path).0).collect();
+        if has_planned_dirs(spare, plan) {
+            return dirs;
+        }
         let is_wanted = |path: &PathKey| plan.dirs.binary_search_by(|(p, _)| p.cmp(path)).is_ok();
         dirs.extend(spare.dirs.iter().filter(|(path, _)| !is_wanted(path)).map(|(path, _)| fs_at::split(path).0));
         dirs.extend(
@@ -151,6 +154,11 @@ impl Steps {
         );
         dirs
     }
+}
+
+/// True if no directory is added or removed. That is the usual case, and saves a search for each directory.
+fn has_planned_dirs(spare: &Manifest, plan: &MountPlan) -> bool {
+    spare.dirs.iter().map(|(path, _)| path).eq(plan.dirs.iter().map(|(path, _)| path))
 }
 
 /// The context for patching one mount.
@@ -263,6 +271,9 @@ impl Patcher<'_> {
 
     /// Removes directories that are not in the plan and creates new ones.
     fn dirs(&mut self, cursor: &mut DirCursor, old: &Manifest, plan: &MountPlan) -> Result<()> {
+        if has_planned_dirs(old, plan) {
+            return Ok(());
+        }
         let wanted = |path: &PathKey| plan.dirs.binary_search_by(|(p, _)| p.cmp(path)).is_ok();
         for (path, _) in old.dirs.iter().rev().filter(|(path, _)| !path.is_empty() && !wanted(path)) {
             cursor.reset();
