@@ -105,7 +105,8 @@ impl Inventory {
 
     /// Returns the paths at which an entry of `install` has a file, or allows none.
     pub(super) fn paths_of<'a>(&'a self, entry: &'a InstallEntry) -> impl Iterator<Item = &'a MachinePath> {
-        let files = self.files.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
+        let files =
+            below(&self.files, &entry.install.to).filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
         let absent = self.absent.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
         files.chain(absent).filter(|path| entry.install.covers(path))
     }

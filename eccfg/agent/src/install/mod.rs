@@ -42,6 +42,7 @@ mod undone;
 mod wanted;
 mod whole;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -96,6 +97,8 @@ pub(crate) struct Installer {
     secrets: secrets::Store,
     /// False after a failed write of the inventory.
     is_stored: bool,
+    /// The templates of the inventory as it is on disk.
+    stored_templates: BTreeSet<String>,
     /// The installation that has begun.
     begun: Option<Journal>,
     /// The one that is planned, while its services are checked.
@@ -164,10 +167,12 @@ impl Installer {
     /// `data` is the agent's data directory, `others` are further directories in which nothing is installed.
     pub(crate) fn open(data: &Path, others: &[&Path]) -> Result<Installer, InstallError> {
         let was_left_unbegun = std::fs::remove_file(data.join(NEXT)).is_ok();
+        let inventory = Inventory::load(data);
         Ok(Installer {
             data: data.to_owned(),
             own: others.iter().chain([&data]).flat_map(|path| [path.display().to_string(), real_path(path)]).collect(),
-            inventory: Inventory::load(data),
+            stored_templates: wanted::installed_templates(&inventory),
+            inventory,
             origins: Origins::load(data),
             waiting: BTreeMap::new(),
             secrets: secrets::Store::open(data),
@@ -281,7 +286,7 @@ impl Installer {
         read: impl FnOnce(&Selected<'_>) -> Result<T, WantedError>,
     ) -> Result<T, WantedError> {
         let spec = request.spec.with_only(part.services.iter().map(|service| service.declaration.clone()).collect());
-        let templates = wanted::installed_templates(&self.inventory);
+        let templates = self.templates();
         let planner = Planner::on_node(part.files, &spec.name, Some(&spec.subcluster))?.with_templates(&templates);
         let limit = request.limit.filter(|_| self.replaceable.is_empty());
         let changed = limit.iter().flat_map(|limit| limit.changed).map(ToString::to_string).collect();
@@ -296,6 +301,15 @@ impl Installer {
             None => Selected::whole(&planner.plan(&spec))?,
         };
         read(&selected)
+    }
+
+    /// Returns the templates that the installed files were made of.
+    fn templates(&self) -> Cow<'_, BTreeSet<String>> {
+        if self.is_stored {
+            Cow::Borrowed(&self.stored_templates)
+        } else {
+            Cow::Owned(wanted::installed_templates(&self.inventory))
+        }
     }
 
     fn plan_wanted(
@@ -495,6 +509,7 @@ impl Installer {
     fn store(&mut self) -> Result<(), InstallError> {
         if !self.is_stored {
             self.inventory.store(&self.data)?;
+            self.stored_templates = wanted::installed_templates(&self.inventory);
             self.is_stored = true;
         }
         Ok(())

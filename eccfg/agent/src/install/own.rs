@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cluster_plan::templates::EXTENSION;
 use eccfg_agent_core::work::files::{Clash, OwnFile, OwnSearch};
-use eccfg_agent_core::{Heads, MachinePath, Plan, Service, TreePath};
+use eccfg_agent_core::{Heads, InstallEntry, MachinePath, Plan, Service, TreePath};
 
 use super::inventory::above;
 use super::origins::{Collision, Collisions, Consents, Digest, Listing};
@@ -135,13 +136,20 @@ impl Installer {
     /// False for the usual update, which changes only the sources of installed files. That saves it a second plan.
     fn may_reach_further_files(&self, request: &Request<'_>, part: &Part<'_>) -> bool {
         let Some(limit) = request.limit else { return true };
-        let is_direct = |path: &str| !path.starts_with(recipe_steps::LISTS_OF_PEOPLE);
-        let mut others: BTreeSet<&TreePath> = limit.changed.iter().collect();
-        for (_, file) in self.inventory.files.iter().filter(|(path, _)| is_direct(path)) {
-            others.remove(&file.layer);
-        }
+        let services = request.parts.iter().flat_map(|part| part.services);
+        let entries: Vec<&InstallEntry> = services.flat_map(|service| &service.install).collect();
+        let has_others = !limit.changed.iter().all(|path| entries.iter().any(|entry| self.is_source(path, entry)));
         let is_revert = !request.layers.undone.paths.is_empty();
-        is_revert || !others.is_empty() || part.services.iter().any(|service| !self.returned_of(service).is_empty())
+        is_revert || has_others || part.services.iter().any(|service| !self.returned_of(service).is_empty())
+    }
+
+    /// Whether an entry has installed a file of the same name from `source`. A list of people does not count, because
+    /// it displaces other files.
+    pub(super) fn is_source(&self, source: &TreePath, entry: &InstallEntry) -> bool {
+        let Some((_, name)) = source.split_once(format!("/{}/", entry.install.from).as_str()) else { return false };
+        let path = format!("{}/{}", entry.install.to, name.strip_suffix(EXTENSION).unwrap_or(name));
+        !path.starts_with(recipe_steps::LISTS_OF_PEOPLE)
+            && self.inventory.files.get(path.as_str()).is_some_and(|file| file.layer == *source)
     }
 
     /// Leaves out the services whose plans have mistakes. The comparison reports those.

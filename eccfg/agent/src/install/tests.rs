@@ -714,4 +714,30 @@ proptest! {
             prop_assert_eq!(std::fs::read_dir(machine.to().parent().unwrap()).unwrap().count(), 2);
         }
     }
+
+    #[test]
+    fn known_sources_equal_those_of_a_scan(updates in vec((0..4_usize, any::<bool>(), any::<bool>()), 1..5)) {
+        let sources = ["default/app/a", "default/app/a.j2", "n1/app/sub/b.j2", "default/other"];
+        let mut machine = Machine::new(false);
+        for (source, is_accepted, restarts) in updates {
+            machine.plan(&tree(&[(sources[source], "text")])).unwrap();
+            machine.installer.begin().unwrap();
+            if is_accepted {
+                machine.installer.complete().unwrap();
+            } else {
+                machine.installer.install().unwrap();
+                machine.installer.restore(&Share::All).unwrap();
+                machine.installer.forget(&Share::All).unwrap();
+            }
+            if restarts {
+                machine.reopen();
+            }
+            let installer = &machine.installer;
+            prop_assert_eq!(installer.templates().into_owned(), wanted::installed_templates(&installer.inventory));
+            for path in sources.map(TreePath::new) {
+                let is_found = installer.inventory.files.values().any(|file| file.layer == path);
+                prop_assert_eq!(installer.is_source(&path, &machine.entries[0]), is_found);
+            }
+        }
+    }
 }
