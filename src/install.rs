@@ -47,7 +47,7 @@ pub(crate) struct Options {
     /// The directory above bin/, lib/ and share/
     #[arg(long, value_name = "DIR", default_value = PREFIX)]
     prefix: PathBuf,
-    /// Write everything below this directory, for a package of files that will be at the prefix
+    /// Write everything below this directory, to build a package that installs to the prefix
     #[arg(long, value_name = "DIR")]
     destdir: Option<PathBuf>,
     /// Print the result as JSON

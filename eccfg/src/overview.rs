@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &str)] = &[
         "Operate the cluster",
         "doctor silence test-alert node service backup cluster subcluster broadcast unicast console",
     ),
-    ("Accounts and rights", "login logout password user group provider token audit"),
+    ("Accounts and permissions", "login logout password user group provider token audit"),
     ("Set up a machine", "bootstrap agent recipes import completions man"),
     ("For scripts that were written for Momentum", "clone overlay membership info retrieve retrieve_node flush"),
 ];

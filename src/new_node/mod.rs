@@ -30,7 +30,7 @@ pub(crate) struct Options {
     /// Save and replace this machine's own files, instead of waiting for your decision
     #[arg(long)]
     replace_existing: bool,
-    /// How long to wait for the first update, which goes on afterwards
+    /// How long to wait for the first update, which continues afterwards
     #[arg(long, value_name = "DURATION", default_value = "15m")]
     timeout: HumanDuration,
     /// Print the result as JSON

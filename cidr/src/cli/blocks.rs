@@ -20,13 +20,13 @@ use crate::service::blocks::describe;
 #[command(after_help = "Examples:
   cidr block 203.0.113.0/24 --for 1d --reason 'password guessing'")]
 pub struct Block {
-    /// An address or a block
+    /// An address or a network
     #[arg(value_name = "ADDRESS")]
     block: String,
-    /// How long, up to 366d; it replaces an earlier block by hand
+    /// How long, up to 366d; replaces an earlier manual block
     #[arg(long = "for", value_name = "DURATION", default_value = "1h")]
     duration: HumanDuration,
-    /// Why, for lookups and lists
+    /// The reason, shown in lookups and lists
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Print JSON
@@ -43,12 +43,12 @@ impl Block {
     }
 }
 
-/// Remove an address or a block from the list of blocked addresses, on all nodes.
+/// Remove an address or a network from the list of blocked addresses, on all nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cidr unblock 203.0.113.7")]
 pub struct Unblock {
-    /// An address or a block
+    /// An address or a network
     #[arg(value_name = "ADDRESS")]
     block: String,
 }

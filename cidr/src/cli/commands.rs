@@ -162,7 +162,7 @@ async fn add_stdin(client: &Client, totals: &mut Totals) -> Result<(), Failure> 
     }
 }
 
-/// Print the recent count of a block over all nodes: `cidr count 10.79.18.0/24 in spam last 30m`.
+/// Print the recent count of a network over all nodes: `cidr count 10.79.18.0/24 in spam last 30m`.
 #[derive(Debug, Args)]
 pub struct Count {
     /// BLOCK in SERIES [last LENGTH]; BLOCK may be `all`

@@ -16,7 +16,7 @@ use crate::service::blocks::describe;
 /// Addresses that are looked up with one call.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Print the lists that contain an address, with the block and its text.
+/// Print the lists that contain an address, with the matching network and its text.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cidr lookup 203.0.113.7")]
@@ -96,7 +96,7 @@ pub async fn lookup(client: &Client, addresses: String, list: Option<&str>, json
     Ok(())
 }
 
-/// Show the lists of blocks: their entries, refused lines and age, and why a newer file is not in use.
+/// Show the address lists: their entries, refused lines and age, and why a newer file is not in use.
 #[derive(Debug, Args)]
 pub struct Lists {
     /// Use the new file of a list although it looks incomplete

@@ -21,7 +21,7 @@ use cluster_daemon::telemetry::{self, TelemetryOptions};
 
 use crate::daemon::{self, RunOptions};
 
-/// Counts of events per address: the daemon, queries, and a shell if no command is given.
+/// Count events per IP address: run the daemon or query it. Without a command, opens a query shell.
 #[derive(Debug, Parser)]
 #[command(
     name = "cidr",

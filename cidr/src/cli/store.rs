@@ -34,7 +34,8 @@ fn failure(error: &cidr_engine::Error) -> Failure {
     }
 }
 
-/// Build days, merge late windows, condense and expire now; the daemon does this every 15 minutes.
+/// Maintain the store now: build daily totals, merge late windows, and condense or delete old data. The daemon does
+/// this every 15 minutes.
 #[derive(Debug, Args)]
 pub struct Maintain {
     /// A store that no daemon has open

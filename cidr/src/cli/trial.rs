@@ -39,7 +39,7 @@ const COMPRESSED: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ"];
 #[command(after_help = "Examples:
   cidr test sshd /var/log/auth.log")]
 pub struct Test {
-    /// A series of cidr.toml, or the name of ready patterns such as sshd
+    /// A series of cidr.toml, or the name of built-in patterns such as sshd
     series: String,
     /// A log file, or - for standard input
     file: PathBuf,

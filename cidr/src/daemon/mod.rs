@@ -74,7 +74,7 @@ pub struct RunOptions {
     /// Write the bound addresses to this file, one per line, once the daemon listens
     #[arg(long, value_name = "FILE")]
     port_file: Option<PathBuf>,
-    /// Database of networks or countries in MaxMind's format, or a directory with some; repeatable [default:
+    /// Database of networks or countries in MaxMind's format, or a directory of such databases; repeatable [default:
     /// those in /var/lib/GeoIP and /usr/share/GeoIP]
     #[arg(long, value_name = "PATH")]
     networks: Vec<PathBuf>,

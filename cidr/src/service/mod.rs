@@ -63,10 +63,10 @@ pub struct QueryLimits {
     /// Timeout of a query in seconds, including the time in which the client reads the response
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub query_seconds: u64,
-    /// Rows of a response
+    /// The maximum number of rows in a response
     #[arg(long, value_name = "N", default_value_t = 20_000_000)]
     pub query_rows: u64,
-    /// Memory of a query in MiB
+    /// The memory limit of a query in MiB
     #[arg(long, value_name = "MIB", default_value_t = 64)]
     pub query_memory_mib: usize,
 }

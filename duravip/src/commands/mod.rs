@@ -38,7 +38,7 @@ struct Cli {
 enum Command {
     /// Runs the daemon
     Run(Run),
-    /// Shows addresses, owners and states; `show tables` in full
+    /// Shows addresses, owners and states; `show tables` adds details
     Show {
         /// `tables`: also candidates, reasons and versions
         what: Option<ShowWhat>,
@@ -73,25 +73,25 @@ enum Command {
         /// The address, or its name
         address: String,
     },
-    /// Takes all addresses from a node
+    /// Moves all addresses off a node
     #[command(after_help = "Examples:
   duravip drain mx1")]
     Drain {
         /// The node
         node: String,
     },
-    /// Makes a drained node eligible again
+    /// Lets a drained node own addresses again
     Undrain {
         /// The node
         node: String,
     },
-    /// Moves addresses back to returned nodes now
+    /// Moves addresses back now to nodes that have recovered
     Rebalance,
-    /// Lets the remaining members go on after their majority is lost for good
+    /// Lets the remaining members continue after a majority is permanently lost
     ///
     /// First delete the lost members from global/cluster.toml. Their machines must be off, and must be wiped before
     /// they boot again: otherwise an address may get two owners. The command refuses while one of them answers, and
-    /// waits until their leases have ended.
+    /// waits until their leases have expired.
     #[command(after_help = "Examples:
   duravip recover
   duravip recover --yes")]

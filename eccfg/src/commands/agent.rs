@@ -17,12 +17,13 @@ use crate::working_copy;
 /// How long the last report may take at shutdown; the running update has ended or was interrupted before.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Keep this node's working copy at its target, and its services in step with it
+/// Run the agent, which applies commits to this node's working copy and services
 ///
-/// Runs until SIGTERM. Follows the node's target: checks a change on the staged tree with the commands of
-/// agent.toml, puts it in place as a whole, reloads and verifies the services that it affects, and rolls it
-/// back when one of them fails. SIGHUP reads boot.toml and agent.toml again and retries a target that had
-/// failed.
+/// Runs until SIGTERM. The agent follows the node's target: the revisions that the servers assign to the node. It
+/// checks each change on a staged copy with the commands of agent.toml, and installs the change as a whole. It then
+/// reloads and verifies the affected services, and rolls back if one fails.
+///
+/// SIGHUP reads boot.toml and agent.toml again and retries a target that had failed.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// This node's name [default: the one in boot.toml, else the one in the certificate]

@@ -19,11 +19,11 @@ use crate::settings::Secret;
 
 /// Take a backup of the whole cluster
 ///
-/// Writes one file with all repositories and the replicated state (users, tokens, nodes, the certificate
-/// authority) at one moment, while the cluster works. `ecconfigd restore` makes a new cluster of it.
+/// Writes one file with a consistent snapshot of all repositories and the replicated state (users, tokens, nodes, the
+/// certificate authority), while the cluster keeps running. `ecconfigd restore` creates a new cluster from that file.
 ///
-/// The file is always encrypted: with --recipient to a public key, whose private key is needed for the restore
-/// only, or to a passphrase. `eccfg backup --new-key FILE` creates a key; those of age work, too.
+/// The file is always encrypted, either with a passphrase or to the public key of --recipient. You need the private key
+/// only to restore. `eccfg backup --new-key FILE` creates a key. Keys from the tool age also work.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg backup --passphrase-file passphrase.txt cluster.age
@@ -45,8 +45,8 @@ pub struct Args {
     new_key: bool,
     /// Back up the first server that answers, even if the servers have no majority
     ///
-    /// For a cluster of which too few servers are left. Changes that only the others have are missing. Of several
-    /// servers, choose the one with the highest log index with --server.
+    /// Use this when too few servers are left. The backup lacks any changes that only the other servers have. If
+    /// several servers remain, use --server to choose the one with the highest log index.
     #[arg(long, conflicts_with_all = ["verify", "new_key"])]
     without_quorum: bool,
 }

@@ -7,13 +7,13 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Let the nodes follow servers that went back in time
+/// Make the nodes follow servers that were reset to an earlier state
 ///
-/// When the only server, or a majority of the servers, returns from a snapshot, the cluster lacks commits that its
-/// nodes run. These nodes keep what they run. This command declares the servers' history the valid one: all nodes
-/// go to the servers' revisions. Running rollouts and confirmations are paused.
+/// When the only server, or a majority of the servers, is restored from a snapshot, the cluster lacks commits that its
+/// nodes run. Those nodes keep their configuration. This command declares the servers' history authoritative: all nodes
+/// switch to the servers' revisions. Running rollouts and confirmations are paused.
 ///
-/// `eccfg doctor` names the lost commits. Push them again first if the nodes shall keep them.
+/// `eccfg doctor` names the lost commits. Push them again first if the nodes should keep them.
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 

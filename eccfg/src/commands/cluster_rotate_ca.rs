@@ -18,14 +18,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The command stops waiting after this time without progress. Running nodes ask for news every five seconds.
 const PATIENCE: Duration = Duration::from_secs(25);
 
-/// Replace the cluster's CA and the key of the secrets while everything runs
+/// Replace the cluster's CA and the key that encrypts secrets, without downtime
 ///
 /// The first call makes a new CA. All nodes trust both CAs, and get new keys and certificates. The command waits for
-/// that, and lists the nodes and programs that still lack the new CA. Its exit status is 0 once all have it, and 1 if it
-/// stops waiting before that. The rotation goes on. Call the command again to see the progress.
+/// that, and lists the nodes and programs that still lack the new CA. Its exit status is 0 once all have it, and 1 if
+/// it stops waiting before that. The rotation continues either way. Call the command again to see the progress.
 ///
-/// --finish ends the old CA. Nodes that lack the new one have to enrol again, and git, curl and other clients need the
-/// new ca.pem by then. The exit status is 1 if a program is not known to have dropped the old CA.
+/// --finish retires the old CA. Nodes that lack the new CA have to enrol again, and git, curl and other clients need
+/// the new ca.pem by then. The exit status is 1 if a program is not known to have dropped the old CA.
 ///
 /// If an intruder is still active, use `ecconfigd restore --new-ca` instead.
 #[derive(clap::Args, Debug)]
@@ -33,10 +33,10 @@ const PATIENCE: Duration = Duration::from_secs(25);
   eccfg cluster rotate-ca
   eccfg cluster rotate-ca --finish")]
 pub struct Args {
-    /// End the old CA
+    /// Stop trusting the old CA
     #[arg(long)]
     finish: bool,
-    /// Do not ask, also if --finish cuts off nodes
+    /// Do not ask, even if --finish cuts off nodes
     #[arg(long)]
     yes: bool,
 }

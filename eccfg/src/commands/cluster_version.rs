@@ -14,13 +14,12 @@ use crate::error::CommandError;
 
 /// Show the cluster's version, or hold it back
 ///
-/// The version is a number. New features are used only once the cluster has reached theirs, so that programs
-/// of different releases work together during an upgrade. It rises by itself as soon as all servers, agents
-/// and daemons know the next one; from then on, older servers refuse to start.
+/// The cluster version is a number that lets programs of different releases work together during an upgrade. Each new
+/// feature stays off until the cluster reaches the version that the feature needs. The version rises automatically once
+/// all servers, agents and daemons support the next one. From then on, older servers refuse to start.
 ///
-/// --hold keeps the way back open: until --release, all programs can be replaced by those of the former
-/// release again. It can be set before the first server is upgraded. These settings are in the file .version.toml
-/// of the repository global.
+/// --hold keeps a downgrade possible: until --release, you can return all programs to the previous release. You can set
+/// the hold before you upgrade the first server. These settings are in the file .version.toml of the repository global.
 #[derive(clap::Args, Debug)]
 pub struct VersionArgs {
     /// Keep the cluster at its version

@@ -28,10 +28,11 @@ use crate::{local_agent, pulled, update, working_copy};
 
 /// Commit local edits
 ///
-/// Sends all local edits, those below global/ included, as one atomic change. The server merges it with other
-/// changes since the last pull, unless they overlap; then nothing is committed and the status is 3. On a
-/// terminal, untracked and missing files are asked about; without one they are left out. A directory in the
-/// working copy that --wc names limits the commit to the edits below it.
+/// Sends all local edits, those below global/ included, as one atomic change. The server merges it with other changes
+/// since the last pull. If they overlap, nothing is committed and the exit status is 3.
+///
+/// On a terminal, the command asks about untracked and missing files. Otherwise it leaves them out. If --wc names a
+/// subdirectory of the working copy, only the edits below that directory are committed.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg commit --add-all -m 'Add the shop' --wait
@@ -42,7 +43,8 @@ pub struct Args {
     /// The commit message; without it, $EDITOR opens on a terminal, and elsewhere the message lists the files
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
-    /// Commit although only the account of the repository's source may; the reason goes to the audit log
+    /// Commit even if only the git host's deployment account may write to the repository; the reason goes to the audit
+    /// log
     #[arg(long, value_name = "REASON")]
     emergency: Option<String>,
     #[command(flatten)]
@@ -87,7 +89,7 @@ pub(super) struct Delivery {
     /// Wait until the commit has arrived on every node, like `eccfg wait`
     #[arg(long)]
     pub(super) wait: bool,
-    /// How long to wait at most
+    /// Time out after this long
     #[arg(long, value_name = "DURATION", default_value = super::wait::DEFAULT_TIMEOUT, requires = "wait")]
     timeout: HumanDuration,
     /// The commit is a revert that need not wait for holds.

@@ -9,17 +9,17 @@ use crate::error::CommandError;
 
 /// Confirm a commit, so that the cluster does not revert it
 ///
-/// `eccfg commit --confirm 10m` is reverted by the cluster unless this command follows in time, from any machine. So a
-/// change that cuts off its author undoes itself. Where the revision comes in rings, the time begins anew with each
-/// ring, and the commit is kept once it was confirmed in the last one.
+/// The cluster reverts a commit made with `eccfg commit --confirm 10m` unless you run this command in time, from any
+/// machine. A change that locks you out is therefore undone automatically. In a staged rollout, the timer restarts with
+/// each ring (stage), and the commit is kept once you confirm it in the last ring.
 ///
-/// A commit that a failure keeps from the nodes cannot be confirmed until a node that it changes runs it.
+/// If a failure keeps a commit from reaching the nodes, you cannot confirm it until an affected node runs it.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg confirm
   eccfg confirm 47")]
 pub struct Args {
-    /// The revision [default: your own commit that waits, or else the only one that does]
+    /// The revision [default: your own unconfirmed commit, or else the only unconfirmed one]
     #[arg(value_name = "REV")]
     revision: Option<String>,
     /// The repository [default: with REV the one at the working copy's root, otherwise any]

@@ -9,9 +9,8 @@ use crate::working_copy;
 
 /// Schedule files for removal
 ///
-/// They are removed from the working copy now and from the repository with the next commit; `eccfg revert`
-/// restores them. A directory is removed with all its files. A file with local edits is refused without
-/// --force.
+/// The files are removed from the working copy now and from the repository with the next commit; `eccfg revert`
+/// restores them. A directory is removed with all its files. A file with local edits is refused without --force.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// What to remove

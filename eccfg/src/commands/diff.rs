@@ -31,9 +31,9 @@ use crate::working_copy;
 /// Compares the working copy with the revision it is based on. With --from, compares two revisions of a
 /// repository instead. `eccfg diff r45 r47` does that too, unless files have these names.
 ///
-/// With --rendered, shows what the edits change on the nodes: their services, the files that these install
-/// or read, and the documents of the daemons. Templates are shown as each node gets them, and nodes with the
-/// same difference together. Without a server, all directories with templates count as installed.
+/// With --rendered, shows what the edits change on the nodes: their services, the files that the services install or
+/// read, and the configuration of the daemons. Templates are shown as each node gets them. Nodes with the same
+/// difference are grouped. Without a server, all directories with templates count as installed.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg diff

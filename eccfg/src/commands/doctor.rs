@@ -16,8 +16,9 @@ use crate::output::Ui;
 /// Examine the cluster
 ///
 /// Shows what is wrong with the servers, the nodes and their services, rollouts, virtual addresses, logs, blocks,
-/// certificates and backups. Each finding has a code, the time since which it holds, and a remedy. With --deep
-/// every server also reads and compares every object and every row, at a rate that leaves capacity for its
+/// certificates and backups. Each finding has a code, a start time, and a remedy.
+///
+/// With --deep, every server also reads and compares every object and every row, at a rate that leaves capacity for its
 /// clients. A server that finds damage stops serving and rebuilds itself from the others.
 ///
 /// Exits with 1 if a finding is BAD, otherwise with 0. Findings that `eccfg silence` covers do not count.

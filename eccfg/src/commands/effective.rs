@@ -18,11 +18,11 @@ use crate::error::CommandError;
 use crate::update;
 use crate::working_copy::CopyMetadata;
 
-/// Show a node's effective document, with the file and line of every key
+/// Show a node's merged settings, with the file and line of every key
 ///
-/// The layers along the node's search path (the node's own directory, its groups, default/, global/) are
-/// merged; the most specific one takes precedence. In a working copy its files are read, local edits
-/// included. With --committed, or outside of one, a server is asked.
+/// The layers along the node's search path (the node's own directory, its groups, default/, global/) are merged; the
+/// most specific one takes precedence. Inside a working copy, the command reads the local files, including your edits.
+/// With --committed, or outside a working copy, it asks a server.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg effective duravip.toml --node web1")]

@@ -14,10 +14,10 @@ use crate::error::CommandError;
 use crate::options::CommonOptions;
 use crate::settings::{Login, Settings};
 
-/// End the login of `eccfg login` on this machine
+/// Revoke the token that `eccfg login` stored on this machine
 ///
-/// Revokes its token, and removes it from ~/.config/eccluster. After a login through the provider, the tokens and
-/// unused join tokens that it has created end too.
+/// Revokes the token, and removes it from ~/.config/eccluster. After a login through the provider, the tokens and
+/// unused join tokens created with that login are revoked too.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg logout")]

@@ -15,11 +15,11 @@ use crate::settings::{Secret, Settings};
 
 /// Change your password
 ///
-/// Needs the present password: a token is not enough. Asks for both on a terminal. Password files that
-/// eccfg.toml names get the new one. On a terminal, it offers to end the tokens of the account.
+/// Needs the current password: a token is not enough. Asks for the current and the new password on a terminal. Password
+/// files that eccfg.toml names get the new one. On a terminal, it offers to revoke the tokens of the account.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Set the lost password of this account, as root of a voting server
+    /// Reset this account's lost password; run it as root on a voting server
     #[arg(long, value_name = "USER")]
     reset: Option<String>,
     /// Read the new password from the first line of standard input

@@ -17,9 +17,8 @@ use crate::{continuity, local_agent, working_copy};
 
 /// Update the working copy
 ///
-/// The update is atomic: the new tree is built beside the old one and swapped in. Local edits are kept. Where
-/// they overlap with the update, nothing is changed and the status is 3, unless --mine, --theirs or --manual
-/// is given.
+/// The update is atomic: the new tree is built beside the old one and swapped in. Local edits are kept. Where they
+/// overlap with the update, nothing is changed and the exit status is 3, unless --mine, --theirs or --manual is given.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg pull

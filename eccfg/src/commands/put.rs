@@ -20,7 +20,7 @@ use crate::error::CommandError;
 /// Commits the content of SRC as DST, whatever the working copy has there. If DST is a directory, the file keeps
 /// its name in it.
 ///
-/// `eccfg put running` saves the documents that the daemons of this machine use below running/NODE/.
+/// `eccfg put running` saves the configuration that this machine's daemons have loaded, below running/NODE/.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg put /etc/motd default/motd -m 'Announce the maintenance'")]

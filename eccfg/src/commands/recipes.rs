@@ -10,8 +10,8 @@ use crate::error::CommandError;
 
 /// List the recipes for services, or show one
 ///
-/// With `use = "nginx"`, a service in agent.toml has every key of that recipe that it does not set itself. A
-/// file in /etc/eccluster/recipes is a further recipe, or replaces the one of the same name.
+/// With `use = "nginx"`, a service in agent.toml inherits every key of that recipe that it does not set itself. A file
+/// in /etc/eccluster/recipes adds a recipe, or replaces the one of the same name.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The recipe to show

@@ -12,8 +12,8 @@ use crate::{update, working_copy};
 
 /// Clear the conflict state of files after `pull --manual`
 ///
-/// Without --revert the file counts as resolved as it is now, with its markers edited away. Edits that an
-/// update has saved outside the tree (`eccfg status` lists them) are kept until --put-aside drops them.
+/// Without --revert the file counts as resolved as it is, so remove its conflict markers first. Edits that an update
+/// has saved outside the tree (`eccfg status` lists them) are kept until --put-aside drops them.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The files or directories to resolve

@@ -31,8 +31,8 @@ const UNKNOWN_PATH_HINT: &str =
 /// stay. Files that the agent has installed outside of the working copy, such as /etc/nginx/nginx.conf, are
 /// restored by the agent, which checks them and reloads their service.
 ///
-/// With --commit, undoes what one revision has changed, with a new commit. What later revisions have changed
-/// stays. If they overlap with it, nothing is committed and the status is 3.
+/// With --commit, undoes what one revision has changed, with a new commit. The changes of later revisions are kept. If
+/// they overlap with it, nothing is committed and the exit status is 3.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg revert default/nginx/nginx.conf
@@ -50,7 +50,8 @@ pub struct Args {
     /// The message of the new commit
     #[arg(short, long, value_name = "TEXT", requires = "commit")]
     message: Option<String>,
-    /// Commit although only the account of the repository's source may; the reason goes to the audit log
+    /// Commit even if only the git host's deployment account may write to the repository; the reason goes to the audit
+    /// log
     #[arg(long, value_name = "REASON", requires = "commit")]
     emergency: Option<String>,
     #[command(flatten)]

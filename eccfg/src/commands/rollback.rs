@@ -18,9 +18,9 @@ use crate::working_copy;
 
 /// Return to an earlier revision
 ///
-/// Makes a new commit with the files that the repository had at REV, or only with those at PATH. The revisions
-/// in between stay in the history, and `eccfg rollback` leads back to them, too. Secrets return to their earlier values,
-/// with a warning for each.
+/// Makes a new commit that restores all files, or only those at PATH, to their state at REV. The revisions in between
+/// stay in the history, and `eccfg rollback` can return to them, too. Secrets return to their earlier values, with a
+/// warning for each.
 ///
 /// Without PATH, newer secrets stay, and so do the entries, facts and accepted files of nodes.
 #[derive(clap::Args, Debug)]
@@ -40,7 +40,8 @@ pub struct Args {
     /// The commit message
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
-    /// Commit although only the account of the repository's source may; the reason goes to the audit log
+    /// Commit even if only the git host's deployment account may write to the repository; the reason goes to the audit
+    /// log
     #[arg(long, value_name = "REASON")]
     emergency: Option<String>,
     #[command(flatten)]
@@ -50,7 +51,7 @@ pub struct Args {
 /// What follows a commit that takes others back.
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(super) struct Undo {
-    /// Let each ring follow as soon as the one before is healthy; needs the right of `rollout promote`
+    /// Start each ring as soon as the previous ring is healthy; needs the same permission as `rollout promote`
     #[arg(long)]
     pub(super) skip_holds: bool,
     #[command(flatten)]

@@ -21,12 +21,11 @@ use crate::output::Style;
 /// The width of a ring's bar.
 const BAR: usize = 20;
 
-/// Show how far a revision is on the nodes
+/// Show the progress of a revision's rollout
 ///
-/// Without REV, shows the revision that is being rolled out.
-/// Shows each ring with the share of its nodes that are healthy, then
-/// the nodes that are not, with the reason. The rings are planned in the file `.rollout.toml` of the subcluster's
-/// repository; without it, all nodes get a revision at once.
+/// Without REV, shows the revision that is being rolled out. Shows each ring (stage) with the share of its nodes that
+/// are healthy, then the nodes that are not, with the reason. The rings are defined in the file `.rollout.toml` of the
+/// subcluster's repository; without it, all nodes get a revision at once.
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
@@ -53,27 +52,28 @@ struct Target {
 enum Change {
     /// Pause the rollout before its next ring
     ///
-    /// A ring that fails still stops the rollout. The pause lasts until you resume, also after a stop.
+    /// A ring that fails still stops the rollout. The pause lasts until you resume, even if the rollout stops.
     Pause(Target),
     /// Continue the rollout after a pause or a conflict
     ///
-    /// A stopped rollout is reverted by a commit. If later commits conflict with that, the nodes keep their former
-    /// configuration until the change was undone or mended by hand, and this goes on with the newest revision.
+    /// When a rollout stops, the cluster reverts its change. If later commits conflict with the revert, the nodes keep
+    /// their previous configuration. Undo or fix the change by hand, and then run this command to continue with the
+    /// newest revision.
     Resume(Target),
     /// Stop, and revert the change
     ///
-    /// The services that it has changed roll back at once. REV may also wait for `eccfg confirm`, or behind another
-    /// rollout. Other revisions of its rollout begin again in the first ring.
+    /// The affected services roll back at once. REV may also be a revision that is waiting for `eccfg confirm`, or is
+    /// queued behind another rollout. Other revisions of its rollout begin again in the first ring.
     Abort {
-        /// The revision [default: all that the running rollout brings, or else your own commit that waits]
+        /// The revision [default: all revisions of the running rollout, or else your own waiting commit]
         #[arg(value_name = "REV")]
         revision: Option<String>,
         #[command(flatten)]
         target: Target,
     },
-    /// Go on to the next ring at once
+    /// Advance to the next ring at once
     ///
-    /// Neither waits for the nodes of the present ring nor counts their failures.
+    /// Neither waits for the nodes of the current ring nor counts their failures.
     Promote(Target),
 }
 

@@ -21,9 +21,9 @@ use crate::{update, working_copy};
 
 /// Show local edits, conflicts, and how far the working copy is behind
 ///
-/// With a server, also the reports of the node's programs, and the output of failed steps. Without one, only
-/// the local state. For a repository with a source, it shows which commit of the git host runs, and what differs from
-/// it. That needs no working copy.
+/// If a server is reachable, also shows the reports of the node's programs and the output of failed steps. Otherwise
+/// shows only the local state. For a repository that is deployed from a git host, it shows which commit is deployed,
+/// and what differs from it. That needs no working copy.
 ///
 /// Letters: M modified, X executable bit, A added, D deleted, ? untracked, ! missing, C conflict.
 #[derive(clap::Args, Debug)]

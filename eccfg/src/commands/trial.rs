@@ -14,9 +14,9 @@ use crate::upload::Uploads;
 
 /// Have nodes check local edits before they are committed
 ///
-/// The nodes put the edits on top of the newest revision, run the checks of the services that these affect, and
-/// discard everything. Nothing is committed, and no service is reloaded. The status is 1 if a node does not accept
-/// the edits, or does not answer. Untracked and missing files are treated as by `eccfg commit`.
+/// The nodes put the edits on top of the newest revision, run the checks of the affected services, and discard
+/// everything. Nothing is committed, and no service is reloaded. The exit status is 1 if a node does not accept the
+/// edits, or does not answer. Untracked and missing files are treated as by `eccfg commit`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg try --add-all
@@ -24,7 +24,7 @@ use crate::upload::Uploads;
 pub struct Args {
     #[command(flatten)]
     choice: Choice,
-    /// Only this node, or these with several --node [default: all that have the edited files]
+    /// Only this node; repeatable [default: all that have the edited files]
     #[arg(long = "node", value_name = "NAME")]
     nodes: Vec<String>,
     /// Only nodes with this label

@@ -14,13 +14,13 @@ use crate::working_copy::CopyMetadata;
 
 /// Check a directory as the server would, without a server
 ///
-/// Runs the gate, which every commit has to pass, on a directory that is laid out like a working copy. It
-/// checks names and links, the syntax of all files in known formats, the effective documents of every node
-/// against their schemas, and templates. Files that git ignores are left out.
+/// Runs the servers' validation, which every commit has to pass, on a directory that is laid out like a working copy.
+/// It checks names and links, the syntax of all files in known formats, the effective documents of every node against
+/// their schemas, and templates. Files that git ignores are left out.
 ///
-/// The servers know the nodes' services. In a working copy one is asked, if it answers soon. Then the plan of every
-/// node is checked, with the services that the directory declares. Otherwise every template is parsed, and what is
-/// wrong with one is a note.
+/// The servers know which services each node has. In a working copy, the command therefore asks a server. If one
+/// answers promptly, the command checks the files that each node would get, with the services that the directory
+/// declares. Otherwise it only parses the templates, and reports their errors as notes.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The directory to check [default: the working copy around the current directory, else the current
@@ -30,7 +30,7 @@ pub struct Args {
     /// The directory's subcluster [default: the working copy's, else `default`]
     #[arg(long, value_name = "NAME")]
     subcluster: Option<String>,
-    /// Judge all files as if they were committed already: what cluster version 1 accepted is only a note
+    /// Treat all files as already committed: problems that cluster version 1 accepted are reported only as notes
     #[arg(long)]
     lenient: bool,
 }

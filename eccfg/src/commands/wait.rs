@@ -27,18 +27,21 @@ pub const DEFAULT_TIMEOUT: &str = "2m";
 
 /// Wait until a revision has arrived on every node
 ///
-/// Prints the nodes as they finish. A node counts when it runs the revision, or a later one, and its services
-/// have accepted it. Nodes of other subclusters, nodes without an agent, and nodes that are updated by hand
-/// (`autoupdate = false`) are not waited for. Where nodes get revisions in rings (`.rollout.toml`), this waits for the
-/// rings that have begun, and says what is still to come, unless you ask for all rings.
+/// Prints the nodes as they finish. A node is finished when it runs the revision, or a later one, and its services have
+/// accepted it. Nodes of other subclusters, nodes without an agent, and nodes that are updated by hand (`autoupdate =
+/// false`) are not waited for.
 ///
-/// With REV, only the services count that this revision changes. Without it, a node counts only if none of its services
-/// has failed, and no commit may be reverted that was still on its way when the command began. A revision
-/// that the cluster or a user has reverted is never healthy. Neither is one that has failed on a node, and that a later
-/// commit has corrected before it ran there.
+/// In a staged rollout (`.rollout.toml`), the command waits for the rings (stages) that have begun, and says what is
+/// still to come, unless you ask for all rings.
 ///
-/// Exits with 0 if all are healthy; with 1 if a node has failed, is silent or did not finish in time, and names
-/// it with the reason.
+/// With REV, only the services that this revision changes are considered. Without REV, all services are considered, and
+/// the command also fails if a commit that was still rolling out when it started is reverted.
+///
+/// A revision that the cluster or a user has reverted is never healthy. The same applies to a revision that failed on a
+/// node and was corrected by a later commit before it ran there.
+///
+/// Exits with 0 if all nodes are healthy. Exits with 1 if a node has failed, is unreachable or did not finish in time,
+/// and prints the node and the reason.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg wait
@@ -47,13 +50,13 @@ pub struct Args {
     /// A revision number or commit id [default: the newest]
     #[arg(value_name = "REV")]
     revision: Option<String>,
-    /// Wait until the revision's rollout has ended, also through holds
+    /// Wait until the revision's rollout has ended, including the hold times of its rings
     #[arg(long)]
     all_rings: bool,
     /// The repository [default: the one at the working copy's root]
     #[arg(long, value_name = "NAME")]
     repo: Option<String>,
-    /// How long to wait at most [default: 2m, with --all-rings 1d]
+    /// Time out after this long [default: 2m, with --all-rings 1d]
     #[arg(long, value_name = "DURATION")]
     timeout: Option<HumanDuration>,
 }

@@ -26,11 +26,13 @@ const EARLIER_REVISIONS: usize = 64;
 
 /// Follow a repository, and run a command at every revision
 ///
-/// Prints an event for every revision from now on, in order and without gaps, also across lost connections.
-/// With --exec, `sh -c CMD` runs once per event with EC_REPO, EC_REVISION and EC_COMMIT in its environment.
-/// Commands run one after the other, and a failed one is reported. With --state, a restart continues after
-/// the last revision whose command ended: none is skipped, and an interrupted command runs again.
-/// The command also runs when a restore of the cluster has taken back the last revision that was handled.
+/// Prints an event for every revision from now on, in order and without gaps, also across lost connections. With
+/// --exec, `sh -c CMD` runs once per event with EC_REPO, EC_REVISION and EC_COMMIT in its environment. Commands run one
+/// after the other, and a failed one is reported.
+///
+/// With --state, a restart continues after the last revision whose command ended: none is skipped, and an interrupted
+/// command runs again. The command also runs when a restore of the cluster has discarded the last revision that was
+/// handled.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg watch --path 'default/web/**' --state watch.state --exec ./publish")]

@@ -16,10 +16,10 @@ use crate::setup::restore::{RestoreError, RestoredCa};
 
 /// Make a new cluster of one server from a backup.
 ///
-/// Restores the repositories with their histories, the users, tokens and nodes, and the certificate authority.
-/// The settings of ecconfigd.toml that still apply come back, too. Rollouts and confirmations are paused.
-/// Nodes that reach the server at an address that they know return by themselves. Other servers of the old
-/// cluster have to be stopped, and join the new one like new servers.
+/// Restores the repositories with their histories, the users, tokens and nodes, and the certificate authority. The
+/// settings of ecconfigd.toml that still apply are restored too. Rollouts and confirmations are paused. Nodes that
+/// reach the server at an address that they know reconnect automatically. Other servers of the old cluster have to be
+/// stopped, and join the new one like new servers.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The backup of `eccfg backup`; - reads it from standard input

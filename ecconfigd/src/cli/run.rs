@@ -40,11 +40,11 @@ pub(super) struct Run {
     /// The address to listen on, instead of those in ecconfigd.toml; may be repeated
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Vec<HostPort>,
-    /// The present address of another server, when all servers have moved; may be repeated. The cluster
-    /// stores the new address
+    /// The current address of another server, when all servers have moved; may be repeated. The cluster stores the new
+    /// address
     #[arg(long, value_name = "NODE=HOST:PORT", value_parser = peer)]
     peer: Vec<(String, HostPort)>,
-    /// Write the addresses to this file, one a line, once the server listens
+    /// Write the addresses to this file, one per line, once the server listens
     #[arg(long, value_name = "FILE")]
     port_file: Option<PathBuf>,
 }

@@ -9,10 +9,10 @@ use serde_json::Value;
 use super::print;
 use crate::control::messages::{AcceptedLoss, PROGRAM};
 
-/// Have this manager begin a new archive, because its files are lost for good
+/// Start a new archive on this log manager after its files are permanently lost
 ///
 /// A manager that does not find its files writes nothing, and the nodes keep their lines. If only a file system is
-/// missing, mount it instead. After this command, searches say since when the manager has all lines.
+/// missing, mount it instead. After this command, searches report the time from which the archive is complete.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   logd accept-loss")]

@@ -28,11 +28,11 @@ const CHECKPOINT_EVERY: Duration = Duration::from_millis(100);
 /// The delay after a failure of the daemon or the command.
 const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_secs(30);
 
-/// Give the lines of a log to a program, as a subscriber of its own
+/// Pass the lines of a log to a program that has its own subscriber
 ///
-/// Lines are printed as `NUMBER LINE`. The program writes `ack NUMBER` to the standard input of this command
-/// once it needs no line up to that number any more. Lines that were not acknowledged are given again by the
-/// next call. With --exec, a command gets the lines without numbers, and its exit status 0 acknowledges them.
+/// Lines are printed as `NUMBER LINE`. The program writes `ack NUMBER` to the standard input of this command once it
+/// has finished with all lines up to that number. Lines that were not acknowledged are delivered again by the next
+/// call. With --exec, a command gets the lines without numbers, and its exit status 0 acknowledges them.
 ///
 /// The subscriber is one that no manager and no sink reads as: `logd subscriber add NAME --log LOG`.
 #[derive(Debug, Args)]

@@ -11,11 +11,11 @@ use super::print_lines::make_visible;
 use crate::control::messages::{FormerFile, FormerFilesAnswer, PROGRAM};
 use crate::manager::survey::Decision;
 
-/// List the files that fit `logfile` and that this manager has not recorded, or decide about them
+/// List, adopt or keep files that match `logfile` but that this log manager has no record of
 ///
 /// A manager compresses and deletes only recorded files. A file is "known" if its name has a node and a log that the
-/// manager knows. A manager that has always had a record also requires that logd began the file. An "unknown" file
-/// may belong to another program.
+/// manager knows. If the manager has recorded its files from the start, the file must also have been created by logd.
+/// An "unknown" file may belong to another program.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   logd former-files
@@ -25,7 +25,7 @@ pub struct FormerFiles {
     /// Record the known files, or all files at or below these paths. Retention then deletes them
     #[arg(long, value_name = "PATH", num_args = 0..)]
     adopt: Option<Vec<PathBuf>>,
-    /// Leave all listed files alone, and end the finding
+    /// Leave all listed files alone, and clear the finding
     #[arg(long, conflicts_with = "adopt")]
     keep: bool,
 }

@@ -15,8 +15,8 @@ const NO_LINE: &str = "[a&&b]";
 
 /// Print the lines of logs that match a regular expression
 ///
-/// It reads only the files of its time range, nodes and logs. With -w it also skips those that do not have the
-/// word; for an address, add -F. On a machine that is no manager it needs the login of eccfg.
+/// It reads only the files of its time range, nodes and logs. With -w it also skips those that do not have the word;
+/// for an address, add -F. On a machine that is not a log manager, you must be logged in with eccfg.
 ///
 /// Exit status 1 without a message: nothing matched.
 #[derive(Debug, Args)]

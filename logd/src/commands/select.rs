@@ -47,10 +47,10 @@ pub(super) struct Select {
     /// Print lines without the origin that origin = true has added
     #[arg(long)]
     bare: bool,
-    /// Colours, and on a terminal visible control characters
+    /// When to use colours and, on a terminal, to make control characters visible
     #[arg(long, value_name = "WHEN", value_enum, default_value_t = Color::Auto)]
     color: Color,
-    /// The pattern of the files, instead of that of this node's manager: the `logfile` of logd.toml
+    /// The path pattern of the files to read, instead of this manager's `logfile` in logd.toml
     #[arg(long, value_name = "PATTERN")]
     logfile: Option<PathPattern>,
     /// A filter with what the manager has said, once it was asked.
@@ -61,7 +61,7 @@ pub(super) struct Select {
 /// Whose files are read.
 #[derive(Debug, Args)]
 pub(super) struct Manager {
-    /// Ask this manager, with your login of eccfg [default: this node, else the first manager that answers]
+    /// Ask this manager, with your eccfg login [default: this node, else the first manager that answers]
     #[arg(long, value_name = "NODE", conflicts_with = "logfile")]
     manager: Option<String>,
 }

@@ -25,7 +25,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Lines are numbered, and kept until the daemon has synced them. If the daemon is unavailable or restarts,
 /// the command waits and resends the lines that are not stored yet. It ends when everything is on disk.
 ///
-/// While the disk is full, lines are refused, and the status is 1. With at_limit = "block" the command waits instead.
+/// While the disk is full, lines are refused, and the exit status is 1. With at_limit = "block" the command waits
+/// instead.
 #[derive(Debug, Args)]
 pub struct Send {
     /// The log

@@ -18,7 +18,7 @@ const MAX_LINES: usize = 100_000;
 /// Print the path of one mail across nodes, with time and node of each line
 ///
 /// It follows the lines in which Postfix, Exim or Sendmail name the queue id that the next relay has given the mail
-/// ("queued as"), forwards and backwards. On a machine that is no manager it needs the login of eccfg.
+/// ("queued as"), forwards and backwards. On a machine that is not a log manager, you must be logged in with eccfg.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   logd trace mail 4F1A2B3C4D")]

@@ -59,7 +59,7 @@ struct Flags {
     /// List segments, sizes and pending readers
     #[arg(short = 'l')]
     list: bool,
-    /// The same with the sequence numbers in each
+    /// Like -l, with the sequence numbers in each segment
     #[arg(short = 'i')]
     index: bool,
     /// List subscribers and how far they are behind
@@ -71,7 +71,8 @@ struct Flags {
     /// Analyse the records
     #[arg(short = 'd')]
     data: bool,
-    /// Repair as a daemon's start does: cut a torn tail, restore lost headers; the journal must not be in use
+    /// Repair as the daemon does at startup: truncate a partly written tail, restore lost headers; the journal must not
+    /// be in use
     #[arg(short = 'r')]
     repair: bool,
     /// Print more
@@ -98,7 +99,7 @@ enum Command {
     Data(Dirs),
     /// Show a journal's identity and content
     Meta(Dirs),
-    /// Repair as a daemon's start does (-r)
+    /// Repair as the daemon does at startup (-r)
     Repair(Dirs),
     Create(change::Create),
 }

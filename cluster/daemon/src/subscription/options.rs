@@ -34,7 +34,7 @@ pub struct DaemonOptions {
     /// Follow the cluster's servers, tried in order; repeat for several
     #[arg(long, value_name = "URL")]
     pub server: Vec<ServerUrl>,
-    /// State that must survive a restart [default: /var/lib/eccluster/PROGRAM/NODE]
+    /// The directory for state that must survive a restart [default: /var/lib/eccluster/PROGRAM/NODE]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// The node's key, certificate and CA [default: /etc/eccluster/identity]

@@ -18,13 +18,14 @@ use crate::local_agent;
 
 /// Commit the files that a service has on a machine
 ///
-/// Commits what was edited or deleted by hand in the service's directories, and the files
-/// there that the repository does not have. An edited or deleted file is changed in the layer that it was
-/// installed from, a new one is added to default/. Private keys and files that contain a secret are left out. So are the
-/// leftovers of editors and package managers, and new files that not every user may read, unless you name them.
+/// Commits the manual edits and deletions in the service's directories, and any files there that the repository lacks.
+/// An edit or deletion goes to the layer that the file was installed from. A new file goes to default/.
 ///
-/// If the service waits because it would replace the machine's own files, those are committed too, and all files go to the
-/// node's own layer. The command names the other nodes that would get a file.
+/// Private keys and files that contain a secret are skipped. Unless you name them, the command also skips leftovers of
+/// editors and package managers, and new files that are not world-readable.
+///
+/// If the service is waiting because it would replace the machine's own files, those files are committed too, and all
+/// files go to the node's own layer. The command names the other nodes that would get a file.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg adopt nginx --dry-run
@@ -49,7 +50,7 @@ pub struct Args {
     /// Commit all files to the node's own layer, so that no other node gets them
     #[arg(long, conflicts_with = "layer")]
     own_layer: bool,
-    /// Take the files of this node, from any machine; needs the right `control`
+    /// Take the files of this node, from any machine; needs the `control` permission
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     node: Option<String>,
     /// The commit message

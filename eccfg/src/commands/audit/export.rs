@@ -9,13 +9,13 @@ use crate::error::CommandError;
 
 /// Write the audit log to a file that `eccfg audit verify` verifies
 ///
-/// A line of JSON for each entry, with its hash. Without FILE to standard output.
+/// Writes one line of JSON for each entry, with its hash. Without FILE, writes to standard output.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// The file, readable for its owner alone; it must not exist
+    /// The file, readable only by its owner; it must not exist
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Only entries after this number, as to continue an earlier file
+    /// Only entries after this number, for example to continue an earlier file
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     after: u64,
 }

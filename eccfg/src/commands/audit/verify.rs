@@ -13,9 +13,9 @@ use crate::error::CommandError;
 
 /// Verify that no entry of the audit log was changed or removed
 ///
-/// Each entry has a hash that covers all before it. Without FILE the cluster's own log is verified. A file that
-/// `eccfg audit export` wrote is verified by itself; compare the hash of its last entry with one that you noted, since
-/// a forger could write all hashes anew.
+/// Each entry has a hash that covers all earlier entries. Without FILE the cluster's own log is verified. A file that
+/// `eccfg audit export` wrote is verified on its own. A forger could recompute all hashes, so compare the hash of the
+/// last entry with one that you recorded elsewhere.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// A file of `eccfg audit export`, or one from the directory audit/ of a server

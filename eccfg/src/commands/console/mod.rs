@@ -42,8 +42,8 @@ Every other command of eccfg works, too: `commit --help` explains one.";
 
 /// An interactive prompt for all commands, with completion and history
 ///
-/// Logs in once. Every line is a command of eccfg without its name. Without a terminal, standard input is
-/// executed line by line, and the exit status is 1 if a line failed.
+/// Logs in once. Every line is an eccfg command without the word eccfg. Without a terminal, standard input is executed
+/// line by line, and the exit status is 1 if a line failed.
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 

@@ -6,9 +6,9 @@ use crate::error::CommandError;
 
 /// Send a command to the programs of all nodes
 ///
-/// Prints NODE: ANSWER as the answers arrive, and names the nodes that fail or are silent. Nodes run declared
-/// commands only: `eccfg broadcast help` lists them. One that changes something is recorded with your name
-/// before it is sent. Options of eccfg come before the command.
+/// Prints NODE: ANSWER as the answers arrive, and names the nodes that fail or do not answer. Nodes run declared
+/// commands only: `eccfg broadcast help` lists them. A command that changes something is recorded with your name before
+/// it is sent. Options of eccfg come before the command.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg broadcast help

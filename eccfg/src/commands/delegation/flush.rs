@@ -6,7 +6,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Forget the kept answers to commands: flush control cache
+/// Clear the cached answers to commands: flush control cache
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The word `control`

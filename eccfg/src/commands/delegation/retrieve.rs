@@ -10,10 +10,10 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Print the kept answers to a command
+/// Print the cached answers to a command
 ///
-/// The servers keep the newest answers until `eccfg flush control cache`. A command that was not sent yet,
-/// and changes nothing, is sent now.
+/// The servers keep the newest answers until `eccfg flush control cache`. If the command has not been sent yet and is
+/// read-only, it is sent now.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]

@@ -5,7 +5,7 @@ use super::{Selection, Timeout, Words};
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Print the kept answer of one node to a command
+/// Print the cached answer of one node to a command
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]

@@ -6,8 +6,8 @@ use crate::error::CommandError;
 
 /// Send a command to the programs of one node
 ///
-/// Prints the answer as it arrives. Ctrl-C ends a command that goes on, such as `logd tail mainlog --follow`;
-/// so does --timeout.
+/// Prints the answer as it arrives. Ctrl-C or --timeout stops a long-running command, such as `logd tail mainlog
+/// --follow`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]

@@ -37,8 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Commit the tree of a git checkout, and wait until all nodes run it
 ///
-/// This is the job of a git host. The repository gets exactly the files that the checked-out commit has in DIR. Nothing
-/// is merged. The repository keeps only what the cluster owns, such as secrets and facts.
+/// Run this command in a CI job of your git host. The repository gets exactly the files that the checked-out commit has
+/// in DIR. Nothing is merged. The repository keeps only what the cluster owns, such as secrets and facts.
 ///
 /// Exits with 0 only if the nodes of all rings run that tree. Exits with 3 if a newer commit has been deployed.
 #[derive(clap::Args, Debug)]
@@ -53,7 +53,8 @@ pub struct Args {
     /// The repository: a subcluster, or `global`
     #[arg(long, value_name = "REPO")]
     repo: String,
-    /// Commit nothing: run the gate, and print what would change on which nodes. A reader of all files may do this
+    /// Commit nothing: run the servers' validation, and print what would change on which nodes. Needs only read access
+    /// to all files
     #[arg(long)]
     dry_run: bool,
     /// Print the dry run as Markdown, for a comment on a pull request
@@ -65,19 +66,21 @@ pub struct Args {
     /// Refuse the commit unless it has been healthy in this repository
     #[arg(long, alias = "a", value_name = "REPO")]
     after: Option<String>,
-    /// Only note a node that was silent before it could get any change since the last healthy deployment, also for --after
+    /// Do not fail for a node that became unreachable before it could get any change made since the last healthy
+    /// deployment; also applies to --after
     #[arg(long)]
     allow_absent: bool,
-    /// Deploy files again that the cluster has reverted
+    /// Deploy files again even though the cluster has reverted them
     #[arg(long)]
     retry: bool,
-    /// Go on although that drops direct commits, a first deployment deletes files, the commit is late, or this may be the wrong tree
+    /// Deploy even if direct commits are dropped, a first deployment deletes files, the commit is older than the
+    /// deployed one, or the tree looks like the wrong one
     #[arg(long)]
     force: bool,
     /// Have the cluster revert the deployment unless `eccfg confirm` follows within this time
     #[arg(long, value_name = "DURATION", conflicts_with = "dry_run")]
     confirm: Option<HumanDuration>,
-    /// How long to wait at most [default: 1d]
+    /// Time out after this long [default: 1d]
     #[arg(long, value_name = "DURATION", conflicts_with = "dry_run")]
     timeout: Option<HumanDuration>,
 }

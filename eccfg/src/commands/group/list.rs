@@ -7,7 +7,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// List groups with their rights and members
+/// List groups with their permissions and members
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 

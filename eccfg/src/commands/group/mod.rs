@@ -9,7 +9,8 @@ use crate::error::CommandError;
 
 /// Create, change, list and remove groups of accounts
 ///
-/// An account has the rights of its groups besides its own; `eccfg user set NAME --group GROUP` adds it.
+/// An account has the permissions of its groups besides its own; `eccfg user set NAME --group GROUP` adds an account to
+/// a group.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(subcommand)]

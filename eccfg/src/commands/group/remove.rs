@@ -6,7 +6,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Remove groups; their members lose their rights at once
+/// Remove groups; their members lose the groups' permissions at once
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The groups

@@ -9,7 +9,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Create a group, or replace its rights, with immediate effect on its members
+/// Create a group, or replace its permissions, with immediate effect on its members
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The group
@@ -19,7 +19,7 @@ pub struct Args {
     role: Role,
     #[command(flatten)]
     limits: Limits,
-    /// Allow its committers to change what runs commands on the nodes, too
+    /// Allow its committers to change files that run commands on the nodes, too
     #[arg(long)]
     control: bool,
 }

@@ -34,7 +34,7 @@ pub struct Options {
     #[arg(long, value_name = "SERVICE", requires = "vault_password_file")]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     vault_service: Vec<String>,
-    /// Leave out the vault files that are not decrypted, although other values may take the place of theirs
+    /// Skip vault files that are not decrypted, even though their variables may then get values from other files
     #[arg(long, requires = "ansible")]
     skip_vault: bool,
 }

@@ -19,7 +19,7 @@ const CA: &str = "ca.pem";
 
 /// Log in on this machine, so that eccfg asks for no password
 ///
-/// Creates an API token and keeps it in ~/.config/eccluster, readable for you alone. `eccfg logout` ends it.
+/// Creates an API token and keeps it in ~/.config/eccluster, readable only by you. `eccfg logout` revokes it.
 ///
 /// If the cluster has an OpenID provider and you give neither a user name nor a password, it prints a link and a code.
 /// You then log in with a browser, on any machine.

@@ -9,8 +9,8 @@ use crate::error::CommandError;
 
 /// Make a server a non-voting learner
 ///
-/// It keeps every repository and goes on serving. Waits until the change is in effect: until then its vote
-/// may be needed. Idempotent.
+/// It keeps every repository and keeps serving. Waits until the change is in effect: until then its vote may be needed.
+/// Idempotent.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The node

@@ -15,9 +15,10 @@ use crate::error::CommandError;
 
 /// Show how a node's files differ from the repository, from any machine
 ///
-/// Shows the installed files that were edited by hand, and the machine's own files that a service waits for. A minus
-/// marks the repository's lines, and a plus the node's. `eccfg adopt --node` commits the node's versions, and
-/// `eccfg node discard` replaces them. What `eccfg adopt` would leave out is only named. It needs the right `control`.
+/// Shows installed files that were edited by hand, and pre-existing files that block a service's installation. A
+/// minus marks the repository's lines, and a plus the node's. `eccfg adopt --node` commits the node's versions, and
+/// `eccfg node discard` replaces them. Files that `eccfg adopt` would skip are listed without their content. You need
+/// the `control` permission.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node diff web2
@@ -26,7 +27,7 @@ pub struct Args {
     /// The node
     #[arg(value_name = "NODE")]
     node: String,
-    /// Only this service [default: all that wait or have edits]
+    /// Only this service [default: all that are blocked or have edits]
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
     /// Only these files or directories of the node [default: all]

@@ -11,12 +11,14 @@ use crate::context::Context;
 use crate::error::CommandError;
 use crate::local_agent::RevertedFiles;
 
-/// Save and drop a node's edits by hand, from any machine
+/// Back up and discard the manual edits on a node, from any machine
 ///
 /// The node's agent saves the edited files in its data directory, and restores the repository's versions: in the
-/// working copy, and where they are installed. It does the same with the machine's own files that a service waits
-/// for, and agrees to whatever else the first installation of that service waits for. An update that these have blocked
-/// goes on. `eccfg node diff` shows them first. It needs the right `control`.
+/// working copy, and where they are installed. It also saves and replaces pre-existing files that block a service's
+/// installation, and approves anything else that its first installation is waiting for. A blocked update then
+/// continues.
+///
+/// `eccfg node diff` shows the edits before you discard them. You need the `control` permission.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The node
@@ -25,7 +27,7 @@ pub struct Args {
     /// Only the edits of this service [default: all]
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
-    /// How long to wait at most
+    /// Time out after this long
     #[arg(long, value_name = "DURATION", default_value = DEFAULT_TIMEOUT)]
     timeout: HumanDuration,
 }

@@ -15,10 +15,10 @@ use crate::fleet::{self, heard, one_line, revisions};
 
 /// List the nodes of the cluster
 ///
-/// Shows each node's subcluster, role and address, the revisions that it runs and should run, how far its
-/// programs got with them, when the agent was last heard, and the state of its server. Below the table are the
-/// reasons of what is not healthy, files that were edited by hand, and the findings of `eccfg doctor`. An agent that
-/// was not heard for 30 seconds is silent. The members of a pool share one row, except those with a problem.
+/// Shows each node's subcluster, role and address, the revisions that it runs and should run, the progress of its
+/// programs, when its agent last reported, and the state of its server. Below the table are the reasons why nodes are
+/// unhealthy, files that were edited by hand, and the findings of `eccfg doctor`. An agent that has not reported for 30
+/// seconds is shown as silent. The members of a pool share one row, except those with a problem.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Only the nodes of this subcluster

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug)]
 pub struct Wait {
-    /// How long to wait for the servers to change their group
+    /// How long to wait for the membership change to take effect
     #[arg(long, value_name = "DURATION", default_value = DEFAULT_TIMEOUT)]
     wait: HumanDuration,
 }

@@ -11,9 +11,9 @@ use crate::error::CommandError;
 
 /// Move a node to another subcluster
 ///
-/// The node keeps its name and its entry in global/cluster.toml. Within seconds its agent takes it to the files of the
+/// The node keeps its name and its entry in global/cluster.toml. Within seconds its agent switches to the files of the
 /// new subcluster, with the usual checks. A service that the new subcluster does not declare keeps running. Needs an
-/// administrator without limits, because the node gets the files and secrets of the new subcluster.
+/// unrestricted administrator, because the node gets the files and secrets of the new subcluster.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node move web1 east")]

@@ -18,11 +18,11 @@ use crate::prompt::yes_or_no;
 
 /// Remove nodes permanently
 ///
-/// A node may be dead or alive. It leaves the group, its certificate becomes invalid, and its name is free
-/// again. Waits until the other servers can do without it: until then its vote may be needed, so do not
-/// switch it off. On a terminal it asks first. It warns of virtual addresses that no other node may own.
+/// A node may be dead or alive. It leaves the cluster, its certificate becomes invalid, and its name is free again. Do
+/// not switch a server off before the command returns, because the other servers may still need its vote. On a terminal
+/// the command asks first. It warns of virtual addresses that no other node may own.
 ///
-/// Of several nodes, none is removed if one of the names is unknown.
+/// If any of the names is unknown, no node is removed.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node remove web1 web2")]

@@ -20,9 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Have a node try a failed revision again
 ///
-/// A revision that failed on a node is not tried again until it changes. After its cause was removed there, this
-/// asks the node's agent for another attempt, and waits for the result. Exits with 0 if the node is healthy then,
-/// with 1 otherwise.
+/// A revision that failed on a node is not tried again until it changes. Once you have fixed the cause on the node,
+/// this command asks the node's agent for another attempt, and waits for the result. Exits with 0 if the node is
+/// healthy then, with 1 otherwise.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node retry web1")]
@@ -30,7 +30,7 @@ pub struct Args {
     /// The node
     #[arg(value_name = "NODE")]
     node: String,
-    /// How long to wait at most
+    /// Time out after this long
     #[arg(long, value_name = "DURATION", default_value = DEFAULT_TIMEOUT)]
     timeout: HumanDuration,
 }

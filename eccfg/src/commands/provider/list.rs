@@ -8,7 +8,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// List the mappings with their rights
+/// List the mappings with their permissions
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg provider list")]

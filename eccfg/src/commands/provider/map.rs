@@ -10,9 +10,9 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Create a mapping, or replace its rights
+/// Create a mapping, or replace its permissions
 ///
-/// People get a new mapping's rights at their next login. Replaced rights hold at once.
+/// People get a new mapping's permissions at their next login. Changes to an existing mapping take effect at once.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true).args(["groups", "admin"]))]
 #[command(after_help = "Examples:
@@ -21,7 +21,7 @@ use crate::error::CommandError;
 pub struct Args {
     #[command(flatten)]
     people: People,
-    /// Give them the rights of this group of the cluster
+    /// Give them the permissions of this group of the cluster
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// Make them administrators

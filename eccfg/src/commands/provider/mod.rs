@@ -13,7 +13,7 @@ use crate::client::ConfigClient;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Give rights to people who log in through the OpenID provider
+/// Give permissions to people who log in through the OpenID provider
 ///
 /// A person can log in only if a mapping names one of their groups at the provider, or their mail address.
 #[derive(clap::Args, Debug)]

@@ -14,7 +14,8 @@ const PATH: &str = "/api/v1/password-accounts";
 
 /// Show or limit which accounts may log in with a password
 ///
-/// A limit ends the logins of all other local accounts. The tokens that they have created for programs stay valid.
+/// Setting a limit revokes the logins of all other local accounts. The tokens that they have created for programs stay
+/// valid.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg provider passwords --only admin")]

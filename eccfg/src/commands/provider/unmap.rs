@@ -11,7 +11,8 @@ use crate::error::CommandError;
 
 /// Remove a mapping, with immediate effect
 ///
-/// Its people lose its rights. Their logins end unless another mapping admits them.
+/// The people that the mapping covered lose its permissions. Their logins are revoked unless another mapping admits
+/// them.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg provider unmap --mail alice@example.com")]

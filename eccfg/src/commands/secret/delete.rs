@@ -6,8 +6,8 @@ use crate::error::CommandError;
 
 /// Take secrets out of the repository
 ///
-/// It is refused while a node installs a template that uses one of them. The servers keep the values, so that the
-/// commit can be reverted, until you run `eccfg secret destroy`.
+/// The command is refused while a node installs a template that uses one of the secrets. The servers keep the values,
+/// so that the commit can be reverted, until you run `eccfg secret destroy`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The secrets

@@ -6,7 +6,7 @@ use crate::error::CommandError;
 
 /// Remove old values of a secret from the servers, for good
 ///
-/// You can no longer roll back to a destroyed version. Backups from before still have it. A version cannot be destroyed
+/// You can no longer roll back to a destroyed version. Earlier backups still contain it. A version cannot be destroyed
 /// while the repository, a node or its target has it, or while a pending revert could bring it back.
 #[derive(clap::Args, Debug)]
 pub struct Args {

@@ -11,8 +11,8 @@ pub const EXAMPLE: &str = "add options such as --service postfix --group relays"
 
 /// Change which services and nodes may use secrets
 ///
-/// The new grant replaces the old one, and the values stay. It is refused if a node would still use a secret that it
-/// may no longer have.
+/// The new grant replaces the old one, and the values stay. The command is refused if a node would still use a secret
+/// that it may no longer have.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The secrets

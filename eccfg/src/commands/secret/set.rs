@@ -21,8 +21,8 @@ const READ_LIMIT_BYTES: u64 = 1 << 20;
 /// All named secrets change in one commit, so a key and its certificate arrive together. A new secret needs a grant:
 /// --service with --group or --node. Without these options, a secret keeps the grant that it has.
 ///
-/// A value is any bytes. It comes from FILE, or else from standard input. One line of text loses its line ending, unless
-/// you give --exact.
+/// A value can contain any bytes. It comes from FILE, or else from standard input. If the value is a single line of
+/// text, its line ending is removed, unless you give --exact.
 ///
 /// eccfg secret set tls-key=mail.key tls-cert=mail.pem --service postfix --group relays
 #[derive(clap::Args, Debug)]

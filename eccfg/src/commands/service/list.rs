@@ -13,9 +13,9 @@ use crate::fleet;
 
 /// Show which node has which service, and its state
 ///
-/// RUNS has the revisions that the service's files came from. A service is up to date if the newest revisions would not
-/// change it on that node. The state says whether it works: healthy, failing or unknown, as the node's agent has last
-/// reported it.
+/// The column RUNS shows the revisions that the service's files came from. A service is up to date if the newest
+/// revisions would not change it on that node. The state says whether it works: healthy, failing or unknown, as the
+/// node's agent has last reported it.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Only the services of this node

@@ -8,7 +8,7 @@ use crate::client::ConfigClient;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Show which commit of a git host runs, and make its job the only writer
+/// Show the deployed commit of a git host, or make its CI job the only writer
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg source set default --account ci

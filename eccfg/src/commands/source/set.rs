@@ -10,9 +10,9 @@ use crate::error::CommandError;
 
 /// Make one account the only writer of a repository
 ///
-/// The servers then refuse the commits of all other accounts, also of administrators. Secrets, facts, `service accept`,
-/// `cluster version`, `confirm` and `rollout abort` stay open. `eccfg commit --emergency` commits directly, and is
-/// audited.
+/// The servers then refuse the commits of all other accounts, including administrators. Secrets, facts, `service
+/// accept`, `cluster version`, `confirm` and `rollout abort` are exempt. `eccfg commit --emergency` commits directly,
+/// and is audited.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg source set default --account ci --url https://git.example.com/ops/config")]

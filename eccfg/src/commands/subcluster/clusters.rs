@@ -6,8 +6,7 @@ use crate::error::CommandError;
 
 /// List the subclusters on one line
 ///
-/// A `!` before a name marks a subcluster in CONFLICT: it takes no commits, and no node takes its new
-/// revisions.
+/// A `!` before a name marks a subcluster in CONFLICT: it takes no commits, and no node applies its new revisions.
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 

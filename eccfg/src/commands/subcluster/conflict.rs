@@ -6,7 +6,7 @@ use crate::error::CommandError;
 
 /// Freeze a subcluster
 ///
-/// The subcluster takes no commits, and no node takes its new revisions. Other subclusters are not affected.
+/// The subcluster accepts no commits, and no node applies its new revisions. Other subclusters are not affected.
 /// `resolve` thaws it.
 #[derive(clap::Args, Debug)]
 pub struct Args {

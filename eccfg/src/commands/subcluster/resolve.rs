@@ -6,7 +6,7 @@ use crate::error::CommandError;
 
 /// Thaw a subcluster that is in CONFLICT
 ///
-/// Commits are accepted again, and every node takes the revisions that it has missed.
+/// Commits are accepted again, and every node applies the revisions that it has missed.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The subcluster

@@ -14,7 +14,7 @@ use crate::error::CommandError;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// End an override
+/// Unpin the leadership
 ///
 /// The node leads for the moment. After that, elections decide again.
 #[derive(clap::Args, Debug)]

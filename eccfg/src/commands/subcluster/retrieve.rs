@@ -5,7 +5,7 @@ use crate::commands::delegation::{Selection, Timeout, Words};
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Print the kept answers of a subcluster's nodes to a command
+/// Print the cached answers of a subcluster's nodes to a command
 ///
 /// Like `eccfg retrieve`, for one subcluster.
 #[derive(clap::Args, Debug)]

@@ -11,10 +11,10 @@ use crate::error::CommandError;
 
 /// Print a new API token of your account
 ///
-/// Prints the token and nothing else. It cannot be shown again. Programs pass it with --token-file or
-/// ECCFG_TOKEN, or as a bearer token over HTTP, and act under your name. Without --role, --path or --read, it can do
-/// all that your account can. A token that another token has created ends with that one, unless that is the token of
-/// `eccfg login`.
+/// Prints the token and nothing else. It cannot be shown again. Programs pass it with --token-file or ECCFG_TOKEN, or
+/// as a bearer token over HTTP, and act under your name. Without --role, --path or --read, it can do all that your
+/// account can. A token created with another token expires or is revoked with that parent, unless the parent is the
+/// token of `eccfg login`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg token create ci --path default:default/web --ttl 30d > token.txt")]
@@ -25,7 +25,7 @@ pub struct Args {
     /// How long the token is valid, such as 30d [default: 90d]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
-    /// Limit the token to this role [default: your own rights]
+    /// Limit the token to this role [default: your own permissions]
     #[arg(long, alias = "r", value_enum)]
     role: Option<Role>,
     /// Allow it to write only these files, or with --role reader to read only these

@@ -10,8 +10,8 @@ use crate::error::CommandError;
 
 /// List API tokens, without their secrets
 ///
-/// Administrators and auditors see those of all users. A token ends with its parent, the token that has created it.
-/// USED is the day of the last use.
+/// Administrators and auditors see the tokens of all users. A token expires or is revoked with its parent, the token
+/// that created it. USED is the day of the last use.
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 

@@ -6,7 +6,7 @@ use crate::error::CommandError;
 
 /// Revoke API tokens, with immediate effect
 ///
-/// The tokens that they have created end, too.
+/// Any tokens that were created with these tokens are revoked too.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The ids that `eccfg token list` shows

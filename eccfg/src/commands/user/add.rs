@@ -14,8 +14,8 @@ use crate::error::CommandError;
 
 /// Create an account
 ///
-/// It may log in at once, everywhere: git, eccfg, HTTP, console. Without --path its role holds in all repositories.
-/// Asks for the password on a terminal.
+/// The account can log in at once, everywhere: git, eccfg, HTTP, console. Without --path its role applies to all
+/// repositories. Asks for the password on a terminal.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg user add alice --role committer --path 'default:default/web/**'
@@ -28,7 +28,7 @@ pub struct Args {
     role: Role,
     #[command(flatten)]
     limits: Limits,
-    /// Allow a committer to change what runs commands on the nodes, too
+    /// Allow a committer to change files that run commands on the nodes, too
     #[arg(long)]
     control: bool,
     /// Allow it to read the audit log, if it may read all files
@@ -37,7 +37,7 @@ pub struct Args {
     /// Limit it to the files: no reports, logs or counts of nodes, and no commands to them
     #[arg(long)]
     files_only: bool,
-    /// Give it the rights of this group, too
+    /// Give it the permissions of this group, too
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// The name in commits [default: NAME]

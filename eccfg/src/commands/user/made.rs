@@ -10,10 +10,10 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// List the ways in that an account has made, and that outlast its logins
+/// List the access that an account has set up and that survives revoking its logins
 ///
-/// These are the accounts that it has created, the passwords that it has set, its mappings, and its pools. The list
-/// includes what those accounts have made.
+/// Lists the accounts that it created, the passwords that it set, its OpenID mappings and its pools. The list also
+/// includes whatever those accounts set up in turn.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg user made alice@sso")]

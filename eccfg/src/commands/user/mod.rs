@@ -68,7 +68,7 @@ pub struct Limits {
     /// directory stands for everything in it; `*` is every repository
     #[arg(long = "path", value_name = "REPO:GLOB")]
     pub paths: Vec<String>,
-    /// Only these files, and those of --path, are readable for a committer
+    /// Let a committer read only these files and those of --path
     #[arg(long, value_name = "REPO:GLOB")]
     pub read: Vec<String>,
 }

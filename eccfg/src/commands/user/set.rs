@@ -15,7 +15,8 @@ use crate::error::CommandError;
 
 /// Change an account, with immediate effect
 ///
-/// What is not named stays as it is. --path, --read and --group replace all former ones; --path '*:**' is everywhere.
+/// Settings that you do not name stay unchanged. --path, --read and --group each replace the previous list. --path
+/// '*:**' covers all files in all repositories.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(
     ["role", "paths", "read", "control", "audit", "files_only", "groups", "no_groups", "full_name", "email", "password_stdin", "end_tokens"]))]
@@ -27,16 +28,16 @@ pub struct Args {
     role: Option<Role>,
     #[command(flatten)]
     limits: Limits,
-    /// Allow a committer to change what runs commands on the nodes, or forbid it
+    /// Allow a committer to change files that run commands on the nodes, or forbid it
     #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     control: Option<bool>,
     /// Allow it to read the audit log if it may read all files, or forbid it
     #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     audit: Option<bool>,
-    /// Limit it to the files, without reports, logs, counts and commands of nodes, or end that
+    /// Limit it to the files, without reports, logs, counts and commands of nodes, or lift that limit
     #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     files_only: Option<bool>,
-    /// Give it the rights of this group, too
+    /// Give it the permissions of this group, too
     #[arg(long = "group", value_name = "GROUP", conflicts_with = "no_groups")]
     groups: Vec<String>,
     /// Remove it from all groups

@@ -8,9 +8,9 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Show an account's effective rights, and where each comes from
+/// Show an account's effective permissions, and where each comes from
 ///
-/// An account has the rights of its own role and those of all its groups. Only administrators and auditors see
+/// An account has the permissions of its own role and those of all its groups. Only administrators and auditors see
 /// other accounts.
 #[derive(clap::Args, Debug)]
 pub struct Args {

@@ -35,14 +35,14 @@ use crate::options::CommonOptions;
 use crate::prompt::yes_or_no;
 use crate::{Environment, Ui, agent, local_agent};
 
-/// End the management of this machine, and change no service
+/// Stop managing this machine, and leave its services as they are
 ///
-/// It first names what still needs eccluster, and asks on a terminal. It then hands over the node's virtual addresses
-/// and votes, stops the agent, delivers logs and counts, and removes the node. All services go on running with their
-/// present files. It needs root, but no login. If it is interrupted, run it again.
+/// The command first lists what still needs eccluster, and asks for confirmation on a terminal. It then hands over the
+/// node's virtual addresses and votes, stops the agent, delivers logs and counts, and removes the node. All services
+/// keep running with their current files. The command needs root, but no login. If it is interrupted, run it again.
 ///
-/// It refuses to cost a majority, the last owner of an address, or the last manager of logs. The last node of a cluster
-/// may leave.
+/// The command refuses if the cluster would lose a majority, the last possible owner of a virtual address, or the last
+/// log manager. The last node of a cluster may leave.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccluster leave --dry-run

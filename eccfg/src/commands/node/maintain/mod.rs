@@ -28,7 +28,7 @@ use crate::error::CommandError;
 ///
 /// For each machine it drains the virtual addresses, hands the leadership over, runs the command of [maintenance] in
 /// services.toml, reboots if asked, waits until the services are healthy, and undrains. It stops at the first failure.
-/// The same command, or --resume, goes on from there. It needs the permission `control` over the whole repository.
+/// The same command, or --resume, continues from there. It needs the permission `control` over the whole repository.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("what").required(true).args(["nodes", "group", "all", "resume", "status", "abort"]))]
 #[command(after_help = "Examples:
@@ -48,13 +48,13 @@ pub struct Args {
     /// Reboot each machine after its command
     #[arg(long, conflicts_with_all = ["resume", "status", "abort"])]
     reboot: bool,
-    /// Go on even if that costs a majority, or the last owner of an address
+    /// Continue even if the cluster loses a majority, or the last possible owner of a virtual address
     #[arg(long)]
     accept_outage: bool,
     /// How long to wait for a reboot, and for healthy services
     #[arg(long, value_name = "DURATION", default_value = "10m")]
     timeout: HumanDuration,
-    /// Go on with the maintenance that has stopped
+    /// Continue a maintenance run that has stopped
     #[arg(long)]
     resume: bool,
     /// Show the progress of the maintenance, and change nothing

@@ -7,7 +7,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// List the join tokens that are neither used nor expired, and those of pools, without their secrets
+/// List pool tokens and unused, unexpired join tokens, without their secrets
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node token list")]

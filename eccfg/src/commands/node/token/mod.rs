@@ -17,10 +17,12 @@ use crate::error::CommandError;
 
 /// Print a one-time token for a new node, or list and revoke such tokens
 ///
-/// On a terminal, prints the command that adds the machine, whose token has the servers' addresses. Otherwise prints
-/// the token and nothing else. It is valid for one `eccluster join`, `ecconfigd join` or `eccfg node enroll`. It
-/// contains the fingerprint of the cluster's CA, so the new node needs no other secret. Without --client, its holder
-/// can join as a voting server, and gets the key of that CA.
+/// On a terminal, prints the command that adds the machine, with a token that includes the servers' addresses.
+/// Otherwise prints the token and nothing else.
+///
+/// The token is valid for one `eccluster join`, `ecconfigd join` or `eccfg node enroll`. It contains the fingerprint of
+/// the cluster's CA, so the new node needs no other secret. Without --client, its holder can join as a voting server,
+/// and gets the key of that CA.
 ///
 /// With --pool, prints a token that admits many machines, for `eccluster join --token-file` in an image. The servers
 /// name these machines, and remove them when they are gone. For an existing pool, the options that you leave out keep

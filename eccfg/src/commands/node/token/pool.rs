@@ -27,13 +27,13 @@ pub(super) struct Options {
     /// A group of the pool's members; repeatable [default: the pool's name]
     #[arg(long = "group", value_name = "NAME", requires = "pool")]
     groups: Vec<String>,
-    /// The largest number of members that are not silent [default: 100]
+    /// The largest number of members, not counting unreachable ones [default: 100]
     #[arg(long, value_name = "NUMBER", requires = "pool")]
     max_members: Option<u32>,
-    /// Remove a member that is silent for this long [default: 10m]
+    /// Remove a member that has been unreachable for this long [default: 10m]
     #[arg(long, value_name = "DURATION", requires = "pool")]
     remove_after: Option<HumanDuration>,
-    /// Give the members, and so whoever has the token, the secrets of their groups
+    /// Give the members the secrets of their groups. Anyone who has the token can then get those secrets
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(requires = "pool")]
     allow_secrets: Option<bool>,

@@ -6,7 +6,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Revoke join tokens that are not used yet, or those of pools, with immediate effect
+/// Revoke pool tokens or unused join tokens, with immediate effect
 ///
 /// A node that has already used its token stays. `eccfg node remove` removes it.
 #[derive(clap::Args, Debug)]
