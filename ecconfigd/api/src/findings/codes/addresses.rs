@@ -4,8 +4,9 @@ use super::{Kind, Reporter, bad, kinds, topic, warn};
 
 kinds! {
     ADDRESS_UNOWNED = bad("address-unowned", topic::ADDRESSES,
-        "No node has a virtual address",
-        "On a member, `duravip explain {SUBJECT}` says why each node cannot have it. Mend that on one of them.")
+        "A virtual address has no owner",
+        "On a member, `duravip explain {SUBJECT}` says why each node cannot have it. Fix the cause on one of the \
+         nodes.")
         .reported_by(Reporter::Group);
     ADDRESS_CONFLICT = bad("address-conflict", topic::ADDRESSES,
         "Another host answers for a virtual address",
@@ -36,25 +37,25 @@ kinds! {
         .reported_by(Reporter::Group);
     ADDRESS_HOOK_FAILING = bad("address-hook-failing", topic::ADDRESSES,
         "A required hook of a virtual address fails",
-        "Mend the hook, which is repeated by itself. `duravip history` on the owner shows its failures.")
+        "Fix the hook, which is retried automatically. `duravip history` on the owner shows its failures.")
         .reported_by(Reporter::Group);
     ADDRESS_CHECK_FAILING = bad("address-check-failing", topic::ADDRESSES,
         "The service behind a virtual address fails on its owner, and no other node does better",
-        "Mend the service on the owner, which `duravip explain {SUBJECT}` names. `duravip rebalance` has the other \
-         nodes tried again.")
+        "Fix the service on the owner, which `duravip explain {SUBJECT}` names. `duravip rebalance` tries the other \
+         nodes again.")
         .reported_by(Reporter::Group);
     HOOK_FAILING = warn("hook-failing", topic::ADDRESSES,
         "A hook of a virtual address has failed",
-        "Mend the hook. `duravip history` on {NODE} shows its failures.")
+        "Fix the hook. `duravip history` on {NODE} shows its failures.")
         .reported();
     DURAVIP_NO_LEADER = bad("duravip-no-leader", topic::ADDRESSES,
         "A member of duravip has no leader, so no address moves",
-        "Run `systemctl start duravip` on a majority of the members, or mend the network between them. If they are \
+        "Run `systemctl start duravip` on a majority of the members, or fix the network between them. If they are \
          lost for good, delete them from `global/cluster.toml`, and run `duravip recover` on {NODE}.")
         .reported();
     DURAVIP_MEMBER_MISSING = warn("duravip-member-missing", topic::ADDRESSES,
-        "A member of duravip is not heard",
-        "Run `systemctl start duravip` on {SUBJECT}, or mend its network. If it should be no member, give it \
+        "A member of duravip is unreachable",
+        "Run `systemctl start duravip` on {SUBJECT}, or fix its network. If it should not be a member, give it \
          `duravip = false` in `global/cluster.toml`.")
         .reported_by(Reporter::Group).missing_peer("duravip").sent_after(5);
     DURAVIP_NO_PRIORITY = warn("duravip-no-priority", topic::ADDRESSES,
@@ -63,6 +64,6 @@ kinds! {
         .reported();
     DURAVIP_WARNING = warn("duravip-warning", topic::ADDRESSES,
         "duravip has another warning",
-        "Mend what the message names. `duravip show` on {NODE} has all warnings.")
+        "Fix the problem that the message names. `duravip show` on {NODE} shows all warnings.")
         .reported();
 }

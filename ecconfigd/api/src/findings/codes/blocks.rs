@@ -9,14 +9,14 @@ kinds! {
         .reported();
     PRIVATE_BLOCKED = warn("private-blocked", topic::BLOCKS,
         "An alarm has blocked a private address, which may be a proxy",
-        "Add `\"private\"` or the proxy's address to `blocked.never` in `cidr.toml`. That ends the block.")
+        "Add `\"private\"` or the proxy's address to `blocked.never` in `cidr.toml`. That lifts the block.")
         .reported();
     NEVER_LIST_MISSING = bad("never-list-missing", topic::BLOCKS,
         "A list of protected addresses is missing, so alarms only report",
         "Put the list `cidr/lists/{SUBJECT}` into a layer of {NODE}, or remove its name from `blocked.never`.")
         .reported();
     ADDRESSES_UNPROTECTED = warn("addresses-unprotected", topic::BLOCKS,
-        "A node has more addresses than the other nodes protect",
+        "A node has more addresses than the other nodes can exempt from blocking",
         "Add the networks of {NODE} to `blocked.never` in `cidr.toml`.")
         .reported();
     ADDRESSES_EXEMPTED = warn("addresses-exempted", topic::BLOCKS,
@@ -25,7 +25,8 @@ kinds! {
         .reported();
     LINES_MATCHED = warn("lines-matched", topic::BLOCKS,
         "A log has lines that you have asked to be notified of",
-        "Read the log of the series {SUBJECT} on {NODE}. The finding ends by itself, after the alarm's `block_for`.")
+        "Read the log of the series {SUBJECT} on {NODE}. The finding clears automatically, after the alarm's \
+         `block_for`.")
         .reported();
     BLOCKS_FULL = warn("blocks-full", topic::BLOCKS,
         "The list of blocks was full within the last day",

@@ -12,16 +12,16 @@ kinds! {
         "Remove them from the repository, or add them to `files` in the service's `install`. Copies \
          that were installed earlier stay on the machines until you remove them.");
     SECRET_EXPIRING = warn("secret-expiring", topic::SERVICES,
-        "A certificate among the secrets expires within `secret_notice`",
-        "Renew the certificate, and store it together with its key by `eccfg secret set`.");
+        "A certificate stored as a secret expires within `secret_notice`",
+        "Renew the certificate, and store it together with its key using `eccfg secret set`.");
     SECRET_EXPIRED = bad("secret-expired", topic::SERVICES,
-        "A certificate among the secrets has expired",
-        "Renew the certificate, and store it together with its key by `eccfg secret set`.");
+        "A certificate stored as a secret has expired",
+        "Renew the certificate, and store it together with its key using `eccfg secret set`.");
     SECRET_MISSING = warn("secret-missing", topic::SERVICES,
-        "A repository names a secret without a value, as after a restore, or in the copy of another repository",
+        "A repository names a secret without a value, for example after a restore or in a copy of another repository",
         "Store a value with `eccfg secret set`, or run `eccfg secret delete`. Name the repository with `--repo`.");
     REPOSITORY_FROZEN = warn("repository-frozen", topic::ROLLOUT,
-        "A repository is frozen, and takes no commits",
+        "A repository is frozen, and accepts no commits",
         "Run `eccfg subcluster resolve {REPO}`.");
     REVERT_BLOCKED = bad("revert-blocked", topic::ROLLOUT,
         "A revert conflicts, and holds back all commits",
@@ -30,32 +30,32 @@ kinds! {
         "A rollout is paused, and later commits wait for it",
         "Run `eccfg rollout resume --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.");
     ROLLOUT_LOST_NODES = bad("rollout-lost-nodes", topic::ROLLOUT,
-        "The cluster has paused a rollout, because nodes have fallen silent since it began",
-        "If the change has cut them off, run `eccfg rollout abort --repo {REPO}`. If they are silent for another \
+        "The cluster has paused a rollout, because nodes have become unreachable since it began",
+        "If the change has cut them off, run `eccfg rollout abort --repo {REPO}`. If they are unreachable for another \
          reason, run `eccfg rollout resume --repo {REPO}`.");
     CHANGE_TAKEN_ALONG = warn("change-taken-along", topic::ROLLOUT,
-        "A commit is reverted only because a failed one cannot be reverted without it",
+        "A commit is reverted only because a failed commit cannot be reverted without it",
         "`eccfg show {REV} --repo {REPO}` prints its changes. Make them again in a working copy, and run `eccfg \
          commit`. If you no longer need them, run `eccfg silence change-taken-along --subject {SUBJECT} --for 366d \
          --reason obsolete`.");
     CHANGE_REVERTED = warn("change-reverted", topic::ROLLOUT,
         "The cluster has stopped and reverted a change",
-        "Correct the change, and commit it again. The finding ends when any later commit to {REPO} has reached all \
+        "Correct the change, and commit it again. The finding clears when any later commit to {REPO} has reached all \
          nodes.");
     SOURCE_DIFFERS = warn("source-differs", topic::ROLLOUT,
-        "A repository differs from the commit of its source that was deployed last",
-        "Make the source say what the nodes should run, and deploy it. `eccfg source show {REPO}` lists the reverted \
-         and the direct commits.");
+        "A repository differs from the last commit deployed from its git host",
+        "Commit the desired configuration on the git host, and deploy it. `eccfg source show {REPO}` lists the \
+         reverted and the direct commits.");
     SOURCE_LACKS_WRITER = warn("source-lacks-writer", topic::ROLLOUT,
-        "The only writer of a repository was removed, or has lost its rights",
+        "The only writer of a repository was removed, or has lost its permissions",
         "Restore that account, or name another with `eccfg source set {REPO} --account NAME`. \
          `eccfg source unset {REPO}` opens the repository to all committers.");
     CONFIRMATION_AWAITED = warn("confirmation-awaited", topic::ROLLOUT,
-        "A commit is reverted unless it is confirmed",
+        "A commit will be reverted unless it is confirmed",
         "Run `eccfg confirm {REV} --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.")
         .sent_after(300);
     CONFIRMATION_EXPIRED = warn("confirmation-expired", topic::ROLLOUT,
         "A commit was not confirmed in time, and was reverted",
-        "If the change was right, commit it again and confirm it. The finding ends when any later commit to {REPO} \
+        "If the change was right, commit it again and confirm it. The finding clears when any later commit to {REPO} \
          has reached all nodes.");
 }

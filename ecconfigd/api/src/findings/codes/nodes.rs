@@ -4,13 +4,13 @@ use super::{Kind, bad, kinds, topic, warn};
 
 kinds! {
     NODE_SILENT = bad("node-silent", topic::TARGET,
-        "The agent of a node is not heard",
+        "The agent of a node is unreachable",
         "Run `systemctl restart eccfg-agent` on {NODE}, and read its log. Check that `servers` in its `boot.toml` \
-         names a server that runs. If the log says that the certificate is refused, run `eccfg node enroll --replace` \
+         names a running server. If the log says that the certificate is refused, run `eccfg node enroll --replace` \
          there. If the machine is gone, run `eccfg node remove {NODE}`.");
     NODE_UNKNOWN = warn("node-unknown", topic::TARGET,
         "It is unknown whether the agent of a node runs",
-        "If this lasts, check with `systemctl status eccfg-agent` that {NODE} runs the present version.")
+        "If this lasts, check with `systemctl status eccfg-agent` that {NODE} runs the current version.")
         .sent_after(60);
     NODE_NEVER_REPORTED = warn("node-never-reported", topic::TARGET,
         "No program of an enrolled node has ever reported",
@@ -18,7 +18,7 @@ kinds! {
         .sent_after(60);
     NODE_BEHIND = warn("node-behind", topic::TARGET,
         "A program has made no progress towards its target for five minutes",
-        "`eccfg status --node {NODE}` shows where it stands. Read its log on the node.")
+        "`eccfg status --node {NODE}` shows the program's progress. Read its log on the node.")
         .shown_after(300);
     NODE_CLONED = bad("node-cloned", topic::IDENTITY,
         "Two machines have one identity",
@@ -26,31 +26,31 @@ kinds! {
          eccfg-agent` on the original.");
     NODE_MOVED = bad("node-moved", topic::TARGET,
         "A program has not followed its node to another subcluster",
-        "Install the present release on {NODE}. Remove `subcluster` from its `boot.toml`, if that has one. Then restart \
-         its agent and its daemons. Its services keep running meanwhile.")
+        "Install the current release on {NODE}. Remove `subcluster` from its `boot.toml`, if it is set there. Then \
+         restart its agent and its daemons. Its services keep running meanwhile.")
         .sent_after(30);
     NODE_UNLISTED = warn("node-unlisted", topic::TARGET,
-        "The entry of a node in `cluster.toml` is missing, or has another subcluster",
-        "Remove the cause that the message names. The servers then commit the entry of {NODE} by themselves. You can \
+        "The entry of a node in `cluster.toml` is missing, or names a different subcluster",
+        "Remove the cause that the message names. The servers then commit the entry of {NODE} automatically. You can \
          also write it by hand.")
         .sent_after(20);
     POOL_TOKEN_ENDS = warn("pool-token-ends", topic::CERTIFICATE,
-        "The last token of a pool has ended, or ends soon",
+        "The last token of a pool is no longer valid, or expires soon",
         "Run `eccfg node token --pool {SUBJECT}`, and give the new token to the pool's future machines. If the pool \
          is no longer needed, revoke its tokens.");
     POOL_MEMBER_SILENT = warn("pool-member-silent", topic::TARGET,
-        "A member of a pool is not heard",
-        "If the machine is gone, do nothing. The servers remove {NODE} by themselves.")
+        "A member of a pool is unreachable",
+        "If the machine is gone, do nothing. The servers remove {NODE} automatically.")
         .sent_after(3600);
     POOL_UNREACHABLE = warn("pool-unreachable", topic::TARGET,
-        "Silent members of a pool are not removed, because their way to the servers may have failed",
+        "Unreachable members of a pool are not removed, because their route to the servers may have failed",
         "Repair the proxy, the gateway or the network. If the machines are gone, find them with \
          `eccfg node list --pool {SUBJECT}`, and remove them with `eccfg node remove`.")
         .sent_after(60);
     POOL_MEMBER_LISTED = warn("pool-member-listed", topic::TARGET,
-        "The repository still has the entry or the facts of a pool's former member",
-        "Correct the template that the message names, so that it does without that member of {SUBJECT}. The servers \
-         then commit the removal by themselves.")
+        "The repository still has the entry or the facts of a removed pool member",
+        "Correct the template that the message names, so that it no longer needs that member of {SUBJECT}. The \
+         servers then commit the removal automatically.")
         .sent_after(20);
     ADDRESS_OUTDATED = warn("address-outdated", topic::TARGET,
         "A node does not have the `address` that `cluster.toml` gives it",
@@ -65,15 +65,15 @@ kinds! {
          token for its name. For a server, run `eccfg node replace {NODE}`.");
     CERTIFICATE_EXPIRED = bad("certificate-expired", topic::CERTIFICATE,
         "A certificate has expired",
-        "Start eccfg-agent or ecconfigd on {NODE}. It renews the certificate for up to a year. If it runs already, \
-         and its log says that the servers refuse the renewal, run `eccfg node enroll --replace` there with a token for \
-         its name. For a server, run `eccfg node replace {NODE}`.");
+        "Start eccfg-agent or ecconfigd on {NODE}. It can renew a certificate for up to a year after expiry. If it \
+         runs already, and its log says that the servers refuse the renewal, run `eccfg node enroll --replace` there \
+         with a token for its name. For a server, run `eccfg node replace {NODE}`.");
     NODE_CUT_OFF = bad("node-cut-off", topic::CERTIFICATE,
-        "The CA was replaced without a node",
+        "A node missed the replacement of the CA",
         "Run `eccfg node enroll --replace` on {NODE} with a token for its name. For a server, run `eccfg node replace \
          {NODE}`.");
     CA_OUTDATED = bad("ca-outdated", topic::CERTIFICATE,
-        "A program has not followed a change of the CA",
+        "A program has not picked up a change of the CA",
         "Look for `cannot reload the identity` in the log of {SUBJECT} on {NODE}. Check that the program uses the \
          node's identity directory, and restart it.")
         .shown_after(30);
@@ -82,40 +82,40 @@ kinds! {
         "Commit a correction, or run `eccfg revert --commit {REV} --repo {REPO}`. If the cause is on the node, remove \
          it and run `eccfg node retry {NODE}`.");
     UPDATE_BLOCKED_BY_EDITS = bad("update-blocked-by-edits", topic::TARGET,
-        "Edits by hand, or a machine's own files, are in the way of an update",
+        "Manual edits, or a machine's own files, are in the way of an update",
         "`eccfg node diff {NODE}` shows them. Commit them with `eccfg adopt`, or save and drop them with `eccfg node discard {NODE}`.");
     UPDATE_UNWRITABLE = bad("update-unwritable", topic::TARGET,
-        "An update has met an immutable file, or a full or read-only disk",
+        "An update has failed on an immutable file, or a full or read-only disk",
         "Make the file or disk writable, and run `eccfg node retry {NODE}`.");
     PROGRAM_MISSING = bad("program-missing", topic::TARGET,
         "A command of a service is not installed",
         "Install it or correct the service's command, and run `eccfg node retry {NODE}`.");
     ROLLBACK_FAILED = bad("rollback-failed", topic::TARGET,
-        "A service also fails with its former files",
+        "A service also fails with its previous files",
         "Repair the service, and run `eccfg node retry {NODE}`.");
     SERVICE_SKIPPED = warn("service-skipped", topic::SERVICES,
-        "A service has not loaded its files, because its unit did not run",
+        "A service has not loaded its files, because its unit was not running",
         "Enable and start the unit of {SUBJECT} on {NODE}.");
     FILES_EDITED = warn("files-edited", topic::EDITS,
         "Files were edited by hand",
         "`eccfg node discard {NODE}` saves and drops the edits. To keep them, run `eccfg adopt SERVICE` or `eccfg \
          commit` on the node.");
     FACTS_OUTDATED = warn("facts-outdated", topic::TARGET,
-        "The present facts of a machine would change a file, but are not committed",
+        "The current facts of a machine would change a file, but are not committed",
         "Run `eccfg node facts {NODE} --commit`.")
         .reported();
     ADDRESSES_HELD = warn("addresses-held", topic::SERVICES,
         "A node stays drained, because its services are missing or not ready",
-        "`eccfg service list --node {NODE}` shows its services. To give it addresses all the same, run `duravip undrain \
+        "`eccfg service list --node {NODE}` shows its services. To give it addresses anyway, run `duravip undrain \
          {NODE}`.")
         .reported();
     MAINTENANCE_STOPPED = warn("maintenance-stopped", topic::SERVICES,
-        "A maintenance has stopped at a failure, and blocks further ones",
+        "A maintenance has stopped at a failure, and blocks further maintenance",
         "Remove the cause, and run `eccfg node maintain --resume`. Or give up with `eccfg node maintain --abort`, \
          which says how to undrain the node.")
         .sent_after(5);
     MAINTENANCE_ABANDONED = warn("maintenance-abandoned", topic::SERVICES,
-        "The command that drove a maintenance has ended before it",
+        "The command that controlled a maintenance run exited before the run finished",
         "Run `eccfg node maintain --resume`. Or give up with `eccfg node maintain --abort`, which says how to undrain \
          the node.")
         .shown_after(20);
@@ -123,18 +123,18 @@ kinds! {
         "A service fails its health check",
         "Read the log of {SUBJECT} on {NODE}, and start or mend the service. The agent does not restart it.");
     SERVICE_ABANDONED = bad("service-abandoned", topic::SERVICES,
-        "A removed service is still enabled, and has lost its files with secrets",
+        "A removed service is still enabled, but its files that contained secrets are gone",
         "It will fail at its next start. Disable its units on {NODE}. Or declare {SUBJECT} again with `on_removal = \
          \"retire\"`, and remove it in a second commit.")
         .reported();
     PACKAGE_DIFFERS = warn("package-differs", topic::SERVICES,
-        "A package is not as the services of a node declare it",
+        "A package differs from what the services of a node declare",
         "Name the installed version of {SUBJECT} in `services.toml`, or install the declared one on {NODE}.")
         .reported();
     PACKAGE_MISSING = warn("package-missing", topic::SERVICES,
         "A package that a node should have is not installed",
-        "Install {SUBJECT} on {NODE}. If a service had replaced it, the agent keeps trying that, and its log says why \
-         it fails.")
+        "Install {SUBJECT} on {NODE}. If a service had replaced it, the agent keeps trying to reinstall it, and its \
+         log says why it fails.")
         .reported();
     PACKAGE_BROKEN = warn("package-broken", topic::SERVICES,
         "The installation of a package has not finished",
@@ -143,8 +143,8 @@ kinds! {
     PACKAGE_SOURCE_FAILING = warn("package-source-failing", topic::SERVICES,
         "An update waits for a source of packages or images that is misspelt, or does not answer",
         "If the address in the message is wrong, correct it in the `sources` or quadlets of {SUBJECT}, or on {NODE}. \
-         In rings, run `eccfg rollout abort` before you commit that. If it is right, mend the mirror. The agent tries \
-         again by itself.")
+         In a staged rollout, run `eccfg rollout abort` before you commit the correction. If the address is right, \
+         fix the mirror. The agent tries again automatically.")
         .reported()
         .sent_after(60);
     SYSCTL_OVERRIDDEN = warn("sysctl-overridden", topic::SERVICES,
@@ -153,28 +153,29 @@ kinds! {
         .reported();
     SETTING_OVERRIDDEN = warn("setting-overridden", topic::SERVICES,
         "A file of the machine overrides a committed setting",
-        "The message names the file on {NODE}, and what corrects it. The agent does not change that file.")
+        "The message names the file on {NODE}, and says how to correct it. The agent does not change that file.")
         .reported();
     NOT_IN_FORCE = warn("not-in-force", topic::SERVICES,
         "A service runs without a part of its committed configuration",
-        "The message says what corrects it on {NODE}. A service that has refused its files may not start again.")
+        "The message says how to correct this on {NODE}. A service that has refused its files may not start again.")
         .reported();
     RETIREMENT_UNCONFIRMED = warn("retirement-unconfirmed", topic::SERVICES,
         "A retired service may still run, because the agent knows none of its units",
-        "Stop {SUBJECT} on {NODE}. Then run `eccfg node retry {NODE}`, which ends this finding.")
+        "Stop {SUBJECT} on {NODE}. Then run `eccfg node retry {NODE}`, which clears this finding.")
         .reported();
     TAKEOVER_FAILED = bad("takeover-failed", topic::SERVICES,
-        "A unit that ran before its first installation is down, although that was taken back",
-        "Its files may have had a mistake that it had not loaded yet. Repair {SUBJECT} on {NODE}, and start it.")
+        "A unit that ran before the agent took it over is down, even after a rollback",
+        "Its original files may contain a mistake that the running unit had not loaded yet. Repair {SUBJECT} on \
+         {NODE}, and start it.")
         .reported();
     OWN_FILE_REPLACED = warn("own-file-replaced", topic::SERVICES,
         "An update has replaced a file that neither the agent nor a package had written",
-        "If that was intended, do nothing: the finding ends after seven days. Otherwise commit the original, which is \
-         saved below `/var/lib/eccluster` on {NODE}.")
+        "If that was intended, do nothing: the finding clears after seven days. Otherwise commit the original, which \
+         is saved below `/var/lib/eccluster` on {NODE}.")
         .reported();
     AGENT_SETTINGS_REFUSED = bad("agent-settings-refused", topic::TARGET,
-        "The agent goes on with its former settings",
-        "Correct the file on {NODE}. The agent then reads it by itself.")
+        "The agent has refused its new settings, and still uses the previous ones",
+        "Correct the file on {NODE}. The agent then reads it automatically.")
         .reported();
     DISK_READ_ONLY = bad("disk-read-only", topic::DISK,
         "A directory that has to be written is read-only",
@@ -182,7 +183,7 @@ kinds! {
         .reported();
     DISK_NOT_MOUNTED = bad("disk-not-mounted", topic::DISK,
         "The file system with a daemon's data is not mounted",
-        "Mount the file system of {SUBJECT} on {NODE}. The daemon then starts by itself.")
+        "Mount the file system of {SUBJECT} on {NODE}. The daemon then starts automatically.")
         .reported();
     DISK_FULL = bad("disk-full", topic::DISK,
         "A directory that has to be written is full",

@@ -5,7 +5,7 @@ use super::{Kind, Reporter, bad, kinds, topic, warn};
 kinds! {
     NO_LEADER = bad("no-leader", topic::LEADER,
         "A server reaches no leader, and accepts no changes",
-        "Start the voting servers that are down with `systemctl start ecconfigd`, free their disks, or mend the \
+        "Start the voting servers that are down with `systemctl start ecconfigd`, free their disks, or fix the \
          network between them.")
         .sent_after(5);
     SERVER_DOWN = bad("server-down", topic::REACHABLE,
@@ -19,21 +19,21 @@ kinds! {
         .sent_after(30);
     SERVER_READ_ONLY = bad("server-read-only", topic::READY,
         "A server is read-only, because its disk is full",
-        "Free disk space on {NODE}. The server then continues by itself.");
+        "Free disk space on {NODE}. The server then continues automatically.");
     SERVER_FAILED = bad("server-failed", topic::READY,
         "A server has failed",
         "Read `journalctl -u ecconfigd` on {NODE}, remove the cause, and run `systemctl restart ecconfigd`.");
     SERVER_OUT_OF_SERVICE = bad("server-out-of-service", topic::READY,
-        "A server has left service",
-        "It repairs itself from the others. If it cannot, `journalctl -u ecconfigd` on {NODE} says what to do.");
+        "A server has taken itself out of service",
+        "It repairs itself from the other servers. If it cannot, `journalctl -u ecconfigd` on {NODE} says what to do.");
     SERVER_SETTINGS_REFUSED = bad("server-settings-refused", topic::SETTINGS,
-        "A server goes on with its former settings, and would not start again",
+        "A server still uses its previous settings, and would not start again",
         "Correct `ecconfigd.toml` on {NODE}, and run `systemctl reload ecconfigd` there.")
         .reported_by(Reporter::Server);
     CONSOLE_CERTIFICATE_UNUSABLE = warn("console-certificate-unusable", topic::SETTINGS,
         "A server cannot load your certificate for the console, or it has expired",
         "Correct or renew the files that `[console_certificate]` names in `ecconfigd.toml` of {NODE}. The server \
-         loads them by itself.")
+         loads them automatically.")
         .reported_by(Reporter::Server)
         .sent_after(5);
     SERVER_DISK_LOW = warn("server-disk-low", topic::SERVER_DISK,
@@ -45,7 +45,8 @@ kinds! {
         .sent_after(30);
     SERVER_DISK_HUNG = bad("server-disk-hung", topic::READY,
         "A server is not ready, because its disk does not answer",
-        "Check the storage of {NODE}, and read `dmesg` there. The server continues by itself when the disk answers.")
+        "Check the storage of {NODE}, and read `dmesg` there. The server continues automatically when the disk \
+         answers.")
         .sent_after(10);
     SERVER_DISK_SLOW = warn("server-disk-slow", topic::SYNC,
         "A server's disk takes 150 ms or more for a sync, which delays commits and elections",
@@ -53,7 +54,8 @@ kinds! {
         .shown_after(5);
     VOTERS_FRAGILE = warn("voters-fragile", topic::VOTERS,
         "After the loss of one voter, the others would be too slow or too far apart",
-        "Mend the disk or the line that is named, or give the vote to a better server with `eccfg node promote NODE`.")
+        "Fix the disk or the network link that the message names, or give the vote to a better server with `eccfg \
+         node promote NODE`.")
         .shown_after(5);
     CLOCK_SKEWED = warn("clock-skewed", topic::CLOCK,
         "The clocks of two servers differ by 2 seconds or more",
@@ -69,25 +71,25 @@ kinds! {
          itself.");
     EXAMINATION_INCOMPLETE = bad("examination-incomplete", topic::REPLICAS,
         "`eccfg doctor` could not compare or read all replicas",
-        "Mend the servers that are named, and run `eccfg doctor` again.");
+        "Fix the servers that are named, and run `eccfg doctor` again.");
     OBJECTS_DAMAGED = bad("objects-damaged", topic::OBJECTS,
         "`eccfg doctor --deep` has found damaged objects",
-        "The server repairs itself from the others. Check the disk of {NODE}.");
+        "The server repairs itself from the other servers. Check the disk of {NODE}.");
     SINGLE_VOTER = warn("single-voter", topic::VOTERS,
         "Only one of several servers votes",
-        "Give three servers a vote with `eccfg node promote NODE`. One of them may then fail.")
+        "Give three servers a vote with `eccfg node promote NODE`. The cluster then survives the loss of one.")
         .sent_after(60);
     VERSION_HELD_BACK = warn("version-held-back", topic::VERSION,
         "Old programs hold the cluster version back",
         "Upgrade and restart them. For a node that is gone, run `eccfg cluster version --ignore NODE`.")
         .sent_after(60);
     NO_BACKUP = warn("no-backup", topic::BACKUP,
-        "There is no schedule of backups, and none was taken within a week",
+        "There is no backup schedule, and no backup was taken within a week",
         "Add `[backup]` to `ecconfigd.toml` of the voters and reload them, or run `eccfg backup` regularly.");
     BACKUP_FAILED = bad("backup-failed", topic::BACKUP,
         "A scheduled backup has failed or is overdue",
-        "Remove the cause, or correct `[backup]` in `ecconfigd.toml` and reload. A failed backup is repeated after \
-         ten minutes.");
+        "Remove the cause, or correct `[backup]` in `ecconfigd.toml` and reload. A failed backup is retried after ten \
+         minutes.");
     BACKUP_HAS_OLD_CA = warn("backup-has-old-ca", topic::BACKUP,
         "The newest backup would restore a CA that was replaced",
         "Take a new backup with `eccfg backup`.")
@@ -119,7 +121,7 @@ kinds! {
         .reported_by(Reporter::Server)
         .sent_after(90);
     PROVIDER_MISSING = warn("provider-missing", topic::SETTINGS,
-        "The cluster has mappings, but a server has no OpenID provider",
+        "The cluster has single sign-on mappings, but a server has no OpenID provider",
         "Add `[oidc]` to `ecconfigd.toml` of {NODE}. To end single sign-on and its logins instead, remove each \
          mapping that `eccfg provider list` shows.")
         .reported_by(Reporter::Server)
@@ -129,7 +131,7 @@ kinds! {
         "Start the servers that are down, which may have the entries. `eccfg audit verify` names the gaps.");
     WEBHOOK_FAILING = bad("webhook-failing", topic::WEBHOOK,
         "Alerts do not reach the webhook",
-        "Mend the receiver, or `[webhook]` in `ecconfigd.toml` of {NODE}. After `systemctl reload ecconfigd`, the \
+        "Fix the receiver, or `[webhook]` in `ecconfigd.toml` of {NODE}. After `systemctl reload ecconfigd`, the \
          waiting alerts are sent at once.")
         .reported_by(Reporter::Server);
     WEBHOOK_KEY_PLAIN = warn("webhook-key-plain", topic::WEBHOOK,
