@@ -354,6 +354,17 @@ failure_before_an_update_reverts_nothing() {
   has two < a/mail/conf
 }
 
+one_failed_probe_excuses_no_update() {
+  local probe="! rm $D/hiccup && ! grep -q deadly $D/a/mail/conf"
+  web_and_mail "health = ['sh', '-c', '$probe']\nhealth_interval = '1h'\nhealth_fall = 2"
+  canary 0s
+  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  touch hiccup
+  put default/mail/conf deadly
+  eventually "eccfg rollout | has 'health of mail failed'"
+  has one < b/mail/conf
+}
+
 confirm_needs_a_node_that_runs_it() {
   web_and_mail
   fails put default/web/conf BAD --wait

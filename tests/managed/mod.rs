@@ -113,6 +113,7 @@ stories! {
     corrected_revision_fails_without_rings_too,
     each_failed_service_has_its_remedy,
     canary_has_to_stay_healthy,
+    one_failed_probe_excuses_no_update,
     failure_before_an_update_reverts_nothing,
     promote_names_the_awaited_confirmation,
     abort_takes_only_its_own_service_back,

@@ -95,7 +95,7 @@ pub(crate) struct Installer {
     /// By service.
     waiting: BTreeMap<String, Waiting>,
     secrets: secrets::Store,
-    /// False after a failed write of the inventory.
+    /// False while the inventory differs from the one on disk.
     is_stored: bool,
     /// The templates of the inventory as it is on disk.
     stored_templates: BTreeSet<String>,

@@ -79,39 +79,31 @@ impl Prober {
     /// Probes each service once. That changes no state.
     pub(crate) async fn failing(&self) -> FailingServices {
         let probes = locked(&self.probes).clone();
-        self.start(probes).join_all().await.into_iter().flatten().collect()
+        let mut running = JoinSet::new();
+        for (name, probe) in probes {
+            let environment = self.environment.clone();
+            running.spawn(async move { probe.failure(&name, &environment).await.map(|reason| (name, reason)) });
+        }
+        running.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Probes these services once, and returns those that fail within [`GRACE`]. That changes no state.
+    /// Returns those of the services that fail `health_fall` probes in a row within [`GRACE`]. That changes no state.
     pub(crate) async fn failing_before_update(&self, services: &BTreeSet<String>) -> BTreeSet<String> {
         let mut probes = locked(&self.probes).clone();
         probes.retain(|name, _| services.contains(name));
-        let mut running = self.start(probes);
-        let deadline = tokio::time::Instant::now() + GRACE;
+        let deadline = Instant::now() + GRACE;
+        let mut running = JoinSet::new();
+        for (name, probe) in probes {
+            let environment = self.environment.clone();
+            running.spawn(async move { probe.keeps_failing(&name, &environment, deadline).await.then_some(name) });
+        }
         let mut failing = BTreeSet::new();
-        while let Ok(Some(result)) = tokio::time::timeout_at(deadline, running.join_next()).await {
-            if let Ok(Some((name, _))) = result {
-                failing.insert(name);
-            }
+        while let Ok(Some(result)) = tokio::time::timeout_at(deadline.into(), running.join_next()).await {
+            failing.extend(result.ok().flatten());
         }
         // Slower probes run on. The update ends them if it needs their service's turn.
         running.detach_all();
         failing
-    }
-
-    /// The task of a probe that fails returns the service's name and the reason.
-    fn start(&self, probes: BTreeMap<String, Probe>) -> JoinSet<Option<(String, String)>> {
-        let mut running = JoinSet::new();
-        for (name, probe) in probes {
-            let environment = self.environment.clone();
-            running.spawn(async move {
-                let by_update = environment.stop.child();
-                let _turn = environment.turns.of(&name).for_probe(&by_update).await;
-                let found = probe.run(&name, &environment, &by_update).await;
-                (found.state == ServiceHealth::Failing).then(|| (name, found.reason.unwrap_or_default()))
-            });
-        }
-        running
     }
 }
 
@@ -197,6 +189,27 @@ impl Probe {
             UnitCommand::for_watching(&service.reload).or_else(|| UnitCommand::of_units(&service.units)),
         );
         (watch.health.is_some() || units.is_some()).then_some(Probe { watch, units })
+    }
+
+    /// Probes once, and returns the reason if the service fails.
+    async fn failure(&self, service: &str, environment: &Environment) -> Option<String> {
+        let by_update = environment.stop.child();
+        let _turn = environment.turns.of(service).for_probe(&by_update).await;
+        let found = self.run(service, environment, &by_update).await;
+        (found.state == ServiceHealth::Failing).then(|| found.reason.unwrap_or_default())
+    }
+
+    /// Whether `health_fall` probes in a row fail before the deadline.
+    async fn keeps_failing(&self, service: &str, environment: &Environment, deadline: Instant) -> bool {
+        for number in 0..self.watch.fall {
+            if number > 0 {
+                tokio::time::sleep(GRACE / 2 / self.watch.fall).await;
+            }
+            if Instant::now() >= deadline || self.failure(service, environment).await.is_none() {
+                return false;
+            }
+        }
+        true
     }
 
     async fn repeat(self, service: String, environment: Environment) {

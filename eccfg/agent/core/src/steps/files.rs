@@ -175,9 +175,8 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
         entry.reverted.extend(earlier.services.iter().filter(|name| reverted.services.contains_key(*name)).cloned());
     }
     let judged: Vec<String> = entry.services.iter().chain(entry.inherited()).cloned().collect();
-    entry.worked = judged.iter().filter(|name| cx.seen.working.contains(*name)).cloned().collect();
-    // An earlier update of the rollout may be what has broken an inherited service.
-    entry.worked.retain(|name| !broken.contains(name) || !entry.services.contains(name));
+    let working = &cx.seen.working - broken;
+    entry.worked = judged.iter().filter(|name| working.contains(*name)).cloned().collect();
     entry.ties = cx.run.progress.clone().filter(|_| entry.in_rings).map(Box::new);
     // Each service is listed after those that it names.
     for service in difference.plan.services().iter().filter(|service| !judged.contains(&service.name)) {
@@ -186,7 +185,7 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
             entry.dependants.insert(service.name.clone(), cause);
         }
     }
-    entry.dependants.retain(|name, _| cx.seen.working.contains(name) && !broken.contains(name));
+    entry.dependants.retain(|name, _| working.contains(name));
     entry.services.extend(difference.redeclared.iter().filter(|name| difference.plan.get(name).is_none()).cloned());
     entry.needs_tree = difference.is_redeclared || !compared.readers.is_empty() || compared.changes_documents;
     entry

@@ -1,7 +1,7 @@
 //! Finds the services that have broken since their last probe.
 //!
-//! Invariant: a failure that is older than an update does not count against that update, which a ring would revert. The
-//! service still proves nothing for the ring until its `health` passes.
+//! Invariants: a failure that is older than an update does not count against that update, which a ring would revert. A
+//! failure that the target may have caused always counts.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,26 @@ use crate::work::node::NodeWork;
 
 /// Comes before the first change of the machine, when it is not known yet which services the update affects.
 pub(super) fn find_broken(cx: &mut Context<'_>) -> Vec<Step> {
-    let transition = &cx.run.transition;
-    let is_revert = !transition.reverted.services.is_empty();
-    let has_begun = cx.ledger.record.pending.is_some() || !cx.memory.got_packages.is_empty();
-    if !transition.in_rings || is_revert || has_begun || cx.run.healthy.is_empty() {
+    let serial = cx.run.transition.serial;
+    let suspects = match cx.memory.broken.take() {
+        // The earlier attempt may have broken others.
+        Some((probed_for, broken)) if probed_for == serial => broken,
+        _ if is_untouched_by_rollout(cx) => cx.run.healthy.clone(),
+        _ => BTreeSet::new(),
+    };
+    cx.memory.broken = Some((serial, BTreeSet::new()));
+    if suspects.is_empty() {
         return Vec::new();
     }
-    let probe = Step::of_node(NodeWork::Probe(cx.run.healthy.clone()));
-    vec![probe.found(|cx, broken: BTreeSet<String>| cx.run.broken = broken)]
+    vec![Step::of_node(NodeWork::Probe(suspects)).found(move |cx, broken: BTreeSet<String>| {
+        cx.memory.broken = Some((serial, broken.clone()));
+        cx.run.broken = broken;
+    })]
+}
+
+/// Whether a ring judges this update, and the machine has nothing of that rollout yet. A revert is never delayed.
+fn is_untouched_by_rollout(cx: &Context<'_>) -> bool {
+    let is_first_update = cx.run.entry.as_ref().is_some_and(|entry| entry.in_rings && entry.worked.is_empty());
+    let has_begun = cx.ledger.record.pending.is_some() || !cx.memory.got_packages.is_empty();
+    is_first_update && !has_begun && cx.run.transition.reverted.services.is_empty()
 }

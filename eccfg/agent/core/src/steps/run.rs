@@ -68,6 +68,8 @@ pub(crate) struct Memory {
     pub(crate) fetch_pause: Option<Duration>,
     /// By service: what its proof has found before its last update.
     pub(crate) baselines: BTreeMap<String, Vec<Discrepancy>>,
+    /// The serial of the last target, and the services that were broken before its first attempt.
+    pub(crate) broken: Option<(u64, BTreeSet<String>)>,
     /// The serial of the last target whose fetch the servers have acknowledged.
     pub(crate) acknowledged: Option<u64>,
     /// After a failed clean-up: when it is repeated, and how long the pause is.
@@ -101,7 +103,7 @@ pub(crate) struct Run {
     pub(crate) affected: Vec<Arc<Service>>,
     /// The services that were healthy before any has loaded a file.
     pub(crate) healthy: BTreeSet<String>,
-    /// Those of them that failed a probe just before the update.
+    /// Those of them that failed their probes just before the update.
     pub(crate) broken: BTreeSet<String>,
     /// The affected services that run with their new files already.
     pub(crate) in_force: BTreeSet<String>,
