@@ -77,7 +77,7 @@ pub const OF_CHANGES: &[Fault] = &[
 
 #[rustfmt::skip]
 pub const OF_SERVICES: &[Fault] = &[
-    fault("service-failing", sh!("touch web/dead"), sh!("rm web/dead"), "start or mend the service"),
+    fault("service-failing", sh!("touch web/dead"), sh!("rm web/dead"), "start or fix the service"),
     fault("program-missing", sh!("mv web/check web/away", "a"), sh!("mv web/away web/check"), "eccfg node retry"),
     fault("update-blocked-by-edits", sh!("echo mine > web/app/conf", "b"), NOTHING, "eccfg node discard"),
     fault("files-edited", sh!("echo mine > web/conf/default/app/conf; $E eccfg unicast web config reload"), NOTHING, "eccfg node discard"),
@@ -123,7 +123,7 @@ pub const OF_DAEMONS: &[Fault] = &[
 #[rustfmt::skip]
 pub const OF_BLOCKS: &[Fault] = &[
     fault("blocks-not-in-firewall", |f| f.commit("web/cidr.toml", &format!("{SERIES}[blocked]\nnftables = 'mistyped'")),
-        |f| f.commit("web/cidr.toml", SERIES), "Mend what the message names"),
+        |f| f.commit("web/cidr.toml", SERIES), "Fix what the message names"),
     fault("series-log-unreadable", |f| f.commit("web/cidr.toml", &SERIES.replace("'mail'", "'auth'")),
         |f| f.commit("web/logd.toml", &(f.logs() + "[log.auth]\nsubscribers = ['cidr']")), "declare the log"),
     fault("configuration-refused", sh!("cp web/conf/web/cidr.toml .; echo '[[' >> web/conf/web/cidr.toml"),

@@ -5,7 +5,7 @@ use super::{Kind, bad, kinds, topic, warn};
 kinds! {
     BLOCKS_NOT_IN_FIREWALL = bad("blocks-not-in-firewall", topic::BLOCKS,
         "Blocks do not reach the firewall",
-        "Mend what the message names on {NODE}. cidr then fills the firewall by itself.")
+        "Fix what the message names on {NODE}. cidr then fills the firewall by itself.")
         .reported();
     PRIVATE_BLOCKED = warn("private-blocked", topic::BLOCKS,
         "An alarm has blocked a private address, which may be a proxy",

@@ -121,7 +121,7 @@ kinds! {
         .shown_after(20);
     SERVICE_FAILING = bad("service-failing", topic::SERVICES,
         "A service fails its health check",
-        "Read the log of {SUBJECT} on {NODE}, and start or mend the service. The agent does not restart it.");
+        "Read the log of {SUBJECT} on {NODE}, and start or fix the service. The agent does not restart it.");
     SERVICE_ABANDONED = bad("service-abandoned", topic::SERVICES,
         "A removed service is still enabled, but its files that contained secrets are gone",
         "It will fail at its next start. Disable its units on {NODE}. Or declare {SUBJECT} again with `on_removal = \
