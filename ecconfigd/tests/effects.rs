@@ -194,6 +194,32 @@ async fn revert_cannot_activate_an_unused_variable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn further_revisions_hide_no_pair_of_reverts() {
+    let site = Site::start(json!({})).await;
+    let files = [
+        ("default/vars.toml", "a = 1\n"),
+        ("default/jobs/job.j2", "{% include '/parts/outer' %}"),
+        ("default/parts/outer", "{% include '/parts/inner' %}"),
+        ("default/parts/inner", "fixed"),
+    ];
+    site.0.commit("default", &files).await;
+    site.declare("n1", &[service("jobs", true)]).await;
+    // The job uses the variable only if the first change stays, and the next two are reverted.
+    for change in [
+        put("default/parts/inner", "{{ vars.a }}"),
+        put("default/parts/outer", "fixed"),
+        put("default/jobs/job.j2", "fixed"),
+        put("default/one.txt", "x"),
+        put("default/two.txt", "x"),
+    ] {
+        assert_eq!(site.send("admin", "default", "commits?confirm=10m", &[change]).await.0, 201);
+    }
+    let words = ["after a revert of r4 of default and r5 of default,"];
+    site.refuses("default", put("default/vars.toml", "a = 2\n"), &words).await;
+    site.accepts("dev", put("default/vars.toml", "a = 1\nb = 2\n")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn committer_aborts_only_what_it_may_confirm() {
     let site = Site::start(json!({"paths": ["default:default/web"]})).await;
     for (author, path, status) in [("admin", "default/db/a", 403), ("dev", "default/web/a", 200)] {

@@ -26,6 +26,8 @@ pub(super) struct Scratch {
     open: BTreeMap<u64, (Oid, Oid)>,
     /// The newest revision that a running rollout has.
     rolling: u64,
+    /// The revisions that wait for a confirmation.
+    unconfirmed: BTreeSet<u64>,
 }
 
 impl Scratch {
@@ -57,7 +59,9 @@ impl Scratch {
             trees = [copy(&mut draft, reader, with, &lacking.map(reverse).collect::<Vec<_>>())?, with];
         }
         let rolling = view.ahead.get(subcluster).and_then(|ahead| ahead.target.record.repos.get(repo));
-        Ok(Self { repo: repo.clone(), draft, trees, open, rolling: rolling.map_or(0, |head| head.revision) })
+        let rolling = rolling.map_or(0, |head| head.revision);
+        let unconfirmed = view.reverts.confirmations.iter().filter_map(|waiting| waiting.revisions.get(repo));
+        Ok(Self { repo: repo.clone(), draft, trees, open, rolling, unconfirmed: unconfirmed.copied().collect() })
     }
 
     /// Both trees after a revert of these revisions. `None` if the revert would conflict, and wait for an operator.
@@ -86,7 +90,8 @@ fn copy(draft: &mut Draft, reader: &Reader, tree: Oid, changes: &[Change]) -> Re
 }
 
 /// The sets of revisions whose reverts are judged. Of many revisions, those are each one alone, those of the running
-/// rollout, those that wait for it, and all.
+/// rollout, those that wait for it, and all. Confirmations expire independently, so every combination of the first
+/// [`ALL_COMBINED`] unconfirmed revisions is judged too. Other combinations are not judged.
 pub(super) fn combinations(repos: &[Scratch]) -> BTreeSet<Revisions> {
     let those = |counts: fn(&Scratch, u64) -> bool| -> Revisions {
         let all = repos.iter().flat_map(|scratch| scratch.open.keys().map(move |revision| (scratch, *revision)));
@@ -94,12 +99,16 @@ pub(super) fn combinations(repos: &[Scratch]) -> BTreeSet<Revisions> {
         counted.map(|(scratch, revision)| (scratch.repo.clone(), revision)).collect()
     };
     let all = those(|_, _| true);
-    let mut sets: BTreeSet<Revisions> = if all.len() <= ALL_COMBINED {
-        let subset = |bits: u32| all.iter().enumerate().filter(move |(at, _)| bits & (1 << at) != 0);
-        (1..1 << all.len()).map(|bits| subset(bits).map(|(_, revision)| revision.clone()).collect()).collect()
-    } else {
-        all.iter().map(|revision| [revision.clone()].into()).collect()
-    };
+    let unconfirmed = those(|scratch, revision| scratch.unconfirmed.contains(&revision));
+    let combined = if all.len() <= ALL_COMBINED { &all } else { &unconfirmed };
+    let mut sets = BTreeSet::from([Revisions::new()]);
+    for revision in combined.iter().take(ALL_COMBINED) {
+        for mut set in sets.clone() {
+            set.insert(revision.clone());
+            sets.insert(set);
+        }
+    }
+    sets.extend(all.iter().map(|revision| Revisions::from([revision.clone()])));
     sets.insert(those(|scratch, revision| revision <= scratch.rolling));
     sets.insert(those(|scratch, revision| revision > scratch.rolling));
     sets.insert(all);
