@@ -210,13 +210,15 @@ async fn further_revisions_hide_no_pair_of_reverts() {
         put("default/parts/outer", "fixed"),
         put("default/jobs/job.j2", "fixed"),
         put("default/one.txt", "x"),
-        put("default/two.txt", "x"),
     ] {
         assert_eq!(site.send("admin", "default", "commits?confirm=10m", &[change]).await.0, 201);
     }
     let words = ["after a revert of r4 of default and r5 of default,"];
     site.refuses("default", put("default/vars.toml", "a = 2\n"), &words).await;
     site.accepts("dev", put("default/vars.toml", "a = 1\nb = 2\n")).await;
+
+    assert_eq!(site.send("admin", "default", "commits?confirm=10m", &[put("default/two.txt", "x")]).await.0, 201);
+    site.refuses("default", put("default/vars.toml", "a = 2\n"), &["more than 4 revisions await confirmation"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

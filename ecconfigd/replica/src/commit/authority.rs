@@ -19,7 +19,7 @@ use repos::{Change, Oid, Reader};
 
 use super::build::BatchBuilder;
 use super::gate_check::Proposed;
-use super::reachable::{Scratch, combinations};
+use super::reachable::{ALL_COMBINED, Scratch, combinations};
 use super::verdict::Recorder;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
@@ -111,7 +111,14 @@ impl Authority<'_> {
             }
             let scratch = |repo: &RepoName| Scratch::new(builder, subcluster, repo, self.proposed.get(repo));
             let mut repos = [scratch(subcluster)?, scratch(&RepoName::global())?];
-            for reverted in combinations(&repos) {
+            let Some(sets) = combinations(&repos) else {
+                return Err(Error::Forbidden(format!(
+                    "{} needs the permission control while more than {ALL_COMBINED} revisions await confirmation; \
+                     confirm them, or wait until they expire",
+                    client.user()
+                )));
+            };
+            for reverted in sets {
                 let Some(own) = repos[0].without(&reverted)? else { continue };
                 let Some(global) = repos[1].without(&reverted)? else { continue };
                 let changed = [repos[0].difference(own)?, repos[1].difference(global)?].concat().into_iter().collect();

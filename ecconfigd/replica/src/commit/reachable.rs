@@ -12,7 +12,7 @@ use crate::rollout;
 use crate::tree_files::in_working_copy;
 
 /// Up to this many open revisions, every combination of their reverts is judged.
-const ALL_COMBINED: usize = 4;
+pub(super) const ALL_COMBINED: usize = 4;
 
 pub(super) type Revisions = BTreeSet<(RepoName, u64)>;
 
@@ -89,10 +89,11 @@ fn copy(draft: &mut Draft, reader: &Reader, tree: Oid, changes: &[Change]) -> Re
     draft.apply(tree, &rollout::with_contents(reader, changes)?).map_err(Error::internal)
 }
 
-/// The sets of revisions whose reverts are judged. Of many revisions, those are each one alone, those of the running
-/// rollout, those that wait for it, and all. Confirmations expire independently, so every combination of the first
-/// [`ALL_COMBINED`] unconfirmed revisions is judged too. Other combinations are not judged.
-pub(super) fn combinations(repos: &[Scratch]) -> BTreeSet<Revisions> {
+/// The sets of revisions whose reverts are judged. `None` if too many revisions are unconfirmed.
+///
+/// Of many revisions, the sets are each one alone, those of the running rollout, those that wait for it, and all. Nothing
+/// is judged again when a confirmation expires, so these groups are combined with every set of unconfirmed revisions.
+pub(super) fn combinations(repos: &[Scratch]) -> Option<BTreeSet<Revisions>> {
     let those = |counts: fn(&Scratch, u64) -> bool| -> Revisions {
         let all = repos.iter().flat_map(|scratch| scratch.open.keys().map(move |revision| (scratch, *revision)));
         let counted = all.filter(|(scratch, revision)| counts(scratch, *revision));
@@ -100,18 +101,21 @@ pub(super) fn combinations(repos: &[Scratch]) -> BTreeSet<Revisions> {
     };
     let all = those(|_, _| true);
     let unconfirmed = those(|scratch, revision| scratch.unconfirmed.contains(&revision));
-    let combined = if all.len() <= ALL_COMBINED { &all } else { &unconfirmed };
-    let mut sets = BTreeSet::from([Revisions::new()]);
-    for revision in combined.iter().take(ALL_COMBINED) {
+    if unconfirmed.len() > ALL_COMBINED {
+        return None;
+    }
+    let rolling = those(|scratch, revision| revision <= scratch.rolling);
+    let waiting = &all - &rolling;
+    let mut sets = BTreeSet::from([Revisions::new(), rolling, waiting]);
+    let independent = if all.len() <= ALL_COMBINED { &all } else { &unconfirmed };
+    for revision in independent {
         for mut set in sets.clone() {
             set.insert(revision.clone());
             sets.insert(set);
         }
     }
     sets.extend(all.iter().map(|revision| Revisions::from([revision.clone()])));
-    sets.insert(those(|scratch, revision| revision <= scratch.rolling));
-    sets.insert(those(|scratch, revision| revision > scratch.rolling));
     sets.insert(all);
     sets.remove(&Revisions::new());
-    sets
+    Some(sets)
 }
