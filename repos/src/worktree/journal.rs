@@ -9,6 +9,7 @@
 //! JSON without line breaks · "\n" · blanks up to a multiple of 4096, or the rest of a longer journal
 //! ```
 
+use std::io::{BufRead as _, BufReader};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 
@@ -17,7 +18,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::error::{At, Result};
-use super::fs_at::{self, StatData};
+use super::fs_at::StatData;
 use super::inner::Inner;
 use super::manifest::Manifest;
 use crate::Oid;
@@ -109,12 +110,19 @@ impl Inner {
     /// safe choice.
     pub(crate) fn read_journal(&self) -> Result<Option<Journal>> {
         let path = self.state_dir.join("journal");
-        let Some(bytes) = fs_at::try_read_at(&self.state_fd, b"journal").at("read", &path)? else { return Ok(None) };
-        if bytes.first().is_none_or(|first| *first == BLANK) {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let fd = match rustix::fs::openat(&self.state_fd, "journal", flags, rustix::fs::Mode::empty()) {
+            Err(Errno::NOENT) => return Ok(None),
+            opened => opened.at("read", &path)?,
+        };
+        // The file is as long as the journal of the largest update so far, so only its beginning is read.
+        let mut reader = BufReader::new(std::fs::File::from(fd));
+        if reader.fill_buf().at("read", &path)?.first().is_none_or(|first| *first == BLANK) {
             return Ok(None);
         }
-        let line = bytes.split(|byte| *byte == END).next().unwrap_or_default();
-        Ok(Some(serde_json::from_slice(line).unwrap_or(Journal::Staging(Spare::default()))))
+        let mut line = Vec::new();
+        reader.read_until(END, &mut line).at("read", &path)?;
+        Ok(Some(serde_json::from_slice(&line).unwrap_or(Journal::Staging(Spare::default()))))
     }
 
     /// Records that no update is in progress. With `sync` this is durable before the displaced tree is
