@@ -349,15 +349,9 @@ failure_before_an_update_reverts_nothing() {
   eventually "eccfg service list --node a | grep ^mail | has healthy"
   touch dead
   put default/mail/conf two
-  eventually "eccfg service list --node a | grep '^mail.* yes ' | has failing"
-  eventually "eccfg rollout | has 'a  degraded'"
-  has one < b/mail/conf
-
-  # A new agent probes at once.
-  stop a
-  rm dead
-  agent a
   eventually 'has two < b/mail/conf'
+  eventually "eccfg rollout | has 'is done'"
+  eccfg service list --node a | grep ^mail | has failing
   has two < a/mail/conf
 }
 

@@ -14,6 +14,10 @@ use crate::{Head, NodeFailure, NodeReport, ServiceState};
 /// Begins a line in the output of a successful step that is meant for the client which waits for the update.
 pub const WARNING_MARK: &str = "warning: ";
 
+/// Stands among the `skipped` steps of a service that already failed before an update, so that its `health` did not judge
+/// that update. Released servers ignore it.
+pub const SKIPPED_HEALTH: &str = "health";
+
 /// An agent's report about its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

@@ -75,7 +75,7 @@ impl Outbox {
             report.progress.detail = Withheld::WentBack.to_string();
             report.failure = Some(FailureCause::ServersWentBack.into());
         }
-        report.services.clone_from(&self.states.services);
+        report.services = self.states.reported();
         for (name, probation) in &self.states.probations {
             report.probations.insert(name.clone(), probation.reported.clone());
         }

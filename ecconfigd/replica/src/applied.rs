@@ -239,6 +239,11 @@ impl Agent {
         &self.evidence.probations
     }
 
+    /// The services that were already stopped or failing when their last update arrived.
+    pub(crate) fn untested(&self) -> &BTreeSet<String> {
+        &self.evidence.untested
+    }
+
     /// Whether the node has accepted all of its newest target, and each of its services has passed the probes that it has.
     pub(crate) fn is_serving(&self) -> bool {
         let has_accepted = self.report.as_ref().is_some_and(|report| report.state == ReportState::Healthy);

@@ -87,7 +87,7 @@ impl Prober {
         running.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Returns those of the services that fail `health_fall` probes in a row within [`GRACE`]. That changes no state.
+    /// Returns those of the services that fail `health_fall` probes in a row within [`GRACE`], and records them for reports.
     pub(crate) async fn failing_before_update(&self, services: &BTreeSet<String>) -> BTreeSet<String> {
         let mut probes = locked(&self.probes).clone();
         probes.retain(|name, _| services.contains(name));
@@ -103,6 +103,7 @@ impl Prober {
         }
         // Slower probes run on. The update ends them if it needs their service's turn.
         running.detach_all();
+        self.environment.reporter.change_states(|states| states.failed_before.extend(failing.iter().cloned()));
         failing
     }
 }
@@ -130,6 +131,7 @@ impl Watcher {
             self.tasks = JoinSet::new();
         }
         self.environment.reporter.change_states(|states| {
+            states.failed_before.retain(|name| probes.contains_key(name));
             let mut former = std::mem::take(&mut states.services);
             for Service { name, watch, is_idle, .. } in services.iter().map(Arc::as_ref) {
                 let known = former.remove(name).unwrap_or_else(|| unknown(NOT_PROBED));
@@ -244,6 +246,9 @@ impl Probe {
             }
             if counts {
                 environment.confirm(&service, &self.watch, found.state).await;
+            }
+            if counts && found.state == ServiceHealth::Healthy && reporter.states().failed_before.contains(&service) {
+                reporter.change_states(|states| states.failed_before.retain(|name| *name != service));
             }
             if counts && reporter.states().probations.contains_key(&service) {
                 let (reporter, service) = (reporter.clone(), service.clone());

@@ -5,12 +5,12 @@
 
 pub(crate) mod probation;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use cluster_api::error::Chain;
-use cluster_api::report::{HeldService, Partial};
+use cluster_api::report::{HeldService, Partial, SKIPPED_HEALTH};
 use cluster_api::{FailureCause, NodeFailure, ReportState, ServiceHealth, ServiceState};
 use eccfg_agent_core::{AgentReport, Unverified};
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,9 @@ pub(crate) struct States {
     /// A copy of what the ledger has, which is stored here.
     pub(crate) unverified: BTreeMap<String, Unverified>,
     pub(crate) probations: BTreeMap<String, Probation>,
+    /// The services that failed their probes just before an update in rings, and have passed none since.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) failed_before: BTreeSet<String>,
 }
 
 fn describe(service: &str, unverified: &Unverified) -> String {
@@ -65,6 +68,17 @@ impl States {
                 held.reason = describe(name, unverified);
             }
         }
+    }
+
+    /// Returns the states as the servers get them.
+    pub(crate) fn reported(&self) -> BTreeMap<String, ServiceState> {
+        let mut services = self.services.clone();
+        for (name, service) in &mut services {
+            if service.state == ServiceHealth::Failing && self.failed_before.contains(name) {
+                service.skipped.push(SKIPPED_HEALTH.to_owned());
+            }
+        }
+        services
     }
 
     /// Returns the names of the services whose probes fail.

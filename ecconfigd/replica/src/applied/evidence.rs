@@ -2,7 +2,7 @@
 //!
 //! Invariant: it is a node's own word, so its texts are made harmless here, and only the servers blame a revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::names::item_name_error;
@@ -26,6 +26,8 @@ pub(super) struct Evidence {
     /// The revisions of the services that stay at later ones than the others.
     pub(super) staying: BTreeMap<String, BTreeMap<String, Head>>,
     pub(super) probations: BTreeMap<String, Probation>,
+    /// The services that have skipped a step of their last update, or [its `health`](cluster_api::report::SKIPPED_HEALTH).
+    pub(super) untested: BTreeSet<String>,
 }
 
 impl Evidence {
@@ -43,11 +45,15 @@ impl Evidence {
             partial: partial.filter(is_partial).map(harmless_partial),
             staying,
             probations: BTreeMap::new(),
+            untested: BTreeSet::new(),
         };
         for (name, probation) in whole.probations.clone().into_iter().filter(|(name, _)| is_name(name)) {
             evidence.probations.insert(name, Probation { failure: line(probation.failure), ..probation });
         }
         for (name, mut state) in whole.services.clone().into_iter().filter(|(name, _)| is_name(name)) {
+            if !state.skipped.is_empty() {
+                evidence.untested.insert(name.clone());
+            }
             state.skipped.retain(|step| COMMANDS.contains(&step.as_str()));
             evidence
                 .services

@@ -22,6 +22,8 @@ pub(crate) struct Observation {
     pub(crate) reason: Option<String>,
     /// The services that are failing, or whose steps were skipped. They prove nothing about a change.
     pub(crate) down: Vec<String>,
+    /// Those of them that were already down when their last update arrived.
+    pub(crate) was_down: BTreeSet<String>,
     /// What has failed, without any output of the node: `check of nginx failed`.
     pub(crate) summary: Option<String>,
     /// The services that have failed, or that a pending node waits for. Empty if the node names none.
@@ -50,6 +52,7 @@ impl Observation {
             health,
             reason: None,
             down: Vec::new(),
+            was_down: BTreeSet::new(),
             summary: None,
             failed: BTreeSet::new(),
             held: None,
@@ -100,9 +103,10 @@ impl Observation {
         self.repeats_failure &= changed.is_some_and(|changed| changed.is_disjoint(&self.failed));
         let (NodeHealth::Failed, Some(held), Some(changed)) = (self.health, &self.held, changed) else { return self };
         if !held.keys().any(|service| changed.contains(service)) {
-            let Self { down, reports_fetch, has_fetched, is_disconnected, probations, .. } = self;
+            let Self { down, was_down, reports_fetch, has_fetched, is_disconnected, probations, .. } = self;
             return Self {
                 down,
+                was_down,
                 reports_fetch,
                 has_fetched,
                 is_disconnected,
@@ -381,6 +385,7 @@ mod tests {
     use super::*;
     use crate::entry::{Head, JoinedRing, RepoName, TargetRecord};
     use crate::rollout::silence::cut_off_witnesses;
+    use crate::rollout::witnesses::were_down_before;
 
     fn node(text: &str) -> NodeName {
         text.parse().unwrap()
@@ -570,6 +575,23 @@ mod tests {
         for (down, size) in [(["web", "web"], 1), (["web", "other"], 2)] {
             crate::rollout::witnesses::complete(&mut running, 0, &mut witnesses, &seen(down), |_| (false, false));
             assert_eq!(running.rings[0].nodes.len(), size);
+        }
+    }
+
+    #[test]
+    fn only_older_failures_let_a_ring_borrow() {
+        let running = rollout(ring(&["a", "b"], &[]));
+        let services = BTreeMap::from([("web".to_owned(), ["a", "b", "c"].map(node).into())]);
+        let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let healthy = Observation::new(NodeHealth::Healthy);
+        let broken = Observation { down: vec!["web".into()], ..healthy.clone() };
+        let older = Observation { was_down: ["web".to_owned()].into(), ..broken.clone() };
+        let updating = Observation { health: NodeHealth::Pending, ..older.clone() };
+        let cases =
+            [(&older, &older, true), (&older, &broken, false), (&older, &updating, false), (&healthy, &healthy, false)];
+        for (a, b, expected) in cases {
+            let nodes = BTreeMap::from([(node("a"), a.clone()), (node("b"), b.clone())]);
+            assert_eq!(were_down_before(&running, &witnesses, &nodes), expected, "{a:?} {b:?}");
         }
     }
 

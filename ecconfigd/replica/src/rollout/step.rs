@@ -255,7 +255,8 @@ fn replace_blocked_witnesses(
     let newest = rollout.active() - 1;
     let cannot_try = |seen: &Observation| seen.is_blocked() || seen.is_bystander();
     let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest)
-        || arrivals::has_lost_member(view, rollout, &nodes);
+        || arrivals::has_lost_member(view, rollout, &nodes)
+        || witnesses::were_down_before(rollout, known, &nodes);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }

@@ -228,6 +228,25 @@ pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, 
     nodes.get(node).is_some_and(|seen| seen.down.iter().any(|name| name == service_of(service)))
 }
 
+/// Whether changed services are down in the newest ring, and all of them were so before the change arrived. Any other
+/// failure may be the change's, which its node is about to report.
+pub(super) fn were_down_before(
+    rollout: &Rollout,
+    record: &WitnessRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+) -> bool {
+    let mut is_any_down = false;
+    for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) + 1 == rollout.active()) {
+        for service in seen.down.iter().filter(|service| changed_on(record, node).contains(*service)) {
+            if !seen.was_down.contains(service) || !has_accepted(nodes, node, service) {
+                return false;
+            }
+            is_any_down = true;
+        }
+    }
+    is_any_down
+}
+
 /// Whether a failure that a rollout has not caused keeps a service's change from a node.
 pub(super) fn is_blocked(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
     let held = nodes.get(node).filter(|seen| seen.is_blocked()).and_then(|seen| seen.held.as_ref());

@@ -1,7 +1,9 @@
 //! Finds the services that have broken since their last probe.
 //!
-//! Invariants: a failure that is older than an update does not count against that update, which a ring would revert. A
-//! failure that the target may have caused always counts.
+//! Invariants: a failure that these probes find does not count against the update, which a ring would revert. A failure
+//! that the target may have caused always counts.
+//!
+//! Non-goals: waiting for slow probes, which would delay every update.
 
 use std::collections::BTreeSet;
 
