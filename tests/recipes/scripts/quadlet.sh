@@ -126,3 +126,20 @@ echo 'for n in 1 2 3 4 5; do test -e /state/$n || { : > /state/$n; exit 1; }; do
 container 1 Network=none Volume=/srv/patient:/state 'Exec=sh /state/start' \
   '[Unit]' StartLimitIntervalSec=0 '[Service]' Restart=always > patient.container
 accept; runs patient; [ -e /srv/patient/5 ]
+
+# A new service needs consent before it restarts a container with an edit that the container has not loaded.
+LATE=/run/containers/systemd
+mkdir -p $LATE ../late
+container 1 Network=none > $LATE/late.container
+systemctl daemon-reload; systemctl start late
+late=$(start_of late)
+sed -i -e '1i existing = "keep"' -e '/^existing *=/d' /etc/eccluster/agent.toml
+printf '[[service]]\nname = "late"\nuse = "quadlet"\ninstall = [{ from = "late", to = "%s" }]\n' $LATE >> /etc/eccluster/agent.toml
+systemctl restart eccfg-agent
+eventually prints ^late eccfg service list
+echo Environment=EDIT=1 >> $LATE/late.container; cp $LATE/late.container ../late/
+not commit; grep -q 'late.container for the first time' ~/printed
+[ "$(start_of late)" = "$late" ]
+eccfg node discard n1 late
+eventually prints EDIT=1 podman inspect systemd-late
+eventually eccfg wait

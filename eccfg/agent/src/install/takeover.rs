@@ -21,7 +21,7 @@ const SYSTEM_UNITS: [&str; 3] = ["/lib", "/usr/lib", "/run"];
 impl Installer {
     pub(super) fn disturbed_by(&self, takeover: &Takeover, service: &Service, survey: &Survey) -> Collisions {
         let configuration = configuration(takeover, service, survey);
-        let mut found = as_collisions(Clash::Unloaded, self.own_among(&unloaded(service, &configuration)));
+        let mut found = as_collisions(Clash::Unloaded, self.own_among(&unloaded(service, survey, &configuration)));
         if !takeover.is_unasked && !takeover.starts_disabled_unit {
             return found;
         }
@@ -95,9 +95,13 @@ fn configuration(takeover: &Takeover, service: &Service, survey: &Survey) -> BTr
 }
 
 /// Returns the files that come into force only by a restart, if the service's `reload` makes one.
-fn unloaded(service: &Service, configuration: &BTreeSet<String>) -> BTreeSet<String> {
+fn unloaded(service: &Service, survey: &Survey, configuration: &BTreeSet<String>) -> BTreeSet<String> {
     if service.reloading_recipe.as_deref() == Some("postgresql") {
         recipe_steps::files_awaiting_restart(configuration)
+    } else if service.runs_containers() {
+        let planned: Vec<String> = survey.planned.iter().map(ToString::to_string).collect();
+        // Podman may not be installed yet. The recipe's steps report other errors before they stop a container.
+        recipe_steps::unloaded_by_containers(&planned, configuration).unwrap_or_default()
     } else if service.only_restarts() {
         recipe_steps::changed_since_start(&service.reloaded_units, &Vec::from_iter(configuration.clone()))
     } else {

@@ -16,9 +16,11 @@ mod probe;
 mod prove;
 mod reload;
 mod units;
+mod unloaded;
 
 pub(super) use check::check;
 pub(super) use fetch::fetch;
 pub(super) use probe::probe;
 pub(super) use prove::prove;
 pub(super) use reload::reload;
+pub(crate) use unloaded::unloaded_by_containers;
