@@ -11,6 +11,8 @@
 //! Invariants:
 //! * Lines whose lag is that of a known clock, or that came alone, count when received: live ones, and those
 //!   that are sent by hand to try a pattern. Not so those that were in a file before (see [`super::backlog`]).
+//! * A line of a file raises no alarm at its reception if neither a known clock nor a zone explains a long lag.
+//!   The file may be a copy that begins with a burst, whose lines all have the same lag.
 //! * Lines that waited count when they were written, by the clock of their source. If live lines do not show
 //!   that, the lines around them may (see [`super::line_order`]), and they raise no alarm.
 //! * A time that rests on an assumed zone is marked, so that it can be reported.
@@ -33,6 +35,8 @@ const TOGETHER_S: i64 = 10;
 /// Time zones differ by multiples of this.
 pub const ZONE_STEP_S: i64 = 900;
 const MAX_ZONES_S: i64 = 26 * 3_600;
+/// A clock that is wrong by more than this must be known before alarms rely on it.
+const MAX_DRIFT_S: i64 = 900;
 /// Lags that are remembered of a source. Services of one host may use different zones.
 const MAX_LAGS: usize = 4;
 /// Beyond it, all are forgotten, and learned again within seconds.
@@ -120,6 +124,13 @@ impl LineTime {
     fn lag_s(&self) -> i64 {
         self.received - self.written
     }
+
+    /// True if the lag is too long for a slow request or a drifting clock, and is not that of another zone.
+    fn is_far_off(&self) -> bool {
+        let lag_s = self.lag_s().abs();
+        let may_be_zone = !self.source.has_zone && lag_s <= MAX_ZONES_S && distance_to_zone_s(lag_s) <= TOLERANCE_S;
+        lag_s > MAX_DRIFT_S && !may_be_zone
+    }
 }
 
 impl Clocks {
@@ -188,7 +199,8 @@ impl Clocks {
         let none_is_ahead = known.iter().min().is_some_and(|lag_s| *lag_s >= -TOLERANCE_S);
         let is_recent = line.lag_s().abs() <= TOLERANCE_S && (line.source.has_zone || none_is_ahead);
         if is_live || is_recent || !self.has_waited(line) {
-            return (line.received, Basis::Certain);
+            let basis = if self.may_be_copied(line) { Basis::Likely } else { Basis::Certain };
+            return (line.received, basis);
         }
         // A file is in order, so of several clocks it is the one that fits the line before.
         let fitting = known.iter().min_by_key(|lag_s| (line.written + **lag_s - self.previous).abs());
@@ -204,6 +216,13 @@ impl Clocks {
             written.min(line.received),
             if basis == Basis::Certain && written > line.received { Basis::Likely } else { basis },
         )
+    }
+
+    /// True if the line may be from an old file that was copied to a followed path.
+    fn may_be_copied(&self, line: &LineTime) -> bool {
+        !line.source.is_syslog
+            && line.is_far_off()
+            && self.clocks.get(&line.source).is_none_or(|clock| !clock.knows(line.lag_s()))
     }
 
     fn has_waited(&self, line: &LineTime) -> bool {
@@ -261,8 +280,13 @@ fn are_apart(line: &LineTime, lag_s: i64, other: &LineTime, other_lag_s: i64, to
     if line.source.has_zone {
         return apart_s > tolerance_s;
     }
-    let rest_s = apart_s % ZONE_STEP_S;
-    rest_s.min(ZONE_STEP_S - rest_s) > tolerance_s
+    distance_to_zone_s(apart_s) > tolerance_s
+}
+
+/// How far a lag is from the nearest difference between two zones.
+fn distance_to_zone_s(lag_s: i64) -> i64 {
+    let rest_s = lag_s.rem_euclid(ZONE_STEP_S);
+    rest_s.min(ZONE_STEP_S - rest_s)
 }
 
 /// The lag of a clock by that of its last lines: a whole number of quarters of an hour is that of another zone,

@@ -46,7 +46,7 @@ pub struct LineTime {
 pub enum Basis {
     /// Alarms rely on it.
     Certain,
-    /// It is the only one that fits the lines around it.
+    /// It fits the lines around it, but alarms do not rely on it.
     Likely,
     /// The line names no zone, and nothing shows that of its host.
     Assumed,

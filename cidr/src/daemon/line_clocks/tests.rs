@@ -197,6 +197,30 @@ fn lines_that_came_alone_count_when_received() {
     let received = 1_797_578_023;
     assert_eq!(
         count(&[sample(received), sample(received + 5)], "UTC0"),
-        [received, received + 5].map(|time| (time, Basis::Certain))
+        [received, received + 5].map(|time| (time, Basis::Likely))
     );
+}
+
+#[test]
+fn copied_bursts_raise_no_alarm() {
+    for form in [
+        "%b %e %H:%M:%S h sshd[9]: x",
+        "%Y-%m-%dT%H:%M:%S+00:00 h sshd[9]: x",
+        "192.0.2.76 - - [%d/%b/%Y:%H:%M:%S +0000] \"GET / HTTP/1.1\" 401 9",
+        "%Y/%m/%d %H:%M:%S [error] 9#9: x",
+    ] {
+        for age_s in [7_777, 3 * 86_400] {
+            let begin = MORNING - age_s;
+            let burst = lines(&[host(form, "UTC0")], begin, begin..MORNING, begin + 35);
+            assert_eq!(count(&burst, "UTC0"), [(MORNING, Basis::Likely); 5], "{form}, {age_s}");
+        }
+    }
+}
+
+#[test]
+fn wrong_clock_raises_alarms_once_known() {
+    let writer = Writer { behind_s: 3 * 86_400, ..host(GATE, "UTC0") };
+    let live = lines(&[writer], MORNING, 0..0, MORNING + 21);
+    let expected = [(MORNING, Basis::Likely), (MORNING + 7, Basis::Likely), (MORNING + 14, Basis::Certain)];
+    assert_eq!(count(&live, "UTC0"), expected);
 }
