@@ -465,6 +465,7 @@ fn start_workers(
         installer: installer.clone(),
         announcer: announcer.clone(),
         lease: lease.clone(),
+        renewals: guard.renewals(),
         reach,
         inbox: inbox.clone(),
         history: history.clone(),

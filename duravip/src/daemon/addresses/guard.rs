@@ -19,8 +19,10 @@ use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_api::sync::locked;
 use duravip_core::Time;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -40,6 +42,8 @@ pub const COMMAND: &str = "guard";
 const GRACE: Duration = Duration::from_millis(100);
 /// Interval between repetitions of the departure messages, since a datagram may be lost.
 const REPEAT: Duration = Duration::from_millis(20);
+/// For this long after a late renewal, the daemon may still find addresses that the guard has removed.
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Limit of a message: departure messages for 64 members.
 const LIMIT_BYTES: usize = 1 << 20;
 
@@ -53,6 +57,31 @@ enum GuardMessage {
     Dismiss,
 }
 
+/// Tracks whether the daemon renews the guard's lease in time. If it does not, the guard removes the addresses.
+#[derive(Debug, Default)]
+pub struct Renewals {
+    due: Option<Time>,
+    last_late: Option<Time>,
+}
+
+impl Renewals {
+    /// Whether a renewal is overdue, or was overdue a moment ago.
+    pub fn has_lapsed(&self, now: Time) -> bool {
+        self.is_overdue(now) || self.last_late.is_some_and(|late| now.since(late) < NOTICE_DELAY)
+    }
+
+    fn record(&mut self, until: Time, now: Time) {
+        if self.is_overdue(now) {
+            self.last_late = Some(now);
+        }
+        self.due = Some(until);
+    }
+
+    fn is_overdue(&self, now: Time) -> bool {
+        self.due.is_some_and(|due| due <= now)
+    }
+}
+
 /// The daemon's handle to its guard.
 #[derive(Debug)]
 pub struct Guard {
@@ -61,6 +90,7 @@ pub struct Guard {
     memory: File,
     fenced: bool,
     messages: Vec<(SocketAddr, Vec<u8>)>,
+    renewals: Arc<Mutex<Renewals>>,
 }
 
 impl Guard {
@@ -84,12 +114,17 @@ impl Guard {
             // Signals to the daemon's process group must not reach the guard.
             .process_group(0)
             .spawn()?;
-        Ok(Self { child, socket: ours, memory, fenced, messages: Vec::new() })
+        Ok(Self { child, socket: ours, memory, fenced, messages: Vec::new(), renewals: Arc::default() })
     }
 
     /// The list of the hooks that the guard has to end.
     pub fn hook_processes(&self) -> io::Result<HookProcesses> {
         self.memory.try_clone().map(HookProcesses::new)
+    }
+
+    /// The record of the calls of [`Self::set_lease`], for other threads.
+    pub fn renewals(&self) -> Arc<Mutex<Renewals>> {
+        self.renewals.clone()
     }
 
     /// Sets the end of the lease.
@@ -100,6 +135,7 @@ impl Guard {
         if let Err(error) = self.memory.write_all_at(&bytes, 0) {
             tracing::error!(%error, "the guard cannot be notified of leases");
         }
+        locked(&self.renewals).record(until, sys::now());
     }
 
     /// Sets the datagrams to send when the daemon has died.
@@ -119,6 +155,7 @@ impl Guard {
             Ok(mut guard) => {
                 let _ = guard.send(&GuardMessage::Fenced(self.fenced));
                 guard.set_departure_messages(std::mem::take(&mut self.messages));
+                guard.renewals = self.renewals();
                 *self = guard;
             }
             Err(error) => tracing::error!(%error, "the guard cannot be restarted"),
@@ -309,12 +346,27 @@ mod tests {
     use std::os::unix::process::ExitStatusExt as _;
 
     #[test]
+    fn only_a_late_renewal_explains_removals() {
+        let at = Time::from_millis;
+        let mut renewals = Renewals::default();
+        renewals.record(at(2_000), at(1_000));
+        renewals.record(at(2_500), at(1_500));
+        assert!(!renewals.has_lapsed(at(2_499)));
+        assert!(renewals.has_lapsed(at(2_500)));
+
+        renewals.record(at(12_000), at(9_000));
+        assert!(renewals.has_lapsed(at(9_100)), "the watcher may wake after the renewal");
+        assert!(!renewals.has_lapsed(at(10_000)));
+    }
+
+    #[test]
     fn a_guard_with_a_partial_message_is_killed() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         ours.set_write_timeout(Some(Duration::from_millis(1))).unwrap();
         let child = Command::new("sleep").arg("1000").spawn().unwrap();
         let memory = File::from(memfd_create("test", MFdFlags::MFD_CLOEXEC).unwrap());
-        let mut guard = Guard { child, socket: ours, memory, fenced: true, messages: Vec::new() };
+        let mut guard =
+            Guard { child, socket: ours, memory, fenced: true, messages: Vec::new(), renewals: Arc::default() };
         let endpoint: SocketAddr = "127.0.0.1:9".parse().unwrap();
         let messages = || vec![(endpoint, vec![7; 60_000])];
         // Until the socket's buffer is full.

@@ -8,11 +8,13 @@ use std::os::fd::AsFd as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use cluster_api::sync::locked;
 use duravip_core::{Event, Unservable};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::announcer::Announcer;
+use super::guard::Renewals;
 use super::installer::{InstalledAddresses, Installer};
 use super::lease::Lease;
 use crate::daemon::health::reach::Reach;
@@ -25,6 +27,7 @@ use crate::effects::events::Events;
 use crate::effects::fence::Fence;
 use crate::effects::interfaces::{Interface, by_name};
 use crate::effects::probe::ClaimListener;
+use crate::sys;
 
 /// Interval of the full comparison.
 const RECONCILE: Duration = Duration::from_secs(30);
@@ -52,6 +55,7 @@ pub struct Watcher {
     pub installer: Installer,
     pub announcer: Announcer,
     pub lease: Lease,
+    pub renewals: Arc<Mutex<Renewals>>,
     pub reach: Reach,
     pub inbox: Inbox,
     pub history: History,
@@ -370,7 +374,7 @@ impl WatcherThread {
         }
     }
 
-    /// Handles addresses that another program has removed.
+    /// Handles addresses that the guard or another program has removed.
     fn on_removed(&mut self, removed: &[(IpAddr, u32, bool)]) {
         // They stay in the list. If the core misses this event, the next comparison finds them missing again.
         let installed = self.installed();
@@ -394,7 +398,12 @@ impl WatcherThread {
         if lost.is_empty() {
             return;
         }
-        self.context.metrics.lost.inc_by(lost.len() as u64);
+        let has_lapsed = locked(&self.context.renewals).has_lapsed(sys::now());
+        if !has_lapsed {
+            // The alert for this metric blames another program.
+            self.context.metrics.lost.inc_by(lost.len() as u64);
+        }
+        let how = if has_lapsed { "after this node did not renew its lease in time" } else { how };
         self.context.history.record("lost", format!("{} removed {how}", list(&lost)));
         self.context.inbox.event(Event::Lost(lost));
     }
