@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use cluster_documents::schema::logd::Multiline;
+use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
 use super::lines::{Counts, Encoding, Lines, mark_truncated};
@@ -167,7 +168,7 @@ impl OpenEntry {
             || (self.has_traceback && (line.is_empty() || starts_with_any(line, &CHAINED)))
             || (continues_go_panic(line) && is_go_panic(entry))
             || continues_rust_panic(entry, line)
-            || (matches!(line, [b'#', b'0'..=b'9', ..]) && contains(entry, PHP_TRACE))
+            || (matches!(line, [b'#', b'0'..=b'9', ..]) && memmem::find(entry, PHP_TRACE).is_some())
             || (self.is_message && is_exception(line))
             || starts_with_any(line, &MORE)
     }
@@ -186,22 +187,18 @@ fn starts_with_any(line: &[u8], starts: &[&[u8]]) -> bool {
     starts.iter().any(|start| line.starts_with(start))
 }
 
-fn contains(text: &[u8], part: &[u8]) -> bool {
-    text.windows(part.len()).any(|window| window == part)
-}
-
 /// Rust prints the location of a panic, its message on the next line, and then a note or a backtrace.
 fn continues_rust_panic(entry: &[u8], line: &[u8]) -> bool {
-    if !entry.starts_with(b"thread '") || !contains(entry, b" panicked at ") {
+    if !entry.starts_with(b"thread '") || memmem::find(entry, b" panicked at ").is_none() {
         return false;
     }
-    let lacks_message = entry.ends_with(b":") && !contains(entry, b"#012");
+    let lacks_message = entry.ends_with(b":") && memmem::find(entry, b"#012").is_none();
     lacks_message || starts_with_any(line, &[b"note: ", b"stack backtrace:"])
 }
 
 /// Go's HTTP server recovers from a panic, and logs it after the time.
 fn is_go_panic(entry: &[u8]) -> bool {
-    starts_with_any(entry, &PANIC) || contains(entry, b": panic serving ")
+    starts_with_any(entry, &PANIC) || memmem::find(entry, b": panic serving ").is_some()
 }
 
 /// True for the lines of Go's stack traces that are not indented, such as `main.f(0x1, 0x2)`.
