@@ -92,7 +92,7 @@ impl BlockLists {
             let doubt = doubt.filter(|_| !is_committed(&path, content));
             match (known, doubt) {
                 (Some(known), Some(reason)) => {
-                    tracing::warn!(path, reason, "the former list stays in use; see cidr lists");
+                    tracing::warn!(path, reason, "the previous list stays in use; see cidr lists");
                     let rejected = Some(Rejected { reason, content: content.into() });
                     all.insert(&name, known, ListState { path, since, rejected });
                 }
@@ -205,7 +205,7 @@ impl Saved {
     }
 
     fn parse(&self, path: &str) -> ParsedList {
-        tracing::debug!(path, "the list of the former start");
+        tracing::debug!(path, "loading the list that was saved before the restart");
         List::parse(&self.content)
     }
 }

@@ -277,5 +277,5 @@ fn states_explain_conflicts_majorities_and_configurations() {
     let explained = lab.json("n1", &format!("explain {free}")).unwrap();
     assert!(explained["why"].as_str().unwrap().contains("n2 and n3 missing"), "{explained}");
     let words = String::from_utf8(lab.duravip("n1", "show").stdout).unwrap();
-    assert!(words.contains("nothing heard from n2 on UDP 4803"), "{words}");
+    assert!(words.contains("nothing received from n2 on UDP 4803"), "{words}");
 }

@@ -123,7 +123,7 @@ fn the_last_member_recovers_on_command() {
     }
     fs::write(lab.conf().join("global/cluster.toml"), "[node.n3]\naddress = '10.77.0.13'\n").unwrap();
     lab.start("n3");
-    wait_for_text(&lab, "n3", "show", "no majority is heard: n1 and n2 missing");
+    wait_for_text(&lab, "n3", "show", "no majority is reachable: n1 and n2 missing");
     assert!(wait_for_symptom(&lab, "duravip-no-leader").contains("waits for n1 and n2"));
     refused(&lab, "recover", "wiped before booting");
 
@@ -146,7 +146,7 @@ fn the_last_member_recovers_on_command() {
     lab.start("n1");
     lab.start("n2");
     for name in ["n1", "n2"] {
-        wait_for_text(&lab, name, "history", "the others have gone on without this node");
+        wait_for_text(&lab, name, "history", "the other members recovered without this node");
     }
     let held = lab.held();
     assert_eq!(held.values().flatten().collect::<Vec<_>>(), ["n3"]);

@@ -38,7 +38,7 @@ fn external_changes_are_detected_and_repaired() {
     lab.on("n1", || Fence::open().unwrap().remove().unwrap());
     eventually("the fence", || {
         let history = lab.duravip("n1", "history");
-        String::from_utf8_lossy(&history.stdout).contains("is built again").then_some(())
+        String::from_utf8_lossy(&history.stdout).contains("has been rebuilt").then_some(())
     });
     assert_eq!(lab.json("n1", "show").unwrap()["fence"], true);
     lab.kill_with_guard("n1");

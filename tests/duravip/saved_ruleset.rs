@@ -18,7 +18,7 @@ fn a_saved_ruleset_loads_and_blocks_nothing() {
 
     // A running daemon replaces the copy with a fence that closes.
     load();
-    wait_for_text(&lab, "n1", "history", "is built again");
+    wait_for_text(&lab, "n1", "history", "has been rebuilt");
     lab.wait_settled();
     lab.kill_with_guard("n1");
     let addresses = ["10.77.1.1", "fd77::1:1"];

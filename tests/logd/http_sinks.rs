@@ -124,11 +124,11 @@ fn refused_requests_are_saved_and_never_repeated() {
     // The files are reported for as long as they exist.
     setup.lab.stop("n1");
     setup.lab.start("n1");
-    eventually("the file is reported", || setup.shows("are saved aside in").then_some(()));
+    eventually("the file is reported", || setup.shows("are saved in").then_some(()));
     setup.lab.wait_for_symptoms("n1", &[("sink-refuses-lines", "s")]);
     fs::remove_dir_all(setup.lab.path("n1/data/aside")).unwrap();
     setup.lab.wait_for_symptoms("n1", &[]);
-    eventually("the report ends", || (!setup.shows("are saved aside in")).then_some(()));
+    eventually("the report ends", || (!setup.shows("are saved in")).then_some(()));
 }
 
 #[test]

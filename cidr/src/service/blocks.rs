@@ -93,7 +93,9 @@ impl Service {
                 Outcome::Reported => tracing::info!(block, reason, ?nodes, "an alarm would block addresses"),
                 Outcome::Finding => tracing::info!(reason, "an alarm raises a finding"),
                 // The finding about the full list is logged.
-                Outcome::NoRoom => tracing::debug!(block, reason, "the list has no room for a block"),
+                Outcome::NoRoom => {
+                    tracing::debug!(block, reason, "the block cannot be added, because the list is full")
+                }
             }
         }
     }

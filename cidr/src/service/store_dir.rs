@@ -209,7 +209,7 @@ fn bring_along(service: &Service, old: &Path, new: &Path, stop: &dyn Fn() -> boo
     // First the manifest: without it the rest is not taken for a store.
     let removed = remove_if_exists(&old.join(MANIFEST)).and_then(|()| remove_content(old));
     if let Err(error) = removed {
-        tracing::warn!(dir = %old.display(), %error, "the former directory of counts could not be emptied");
+        tracing::warn!(dir = %old.display(), %error, "the previous directory of counts could not be emptied");
     }
     Ok(())
 }

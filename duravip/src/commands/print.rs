@@ -151,7 +151,7 @@ fn head(status: &Status, addresses_move: bool) -> String {
         let _ = match status.missing.is_empty() {
             true if !status.warnings.is_empty() => writeln!(lines, "there is no leader"),
             true => writeln!(lines, "there is no leader; an election takes less than a second"),
-            false => writeln!(lines, "no majority is heard: {} missing", status.missing.join(" and ")),
+            false => writeln!(lines, "no majority is reachable: {} missing", status.missing.join(" and ")),
         };
     }
     if addresses_move {

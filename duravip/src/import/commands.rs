@@ -35,7 +35,7 @@ pub(super) fn note_keepalived(statement: &Statement, owner: &str, dir: &Path, no
             Some(text) => depends |= (is_script || text.starts_with("#!")) && names_keepalived(&text),
             None if is_script && !path.starts_with("/dev") => {
                 let text = format!(
-                    "{} cannot be read here; see that it neither stops nor looks for keepalived",
+                    "{} cannot be read here; make sure that it neither stops nor checks for keepalived",
                     path.display()
                 );
                 notes.about(statement, &text);
@@ -45,7 +45,7 @@ pub(super) fn note_keepalived(statement: &Statement, owner: &str, dir: &Path, no
     }
     if depends {
         let text = format!(
-            "{owner} seems to stop keepalived or to look for it; remove that, and have a check exit with 1 when the service fails"
+            "{owner} seems to stop keepalived or to check for it; remove that, and have a check exit with 1 when the service fails"
         );
         notes.about(statement, &text);
     }

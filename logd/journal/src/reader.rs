@@ -64,7 +64,7 @@ impl std::fmt::Display for Gap {
                 )
             }
             GapCause::Removed => {
-                write!(f, "records {from} to {} are gone with their segments; reading goes on in {path}", to - 1)
+                write!(f, "records {from} to {} are gone with their segments; reading continues in {path}", to - 1)
             }
         }
     }

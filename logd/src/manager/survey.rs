@@ -124,7 +124,7 @@ impl Survey {
             match self.survey_first() {
                 Ok(next) => *stage = next,
                 Err(SurveyError::NoArchive) => {}
-                Err(error) => tracing::error!(error = %Chain(&error), "former files cannot be recorded"),
+                Err(error) => tracing::error!(error = %Chain(&error), "existing log files cannot be recorded"),
             }
         }
     }

@@ -69,7 +69,7 @@ pub fn notes(pattern: &PathPattern, filter: &Filter) -> Vec<String> {
         let pattern = former.pattern();
         if !former.is_present() {
             notes.push(format!(
-                "older lines may be missing: {} lacks the files of a former logfile; mount them, or run `logd \
+                "older lines may be missing: {} lacks the files of a previous logfile; mount them, or run `logd \
                  accept-loss`",
                 root(pattern).display()
             ));

@@ -62,7 +62,7 @@ impl Feed {
             self.metrics.aside_bytes.store(sizes.iter().map(|(_, bytes)| bytes).sum(), Relaxed);
             for ((path, bytes), which) in sizes.iter().zip(["lines", "requests with lines"]) {
                 let (sink, path) = (&self.sink, path.display());
-                let message = format!("{which} that the sink {sink} did not accept are saved aside in {path}");
+                let message = format!("{which} that the sink {sink} did not accept are saved in {path}");
                 match bytes {
                     0 => self.log.problems.end(&self.about(which)),
                     _ => self.log.problems.begin_as(Kind::SavedAside(sink.clone()), &self.about(which), message),

@@ -346,7 +346,7 @@ impl Worker {
         let manager = &mut self.context.address_manager;
         // The list of interfaces may still have them as the node's own.
         if let Err(error) = manager.renew(&ours).and_then(|()| manager.refresh_interfaces().map(drop)) {
-            tracing::warn!(%error, "addresses that another program has added anew cannot be marked");
+            tracing::warn!(%error, "addresses that another program has added again cannot be marked");
         }
     }
 

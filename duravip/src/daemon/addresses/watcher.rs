@@ -232,7 +232,7 @@ impl WatcherThread {
         self.context.lease.wait_open(POLL_INTERVAL);
         self.attached.clear();
         self.attach_fence(&self.previous.clone());
-        self.context.history.record("fence", "the kernel's fence had been taken away, and is built again");
+        self.context.history.record("fence", "the kernel's fence was removed, and has been rebuilt");
         Ok(())
     }
 
@@ -315,7 +315,7 @@ impl WatcherThread {
         if unmarked.is_empty() {
             return;
         }
-        self.context.history.record("marked", format!("{} added anew by another program", list(&unmarked)));
+        self.context.history.record("marked", format!("{} added again by another program", list(&unmarked)));
         self.context.installer.mark(unmarked);
     }
 
@@ -337,9 +337,7 @@ impl WatcherThread {
                 here.push(*address);
             }
         }
-        self.context
-            .history
-            .record("hardware-address", format!("another one; {} addresses announced again", here.len()));
+        self.context.history.record("hardware-address", format!("changed; {} addresses announced again", here.len()));
         self.context.announcer.announce(here);
     }
 

@@ -351,7 +351,7 @@ impl Engine {
                     }
                 }
                 Action::Incarnation(incarnation) => {
-                    let why = "the other members reject this node since its restart: its clock was ahead before, or has gone back";
+                    let why = "the other members reject this node since its restart: its clock was ahead before, or was set back";
                     self.history.record("restart", why);
                     self.transport.set_incarnation(sys::now(), incarnation);
                     self.pending.incarnations.clear();
@@ -448,7 +448,7 @@ impl Engine {
             }
             Notice::NewGeneration => self.history.record("recover", "a new generation begins without the lost voters"),
             Notice::Superseded => {
-                self.history.record("recover", "the others have gone on without this node; everything is released");
+                self.history.record("recover", "the other members recovered without this node; everything is released");
             }
             Notice::Retrying => self.holdings.retry(),
             Notice::RetryingPorts => self.holdings.retry_ports(),

@@ -366,7 +366,7 @@ impl ControlService {
     fn troubles(&self, snapshot: &Snapshot) -> Vec<Warning> {
         let mut warnings = self.troubles.all();
         if self.lease.is_fenced() && self.lease.is_fence_missing() {
-            warnings.push(("fence".into(), "the kernel's fence was taken away, and cannot be built again".into()));
+            warnings.push(("fence".into(), "the kernel's fence was removed, and cannot be rebuilt".into()));
         }
         warnings.extend(self.refusal().map(|refusal| (symptoms::REFUSED.into(), refusal)));
         warnings.extend(self.checks.lock().unwrap_or_else(PoisonError::into_inner).troubles());
@@ -378,8 +378,8 @@ impl ControlService {
         let snapshot = self.snapshot().await?;
         let awaited = local::way_on(&snapshot, &self.roster).unwrap_or_else(|| {
             match local::missing(&snapshot, &self.config.borrow(), &self.roster, sys::now()).join(" and ") {
-                missing if missing.is_empty() => "it hears no majority of its members".into(),
-                missing => format!("it hears no majority of its members, and waits for {missing}"),
+                missing if missing.is_empty() => "it cannot reach a majority of its members".into(),
+                missing => format!("it cannot reach a majority of its members, and waits for {missing}"),
             }
         });
         let mut current =

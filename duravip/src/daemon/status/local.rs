@@ -86,7 +86,7 @@ pub fn warnings(snapshot: &Snapshot, config: &NodeConfig, now: Time) -> Vec<Stri
             });
         } else if hears_all(snapshot) && is_silent(contact, now) {
             let since = contact.heard_at.map(|at| format!(" for {} s", now.since(at).as_secs())).unwrap_or_default();
-            warnings.push(format!("nothing heard from {name} on UDP {port}{since}"));
+            warnings.push(format!("nothing received from {name} on UDP {port}{since}"));
         }
     }
     let (own, common) = (config.core.id, snapshot.member.table().config);
@@ -203,7 +203,7 @@ pub fn add_configured(vips: &mut Vec<Vip>, config: &NodeConfig) {
 pub fn gone_members(leader: Option<&str>, node: &str, members: &[Member]) -> Vec<String> {
     let Some(leader) = leader.filter(|leader| *leader != node) else { return Vec::new() };
     let gone = members.iter().filter(|member| !member.present);
-    gone.map(|member| format!("the leader {leader} hears nothing from {}", member.name)).collect()
+    gone.map(|member| format!("the leader {leader} receives nothing from {}", member.name)).collect()
 }
 
 fn no_majority(snapshot: &Snapshot, config: &NodeConfig, roster: &Roster, now: Time) -> String {
@@ -216,7 +216,7 @@ fn no_majority(snapshot: &Snapshot, config: &NodeConfig, roster: &Roster, now: T
     match missing(snapshot, config, roster, now) {
         missing if missing.is_empty() => way_on(snapshot, roster)
             .unwrap_or_else(|| "there is no leader; an election takes less than a second".into()),
-        missing => format!("no majority is heard: {} missing", missing.join(" and ")),
+        missing => format!("no majority is reachable: {} missing", missing.join(" and ")),
     }
 }
 

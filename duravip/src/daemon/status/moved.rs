@@ -101,7 +101,7 @@ impl Goal {
             Self::Off(drained) => (
                 format!("no other node has taken {address} from {drained}"),
                 format!(
-                    "do not stop {drained} yet: repeat the command once the cause is mended, or run `duravip undrain \
+                    "do not stop {drained} yet: repeat the command once the cause is fixed, or run `duravip undrain \
                      {drained}`"
                 ),
             ),

@@ -48,7 +48,7 @@ pub fn current(member: &Member, warnings: Vec<Warning>, awaited: &str, now: Time
     }
     if leads(member) {
         for gone in members(member).into_iter().filter(|member| !member.present) {
-            let message = format!("the leader of duravip hears nothing from {}", gone.name);
+            let message = format!("the leader of duravip receives nothing from {}", gone.name);
             symptoms.push(Symptom::new("duravip-member-missing", &gone.name, message));
         }
     }
