@@ -159,8 +159,7 @@ impl WorkingCopy {
 
     /// The [`base`](Self::base) of each of the [`mounts`](Self::mounts), in their order.
     pub fn bases(&self) -> Result<Vec<Option<Base>>> {
-        let states = self.inner.read_unlocked(|| self.inner.states(&self.inner.live()?))?;
-        Ok(states.into_iter().map(|state| state.base).collect())
+        self.inner.bases()
     }
 
     /// The upstream commit beyond the base that `git pull` or `git push` has brought the branch `main` to. An update

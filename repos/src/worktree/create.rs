@@ -177,6 +177,7 @@ fn build(
         settings,
         stores,
         cache: Default::default(),
+        cached_bases: Default::default(),
         watch: Default::default(),
     };
     fault::point("create.stores");

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::bases::CachedBases;
 use super::compare::ComparedMount;
 use super::error::{At, Result, WorktreeError};
 use super::fs_at;
@@ -33,6 +34,8 @@ pub(crate) struct Inner {
     pub settings: Settings,
     pub stores: Vec<Store>,
     pub cache: Mutex<Cache>,
+    /// Not in `cache`, which an update locks while it writes files.
+    pub cached_bases: Mutex<Option<CachedBases>>,
     /// Only set in resident programs.
     pub watch: OnceLock<Watch>,
 }
@@ -158,6 +161,7 @@ impl Inner {
             settings,
             stores,
             cache: Mutex::default(),
+            cached_bases: Mutex::default(),
             watch: OnceLock::new(),
         })
     }
@@ -200,7 +204,7 @@ impl Inner {
     }
 
     /// Returns the id of the live tree without opening its mounts.
-    fn live_id(&self) -> Result<Option<String>> {
+    pub(crate) fn live_id(&self) -> Result<Option<String>> {
         let path = self.root.join(".git/eccfg/tree");
         match fs_at::read_at(rustix::fs::CWD, path.as_os_str().as_bytes()) {
             Ok(data) => Ok(gitdir::parse_tree_id(data)),

@@ -61,6 +61,7 @@
 //! Clean/smudge filters and end-of-line conversion (`.git/info/attributes` disables them: files are byte for
 //! byte as committed), submodules, extended attributes, sparse checkouts.
 
+mod bases;
 mod compare;
 mod copy;
 mod create;

@@ -1,5 +1,6 @@
 //! Working copies, checked with the git command line.
 
+mod bases;
 mod directories;
 #[cfg(debug_assertions)] // a release has no fault points
 mod kill;
