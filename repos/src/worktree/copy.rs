@@ -16,7 +16,11 @@ use super::types::{
     StageOptions, Status, Target, Targets,
 };
 use super::watch::Watch;
-use crate::{Oid, Patch, PatchOptions, RepoPath, Store, TreeChange};
+use crate::{Oid, Patch, PatchOptions, RepackOptions, RepoPath, Store, TreeChange};
+
+/// Packs are merged from this many on, which is earlier than on a server. Each update adds a pack, and examines the
+/// files of all packs five times.
+const REPACK_FROM_PACKS: usize = 16;
 
 /// An opened working copy. Cheap to clone, `Send + Sync`. A resident program should keep it, because it
 /// caches what the trees contain.
@@ -453,9 +457,10 @@ impl Exchanged {
                 settled.directory_replaced = !original.is_same(&inner.live()?)?;
             }
         }
+        let repack = RepackOptions { min_packs: REPACK_FROM_PACKS, ..RepackOptions::default() };
         for store in &inner.stores {
             // The update is complete without it.
-            if let Err(err) = store.repack(&Default::default(), &[]) {
+            if let Err(err) = store.repack(&repack, &[]) {
                 tracing::warn!(%err, "cannot merge packs now; the next update tries again");
             }
         }

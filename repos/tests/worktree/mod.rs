@@ -43,6 +43,18 @@ fn newer_version_is_refused_unchanged() {
 }
 
 #[test]
+fn updates_leave_fewer_than_sixteen_packs() {
+    let mut fixture = Fixture::filled();
+    let store = fixture.wc.objects("default").unwrap();
+    for number in 0..17 {
+        fixture.commit("default", &[put("n1/x", &number.to_string())]);
+        fixture.update().unwrap();
+        assert!(store.packs().unwrap().len() < 16, "{number}");
+    }
+    fixture.assert_git_clean();
+}
+
+#[test]
 fn first_checkout_is_clean_for_git() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.wc.base("default").unwrap(), None);
