@@ -81,8 +81,12 @@ pub(crate) fn scan(root: &Arc<OwnedFd>, manifest: &Manifest, skip: &[Vec<u8>]) -
         manifest,
         skip,
     };
-    let cores = std::thread::available_parallelism().map_or(1, |n| n.get()).min(MAX_THREADS);
-    let threads = if manifest.entries.len() < PARALLEL_FROM { 1 } else { cores };
+    // Counting the cores reads the cgroup's files, which costs more than a small scan.
+    let threads = if manifest.entries.len() < PARALLEL_FROM {
+        1
+    } else {
+        std::thread::available_parallelism().map_or(1, |n| n.get()).min(MAX_THREADS)
+    };
     let mut all = Scanned::default();
     if threads == 1 {
         all = pool.work()?;
