@@ -252,7 +252,7 @@ impl Summary {
             git_url: after("git   "),
             ca: after("certificate   ").into(),
             commands: commands.filter(|line| line.starts_with("  ")).map(|line| line.trim().to_owned()).collect(),
-            unchecked: output.contains("Changes are not checked before they are put in place"),
+            unchecked: output.contains("Changes are not checked before they are installed"),
         }
     }
 

@@ -334,7 +334,7 @@ fn server_hint(error: &ClientError) -> Option<String> {
     }
     match api.status {
         401 => Some(format!("log in with --username and --password-file, or --token-file; {LOST_PASSWORD}")),
-        403 => Some("log in as a user with that right".to_owned()),
+        403 => Some("log in as a user with that permission".to_owned()),
         429 | 503 => Some(api.retry_after.map_or_else(
             || "try again later".to_owned(),
             |after| format!("try again in {} seconds", after.as_secs().max(1)),

@@ -54,8 +54,8 @@ pub fn health(state: NodeHealth, reason: Option<&str>, ago: Option<HumanDuration
     let mut text = state.to_string();
     if state == NodeHealth::Silent {
         text.push_str(&match ago {
-            Some(ago) => format!(", last heard {ago} ago"),
-            None => ", not heard since the servers started".to_owned(),
+            Some(ago) => format!(", last seen {ago} ago"),
+            None => ", not seen since the servers started".to_owned(),
         });
     }
     if let Some(reason) = reason {
@@ -102,7 +102,7 @@ mod tests {
         let minutes = Some(HumanDuration::from_secs(300));
         assert_eq!(health(NodeHealth::Healthy, None, minutes), "healthy");
         assert_eq!(health(NodeHealth::Failed, Some("\u{1b}[1mno\nmore"), None), "failed: [1mno");
-        assert_eq!(health(NodeHealth::Silent, None, minutes), "silent, last heard 5m ago");
+        assert_eq!(health(NodeHealth::Silent, None, minutes), "silent, last seen 5m ago");
         assert_eq!(heard(Some(HumanDuration::from_secs(4))), "now");
         assert_eq!(heard(minutes), "5m ago");
         assert_eq!(heard(None), "-");

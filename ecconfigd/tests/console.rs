@@ -426,7 +426,7 @@ async fn joining_a_wider_group_shows_a_warning() {
     assert_eq!(group.send().await.unwrap().status(), 204);
     server.add_account("rita", json!({"role": "reader"})).await;
     let mut browser = Browser::logged_in(&server).await;
-    browser.get("/accounts").await.has(200, &["Your rights", "own role (admin)"]);
+    browser.get("/accounts").await.has(200, &["Your permissions", "own role (admin)"]);
     let fields = [("name", "rita"), ("role", "reader"), ("paths", "default:web"), ("group", "all"), ("step", "change")];
     let saved = browser.submit("/accounts/users/rita", "/accounts/users", &fields).await;
     browser.get(&saved.location.unwrap()).await.has(200, &["lets rita read more", "group all (reader)"]);

@@ -174,7 +174,7 @@ async fn readers_token_keeps_and_shows_its_paths() {
     assert_eq!(status(&server, &token, "users/admin/rights").await, 403);
     let own = with(&server, &token, Method::GET, "/api/v1/users/rita/rights").send().await.unwrap();
     let own: Value = own.json().await.unwrap();
-    assert_eq!(own["warnings"], json!(["of these rights, your token has at most: read default:default/web"]));
+    assert_eq!(own["warnings"], json!(["of these permissions, your token has at most: read default:default/web"]));
 }
 
 #[tokio::test]

@@ -60,7 +60,7 @@ impl<'a> FirstUpdate<'a> {
             return Err(Failure::new(format!(
                 "{name} is a node now, but has not finished its first update in {timeout}"
             ))
-            .hint("it goes on trying; see `eccfg node list` and `journalctl -u eccfg-agent -u ecconfigd`"));
+            .hint("it keeps trying; see `eccfg node list` and `journalctl -u eccfg-agent -u ecconfigd`"));
         };
         let (units, outcome) = ended?;
         self.node.say(&format!("Started {}, now and at every boot", units.join(", ")));

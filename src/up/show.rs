@@ -64,9 +64,7 @@ pub(crate) fn summary(layout: &Layout, capabilities: &Capabilities, nodes: &[Arc
     };
     line(&format!("A cluster of {count} {plural} runs in {}, {network}.", layout.dir().display()));
     if let Some(why) = &capabilities.no_checks {
-        line(&format!(
-            "Changes are not checked before they are put in place, only rolled back when they fail ({why})."
-        ));
+        line(&format!("Changes are not checked before they are installed, only rolled back when they fail ({why})."));
     }
     if matches!(capabilities.network, Network::Host(_)) {
         line("Without network namespaces it has no virtual address, no logs and no counts.");

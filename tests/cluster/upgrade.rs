@@ -152,7 +152,7 @@ fn upgrade(former: &Former, from: u32) {
     let mut lab = Lab::former_cluster(3, former);
     // Also works while all servers are of the former release.
     let held = lab.eccfg_ok(&["cluster", "version", "--hold"]);
-    assert!(held.contains("former releases can run again"), "{held}");
+    assert!(held.contains("older releases can run again"), "{held}");
     let load = Load::start(&lab, 2);
     for name in ["n1", "n2"] {
         lab.install(name, None);

@@ -127,7 +127,7 @@ fn stopped_agent_makes_its_node_silent() {
     let output = commit.current_dir(session.dir().join("a")).output().expect("eccfg runs");
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{error}");
-    assert!(error.contains("not healthy on 1 of 1 node") && error.contains("n1  silent, last heard "), "{error}");
+    assert!(error.contains("not healthy on 1 of 1 node") && error.contains("n1  silent, last seen "), "{error}");
 
     assert_eq!(nodes(&session)[0].health, Some(NodeHealth::Silent));
     let list = ok(&mut session.command(&["node", "list"]));

@@ -70,7 +70,7 @@ fn node_is_removed_after_a_yes() {
     for (answer, is_removed) in [("n", false), ("y", true)] {
         let (mut child, mut terminal) = spawn_on_terminal(&mut session.command(&["node", "remove", "w1"]));
         let shown = read_until(&mut terminal, Some("[y/N] "));
-        assert!(shown.contains("Remove w1 permanently? To come back, it has to enrol again."), "{shown:?}");
+        assert!(shown.contains("Remove w1 permanently? To rejoin, it has to enrol again."), "{shown:?}");
         terminal.write_all(format!("{answer}\n").as_bytes()).expect("the terminal accepts input");
         let shown = read_until(&mut terminal, None);
         assert_eq!(child.wait().expect("the child can be waited for").success(), is_removed, "{shown}");

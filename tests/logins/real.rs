@@ -144,7 +144,7 @@ impl Team {
         self.check_page();
         self.browser.tab_to("The code that eccfg login has printed");
         self.browser.press(&format!("{}\n", words[words.len() - 1]));
-        self.browser.wait_for("The address 127.0.0.1 asks for all your rights");
+        self.browser.wait_for("The address 127.0.0.1 asks for all your permissions");
         self.check_page();
         self.sign_in("Log this eccfg in");
         self.browser.wait_for("now acts as alice@sso");

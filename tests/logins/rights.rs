@@ -44,7 +44,7 @@ fn only_mappings_give_rights() {
     assert_eq!(ann.get("/api/v1/repos/default/files/default/web/a").status, 200);
     assert_eq!(ann.get("/api/v1/repos/default/files/default/db/a").status, 404);
     assert_eq!(ann.get("/api/v1/mappings").status, 403);
-    let rights = "RIGHT FROM WHERE\nread group web (committer) default:default/web\n\
+    let rights = "PERMISSION FROM WHERE\nread group web (committer) default:default/web\n\
                   write group web (committer) default:default/web\n";
     assert_eq!(site.admin("user show ann@sso"), rights);
     let audit = site.admin("audit list --user ann@sso");
@@ -77,7 +77,7 @@ fn only_mappings_give_rights() {
     assert_warns(site.admin_command("group remove web"), "the mapping of the claim web-team is removed");
     site.admin("group set web --role committer");
     assert_eq!(ann.whoami(), None);
-    assert_eq!(site.admin("provider list"), "KIND VALUE BOUND TO RIGHTS\n");
+    assert_eq!(site.admin("provider list"), "KIND VALUE BOUND TO PERMISSIONS\n");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn subject_decides_who_a_person_is() {
     assert_eq!(name_of(with_mail("cy").claim("email_verified", true)), "cy@sso admin");
     assert_warns(
         site.admin_command("provider map --mail CY@example.com --group web"),
-        "lost these rights: administrator.",
+        "lost these permissions: administrator.",
     );
     let (_, refusal) = site.try_login(with_mail("heir").claim("email_verified", true));
     assert!(refusal.status == 403 && refusal.text.contains("bound to another account"), "{}", refusal.text);

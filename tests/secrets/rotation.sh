@@ -33,7 +33,7 @@ eventually nowhere first-Kp83mWz
 
 eventually says Destroyed eccfg secret destroy pw "$OLD"
 refuses "it was destroyed" eccfg rollback "$BEFORE"
-grep -q "warning: this brings back the value that the secret pw had in r$BEFORE" said
+grep -q "warning: this restores the value that the secret pw had in r$BEFORE" said
 
 # A rollback that leaves the secret as it is does not warn.
 put default/app/plain other

@@ -83,7 +83,7 @@ rotation_survives_the_loss_of_its_first_key() {
 
   SERVERS=$(url n2),$(url n3)
   eventually "fails eccfg cluster rotate-ca | has 'still lack it: n1'"
-  grep 'goes on with another one' n[23]/server.log
+  grep 'continues with another one' n[23]/server.log
   start server n1
   eventually "eccfg cluster rotate-ca | has 'All nodes have it'"
   cp n2/server/ca.pem desk/ca.pem

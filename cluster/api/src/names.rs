@@ -14,7 +14,7 @@ pub fn node_name_error(name: &str) -> Option<String> {
         return Some(format!("a name has 1 to {MAX_NAME} characters"));
     }
     if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit()) {
-        return Some("a name starts with a lower-case letter or digit and goes on with those and - . _".into());
+        return Some("a name starts with a lower-case letter or digit and continues with those and - . _".into());
     }
     if !is_path_component(name) || name.ends_with(".git") {
         return Some("this name cannot be a directory".into());

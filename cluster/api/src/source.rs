@@ -206,7 +206,7 @@ impl SourceStatus {
     pub fn writer_warning(&self) -> Option<String> {
         let account = self.account.as_ref().filter(|_| self.lacks_writer)?;
         Some(format!(
-            "no account can deploy to {}: its only writer {account} was removed or lacks the rights",
+            "no account can deploy to {}: its only writer {account} was removed or lacks the permissions",
             self.repo
         ))
     }

@@ -65,7 +65,7 @@ impl Watched {
         }
         for unit in self.expected.given_back.iter().filter(|unit| is_down(unit)) {
             let message =
-                format!("{unit} ran before the agent took it over, and fails with the machine's former files");
+                format!("{unit} ran before the agent took it over, and fails with the machine's original files");
             found.push(Symptom::new("takeover-failed", unit, message));
         }
         for service in &self.expected.unstopped {
@@ -100,7 +100,7 @@ impl Watched {
             found.push(Symptom::new("package-differs", name, message));
         }
         for name in self.expected.owed.iter().filter(|name| !database.has(name, manager)) {
-            let message = format!("{name} has not come back, although the service that replaced it has left");
+            let message = format!("{name} has not been reinstalled, although the service that replaced it has left");
             found.push(Symptom::new("package-missing", name, message));
         }
         for name in self.expected.broken.intersection(&database.unfinished) {

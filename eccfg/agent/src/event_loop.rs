@@ -238,7 +238,7 @@ impl EventLoop {
             .attempt(Situation { only_restores: true, ..Situation::default() }, &self.cluster, &system_clock)
             .await
         {
-            tracing::debug!(error = error.explain(), "the next attempt goes on with it");
+            tracing::debug!(error = error.explain(), "the next attempt resumes it");
         }
         self.restored.cancel();
         driver
@@ -478,11 +478,11 @@ impl EventLoop {
         }
         let mounts = eccfg_base::update::mounts([self.subcluster.as_str()], &self.cluster.client.preferred_server());
         if let Err(error) = eccfg_base::update::connect_git(wc, &mounts) {
-            tracing::warn!(error = %Chain(&error), "plain git in the working copy still uses the former subcluster");
+            tracing::warn!(error = %Chain(&error), "plain git in the working copy still uses the previous subcluster");
         }
         metadata.subcluster.clone_from(&self.subcluster);
         if let Err(error) = metadata.store(wc, self.identity.current().ca_pem().as_bytes()) {
-            tracing::warn!(error = %Chain(&error), "eccfg in the working copy still uses the former subcluster");
+            tracing::warn!(error = %Chain(&error), "eccfg in the working copy still uses the previous subcluster");
         }
     }
 

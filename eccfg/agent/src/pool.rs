@@ -59,7 +59,7 @@ pub(crate) fn hand_over(options: &Options, data: &Path, former: &str, identity: 
         let mut systemctl = Command::new("systemctl");
         systemctl.args(["try-restart", "--no-block", "logd", "cidr"]).stdin(Stdio::null());
         if !systemctl.status().is_ok_and(|status| status.success()) {
-            tracing::warn!("logd and cidr keep the former name until they are restarted");
+            tracing::warn!("logd and cidr keep the old name until they are restarted");
         }
     }
     Ok(())

@@ -72,6 +72,6 @@ pub fn follow_ca(wc: &WorkingCopy, ca_pem: &str) {
     if are_other_cas_of_cluster(&stored, ca_pem)
         && let Err(error) = files::write_atomic(&path, ca_pem.as_bytes(), 0o644)
     {
-        tracing::debug!(%error, "the working copy keeps its former CA");
+        tracing::debug!(%error, "the working copy keeps its previous CA");
     }
 }

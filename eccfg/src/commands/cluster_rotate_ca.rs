@@ -83,7 +83,7 @@ fn incomplete(rotation: &CaRotation) -> CommandError {
     let hint = if rotation.lacking.is_empty() && !rotation.behind.is_empty() {
         "read the logs of the programs that lack it, restart them, and run `eccfg cluster rotate-ca` again"
     } else if rotation.lacking.is_empty() {
-        "the rotation goes on: run `eccfg cluster rotate-ca` again; the log of the leader says why it waits"
+        "the rotation continues: run `eccfg cluster rotate-ca` again; the log of the leader says why it waits"
     } else if rotation.obstacles.is_empty() {
         "start the nodes that lack it, and run `eccfg cluster rotate-ca` again; `--finish` would cut them off"
     } else {
@@ -228,7 +228,7 @@ fn print_finished(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), Com
     if !rotation.lacking.is_empty() {
         cx.ui.line(format!("These nodes have to enrol or join again: {}", rotation.lacking.join(", ")))?;
     }
-    cx.ui.line("Whoever had the old key could also read the following. Replace it if that key was stolen.")?;
+    cx.ui.line("Anyone who had the old key could also read the following. Replace it if that key was stolen.")?;
     if !rotation.secrets.is_empty() {
         cx.ui.line(format!("  secrets:         {}", rotation.secrets.join(", ")))?;
     }
@@ -283,6 +283,6 @@ mod tests {
         let logd = ProgramBehind { node: "a2".into(), program: Some("logd".into()) };
         assert!(hint(&CaRotation { behind: vec![logd], ..complete() }).contains("restart them"));
         let encrypting = hint(&CaRotation { secrets_encrypted: false, ..complete() });
-        assert!(encrypting.starts_with("the rotation goes on") && !encrypting.contains("--finish"), "{encrypting}");
+        assert!(encrypting.starts_with("the rotation continues") && !encrypting.contains("--finish"), "{encrypting}");
     }
 }

@@ -57,17 +57,17 @@ pub async fn run(args: &VersionArgs, cx: &mut Context<'_>) -> Result<u8, Command
     cx.ui.line(format!("The cluster is at version {}", shown.reached))?;
     // A server of a former release does not know that there is a next version.
     if shown.held && shown.reached >= shown.known.max(version::known()) {
-        cx.ui.line("The version has risen already: former releases cannot run again")?;
+        cx.ui.line("The version has risen already: older releases cannot run again")?;
         cx.ui.line("It is held there for the next upgrade, until `eccfg cluster version --release`")?;
     } else if shown.held {
-        cx.ui.line("It is held back: former releases can run again until `eccfg cluster version --release`")?;
+        cx.ui.line("It is held back: older releases can run again until `eccfg cluster version --release`")?;
     } else if !shown.older.is_empty() {
         cx.ui.line("It rises once these are updated:")?;
         for program in &shown.older {
             cx.ui.line(format!("  {program}"))?;
         }
     } else if shown.known < version::known() {
-        cx.ui.line("The server that answered is of a former release: it rises once all programs are updated")?;
+        cx.ui.line("The server that answered runs an older release: it rises once all programs are updated")?;
     }
     Ok(0)
 }

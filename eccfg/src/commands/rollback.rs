@@ -95,7 +95,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     for name in replaced_secrets(&client, &repo, newest, &part).await? {
         cx.ui.warning(format!(
-            "this brings back the value that the secret {name} had in {}, which has been replaced since; if that value \
+            "this restores the value that the secret {name} had in {}, which has been replaced since; if that value \
              has leaked, run `eccfg secret set {name}` again",
             name_of(&to)
         ));

@@ -145,7 +145,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
                 seen += 1;
             }
             Change::Restore(RevisionContinuity { epoch, resume, .. }) => {
-                cx.ui.note(format!("a restore of the cluster has taken back r{}", state.revision));
+                cx.ui.note(format!("a restore of the cluster has discarded r{}", state.revision));
                 let (revision, commit) = resume.map_or((0, None), |head| (head.revision, Some(head.commit)));
                 state.earlier.retain(|head| head.revision < revision);
                 state = State { revision, epoch: Some(epoch), commit, ..state };

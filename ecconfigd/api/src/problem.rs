@@ -247,7 +247,7 @@ impl From<ecconfigd_replica::error::Error> for ApiError {
             Error::KeyReused => Self::new(Code::KeyReused, message),
             Error::Invalid(_) => Self::new(Code::BadRequest, message),
             Error::OlderCommit(_) => Self::new(Code::NotPossible, message).hint(
-                "a late job needs no action; to go back, push a `git revert`, or deploy this commit with --force",
+                "a late job needs no action; to undo a change, push a `git revert`, or deploy this commit with --force",
             ),
             Error::OlderThanReverted(_) => Self::new(Code::NotPossible, message)
                 .hint("correct or revert the newer commit in the source; the next job then deploys this change too"),

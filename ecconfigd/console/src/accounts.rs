@@ -153,7 +153,7 @@ impl Page for Accounts {
                 }
             }
             @if let Some(all) = &self.all { (users(visit, &all.users)) (groups(visit, &all.groups)) (mappings(&all.mappings)) }
-            (rights::section("Your rights", &self.rights))
+            (rights::section("Your permissions", &self.rights))
             (self.tokens(visit))
             (new_token(visit))
             @if !is_provider_account(&self.own.name) { (new_password(visit)) }
@@ -167,7 +167,7 @@ fn users(visit: &Visit, users: &[UserInfo]) -> Markup {
         section {
             h2 { "People and programs" }
             table.rows {
-                thead { tr { th { "Account" } th { "Rights" } th { "Groups" } th { "Since" } } }
+                thead { tr { th { "Account" } th { "Permissions" } th { "Groups" } th { "Since" } } }
                 tbody {
                     @for user in users {
                         tr {
@@ -192,10 +192,10 @@ fn groups(visit: &Visit, groups: &[GroupInfo]) -> Markup {
     html! {
         section {
             h2 { "Groups" }
-            @if groups.is_empty() { p.empty { "There are no groups. Create a group to give several accounts the same rights." } }
+            @if groups.is_empty() { p.empty { "There are no groups. Create a group to give several accounts the same permissions." } }
             @else {
                 table.rows {
-                    thead { tr { th { "Group" } th { "Rights" } th { "Accounts" } } }
+                    thead { tr { th { "Group" } th { "Permissions" } th { "Accounts" } } }
                     tbody {
                         @for group in groups {
                             tr {
@@ -218,7 +218,7 @@ fn mappings(mappings: &[MappingInfo]) -> Markup {
             section {
                 h2 { "Mappings of the provider" }
                 table.rows {
-                    thead { tr { th { "People with" } th { "Rights" } th { "Bound to" } th { "Set by" } } }
+                    thead { tr { th { "People with" } th { "Permissions" } th { "Bound to" } th { "Set by" } } }
                     tbody {
                         @for mapping in mappings {
                             tr {
@@ -252,13 +252,13 @@ impl Accounts {
             section {
                 h2 { "Tokens and sessions" }
                 table.rows {
-                    thead { tr { th { "Purpose" } th { "Account" } th { "Rights" } th { "Created" } th { "Ends" } td {} } }
+                    thead { tr { th { "Purpose" } th { "Account" } th { "Permissions" } th { "Created" } th { "Ends" } td {} } }
                     tbody {
                         @for token in tokens {
                             tr {
                                 th scope="row" { (token.name) }
                                 td { (token.user) }
-                                td { @match &token.limit { Some(limit) => { (summary(limit)) } None => { "all rights of the account" } } }
+                                td { @match &token.limit { Some(limit) => { (summary(limit)) } None => { "all permissions of the account" } } }
                                 td data-label="Created" {
                                     (ago(&token.created))
                                     @if let Some(used) = &token.last_used { ", last used " (used) }
@@ -295,8 +295,8 @@ fn new_token(visit: &Visit) -> Markup {
                 input #name name="name" required maxlength="200";
                 label for="ttl" { "Valid for" }
                 input #ttl name="ttl" value="90d" size="8";
-                label for="role" { "Rights" }
-                select #role name="role" { option value="" { "all rights of your account" } (role_choice(None)) }
+                label for="role" { "Permissions" }
+                select #role name="role" { option value="" { "all permissions of your account" } (role_choice(None)) }
                 label for="paths" { "Only these files, one " code { "REPO:GLOB" } " per line" }
                 textarea #paths name="paths" rows="2" spellcheck="false" {}
                 label for="read" { "Further files that the token may read" }

@@ -98,7 +98,7 @@ fn retrying(node: &NodeInfo) -> Question {
         }
     }
     effects.push("The agent checks and installs the files of its target, and reloads the services concerned.".into());
-    effects.push("If a service fails again, the agent restores the former files.".into());
+    effects.push("If a service fails again, the agent restores the previous files.".into());
     Question {
         action: format!("Retry the update of {}", node.name),
         effects,

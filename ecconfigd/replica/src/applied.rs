@@ -228,7 +228,7 @@ impl Agent {
     pub fn services(&self) -> BTreeMap<String, ServiceState> {
         let mut services = self.evidence.services.clone();
         for service in services.values_mut().filter(|_| self.presence != Presence::Heard) {
-            let reason = Some("its agent is not heard".to_owned());
+            let reason = Some("its agent is unreachable".to_owned());
             *service = ServiceState { reason, unit: service.unit.take(), ..ServiceState::default() };
         }
         services
@@ -380,7 +380,7 @@ fn progress(report: &NodeReport) -> (NodeHealth, Option<String>) {
         ReportState::Failed | ReportState::Refused => (NodeHealth::Failed, failure(report)),
         ReportState::Fetched if !report.detail.is_empty() => (NodeHealth::Pending, Some(first_line(&report.detail))),
         ReportState::Fetched => (NodeHealth::Pending, Some("it checks the revision".into())),
-        ReportState::Checked => (NodeHealth::Pending, Some("it puts the revision in place".into())),
+        ReportState::Checked => (NodeHealth::Pending, Some("it installs the revision".into())),
         ReportState::Applied => (NodeHealth::Pending, Some("its services load the revision".into())),
     }
 }

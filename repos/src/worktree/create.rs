@@ -90,7 +90,7 @@ fn clear(state_dir: &Path) -> Result<()> {
         }
     }
     if gitdir::exists(&saved) {
-        tracing::warn!("saved edits of the former working copy are kept in {}", saved.display());
+        tracing::warn!("saved edits of the previous working copy are kept in {}", saved.display());
         return Ok(());
     }
     std::fs::remove_dir(state_dir).at("remove", state_dir)

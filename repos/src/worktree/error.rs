@@ -105,7 +105,7 @@ impl WorktreeError {
             Self::Overlap { .. } => "pull --mine keeps the local side, --theirs takes the upstream side, --manual writes both into the files".into(),
             Self::Unresolved { .. } => "edit the files and run `eccfg resolve FILE…`".into(),
             Self::ChangedMeanwhile(_) => "try again".into(),
-            Self::NotOnMain { .. } => "`git switch main` brings it back".into(),
+            Self::NotOnMain { .. } => "`git switch main` restores it".into(),
             _ => return None,
         })
     }

@@ -59,6 +59,6 @@ echo 'table inet grows { chain input { tcp dport 1 accept; }; }' > nftables/nfta
 nft add rule inet grows input tcp dport 3 accept
 is_in_force
 sed -i 's/dport 1/dport 2/' nftables/nftables.conf; accept
-prints 'still has the rules of former revisions' prove
+prints 'still has the rules of earlier revisions' prove
 sed -i '1i add table inet grows; add chain inet grows input; flush chain inet grows input' nftables/nftables.conf; accept
 is_in_force

@@ -61,7 +61,7 @@ sed -i s/notes:1/notes:9/ app.container; refuse 'manifest unknown'
 
 # Podman ignores these changes.
 sed -i s/99.1/99.2/ app.network; sed -i s/a=1/a=2/ app.volume; container 1 > typo.contaner; accept
-has_warned 'network systemd-app keeps its former Subnet'; has_warned 'volume systemd-app keeps'; has_warned 'does not read .*typo'
+has_warned 'network systemd-app keeps its previous Subnet'; has_warned 'volume systemd-app keeps'; has_warned 'does not read .*typo'
 [ "$(start_of named)" = "$app" ]
 echo NetworkName=second >> app.network; sed -i s/a=2/a=1/ app.volume; rm typo.contaner; accept_quietly
 prints 10.99.2 podman inspect systemd-named

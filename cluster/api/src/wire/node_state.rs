@@ -154,7 +154,7 @@ impl NodeFailure {
         match (self.cause, &self.blamed) {
             (FailureCause::Change, Some(blamed)) => {
                 let revert = revert_command(blamed);
-                format!("mend {blamed}, or undo it with {revert}; if the cause is on {node}, remove it and run {retry}")
+                format!("fix {blamed}, or undo it with {revert}; if the cause is on {node}, remove it and run {retry}")
             }
             (FailureCause::Change | FailureCause::Other, _) => format!("remove the cause, then run {retry}"),
             (FailureCause::Edits, _) => match self.service.as_deref().map(shell_word) {

@@ -164,7 +164,7 @@ pub mod duravip {
     pub static ANNOUNCE: Declaration = change("announce", "announce all addresses again", &[]);
     /// Servers send it only for a client that has `control` over the whole repository: it overrides the quorum.
     pub static RECOVER: Declaration =
-        change("recover", "go on without a majority that is lost for good", &[flag("yes")]);
+        change("recover", "continue without a majority that is lost for good", &[flag("yes")]);
     /// Those that the leader of the group executes.
     pub static ORDERS: &[&Declaration] = &[&MOVE, &UNPIN, &TAKE, &DRAIN, &UNDRAIN, &REBALANCE, &ANNOUNCE];
     pub(super) static ALL: &[&Declaration] = &[

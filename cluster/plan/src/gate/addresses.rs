@@ -52,7 +52,7 @@ fn has_new_majority(before: &Cluster, after: &Cluster, subcluster: &str) -> bool
 
 fn note_new_majority(subcluster: &str, collector: &mut Collector) {
     let message = format!("the members of DuraVIP that stay in {subcluster} are no majority of the new ones");
-    let hint = "until the new members run and reach the former ones, an address may have no owner, or two; add or \
+    let hint = "until the new members run and reach the old ones, an address may have no owner, or two; add or \
                 replace one member at a time";
     collector.note(in_repo(GLOBAL, Finding::whole("cluster.toml", message).with_hint(hint)));
 }

@@ -115,7 +115,7 @@ fn unguarded_feed(layer: &Table, effective: &Table) -> Option<Finding> {
     }
     let location = feeding_key(layer, effective)?;
     let message = format!("this changes what the firewall drops, which {} switches on", firewall.file);
-    let hint = "move it there, or set blocked.firewall = true in this file, too; both take the right control";
+    let hint = "move it there, or set blocked.firewall = true in this file, too; both need the control permission";
     Some(Finding::at_location(&location, message).with_hint(hint))
 }
 

@@ -164,7 +164,7 @@ pub(super) fn remarks(before: &[Field], after: &[Field]) -> Vec<String> {
             }
             Field::ModeLimit(limit) => remarks.push(format!("gets at most the mode {limit:04o}")),
             Field::Named(name, value) => match value_of(before, name) {
-                Some(former) => remarks.push(format!("gets the {name} {value} in place of {former}")),
+                Some(former) => remarks.push(format!("gets the {name} {value} instead of {former}")),
                 None => new_values.push(format!("the {name} {value}")),
             },
         }

@@ -43,7 +43,7 @@ fn removal(service: &agent::Service) -> String {
     if replaced.is_empty() || service.on_removal != OnRemoval::Retire {
         return remark;
     }
-    format!("{remark}. What comes back, in place of packages that conflict with it: {replaced}")
+    format!("{remark}. What is restored, replacing packages that conflict with it: {replaced}")
 }
 
 fn retirement(service: &agent::Service) -> String {
@@ -52,7 +52,7 @@ fn retirement(service: &agent::Service) -> String {
     if !managed_units(service.units.as_deref(), reload).is_empty() {
         format!("retires {name}, which is stopped and disabled")
     } else if recipe_of(reload).is_some() {
-        format!("retires {name}, whose recipe takes back what its files have set up")
+        format!("retires {name}, whose recipe undoes what its files have set up")
     } else {
         format!("retires {name}, which loses its files and may keep running, because it has no `units`")
     }

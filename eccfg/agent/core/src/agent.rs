@@ -395,7 +395,7 @@ impl Agent {
         let names: Vec<String> =
             entry.unconfirmed.iter().map(|one| format!("r{} of {}", one.revision, one.repo)).collect();
         let message =
-            format!("{} was not confirmed, and this node heard no leader that could revert it", names.join(" and "));
+            format!("{} was not confirmed, and this node reached no leader that could revert it", names.join(" and "));
         self.pursuit = None;
         self.begin_return(entry, Failure { message, ..Failure::default() }, None);
         true
@@ -442,13 +442,13 @@ impl Agent {
     }
 
     fn begin_partial_return(&mut self, entry: Entry, rest: &Split, failure: Failure, rejects: Target) {
-        tracing::warn!(why = failure.message, "some services go back to an earlier state");
+        tracing::warn!(why = failure.message, "rolling some services back to an earlier state");
         let returning = Return::of_part(entry, &self.ledger.accepted(), rest, failure, rejects);
         self.ledger.way_back.begin_partial_return(returning, rest);
     }
 
     fn begin_return(&mut self, entry: Entry, failure: Failure, rejects: Option<Target>) {
-        tracing::warn!(why = failure.message, "going back to an earlier state");
+        tracing::warn!(why = failure.message, "rolling back to an earlier state");
         let allows_partial = self.pursuit.as_ref().is_some_and(Pursuit::allows_partial);
         let returning = Return::new(entry, &self.ledger.accepted(), failure, rejects, allows_partial);
         self.ledger.way_back.begin_return(returning);

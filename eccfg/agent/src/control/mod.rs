@@ -106,7 +106,7 @@ fn stopping() -> Failure {
 fn symptoms_of(status: &AgentStatus) -> Vec<Symptom> {
     let refused = |error: &String| {
         let error = error.split_whitespace().collect::<Vec<_>>().join(" ");
-        Symptom::new("agent-settings-refused", "", format!("the agent goes on with its former settings: {error}"))
+        Symptom::new("agent-settings-refused", "", format!("the agent keeps its previous settings: {error}"))
     };
     status.settings_error.iter().map(refused).collect()
 }

@@ -25,7 +25,7 @@ pub(crate) enum UpdaterError {
     Update(#[from] update::UpdateError),
     #[error("cannot fetch the secret {name}", name = .0.name)]
     Secret(Box<SecretFetch>, #[source] Box<ClientError>),
-    #[error("the working copy cannot go back: {0}")]
+    #[error("the working copy cannot be rolled back: {0}")]
     Blocked(String),
     #[error("the installed files")]
     Install(#[from] InstallError),

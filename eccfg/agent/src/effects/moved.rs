@@ -21,7 +21,7 @@ pub(crate) fn follow(data: &Path, stored: &mut LedgerFiles, subcluster: &str) ->
     // The log has the error.
     let _ = stored.store(&ledger);
     let Some(record) = moved_record(&ledger.record, subcluster) else { return Ok(()) };
-    tracing::info!(subcluster, "the services run the files of the former subcluster until the next update");
+    tracing::info!(subcluster, "the services run the files of the previous subcluster until the next update");
     // A subcluster that an older release has created after a restore counts from the first epoch.
     let epoch = data.join(crate::epoch::FILE);
     files::remove(&epoch).map_err(|error| RecordError::Write(epoch, std::io::Error::other(error)))?;

@@ -150,7 +150,7 @@ impl CommandRunner<'_> {
 /// Adds the warnings to the report of the reload.
 async fn finish_firewall_reload(reload: FirewallReload, report: &mut StepReport) {
     let finished = os::perform(move || reload.finish()).await;
-    let warnings = finished.unwrap_or_else(|error| vec![format!("former tables may still be loaded: {error}")]);
+    let warnings = finished.unwrap_or_else(|error| vec![format!("old tables may still be loaded: {error}")]);
     for warning in warnings {
         tracing::warn!(service = report.service, "{warning}");
         if !report.output.is_empty() {

@@ -153,10 +153,10 @@ impl Effects {
     }
 
     async fn move_back(&mut self, heads: &Heads, drops_edits: bool) -> Result<Event, UpdaterError> {
-        let mut staging = self.stage_with(heads, "going back", OnOverlap::Refuse).await?;
+        let mut staging = self.stage_with(heads, "rolling back", OnOverlap::Refuse).await?;
         if drops_edits && matches!(staging, Staging::Blocked(_)) {
             let changed = self.tree.changed_paths(&self.tree.base()?, heads)?;
-            staging = self.stage_over_edits(heads, "going back", &changed).await?;
+            staging = self.stage_over_edits(heads, "rolling back", &changed).await?;
         }
         let staged = match staging {
             Staging::Done(staged) => *staged,

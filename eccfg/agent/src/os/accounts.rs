@@ -79,8 +79,8 @@ fn change_failed(name: &str, error: StepError) -> Obstacle {
         return error.into();
     }
     Obstacle::refused(format!(
-        "{error}; keep the former `home`, or stop the units that run as {name}, run `eccfg node retry` for this node, \
-         and start them again"
+        "{error}; keep the previous `home`, or stop the units that run as {name}, run `eccfg node retry` for this \
+         node, and start them again"
     ))
 }
 
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn only_a_busy_user_gets_the_remedy() {
         let busy = message("usermod: user app is currently used by process 7");
-        assert!(busy.contains("by process 7; keep the former `home`, or stop the units that run as app,"), "{busy}");
+        assert!(busy.contains("by process 7; keep the previous `home`, or stop the units that run as app,"), "{busy}");
         assert_eq!(message("usermod: cannot lock /etc/passwd"), "usermod: cannot lock /etc/passwd");
     }
 }

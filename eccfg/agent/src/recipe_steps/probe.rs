@@ -105,7 +105,7 @@ impl Daemon {
             subject: "reload".to_owned(),
             committed: files::digest(step.installed.iter().map(files::text)),
             files: BTreeSet::new(),
-            message: format!("{} has refused its last reload, and uses its former files", self.title),
+            message: format!("{} has refused its last reload, and uses its previous files", self.title),
             remedy: format!("correct what {log} reports, and run `systemctl reload {}`", self.processes[0].name),
         }
     }

@@ -186,6 +186,6 @@ fn confirmed(nodes: &[&str], cluster: &ClusterInfo, cx: &mut Context<'_>) -> Res
         [_] => "it has to enrol again",
         _ => "each has to enrol or join again",
     };
-    let question = format!("Remove {} permanently? To come back, {way_back}.", nodes.join(", "));
+    let question = format!("Remove {} permanently? To rejoin, {way_back}.", nodes.join(", "));
     yes_or_no(terminal, &question, false).map_err(|error| CommandError::caused_by("no answer", error))
 }

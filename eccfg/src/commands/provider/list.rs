@@ -23,7 +23,7 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         cx.ui.json_document(&mappings)?;
         return Ok(0);
     }
-    let mut rows = vec![["KIND", "VALUE", "BOUND TO", "RIGHTS"].map(str::to_owned).to_vec()];
+    let mut rows = vec![["KIND", "VALUE", "BOUND TO", "PERMISSIONS"].map(str::to_owned).to_vec()];
     for mapping in mappings {
         let rights = mapping.rights();
         let bound_to = mapping.bound_to.unwrap_or_else(|| "-".to_owned());

@@ -41,7 +41,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let replaced = before.into_iter().find(|mapping| args.people.matches(mapping));
     if let Some(lost) = replaced.and_then(|mapping| lost_rights(mapping, &request)) {
         let people = args.people.describe();
-        cx.ui.warning(format!("the {people} has lost these rights: {lost}. To keep them, name them too"));
+        cx.ui.warning(format!("the {people} has lost these permissions: {lost}. To keep them, name them too"));
     }
     Ok(0)
 }

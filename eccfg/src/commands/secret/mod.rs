@@ -77,7 +77,7 @@ async fn require(client: &ConfigClient, feature: Feature, what: &str) -> Result<
         return Ok(());
     }
     let error = CommandError::failed(format!("{what} need cluster version {}", feature.version()));
-    Err(error.or_hint("`eccfg cluster version` shows what keeps it back"))
+    Err(error.or_hint("`eccfg cluster version` shows what holds it back"))
 }
 
 fn check_names<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<(), CommandError> {

@@ -38,7 +38,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.ui.line(line)?;
     }
     cx.ui.note(format!(
-        "`eccfg audit list --user {0} --action user -n 1000` shows the rights that {0} has given to accounts, \
+        "`eccfg audit list --user {0} --action user -n 1000` shows the permissions that {0} has given to accounts, \
          and `--action group` those given to groups",
         args.name
     ));

@@ -31,7 +31,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.ui.json_document(&account)?;
         return Ok(0);
     }
-    let heading = ["RIGHT", "FROM", "WHERE"].map(str::to_owned).to_vec();
+    let heading = ["PERMISSION", "FROM", "WHERE"].map(str::to_owned).to_vec();
     let rows = account.rights.iter().map(|right| vec![right.right.clone(), right.source(), right.scope()]);
     for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
         cx.ui.line(line)?;

@@ -142,7 +142,7 @@ impl App {
         if matches!(request, CertificateRequest::Renew { .. }) && self.core.authority().view().is_superseded(&member) {
             let node = &member.node;
             let message = format!("server {node} has used a newer key than that of its certificate");
-            let hint = format!("if that machine went back to a snapshot, run `eccfg node replace {node}`");
+            let hint = format!("if that machine was restored from a snapshot, run `eccfg node replace {node}`");
             // A client whose request it has forwarded can use another server.
             return Err(ApiError::new(Code::Unavailable, message).hint(hint));
         }

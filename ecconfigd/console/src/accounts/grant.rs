@@ -43,7 +43,7 @@ pub(super) fn role_choice(chosen: Option<AccountRole>) -> Markup {
 /// The fields of a grant. [`from_form`] reads them.
 pub(super) fn fields(grant: &Grant) -> Markup {
     html! {
-        label for="role" { "Rights" }
+        label for="role" { "Permissions" }
         select #role name="role" { (role_choice(Some(grant.role))) }
         label for="paths" { "Only these files, one " code { "REPO:GLOB" } " per line. A committer may write them, and a reader may read them." }
         textarea #paths name="paths" rows="3" spellcheck="false" placeholder="all" { "\n" (grant.paths.join("\n")) }
@@ -57,7 +57,7 @@ pub(super) fn fields(grant: &Grant) -> Markup {
 }
 
 pub(super) fn from_form(fields: &Fields) -> Result<Grant, ApiError> {
-    let role = role(fields.get("role"))?.ok_or_else(|| ApiError::new(Code::Invalid, "choose the rights"))?;
+    let role = role(fields.get("role"))?.ok_or_else(|| ApiError::new(Code::Invalid, "choose the permissions"))?;
     // Administrators always may, so the field says nothing about them.
     let control = fields.get("control") == "true" && role != AccountRole::Admin;
     Ok(Grant { role, paths: fields.lines("paths"), read: fields.lines("read"), control })

@@ -44,7 +44,7 @@ pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<R
         let groups: Vec<GroupInfo> = visit.get("/api/v1/groups").await?;
         if groups.iter().any(|group| group.name == name) {
             let error = ApiError::new(Code::NotPossible, format!("the group {name} exists already"));
-            return Err(error.hint("choose another name, or open the group to change its rights"));
+            return Err(error.hint("choose another name, or open the group to change its permissions"));
         }
     }
     if fields.get("step") == "remove" {
@@ -71,7 +71,7 @@ impl Page for Group {
             nav.path aria-label="Accounts" { a href="/accounts" { "accounts" } " / " b { (self.title()) } }
             h1 { (self.title()) }
             @if !info.members.is_empty() { p { "Members: " (info.members.join(", ")) } }
-            @if manages(visit) { (self.form(visit)) } @else { p { "Rights: " (grant::summary(&info.grant)) } }
+            @if manages(visit) { (self.form(visit)) } @else { p { "Permissions: " (grant::summary(&info.grant)) } }
         }
     }
 }
@@ -87,7 +87,7 @@ impl Group {
                 (grant::fields(&info.grant))
                 @if self.is_new { button.primary name="step" value="create" { "Create" } } @else { button.primary { "Save" } }
             }
-            @if !self.is_new { (removal(visit, "/accounts/groups", &info.name, "The members lose the rights of this group at once.")) }
+            @if !self.is_new { (removal(visit, "/accounts/groups", &info.name, "The members lose the permissions of this group at once.")) }
         }
     }
 }

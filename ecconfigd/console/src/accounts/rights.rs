@@ -16,7 +16,7 @@ pub(super) fn section(heading: &str, account: &AccountRights) -> Markup {
         section {
             h2 { (heading) }
             table.rows {
-                thead { tr { th { "Right" } th { "Where" } th { "From" } } }
+                thead { tr { th { "Permission" } th { "Where" } th { "From" } } }
                 tbody {
                     @for right in &account.rights {
                         tr {

@@ -115,7 +115,7 @@ impl Page for User {
             h1 { (self.title()) }
             @if let Some(effective) = &self.effective {
                 @for warning in &effective.warnings { div.note role="alert" { p { b { "Warning: " } (warning) } } }
-                (rights::section("Effective rights", effective))
+                (rights::section("Effective permissions", effective))
             }
             @if manages(visit) {
                 @if is_provider_account(&info.name) { (end_of_logins(visit, &info.name)) } @else { (self.form(visit)) }
@@ -166,7 +166,7 @@ fn end_of_logins(visit: &Visit, name: &str) -> Markup {
         form method="post" action="/accounts/users" {
             input type="hidden" name="csrf" value=(visit.csrf());
             input type="hidden" name="name" value=(name);
-            p { "This person logs in through the provider, and gets these rights from its mappings." }
+            p { "This person logs in through the provider, and gets these permissions from its mappings." }
             button name="step" value="end" { "End all logins and tokens" }
         }
     }

@@ -92,9 +92,9 @@ async fn question(console: &Console, request: Request) -> Result<Response, ApiEr
     let main = html! {
         div.login {
             h1 { "Is this your eccfg?" }
-            p { "The address " b { (waiting.address) } " asks for all your rights. It calls itself " b { (waiting.host) } "." }
+            p { "The address " b { (waiting.address) } " asks for all your permissions. It calls itself " b { (waiting.host) } "." }
             p { "Behind a load balancer or NAT, other people have that address too." }
-            p { b { "Go on only if you have just run eccfg login yourself." } " If you were sent this code, close this page." }
+            p { b { "Continue only if you have just run eccfg login yourself." } " If you were sent this code, close this page." }
             a.button href=(link.url) { "Log this eccfg in" }
         }
     };

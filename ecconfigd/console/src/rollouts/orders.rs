@@ -120,7 +120,7 @@ fn aborting(rollout: &Rollout, name: &str) -> Question {
     };
     let effects = vec![
         format!("The cluster reverts {name} with a new commit. No further node gets the change."),
-        "The nodes that have the change restore their former files, and reload the services concerned.".to_owned(),
+        "The nodes that have the change restore their previous files, and reload the services concerned.".to_owned(),
     ];
     let difference = Some(repo_address(repo, &difference));
     Question { action: format!("Revert {numbers}"), effects, nodes: nodes.keys().cloned().collect(), difference }

@@ -92,7 +92,8 @@ impl BatchBuilder {
                 // The key may be one that the client has removed without having seen it.
                 Reason::Key(key) if is_readable => {
                     let (key, file) = (key.escape_debug(), String::from_utf8_lossy(path));
-                    let why = format!("{user} may not change {key} in {repo}:{file}, which takes the right control");
+                    let why =
+                        format!("{user} may not change {key} in {repo}:{file}, which needs the control permission");
                     refused.push((is_readable, why));
                 }
                 Reason::File | Reason::Key(_) => {

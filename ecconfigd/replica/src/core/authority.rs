@@ -116,7 +116,7 @@ impl Authority<'_> {
         let Some(lost) = self.view().rotation().map(|rotation| rotation.next.subject) else { return Ok(()) };
         let (_, next) = self.successor().await?;
         self.change(&Actor::Server, AuthorityChange::ReplaceNext { lost, next: ca_keys::record_of(&next) }).await?;
-        tracing::warn!("no voter that answers has the key of the new CA; the rotation goes on with another one");
+        tracing::warn!("no voter that answers has the key of the new CA; the rotation continues with another one");
         self.store_next(next).await
     }
 

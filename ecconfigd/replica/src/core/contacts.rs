@@ -251,7 +251,7 @@ impl Agents<'_> {
         let nodes = locked(&self.book.nodes);
         let unnamed = nodes.iter().filter_map(|(node, contact)| Some((node.clone(), contact.unnamed?.0)));
         let uncertain = if let Some(server) = outdated {
-            Some(format!("{server} runs a version that does not say which nodes it hears"))
+            Some(format!("{server} runs a version that does not report which nodes are reachable"))
         } else if now.duration_since(self.book.started) < SILENT_AFTER {
             Some("the server that answers has just started".to_owned())
         } else {
@@ -289,7 +289,7 @@ impl Agents<'_> {
         if !ago.is_empty()
             && let Ok(Err(error)) = blocking(move || LastHeard::write(&data, &ago)).await
         {
-            tracing::debug!(%error, "when the agents were heard is not saved");
+            tracing::debug!(%error, "cannot save when the agents were last seen");
         }
     }
 
@@ -318,7 +318,7 @@ impl Agents<'_> {
                 }
                 Err(error) if error.is_unknown_method() => outdated = Some(target.node.clone()),
                 // Its nodes connect to another server, unless they are cut off too.
-                Err(error) => tracing::debug!(%error, "a server does not say which nodes it hears"),
+                Err(error) => tracing::debug!(%error, "a server does not report which nodes are reachable"),
             }
         }
         nodes.values_mut().for_each(|contact| contact.count_unnamed(now));
@@ -368,7 +368,7 @@ impl Agents<'_> {
         let answers = join_all(calls).await.into_iter().map(|answer| match answer {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or(Retried::NotConnected),
             Err(error) => {
-                tracing::debug!(%error, "a server does not pass the request on");
+                tracing::debug!(%error, "a server does not forward the request");
                 Retried::NotConnected
             }
         });

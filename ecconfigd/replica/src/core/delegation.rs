@@ -196,7 +196,7 @@ impl Commands<'_> {
                 None => Failure::new("its agent is not connected to any server").code("silent"),
                 Some((server, error)) => {
                     let why = match error.is_unknown_method() {
-                        true => format!("{server} runs a version that passes no commands on"),
+                        true => format!("{server} runs a version that does not forward commands"),
                         false => format!("{server} does not answer"),
                     };
                     Failure::new(format!("its agent is not connected to the other servers, and {why}")).code("silent")
@@ -466,7 +466,7 @@ fn absence(contacts: &Contacts, node: &NodeName) -> Option<Failure> {
         _ if contacts.uncertain.is_some() => None,
         Some(ago) => {
             let ago = HumanDuration::from_secs(ago.as_secs());
-            Some(Failure::new(format!("its agent was last heard {ago} ago")).code("silent"))
+            Some(Failure::new(format!("its agent was last seen {ago} ago")).code("silent"))
         }
         None => Some(Failure::new("it has no agent that takes commands").code("silent")),
     }

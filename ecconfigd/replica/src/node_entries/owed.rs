@@ -145,7 +145,7 @@ pub(super) async fn failure(core: &Core, node: &NodeName, change: Change, commit
             Some(format!("the entry of {node} in global/cluster.toml waits: {}", reason(&error)))
         }
         (Err(error), Change::Move) => {
-            Some(format!("global/cluster.toml has {node} in its former subcluster: {}", reason(&error)))
+            Some(format!("global/cluster.toml has {node} in its previous subcluster: {}", reason(&error)))
         }
         (Ok(()), Change::Add { .. }) => {
             let core = core.clone();

@@ -213,7 +213,7 @@ impl<C: RaftTypes, M: RaftStateMachine<C>> Pacemaker<C, M> {
             self.ask_voters(metrics, wait.since);
         }
         if now >= end && is_quorum(metrics, |id| self.campaign.agreed.contains(&id)) {
-            tracing::info!(waited = ?now.saturating_sub(wait.since), "no leader is heard: beginning an election");
+            tracing::info!(waited = ?now.saturating_sub(wait.since), "no leader is reachable: beginning an election");
             self.campaign.agreed.clear();
             self.campaign.asked.clear();
             self.campaign.next_round = now + wait.length + self.election.timing.round();

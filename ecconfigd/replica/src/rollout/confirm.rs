@@ -165,7 +165,7 @@ fn cut_off<'a>(view: &'a View, confirmation: &ConfirmationRecord) -> Option<&'a 
 }
 
 fn why_cut_off(node: &NodeName) -> String {
-    format!("{node} has lost the servers with it, and has gone back by itself.")
+    format!("{node} has lost the servers with it, and has rolled back by itself.")
 }
 
 /// Turns confirmations that are due into reverts, and those of commits that have cut a node off.

@@ -188,7 +188,7 @@ pub fn why_blocked(revert: &RevertRecord) -> Option<String> {
     let revisions = revert.ranges.iter().map(name).collect::<Vec<_>>().join(" and ");
     let why = &revert.why;
     Some(format!(
-        "{revisions} cannot be reverted: {obstacle}. Mend it with a commit, then `eccfg rollout resume`. {why}"
+        "{revisions} cannot be reverted: {obstacle}. Fix it with a commit, then `eccfg rollout resume`. {why}"
     ))
 }
 

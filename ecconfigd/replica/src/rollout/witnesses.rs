@@ -287,7 +287,7 @@ pub(super) fn importance(view: &View, cluster: &Cluster, node: &NodeName) -> (bo
 pub(super) fn describe(record: &WitnessRecord) -> Option<String> {
     let sentence = |JoinedRing { node, ring, service }: &JoinedRing| {
         if service.is_empty() {
-            return format!("no node of the ring {ring} is heard, so {node} joins it");
+            return format!("no node of the ring {ring} is reachable, so {node} joins it");
         }
         let service = cluster_api::text::printable(service);
         format!("no node of the ring {ring} can test the change of {service}, so {node} joins it")

@@ -169,7 +169,7 @@ pub(super) fn warn_of_given_back(cx: &mut Context<'_>) -> Vec<Step> {
     for unit in cx.ledger.footprint.given_back.clone() {
         steps.push(Step::of_node(UnitWork::HasFailed(unit.clone())).found(move |cx, has_failed: bool| {
             if has_failed {
-                let warning = "it ran before the agent took it over, and fails with the machine's former files";
+                let warning = "it ran before the agent took it over, and fails with the machine's original files";
                 cx.run.reports.push(warning_step(&unit, "files", &[warning.to_owned()]));
             }
         }));
@@ -194,7 +194,7 @@ pub(super) fn review_given_back(cx: &mut Context<'_>) -> Vec<Step> {
 pub(super) fn for_firewall(service: &str, unit: &str, work: FirewallWork) -> Vec<Step> {
     let step = Step::of(service, UnitWork::Firewall(work)).on_any_answer(move |_, event| {
         if let Event::Obstacle(error) = event {
-            tracing::warn!(%error, ?work, "the firewall's former rules may not come back");
+            tracing::warn!(%error, ?work, "the firewall's previous rules may not be restored");
         }
     });
     is_firewall(unit).then_some(step).into_iter().collect()

@@ -166,7 +166,7 @@ impl Account {
         } else if shadow.changed_day == Some(0) {
             Some("has to change the password first")
         } else if is_open(&self.0.dir) || is_open(&self.0.dir.join(".ssh")) {
-            Some("has a home that everybody may write")
+            Some("has a world-writable home")
         } else {
             None
         }

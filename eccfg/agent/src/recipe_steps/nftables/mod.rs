@@ -66,7 +66,7 @@ fn compare_chains(rules: &Rules, loaded: &Rules) -> Vec<Discrepancy> {
                 format!("the {chain} has lost rules: the files declare {declared}, and the kernel has {actual}");
             found.push(not_loaded(chain, message, reload.to_owned()));
         } else if added.leftover(chain, rules, loaded) > 0 {
-            let message = format!("the {chain} still has the rules of former revisions");
+            let message = format!("the {chain} still has the rules of earlier revisions");
             found.push(not_loaded(chain, message, format!("begin with `add {table}; add {chain}; flush {chain}`")));
         }
     }

@@ -154,7 +154,7 @@ fn ignored_options(quadlet: &Quadlet, step: &Step) -> Result<Option<Discrepancy>
     if keys.is_empty() {
         return Ok(None);
     }
-    let message = format!("the {kind} {name} keeps its former {}, because Podman changes no {kind}", keys.join(", "));
+    let message = format!("the {kind} {name} keeps its previous {}, because Podman changes no {kind}", keys.join(", "));
     let remedy = match kind {
         "network" => {
             format!("run `systemctl stop {}` and `podman network rm {name}`, and start its containers", quadlet.unit)

@@ -295,7 +295,8 @@ impl Leave<'_> {
         }
         let kept = self.departure.archive(self.ui)?;
         let node = &self.departure.node;
-        self.ui.progress(format!("{node} has left its cluster. Its services go on with their present files."))?;
+        self.ui
+            .progress(format!("{node} has left its cluster. Its services keep running with their current files."))?;
         match self.departure.ending {
             Some(Ending::StillRegistered) => self.ui.warning(format!(
                 "no server has answered, so nothing was handed over; if the cluster exists, run `eccfg node remove {node}` there"
@@ -322,7 +323,7 @@ impl Leave<'_> {
     fn unless_forced(&mut self, what: &str, taken: Result<(), Setback>) -> Result<(), CommandError> {
         let Err(setback) = taken else { return Ok(()) };
         if !self.args.force {
-            return Err(self.stopped(what, &setback, &format!("{AGAIN}; --force goes on without this step")));
+            return Err(self.stopped(what, &setback, &format!("{AGAIN}; --force continues without this step")));
         }
         self.ui.warning(format!("{what}: {}", setback.why()));
         Ok(())
@@ -381,7 +382,7 @@ fn show(outcome: &Outcome, ui: &mut Ui) -> Result<(), CommandError> {
     }
     for (title, paths) in [
         ("The originals of the files that the agent has replaced are saved in:", &outcome.originals),
-        ("The node's former keys and data are in:", &outcome.kept),
+        ("The node's old keys and data are in:", &outcome.kept),
     ] {
         if !paths.is_empty() {
             ui.line(title)?;

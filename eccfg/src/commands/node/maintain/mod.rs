@@ -109,7 +109,7 @@ async fn choose(
         return Err(CommandError::Conflict {
             message: format!("another maintenance by {} has not ended", printable(&begun.by)),
             paths: Vec::new(),
-            hint: Some("`eccfg node maintain --status` shows it; --resume goes on with it, and --abort ends it".into()),
+            hint: Some("`eccfg node maintain --status` shows it; --resume continues it, and --abort ends it".into()),
         });
     }
     if begun.failure.is_none() {

@@ -88,10 +88,11 @@ impl Turns<'_> {
     async fn stop(&self, at: usize, node: MaintainedNode, setback: Setback) -> Result<CommandError, CommandError> {
         let has_begun = at > 0 || node.step != Step::Waiting;
         let (why, hint) = match setback {
-            Setback::Outage(why) => (why, "mend that first, or accept the outage with --accept-outage"),
-            Setback::NotYet(why) | Setback::Failed(why) if has_begun => {
-                (why, "when the cause is removed, `eccfg node maintain --resume` goes on; --abort ends the maintenance")
-            }
+            Setback::Outage(why) => (why, "fix that first, or accept the outage with --accept-outage"),
+            Setback::NotYet(why) | Setback::Failed(why) if has_begun => (
+                why,
+                "when the cause is removed, `eccfg node maintain --resume` continues; --abort ends the maintenance",
+            ),
             Setback::NotYet(why) | Setback::Failed(why) => (why, "nothing was changed"),
         };
         let mut lines = why.lines().map(printable);

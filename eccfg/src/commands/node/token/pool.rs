@@ -98,7 +98,7 @@ pub(super) fn describe(pool: &PoolInfo) -> String {
 fn consequences(pool: &PoolInfo) -> String {
     let gets = if pool.allow_secrets { "the traffic and the secrets" } else { "the traffic" };
     format!(
-        "whoever has this token can read the repositories {} and global, and gets {gets} of the group {}",
+        "anyone who has this token can read the repositories {} and global, and gets {gets} of the group {}",
         pool.subcluster,
         pool.groups.join(" and ")
     )

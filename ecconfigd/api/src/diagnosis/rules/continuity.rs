@@ -40,7 +40,7 @@ fn past(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
 /// `path` is where the repository is with the default directories.
 fn lost(facts: &Facts, node: &str, repo: &str, Head { revision, commit }: &Head, place: &str, path: &str) -> Found {
     let message =
-        format!("{place} has commits of {repo} that the servers lack, up to the former r{revision} ({commit:.10})");
+        format!("{place} has commits of {repo} that the servers lack, up to the old r{revision} ({commit:.10})");
     let has_secrets = facts.secrets.iter().flatten().any(|secret| secret.repo == repo);
     let keeping_secrets = if has_secrets { KEEPING_SECRETS } else { "" };
     let remedy = format!(

@@ -124,7 +124,7 @@ fn unheard(facts: &Facts, node: &NodeFacts, health: NodeHealth, why: &str) -> Fo
     if health == NodeHealth::Unknown && !facts.recorded.iter().any(|record| record.id == id) {
         return Found::new(&codes::NODE_UNKNOWN, format!("it is not known how the agent is doing{why}")).on(name);
     }
-    silent.sent_as(AlertEvent::NodeSilent, name, String::new(), &format!("the agent of {name} is not heard"))
+    silent.sent_as(AlertEvent::NodeSilent, name, String::new(), &format!("the agent of {name} is unreachable"))
 }
 
 /// Adds a finding for each failed service. Services that fail in the same way for one revision share it.

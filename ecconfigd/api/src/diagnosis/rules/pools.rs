@@ -67,7 +67,7 @@ fn report_silent(facts: &Facts, silent: &BTreeSet<String>, verdicts: &mut Verdic
             continue;
         }
         let message =
-            format!("it is not heard, and is removed after {}", HumanDuration::from_millis(pool.terms.silence_ms));
+            format!("it is unreachable, and is removed after {}", HumanDuration::from_millis(pool.terms.silence_ms));
         verdicts.add(Found::new(&codes::POOL_MEMBER_SILENT, message).on(node.name()));
     }
     for (pool, outages) in outages {

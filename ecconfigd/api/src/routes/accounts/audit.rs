@@ -68,9 +68,9 @@ fn mention_token_limits(app: &App, sender: &Sender, response: &mut Response) {
         && matches!(app.core.accounts().token_limit(&id), Ok(Some(_)))
         && let Some(ProblemBody(problem)) = response.extensions_mut().get_mut::<ProblemBody>()
     {
-        problem
-            .hint
-            .get_or_insert(format!("the token {id} has limits; `eccfg user show` lists them and its account's rights"));
+        problem.hint.get_or_insert(format!(
+            "the token {id} has limits; `eccfg user show` lists them and its account's permissions"
+        ));
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(get, path = "/api/v1/users/{name}/rights", tag = "accounts", operation_id = "getUserRights", params(
     ("name" = String, Path, description = "The login name"),
 ), responses(
-    (status = 200, description = "The rights", body = AccountRights),
+    (status = 200, description = "The permissions", body = AccountRights),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn account_rights(
@@ -104,7 +104,7 @@ fn explain(
     if let Some(limit) = token_limit {
         let allowed = rights_of(limit, &compile(limit)?, None);
         let allowed: Vec<String> = allowed.iter().map(|right| format!("{} {}", right.right, right.scope())).collect();
-        warnings.push(format!("of these rights, your token has at most: {}", allowed.join("; ")));
+        warnings.push(format!("of these permissions, your token has at most: {}", allowed.join("; ")));
     }
     Ok(AccountRights { name, rights, warnings })
 }

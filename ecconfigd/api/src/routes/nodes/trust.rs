@@ -342,7 +342,7 @@ impl App {
             // A copy of a former key would otherwise get keys of its own for ever.
             Authentication::Certificate { peer } if self.core.authority().view().is_superseded(peer) => {
                 let message = format!("node {node} has used a newer key than that of this certificate");
-                let hint = "if the machine went back to a snapshot, run `eccfg node enroll --replace` on it";
+                let hint = "if the machine was restored from a snapshot, run `eccfg node enroll --replace` on it";
                 return Err(ApiError::new(Code::Forbidden, message).hint(hint));
             }
             Authentication::Certificate { peer } => Some(node_key(peer)),

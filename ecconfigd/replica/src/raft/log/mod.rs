@@ -67,16 +67,16 @@ pub enum LogError {
     #[error("{} at offset {offset}: a record of kind {kind}, version {version}, which this build does not know: it was written by a newer ecconfigd, run that", path.display())]
     UnknownRecord { path: PathBuf, offset: u64, kind: u8, version: u8 },
     /// Damage to acknowledged writes.
-    #[error("{} is damaged at offset {offset}: {what}. Acknowledged entries are lost, so this node must not go on; restore its data directory or let it join again", path.display())]
+    #[error("{} is damaged at offset {offset}: {what}. Acknowledged entries are lost, so this node must not continue; restore its data directory or let it join again", path.display())]
     Damaged { path: PathBuf, offset: u64, what: String },
     /// The log ends before the state does.
     #[error(
-        "the log ends at index {last}, but the state has index {applied}: acknowledged entries are lost, so this node must not go on; restore its data directory or let it join again"
+        "the log ends at index {last}, but the state has index {applied}: acknowledged entries are lost, so this node must not continue; restore its data directory or let it join again"
     )]
     EndsBeforeState { last: u64, applied: u64 },
     /// The state ends before the log begins.
     #[error(
-        "the state ends at index {applied}, and the log begins behind index {purged}: neither the database nor the snapshot can be used, so this node cannot go on by itself; let it join again (`eccfg node replace`), or restore its data directory"
+        "the state ends at index {applied}, and the log begins behind index {purged}: neither the database nor the snapshot can be used, so this node cannot recover by itself; let it join again (`eccfg node replace`), or restore its data directory"
     )]
     BeginsAfterState { applied: u64, purged: u64 },
 }
