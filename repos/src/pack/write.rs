@@ -10,6 +10,12 @@ use crate::oid::PackId;
 use crate::pack::{entry_header, kind_number, pack_header};
 use crate::reader::ObjectKind;
 
+/// Data up to this size is not compressed. It is mostly object ids, in small trees and in the deltas of trees, and
+/// zlib would clear 128 KiB of its state to save a few bytes at best.
+const MAX_UNCOMPRESSED_BYTES: usize = 128;
+/// The largest prime below 2^16.
+const ADLER_MODULUS: u32 = 65_521;
+
 pub(crate) struct PackWriter<W: Write> {
     out: W,
     /// Of our own output, so it need not detect collisions, which costs several times as much.
@@ -98,6 +104,10 @@ impl<W: Write> Write for RawEntries<'_, W> {
 
 /// Appends `data` to `out` as a zlib stream.
 pub(crate) fn deflate(compress: &mut Compress, data: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+    if data.len() <= MAX_UNCOMPRESSED_BYTES {
+        push_uncompressed(data, out);
+        return Ok(());
+    }
     // A reset clears 128 KiB, which an unused state does not need.
     if compress.total_in() > 0 || compress.total_out() > 0 {
         compress.reset();
@@ -109,6 +119,51 @@ pub(crate) fn deflate(compress: &mut Compress, data: &[u8], out: &mut Vec<u8>) -
         match compress.compress_vec(&data[consumed..], out, FlushCompress::Finish).map_err(io::Error::other)? {
             Status::StreamEnd => return Ok(()),
             Status::Ok | Status::BufError => {}
+        }
+    }
+}
+
+/// Appends a zlib stream with one stored block (RFC 1950 and 1951).
+///
+/// ```text
+/// 78 01 (zlib's header) · 01 (last block, stored) · u16 LE length · u16 LE its complement · data · u32 BE Adler-32
+/// ```
+fn push_uncompressed(data: &[u8], out: &mut Vec<u8>) {
+    let length = u16::try_from(data.len()).expect("longer data is compressed");
+    out.extend_from_slice(&[0x78, 0x01, 0x01]);
+    out.extend_from_slice(&length.to_le_bytes());
+    out.extend_from_slice(&(!length).to_le_bytes());
+    out.extend_from_slice(data);
+    out.extend_from_slice(&adler32(data).to_be_bytes());
+}
+
+fn adler32(data: &[u8]) -> u32 {
+    let mut low: u32 = 1;
+    let mut high: u32 = 0;
+    for byte in data {
+        low = (low + u32::from(*byte)) % ADLER_MODULUS;
+        high = (high + low) % ADLER_MODULUS;
+    }
+    (high << 16) | low
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[test]
+    fn zlib_reads_stored_and_compressed_streams() {
+        let mut compress = Compress::new(Compression::fast(), true);
+        for length in 0..2 * MAX_UNCOMPRESSED_BYTES {
+            let data: Vec<u8> = [0xff, 0xfe, 0x07].into_iter().cycle().take(length).collect();
+            let mut stream = Vec::new();
+            deflate(&mut compress, &data, &mut stream).unwrap();
+            assert_eq!(stream.len() < length, length > MAX_UNCOMPRESSED_BYTES, "{length} bytes");
+            let mut inflated = Vec::new();
+            flate2::read::ZlibDecoder::new(stream.as_slice()).read_to_end(&mut inflated).unwrap();
+            assert_eq!(inflated, data);
         }
     }
 }
