@@ -78,7 +78,8 @@ impl Store {
             .map(|info| Source { pack: info.path.clone(), index: info.path.with_extension("idx") })
             .collect();
         let reader = self.reader()?;
-        let bases = DeltaBases { older: older_versions(&reader, tips, &pack::object_ids(&sources)?)?, reader: &reader };
+        let older = older_versions(&reader, tips, &pack::delta_candidates(&sources)?)?;
+        let bases = DeltaBases { older, reader: &reader };
         let stem = self.staging_path("glue")?;
         let merged = pack::combine(&sources, &stem, &bases, &HashSet::new())
             .and_then(|staged| self.publish(&staged).map(|()| staged));

@@ -21,7 +21,7 @@ use gix_pack::{data, index};
 
 use crate::gix;
 use crate::pack::delta::{self, MAX_DELTA_BYTES, MAX_DELTA_DEPTH, MIN_DELTA_BYTES};
-use crate::pack::entry::Entry;
+use crate::pack::entry::{Entry, kind_of};
 use crate::pack::{
     IndexEntry, OFS_DELTA, PackWriter, REF_DELTA, Staged, TRAILER_BYTES, base_distance, create_pack_file, entry_header,
     kind_number, write, write_index,
@@ -115,6 +115,25 @@ pub(crate) fn object_ids(sources: &[Source]) -> Result<HashSet<Oid>> {
     let mut ids = HashSet::new();
     for source in sources {
         ids.extend(open(source)?.index.iter().map(|entry| Oid::from(entry.oid)));
+    }
+    Ok(ids)
+}
+
+/// The ids of the objects whose previous versions are worth a search before `sources` are combined.
+///
+/// These are all objects except the deltas of the first source, which is usually the result of the last merge and
+/// has most of the history. Its objects can only be based on each other. If one of its trees is a delta, the entries
+/// of that tree were compared with their previous versions when the delta was made.
+pub(crate) fn delta_candidates(sources: &[Source]) -> Result<HashSet<Oid>> {
+    let mut ids = object_ids(sources)?;
+    let Some(first) = sources.first() else { return Ok(ids) };
+    let first = open(first)?;
+    for entry in first.index.iter() {
+        let raw = first.data.entry_slice(entry.pack_offset..first.data.data_len() as u64);
+        let is_whole = raw.and_then(kind_of).is_some();
+        if !is_whole {
+            ids.remove(&Oid::from(entry.oid));
+        }
     }
     Ok(ids)
 }

@@ -20,7 +20,7 @@ mod scan;
 mod write;
 
 pub(crate) use cache::{CachedPack, Collector, Lookup, MAX_PACK_BYTES, MadePack, PackCache, PackSummary, lookup};
-pub(crate) use combine::{DeltaBases, Source, combine, crc32_of, object_ids};
+pub(crate) use combine::{DeltaBases, Source, combine, crc32_of, delta_candidates, object_ids};
 pub(crate) use delta::{MAX_DELTA_BYTES, MAX_DELTA_DEPTH, MIN_DELTA_BYTES, apply as apply_delta, make as make_delta};
 pub(crate) use entry::{Entry, unpack};
 pub(crate) use file::{create_pack_file, index_is_valid, same_bytes, trailer_id, trailer_id_of_file};

@@ -69,6 +69,28 @@ fn small_changes_are_stored_as_deltas() {
     assert!((10..=51).contains(&depths.max().unwrap()), "{listing}");
 }
 
+/// A merge skips the trees that the merge before it has stored as deltas. That must not cost a delta.
+#[test]
+fn repeated_merges_leave_one_whole_version() {
+    let repo = Repo::new();
+    let text: String = (0..200).map(|line| format!("line {line}\n")).collect();
+    let mut changes: Vec<repos::TreeChange> = (0..20).map(|n| put(&format!("d/f{n}"), n.to_string())).collect();
+    let mut parents = Vec::new();
+    for version in 0..12 {
+        changes.push(put("d/text", format!("{text}{version}\n")));
+        parents = vec![repo.commit(&parents, version, &changes)];
+        changes.clear();
+        repo.store.repack(&RepackOptions { min_packs: 2, factor: 1000 }, &parents).unwrap();
+        // The next pack must be newer, however coarse the file system's clock is.
+        let pack = std::fs::File::open(&repo.store.packs().unwrap()[0].path).unwrap();
+        pack.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
+    }
+    let bases = repo.git(&["cat-file", "--batch-all-objects", "--batch-check=%(deltabase)"]);
+    let deltas = bases.lines().filter(|base| base.bytes().any(|digit| digit != b'0')).count();
+    assert_eq!(deltas, 2 * 11, "the directory and the text of each later version");
+    assert_eq!(repo.store.verify(&parents).unwrap(), []);
+}
+
 /// The next merge begins with the oldest objects. A pack that arrived during this one has newer ones.
 #[test]
 fn merged_pack_is_as_old_as_its_objects() {
