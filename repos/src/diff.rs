@@ -340,7 +340,7 @@ type TreeItem = (Mode, Oid);
 
 /// The entries of a tree, sorted by name.
 pub(crate) fn entries_by_name(id: Option<Oid>, data: &[u8]) -> Result<Vec<(&[u8], TreeItem)>> {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(data.len() / tree::MIN_ENTRY_BYTES);
     for entry in tree::entries(data) {
         let (entry, mode) = valid_entry(id.unwrap_or(Oid::NULL), entry)?;
         out.push((entry.name, (mode, entry.id)));

@@ -6,6 +6,9 @@ use std::cmp::Ordering;
 use crate::Oid;
 use crate::reader::Mode;
 
+/// The size of the shortest valid entry: a directory whose name has one byte.
+pub(crate) const MIN_ENTRY_BYTES: usize = 28;
+
 /// An entry as it is stored. Neither its mode nor its name is validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RawEntry<'a> {
