@@ -30,6 +30,11 @@ fn discard_after_git_pull_undoes_no_commit() {
 }
 
 #[test]
+fn discard_drops_edits_in_the_index() {
+    play("discard_drops_edits_in_the_index");
+}
+
+#[test]
 fn shell_stays_in_its_working_copy() {
     play("shell_stays_in_its_working_copy");
 }

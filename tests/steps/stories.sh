@@ -122,6 +122,20 @@ discard_after_git_pull_undoes_no_commit() {
   has two < "$D/other/default/app/b"
 }
 
+discard_drops_edits_in_the_index() {
+  server
+  local file=default/app/a
+  put $file one
+  node web1
+  for edit in 'rm .git/index' "git rm -q --cached $file" "echo x > $file; git add $file; git show HEAD:$file > $file"; do
+    (cd web1/conf; eval "$edit")
+    fails put $file "$edit" --wait | has overlap
+    eccfg node discard web1 | has $file
+    eventually "cmp text web1/conf/$file"
+    is web1 healthy
+  done
+}
+
 shell_stays_in_its_working_copy() {
   server
   put default/app/a one

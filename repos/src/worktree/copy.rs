@@ -179,6 +179,12 @@ impl WorkingCopy {
         self.inner.read_unlocked(|| self.inner.status(ScanMode::ReadOnly))
     }
 
+    /// Lists the paths with a staged edit or a conflict in git's index. They can block an update even if their files
+    /// are unchanged, in which case [`status`](Self::status) lists no change.
+    pub fn index_edits(&self) -> Result<Vec<RepoPath>> {
+        self.inner.read_unlocked(|| self.inner.index_edits())
+    }
+
     /// [`status`](Self::status) for a resident program that [watches](Self::watch) the working copy. With
     /// [`Scan::Watched`](super::Scan::Watched) it checks only the files that inotify reported. `None` while another
     /// process holds the lock.

@@ -46,6 +46,20 @@ impl Inner {
         Ok(Status { mounts, saved: self.with_saved(|s| s.list())? })
     }
 
+    pub(crate) fn index_edits(&self) -> Result<Vec<RepoPath>> {
+        let survey = self.survey(ScanMode::ReadOnly)?;
+        let mut paths = Vec::new();
+        for (i, manifest) in survey.manifests.iter().enumerate() {
+            for staged in &manifest.staged {
+                if staged.leaf != survey.branches[i].ancestor(&staged.path, manifest.base(&staged.path)) {
+                    paths.push(self.full_path(i, &staged.path));
+                }
+            }
+            paths.extend(survey.unmerged[i].iter().map(|path| self.full_path(i, path)));
+        }
+        Ok(paths)
+    }
+
     fn local_commits(&self, survey: &Survey, mount: usize) -> Result<Vec<Oid>> {
         let (Some(main), false) = (survey.branches[mount].main, survey.branches[mount].unchanged) else {
             return Ok(Vec::new());

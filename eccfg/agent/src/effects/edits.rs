@@ -94,15 +94,20 @@ impl Effects {
         entries: Vec<InstallEntry>,
     ) -> Result<(Vec<String>, Vec<MachinePath>), UpdaterError> {
         let status = self.tree.status().await?;
+        let changes = status.mounts.iter().flat_map(|mount| &mount.changes);
+        let mut candidates = self.index_edits().await?;
+        candidates
+            .extend(changes.filter(|change| change.kind != ChangeKind::Untracked).map(|change| change.path.clone()));
         let mut paths = BTreeSet::new();
-        for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
-            let Some(path) = change.path.as_str().filter(|_| change.kind != ChangeKind::Untracked) else { continue };
-            let path = TreePath::new(path);
+        let mut edited = Vec::new();
+        for candidate in candidates {
+            let Some(path) = candidate.as_str().map(TreePath::new) else { continue };
             if service.is_none_or(|service| service.reads(&path) || is_source(&path, &entries)) {
                 paths.insert(path);
+                edited.push(candidate);
             }
         }
-        let edited = self.save_copy_edits(&paths).await?;
+        self.save_copy_edits(&paths).await?;
         let mut dropped = BTreeSet::from_iter(self.drop_copy_edits(edited).await?);
         if service.is_none() {
             dropped.extend(self.undo_pulls().await?);
@@ -110,6 +115,12 @@ impl Effects {
         let root = self.tree.wc.root();
         let in_copy = dropped.iter().map(|path| root.join(path.as_path()).display().to_string()).collect();
         Ok((in_copy, self.with_installer(move |installer| installer.discard_edits_of(&entries)).await?))
+    }
+
+    async fn index_edits(&mut self) -> Result<Vec<RepoPath>, UpdaterError> {
+        let wc = self.tree.wc.clone();
+        let paths = blocking(move || wc.index_edits()).await.map_err(update::UpdateError::Died)?;
+        paths.map_err(|error| self.tree.failed(error))
     }
 
     /// Saves the files of the working copy that were edited or added by hand at these paths. Returns the edited ones.
