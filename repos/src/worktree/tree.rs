@@ -170,6 +170,13 @@ impl TreeMount {
         if stat.is_some() && stat == manifest.index_stat && branch.unchanged {
             return Ok(Vec::new());
         }
+        // A crash can leave an empty file. It stages nothing, and the next update replaces it. With recorded
+        // conflicts it remains an error, because only the index knew which of them are resolved.
+        if stat.is_some_and(|stat| stat.size == 0) && self.state()?.conflicts.is_empty() {
+            manifest.staged.clear();
+            manifest.index_stat = None;
+            return Ok(Vec::new());
+        }
         let index = GitIndex::read(&self.git, &self.path.join(".git"))?;
         manifest.staged = staged(&index, manifest, branch);
         let unmerged = index.unmerged();

@@ -160,6 +160,24 @@ fn index_follows_a_pushed_and_reverted_commit() {
 }
 
 #[test]
+fn update_and_revert_replace_an_empty_index() {
+    let mut fixture = Fixture::filled();
+    std::fs::write(fixture.file(".git/index"), "").unwrap();
+    // The second update reuses the tree that had the empty index.
+    for text in ["second\n", "third\n"] {
+        fixture.commit("default", &[put("n1/x", text)]);
+        fixture.update().unwrap();
+        assert_eq!(fixture.git(&["show", ":n1/x"]), text);
+        fixture.assert_git_clean();
+    }
+
+    std::fs::write(fixture.file(".git/index"), "").unwrap();
+    fixture.write("n1/x", "edited\n");
+    assert_eq!(fixture.wc.revert(&[]).unwrap(), [path("n1/x")]);
+    fixture.assert_git_clean();
+}
+
+#[test]
 fn other_branches_are_refused() {
     let mut fixture = Fixture::filled();
     fixture.git(&["switch", "-q", "-c", "topic"]);
