@@ -35,6 +35,11 @@ fn discard_drops_edits_in_the_index() {
 }
 
 #[test]
+fn busy_agent_reports_edits() {
+    play("busy_agent_reports_edits");
+}
+
+#[test]
 fn shell_stays_in_its_working_copy() {
     play("shell_stays_in_its_working_copy");
 }

@@ -136,6 +136,25 @@ discard_drops_edits_in_the_index() {
   done
 }
 
+busy_agent_reports_edits() {
+  server
+  put default/app/a one
+  put default/app/b one
+  node web1 --managed
+  echo "cd $D; if [ -e gate ]; then touch busy; fi; while [ -e busy ]; do sleep 0.05; done" > reload
+  put default/services.toml "[service.app]\ninstall = [{ from = 'app', to = '$D/web1/app' }]
+reload = ['sh', '$D/reload']\nsettle = '0s'\ndebounce = '0s'" --wait
+  touch gate
+  put default/app/a two
+  eventually 'test -e busy'
+  echo edited > web1/app/b
+
+  # Each reload ends only after the next commit.
+  next_update() { put default/app/a "$(revision)"; rm busy; eventually 'test -e busy'; }
+  eventually "next_update; eccfg node list 2>&1 | has 'edited by hand: $D/web1/app/b'"
+  rm gate busy
+}
+
 shell_stays_in_its_working_copy() {
   server
   put default/app/a one

@@ -173,6 +173,10 @@ impl EventLoop {
             }
             wait = wait.min(driver.agent().pause(Instant::now()).unwrap_or(wait));
             wait = wait.min(stores.pause().unwrap_or(wait));
+            // The wait does not scan if the next event is already pending.
+            if driver.effects.is_scan_due() && driver.notice_writes().await {
+                wait = Duration::ZERO;
+            }
             // Concurrently with the wait: work that is done now does not delay the next update.
             let maintenance = driver.effects.tree.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));
             let event = self.wait(wait, &mut driver).await;
@@ -253,8 +257,7 @@ impl EventLoop {
                 biased;
                 event = &mut event => return event,
                 () = driver.effects.written() => {
-                    let is_unblocked = driver.report_edits(Scan::Watched).await && driver.tell(Agent::retry_blocked);
-                    if driver.notice_returned().await || is_unblocked {
+                    if driver.notice_writes().await {
                         return Wake::Target;
                     }
                 }

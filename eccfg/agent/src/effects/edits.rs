@@ -59,8 +59,14 @@ impl Driver {
         Ok((in_copy, [edited, own].concat()))
     }
 
+    /// Reports the edits since the last scan. Returns true if they call for another attempt.
+    pub(crate) async fn notice_writes(&mut self) -> bool {
+        let is_unblocked = self.report_edits(Scan::Watched).await && self.tell(Agent::retry_blocked);
+        self.notice_returned().await || is_unblocked
+    }
+
     /// Makes an installation due if a file that must be absent has come back since the last call.
-    pub(crate) async fn notice_returned(&mut self) -> bool {
+    async fn notice_returned(&mut self) -> bool {
         let returned = self.effects.with_installer(Installer::returned).await.unwrap_or_default();
         let is_new = returned != self.effects.writes.returned && returned != Returned::default();
         self.effects.writes.returned = returned;
@@ -72,6 +78,11 @@ impl Driver {
 }
 
 impl Effects {
+    /// Whether the pause after the last scan is over.
+    pub(crate) fn is_scan_due(&self) -> bool {
+        self.writes.next_scan <= Instant::now()
+    }
+
     /// Waits until a file was written since the last [`report_edits`](Driver::report_edits).
     pub(crate) async fn written(&mut self) {
         tokio::time::sleep_until(self.writes.next_scan).await;
