@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cluster_api::error::Chain;
+use cluster_api::remedies::remedy_for;
 use cluster_api::source::SourceStatus;
 use cluster_api::{GLOBAL, Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceState};
 use repos::RepoPath;
@@ -315,7 +316,7 @@ fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), 
                 failure.blamed.as_ref().map(|blamed| format!(", and has failed since {blamed}")).unwrap_or_default();
             cx.ui.line(format!("  it runs {runs}{blamed}"))?;
         }
-        cx.ui.note(failure.remedy(&node.name));
+        cx.ui.note(remedy_for(failure, &node.name, node.reason.as_deref()));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ pub(super) mod activity;
 mod underway;
 
 use cluster_api::released_texts::Unsupported;
+use cluster_api::remedies::remedy_for;
 use cluster_api::units::HumanDuration;
 use cluster_api::{
     ClientError, FailureCause, GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutNode, RolloutStage, RolloutState,
@@ -407,7 +408,10 @@ fn hint(origin: Origin, rollouts: &[Rollout], first: &str, node: &RolloutNode) -
             )
         }
         None => {
-            let remedy = node.failure.as_ref().map(|failure| format!("; {}", failure.remedy(first)));
+            let remedy = node
+                .failure
+                .as_ref()
+                .map(|failure| format!("; {}", remedy_for(failure, first, node.reason.as_deref())));
             format!("`eccfg status --node {first}` shows more{}", remedy.unwrap_or_default())
         }
     }

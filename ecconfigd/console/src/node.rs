@@ -1,6 +1,7 @@
 //! One node: what it runs, why it does not, and its documents and files as it gets them.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster_api::remedies::remedy_for;
 use cluster_api::{
     EffectiveDocument, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, StepReport, revision_ranges,
 };
@@ -131,7 +132,9 @@ impl Page for Node {
                 @if let Some(reason) = &info.reason {
                     @if info.health != Some(NodeHealth::Healthy) { pre.reason tabindex="0" { (reason) } }
                 }
-                @if let Some(failure) = &info.failure { p.hint { "Remedy: " (with_code(&failure.remedy(&info.name))) } }
+                @if let Some(failure) = &info.failure {
+                    p.hint { "Remedy: " (with_code(&remedy_for(failure, &info.name, info.reason.as_deref()))) }
+                }
                 @if self.may_retry && info.health == Some(NodeHealth::Failed) {
                     form method="post" action={ "/nodes/" (escape(&info.name)) "/retry" } {
                         input type="hidden" name="csrf" value=(visit.csrf());

@@ -1,7 +1,22 @@
-//! The revert that a remedy offers. A finding has no field for the revision that it blames, so this command is written
-//! and read in one place.
+//! The texts that are both written and read for a remedy. A finding has no field for the revision that it blames, and
+//! a failure has none for the kind of takeover that waits.
 
-use super::BlamedRevision;
+use super::{BlamedRevision, FailureCause, NodeFailure};
+use crate::text::shell_word;
+
+/// In an agent's reason: the update replaces a file of the machine.
+pub const WOULD_REPLACE: &str = "it would replace this machine's own";
+/// In an agent's reason: the update changes a service that runs with files of the machine.
+pub const WOULD_RECONFIGURE: &str = "it runs with this machine's own files, and would get the repository's";
+/// In an agent's reason: the update restarts a service with a file that is not in force.
+pub const WOULD_LOAD: &str = "a restart would load this machine's own";
+/// In an agent's reason: the update starts a disabled service.
+pub const WOULD_START: &str = "it is disabled here, and would start with this machine's own";
+
+/// Returns what to do about a failure that a node has reported with this reason.
+pub fn remedy_for(failure: &NodeFailure, node: &str, reason: Option<&str>) -> String {
+    takeover_remedy(failure, node, reason.unwrap_or_default()).unwrap_or_else(|| failure.remedy(node))
+}
 
 /// Returns the command that undoes a revision, between backticks.
 pub fn revert_command(BlamedRevision { repo, revision }: &BlamedRevision) -> String {
@@ -14,4 +29,65 @@ pub fn offered_revert(remedy: &str) -> Option<BlamedRevision> {
     let (arguments, _) = rest.split_once('`')?;
     let (revision, repo) = arguments.split_once(" --repo ")?;
     Some(BlamedRevision { repo: repo.to_owned(), revision: revision.parse().ok()? })
+}
+
+/// Returns `None` if all that `eccfg node discard` would do is to drop files.
+fn takeover_remedy(failure: &NodeFailure, node: &str, reason: &str) -> Option<String> {
+    let service = failure.service.as_deref().filter(|_| failure.cause == FailureCause::Edits)?;
+    let why = why_waiting(service, reason)?;
+    let service = shell_word(service);
+    let discard = format!("`eccfg node discard {node} {service}`");
+    let adopt = format!(
+        "`eccfg node diff {node} {service}` shows the differences; keep this machine's version with \
+         `eccfg adopt {service} --node {node}`"
+    );
+    let verb = if why.contains(WOULD_START) {
+        "start"
+    } else if why.contains(WOULD_LOAD) {
+        "restart"
+    } else if why.contains(WOULD_RECONFIGURE) {
+        return Some(format!("{adopt}, or agree to the update with {discard}, which saves what it replaces"));
+    } else {
+        return None;
+    };
+    let by_hand =
+        format!("check the files and {verb} {service} on {node} yourself, then run `eccfg node retry {node}`");
+    let risk = format!("{verb}s {service} with this machine's own files, which no rollback can undo");
+    if why.contains(WOULD_REPLACE) || why.contains(WOULD_RECONFIGURE) {
+        return Some(format!("{adopt}; {by_hand}; or agree with {discard}: it saves what it replaces, and {risk}"));
+    }
+    Some(format!("{by_hand}; or agree with {discard}: it keeps the files, and {risk}"))
+}
+
+/// Returns the part of a node's reason that is about this service.
+fn why_waiting<'r>(service: &str, reason: &'r str) -> Option<&'r str> {
+    let mut parts = reason.split("; ").filter_map(|part| part.split_once(" waits, because "));
+    let (_, why) = parts.find(|(before, _)| before.split(' ').next_back() == Some(service))?;
+    Some(why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn remedy_of_blog(why: &str) -> String {
+        let failure = NodeFailure { service: Some("blog".into()), ..FailureCause::Edits.into() };
+        let reason = format!("weblog waits, because {WOULD_START} file /a; blog waits, because {why} file /b");
+        remedy_for(&failure, "n1", Some(&reason))
+    }
+
+    #[test]
+    fn remedy_says_what_discard_would_do() {
+        assert_eq!(
+            remedy_of_blog(WOULD_LOAD),
+            "check the files and restart blog on n1 yourself, then run `eccfg node retry n1`; or agree with \
+             `eccfg node discard n1 blog`: it keeps the files, and restarts blog with this machine's own files, which \
+             no rollback can undo"
+        );
+        assert!(remedy_of_blog(WOULD_START).contains("it keeps the files, and starts blog"));
+        assert!(remedy_of_blog(WOULD_RECONFIGURE).contains("agree to the update"));
+        assert!(remedy_of_blog(WOULD_REPLACE).contains("save and drop them"));
+        let both = format!("{WOULD_REPLACE} file /c, and {WOULD_LOAD}");
+        assert!(remedy_of_blog(&both).contains("it saves what it replaces, and restarts blog"));
+    }
 }

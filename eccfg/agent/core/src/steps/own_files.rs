@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_api::name_lists::many_names;
+use cluster_api::remedies::{WOULD_LOAD, WOULD_RECONFIGURE, WOULD_REPLACE, WOULD_START};
 use cluster_api::{FailureCause, StepReport};
 
 use super::{Context, Step, checks, files, takeover};
@@ -66,10 +67,10 @@ fn reason(clash: Clash, paths: &[&str]) -> String {
     let files = if paths.len() == 1 { "file" } else { "files" };
     let names = many_names(paths);
     match clash {
-        Clash::Replaced => format!("it would replace this machine's own {files} {names}"),
-        Clash::Reconfigured => format!("it runs with this machine's own files, and would get the repository's {names}"),
-        Clash::Unloaded => format!("a restart would load this machine's own {files} {names} for the first time"),
-        Clash::Started => format!("it is disabled here, and would start with this machine's own {files} {names}"),
+        Clash::Replaced => format!("{WOULD_REPLACE} {files} {names}"),
+        Clash::Reconfigured => format!("{WOULD_RECONFIGURE} {names}"),
+        Clash::Unloaded => format!("{WOULD_LOAD} {files} {names} for the first time"),
+        Clash::Started => format!("{WOULD_START} {files} {names}"),
     }
 }
 

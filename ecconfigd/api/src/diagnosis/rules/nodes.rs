@@ -2,7 +2,7 @@
 
 use cluster_api::clock::is_of_the_future;
 use cluster_api::diagnosis::DaemonState;
-use cluster_api::remedies::revert_command;
+use cluster_api::remedies::{remedy_for, revert_command};
 use cluster_api::{BlamedRevision, FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::applied::AGENT;
@@ -154,7 +154,7 @@ fn failed_update(node: &NodeFacts, report: &NodeReport, failure: &NodeFailure, w
     };
     let what = failure.blamed.as_ref().map_or_else(|| "its target".to_owned(), ToString::to_string);
     let mut found = Found::new(kind, format!("agent could not apply {what}{why}"));
-    found.own_remedy = Some(sentence(&failure.remedy(node.name())));
+    found.own_remedy = Some(sentence(&remedy_for(failure, node.name(), Some(why))));
     match (&failure.blamed, &failure.service) {
         (Some(blamed), _) => found.about_revision(&blamed.repo, blamed.revision),
         (None, Some(service)) => found.about(service),
