@@ -11,7 +11,7 @@ use crate::pursuit::{Pursuit, describe};
 use crate::revisions::target_at;
 use crate::steps::{End, Run, pending_update};
 use crate::transition::Course;
-use crate::{Action, Failure, NodeRevisions, Observed, PendingUpdate, Refusal, RejectedTarget, Rest, Service};
+use crate::{Action, Failure, NodeRevisions, Observed, PendingUpdate, Plan, Refusal, RejectedTarget, Rest, Service};
 
 impl Agent {
     pub(super) fn end_transition(&mut self, run: Run, end: End, seen: &Observed) -> Action {
@@ -237,7 +237,10 @@ impl Agent {
         let is_stuck = run.conflict.is_some() && !run.has_gone_back();
         let state = if has_loaded || is_stuck { ReportState::Failed } else { ReportState::Refused };
         let has_failed_to_load = has_loaded && failure.failed_command().is_some() && failure.failed_check().is_none();
-        let message = format!("{}; {}", failure.message, account_of_rollback(run));
+        let mut message = format!("{}; {}", failure.message, account_of_rollback(run));
+        if has_failed_to_load && let Some(service) = unverified_containers(&failure, &run.from, &run.to) {
+            message = format!("{message}, but if containers of {service} ran here before, they may still be down");
+        }
         let refusal =
             Refusal { state, ..Failure { message, steps: run.reports.clone(), stated: failure.stated }.into() };
         if has_failed_to_load {
@@ -313,4 +316,11 @@ fn account_of_rollback(run: &Run) -> String {
     };
     let problems: String = run.problems.iter().map(|problem| format!(", and {problem}")).collect();
     format!("{back}{problems}")
+}
+
+/// Returns the failed service, if this was the first installation of its containers. The rollback leaves it without
+/// files, so no `verify` runs, and it names no unit that the agent could watch.
+fn unverified_containers<'p>(failure: &Failure, tried: &'p Plan, restored: &Plan) -> Option<&'p str> {
+    let service = tried.get(&failure.failed_command()?.service)?;
+    (service.runs_containers() && !restored.runs(&service.name)).then_some(service.name.as_str())
 }
