@@ -417,6 +417,15 @@ impl Search<'_> {
                 self.leave_out(path, from_template(&template.layer));
                 return Ok(());
             }
+            // A key that belongs to this host is no secret to distribute.
+            (Origin::Doubtful(why), None) if is_local(self.entry, path) => {
+                self.leave_out(path, why);
+                return Ok(());
+            }
+            _ if has_private_key(&data) => {
+                self.leave_out(path, "it has a private key; store it with `eccfg secret set`");
+                return Ok(());
+            }
             (Origin::ByHand, None) => {}
             (Origin::Doubtful(why), None) => {
                 self.leave_out(path, why);
@@ -429,10 +438,6 @@ impl Search<'_> {
                 return Ok(());
             }
             Kind::Link { target } => Content::Link(target.clone().into_bytes()),
-            Kind::File { .. } if has_private_key(&data) => {
-                self.leave_out(path, "it has a private key");
-                return Ok(());
-            }
             Kind::File { mode, .. } => Content::File { data, executable: mode & 0o100 != 0 },
         };
         if name.ends_with(cluster_plan::templates::EXTENSION) {

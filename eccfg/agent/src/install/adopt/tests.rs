@@ -96,7 +96,7 @@ fn only_public_differences_are_found() {
     write("new.sh", "#!/bin/sh", 0o755);
     write("rendered", "by hand", 0o644);
     write("passwords", "secret", 0o640);
-    write("ssl/key.pem", "x\n-----BEGIN EC PRIVATE KEY-----\nx", 0o644);
+    write("ssl/key.pem", "x\n-----BEGIN EC PRIVATE KEY-----\nx", 0o600);
     write("hidden/file", "x", 0o644);
     std::fs::set_permissions(root.join("hidden"), std::fs::Permissions::from_mode(0o700)).unwrap();
     symlink(root.join("same"), root.join("ssl/inside")).unwrap();
@@ -140,7 +140,7 @@ fn only_public_differences_are_found() {
             "packaged: the repository's version was never installed here; name it to commit this one".to_owned(),
             "passwords: not every user may read it; name it to commit it for all users of all nodes".to_owned(),
             "rendered: default/app/rendered.j2 is a template; change it there".to_owned(),
-            "ssl/key.pem: it has a private key".to_owned(),
+            "ssl/key.pem: it has a private key; store it with `eccfg secret set`".to_owned(),
         ]
     );
     selection.named = ["packaged", "passwords", "ssl/key.pem"].map(|name| format!("{to}/{name}")).into();
