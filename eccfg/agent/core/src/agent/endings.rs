@@ -324,3 +324,19 @@ fn unverified_containers<'p>(failure: &Failure, tried: &'p Plan, restored: &Plan
     let service = tried.get(&failure.failed_command()?.service)?;
     (service.runs_containers() && !restored.runs(&service.name)).then_some(service.name.as_str())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::refusal::failed_step;
+
+    #[test]
+    fn only_first_installations_leave_containers_unverified() {
+        let forum = Service { name: "forum".into(), reloading_recipe: Some("quadlet".into()), ..Service::default() };
+        let idle = Plan::new(vec![Arc::new(Service { is_idle: true, ..forum.clone() })]);
+        let tried = Plan::new(vec![Arc::new(forum)]);
+        let failure = Failure::of_commands(String::new(), vec![failed_step("forum", "verify", String::new())]);
+        assert_eq!(unverified_containers(&failure, &tried, &idle), Some("forum"));
+        assert_eq!(unverified_containers(&failure, &tried, &tried), None);
+    }
+}
