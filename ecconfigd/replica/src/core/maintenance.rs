@@ -67,17 +67,16 @@ pub(super) async fn run(core: Core) {
             dirty_since = None;
             entries >= CHECKPOINT_TICKS.min(limits.checkpoint_entries)
         };
-        // This precedes the checkpoint, so that the newest commits are indexed while they are still in memory.
-        let applied = proposer.state.view().applied_index();
-        if applied >= consolidated + CONSOLIDATE_ENTRIES {
-            consolidated = applied;
-            // A full channel means that a pass is pending already.
-            let _ = consolidate.try_send(());
-        }
         if is_due {
             dirty_since = None;
             core.checkpoint_or_stop().await;
             // It has written what was in memory as new packs.
+            let _ = consolidate.try_send(());
+        }
+        let applied = proposer.state.view().applied_index();
+        if applied >= consolidated + CONSOLIDATE_ENTRIES {
+            consolidated = applied;
+            // A full channel means that a pass is pending already.
             let _ = consolidate.try_send(());
         }
         // A snapshot allows openraft to purge the log below it, so it must not be ahead of the checkpoint.
