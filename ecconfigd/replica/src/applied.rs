@@ -239,9 +239,9 @@ impl Agent {
         &self.evidence.probations
     }
 
-    /// The services that were already stopped or failing when their last update arrived.
-    pub(crate) fn untested(&self) -> &BTreeSet<String> {
-        &self.evidence.untested
+    /// The services that were already failing when their last update arrived.
+    pub(crate) fn failed_before(&self) -> &BTreeSet<String> {
+        &self.evidence.failed_before
     }
 
     /// Whether the node has accepted all of its newest target, and each of its services has passed the probes that it has.

@@ -248,7 +248,10 @@ impl Probe {
                 environment.confirm(&service, &self.watch, found.state).await;
             }
             if counts && found.state == ServiceHealth::Healthy && reporter.states().failed_before.contains(&service) {
-                reporter.change_states(|states| states.failed_before.retain(|name| *name != service));
+                let (reporter, service) = (reporter.clone(), service.clone());
+                let clear =
+                    move || reporter.change_states(|states| states.failed_before.retain(|name| *name != service));
+                drop(blocking(clear).await);
             }
             if counts && reporter.states().probations.contains_key(&service) {
                 let (reporter, service) = (reporter.clone(), service.clone());

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::names::item_name_error;
-use cluster_api::report::{Partial, Probation, Report};
+use cluster_api::report::{Partial, Probation, Report, SKIPPED_HEALTH};
 use cluster_api::text::printable;
 use cluster_api::{FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, ReportState, ServiceState};
 
@@ -26,8 +26,8 @@ pub(super) struct Evidence {
     /// The revisions of the services that stay at later ones than the others.
     pub(super) staying: BTreeMap<String, BTreeMap<String, Head>>,
     pub(super) probations: BTreeMap<String, Probation>,
-    /// The services that have skipped a step of their last update, or [its `health`](cluster_api::report::SKIPPED_HEALTH).
-    pub(super) untested: BTreeSet<String>,
+    /// A skipped reload is no such evidence: the update itself may have stopped the unit.
+    pub(super) failed_before: BTreeSet<String>,
 }
 
 impl Evidence {
@@ -45,14 +45,14 @@ impl Evidence {
             partial: partial.filter(is_partial).map(harmless_partial),
             staying,
             probations: BTreeMap::new(),
-            untested: BTreeSet::new(),
+            failed_before: BTreeSet::new(),
         };
         for (name, probation) in whole.probations.clone().into_iter().filter(|(name, _)| is_name(name)) {
             evidence.probations.insert(name, Probation { failure: line(probation.failure), ..probation });
         }
         for (name, mut state) in whole.services.clone().into_iter().filter(|(name, _)| is_name(name)) {
-            if !state.skipped.is_empty() {
-                evidence.untested.insert(name.clone());
+            if state.skipped.iter().any(|step| step == SKIPPED_HEALTH) {
+                evidence.failed_before.insert(name.clone());
             }
             state.skipped.retain(|step| COMMANDS.contains(&step.as_str()));
             evidence

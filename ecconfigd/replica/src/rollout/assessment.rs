@@ -23,7 +23,7 @@ pub(crate) struct Observation {
     /// The services that are failing, or whose steps were skipped. They prove nothing about a change.
     pub(crate) down: Vec<String>,
     /// Those of them that were already down when their last update arrived.
-    pub(crate) was_down: BTreeSet<String>,
+    pub(crate) failed_before: BTreeSet<String>,
     /// What has failed, without any output of the node: `check of nginx failed`.
     pub(crate) summary: Option<String>,
     /// The services that have failed, or that a pending node waits for. Empty if the node names none.
@@ -52,7 +52,7 @@ impl Observation {
             health,
             reason: None,
             down: Vec::new(),
-            was_down: BTreeSet::new(),
+            failed_before: BTreeSet::new(),
             summary: None,
             failed: BTreeSet::new(),
             held: None,
@@ -103,10 +103,10 @@ impl Observation {
         self.repeats_failure &= changed.is_some_and(|changed| changed.is_disjoint(&self.failed));
         let (NodeHealth::Failed, Some(held), Some(changed)) = (self.health, &self.held, changed) else { return self };
         if !held.keys().any(|service| changed.contains(service)) {
-            let Self { down, was_down, reports_fetch, has_fetched, is_disconnected, probations, .. } = self;
+            let Self { down, failed_before, reports_fetch, has_fetched, is_disconnected, probations, .. } = self;
             return Self {
                 down,
-                was_down,
+                failed_before,
                 reports_fetch,
                 has_fetched,
                 is_disconnected,
@@ -585,7 +585,7 @@ mod tests {
         let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
         let healthy = Observation::new(NodeHealth::Healthy);
         let broken = Observation { down: vec!["web".into()], ..healthy.clone() };
-        let older = Observation { was_down: ["web".to_owned()].into(), ..broken.clone() };
+        let older = Observation { failed_before: ["web".to_owned()].into(), ..broken.clone() };
         let updating = Observation { health: NodeHealth::Pending, ..older.clone() };
         let cases =
             [(&older, &older, true), (&older, &broken, false), (&older, &updating, false), (&healthy, &healthy, false)];
@@ -593,6 +593,10 @@ mod tests {
             let nodes = BTreeMap::from([(node("a"), a.clone()), (node("b"), b.clone())]);
             assert_eq!(were_down_before(&running, &witnesses, &nodes), expected, "{a:?} {b:?}");
         }
+
+        let joined = vec![JoinedRing { node: node("b"), ring: "r".into(), service: "web".into() }];
+        let nodes = BTreeMap::from([(node("a"), older.clone()), (node("b"), older)]);
+        assert!(!were_down_before(&running, &WitnessRecord { joined, ..witnesses }, &nodes), "it borrows only once");
     }
 
     #[test]

@@ -68,7 +68,7 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
                 || agent.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
             seen.is_disconnected = !agent.is_connected();
             seen.probations = agent.probations().clone();
-            seen.was_down = agent.untested().clone();
+            seen.failed_before = agent.failed_before().clone();
         }
         seen.is_cut_off = agent.is_silent() && pools::is_cut_off(view, &node.name, &contacts);
         seen.is_new = view.supports_service_verdicts() && has_accepted_nothing(&agent);

@@ -229,7 +229,8 @@ pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, 
 }
 
 /// Whether changed services are down in the newest ring, and all of them were so before the change arrived. Any other
-/// failure may be the change's, which its node is about to report.
+/// failure may be the change's, which its node is about to report. So may that of a borrowed node, which can depend
+/// on a node that has the change.
 pub(super) fn were_down_before(
     rollout: &Rollout,
     record: &WitnessRecord,
@@ -237,8 +238,9 @@ pub(super) fn were_down_before(
 ) -> bool {
     let mut is_any_down = false;
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) + 1 == rollout.active()) {
+        let is_borrowed = record.joined.iter().any(|joined| joined.node == *node);
         for service in seen.down.iter().filter(|service| changed_on(record, node).contains(*service)) {
-            if !seen.was_down.contains(service) || !has_accepted(nodes, node, service) {
+            if is_borrowed || !seen.failed_before.contains(service) || !has_accepted(nodes, node, service) {
                 return false;
             }
             is_any_down = true;
