@@ -333,6 +333,16 @@ each_failed_service_has_its_remedy() {
   has 'by hand' < a/app/conf
 }
 
+discard_loads_a_bad_change_only_once() {
+  web_and_mail
+  echo 'by hand' > a/web/conf
+  fails put default/web/conf BAD --wait | has 'eccfg node discard a web'
+  fails eccfg node discard a web
+  put default/mail/conf two --wait
+  # The bad file, and its rollback.
+  reloaded a web web mail
+}
+
 canary_has_to_stay_healthy() {
   web_and_mail "health = ['sh', '-c', '! grep -q deadly $D/a/mail/conf']\nhealth_interval = '50ms'"
   canary 1h

@@ -112,6 +112,7 @@ stories! {
     reverted_revision_is_never_healthy,
     corrected_revision_fails_without_rings_too,
     each_failed_service_has_its_remedy,
+    discard_loads_a_bad_change_only_once,
     canary_has_to_stay_healthy,
     one_failed_probe_excuses_no_update,
     failure_before_an_update_reverts_nothing,

@@ -211,8 +211,13 @@ impl EventLoop {
                     if let Some(Discard { service, answer }) = request.discard.take() {
                         // The operator's command may have disconnected.
                         let _ = answer.send(driver.discard_edits(service).await);
-                        // After the files are restored: an edit may be what a service has refused.
-                        self.retries.notify_one();
+                        if driver.tell(Agent::retry_blocked) {
+                            // The next attempt tries the target. A later retry would load a bad one a second time.
+                            driver.tell(Agent::retry_failed);
+                        } else {
+                            // After the files are restored: an edit may be what a service has refused.
+                            self.retries.notify_one();
+                        }
                     }
                     driver.expect_installation();
                     driver.tell(Agent::retry_blocked);
