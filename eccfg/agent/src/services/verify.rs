@@ -15,9 +15,6 @@ use super::command::{CommandLine, NOT_HELD};
 use super::running::{Event, Units};
 use crate::stop::Stop;
 
-/// A recipe's `verify` prints this after the name of a unit that [`Units`] does not watch. It ends the wait at once.
-pub(crate) const CRASH_LOOP: &str = "has failed after each of its restarts since the reload";
-
 /// The bounds of the pause between two runs; it is a tenth of `settle`.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
@@ -79,7 +76,7 @@ pub(crate) async fn hold(verify: &CommandLine, settle: Duration, mut units: Unit
             if report.exit.is_some() || failure.is_none() {
                 failure = Some(report.clone());
             }
-            if stop.is_requested() || report.output.contains(CRASH_LOOP) {
+            if stop.is_requested() {
                 return with_duration(report, begun);
             }
         }
@@ -153,12 +150,6 @@ mod tests {
         let (report, _) = verify("test $(wc -l < $D/runs) -lt 3 || { echo broken; exit 22; }", 500, 1_500).await;
         assert_eq!((report.ok, report.exit), (false, Some(22)));
         assert_eq!(report.output, "did not hold for 500ms within 1.5s; it last failed with status 22\nbroken");
-    }
-
-    #[tokio::test]
-    async fn crash_loop_ends_the_wait() {
-        let (report, runs) = verify(&format!("echo wiki.service {CRASH_LOOP}; exit 1"), 200, 30_000).await;
-        assert_eq!((report.ok, report.exit, runs), (false, Some(1), 1));
     }
 
     /// The first run may have asked a process that is about to end.
