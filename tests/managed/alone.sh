@@ -337,10 +337,10 @@ discard_loads_a_bad_change_only_once() {
   web_and_mail
   echo 'by hand' > a/web/conf
   fails put default/web/conf BAD --wait | has 'eccfg node discard a web'
-  fails eccfg node discard a web
+  eccfg node discard a web
   put default/mail/conf two --wait
-  # The bad file, and its rollback.
-  reloaded a web web mail
+  [ "$(grep -c 'step="verify" ok=false' a/log)" = 1 ]
+  has one < a/web/conf
 }
 
 canary_has_to_stay_healthy() {
