@@ -28,7 +28,7 @@ pub(super) struct Survey {
     /// The paths at which it has files.
     pub(super) planned: BTreeSet<MachinePath>,
     /// The adopted files then count as not installed.
-    reverts_adoption: bool,
+    pub(super) reverts_adoption: bool,
 }
 
 /// A service whose update needs an operator's consent.
@@ -57,9 +57,14 @@ impl Installer {
             }
         }
         let mut found = BTreeMap::new();
+        let mut takeovers = search.takeovers.clone();
         for (name, survey) in surveys {
+            let service = search.plan.get(&name);
+            if request.layers.keeps_own_files && service.is_some_and(|one| takeover::gains_container(one, &survey)) {
+                takeovers.entry(name.clone()).or_default();
+            }
             let mut files = Collisions::new();
-            if let Some((service, takeover)) = search.plan.get(&name).zip(search.takeovers.get(&name)) {
+            if let Some((service, takeover)) = service.zip(takeovers.get(&name)) {
                 files = self.disturbed_by(takeover, service, &survey);
             } else if survey.reverts_adoption {
                 files = takeover::reconfigured(&survey);
@@ -82,6 +87,8 @@ impl Installer {
             }));
         }
         if search.is_remembered {
+            // A takeover is judged whole, so its result replaces that of an earlier commit.
+            self.waiting.retain(|service, _| !takeovers.contains_key(service));
             self.remember(found, search);
         }
         Ok(own)
@@ -261,8 +268,6 @@ impl Installer {
 
     fn remember(&mut self, found: BTreeMap<String, Collisions>, search: &OwnSearch) {
         let held = &search.layers.untouched;
-        // A first installation is judged whole, so its result replaces that of an earlier commit.
-        self.waiting.retain(|service, _| !search.takeovers.contains_key(service));
         for waiting in self.waiting.values_mut().filter(|waiting| waiting.outlasts_target) {
             waiting.files.retain(|path, collision| collision.digest.is_at(path));
         }

@@ -79,6 +79,13 @@ impl Installer {
     }
 }
 
+/// Whether the service gets a quadlet file that the machine has already. A service can take over containers one by one,
+/// long after its first installation.
+pub(super) fn gains_container(service: &Service, survey: &Survey) -> bool {
+    let exists = |path: &MachinePath| matches!(access::state(path), Ok(Some(_)));
+    service.runs_containers() && !survey.reverts_adoption && survey.planned.iter().any(exists)
+}
+
 /// Returns all files that a plan adds, changes or removes.
 pub(super) fn reconfigured(survey: &Survey) -> Collisions {
     let missing = survey.planned.iter().filter(|path| matches!(access::state(path), Ok(None)));

@@ -94,7 +94,7 @@ pub struct OwnSearch {
 }
 
 /// What the first installation of a service finds on the machine.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Takeover {
     /// The service runs, and its files were committed for other nodes: this one joins the cluster, or a group.
     pub is_unasked: bool,
