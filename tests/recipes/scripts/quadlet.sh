@@ -127,6 +127,10 @@ container 1 Network=none Volume=/srv/patient:/state 'Exec=sh /state/start' \
   '[Unit]' StartLimitIntervalSec=0 '[Service]' Restart=always > patient.container
 accept; runs patient; [ -e /srv/patient/5 ]
 
+# A container outlives the reload, and then crashes in a loop. Its health check keeps verify from passing before that.
+container 1 Network=none 'Exec=sleep 4' 'HealthCmd=test -e /missing' '[Service]' Restart=always > looping.container
+refuse 'looping.service has failed after each of its restarts'; not runs looping
+
 # A new service needs consent before it restarts a container with an edit that the container has not loaded.
 LATE=/run/containers/systemd
 mkdir -p $LATE ../late

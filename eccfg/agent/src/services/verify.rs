@@ -13,6 +13,7 @@ use cluster_api::StepReport;
 
 use super::command::{CommandLine, NOT_HELD};
 use super::running::{Event, Units};
+use crate::recipe_steps::CRASH_LOOP;
 use crate::stop::Stop;
 
 /// The bounds of the pause between two runs; it is a tenth of `settle`.
@@ -76,7 +77,7 @@ pub(crate) async fn hold(verify: &CommandLine, settle: Duration, mut units: Unit
             if report.exit.is_some() || failure.is_none() {
                 failure = Some(report.clone());
             }
-            if stop.is_requested() {
+            if stop.is_requested() || report.output.contains(CRASH_LOOP) {
                 return with_duration(report, begun);
             }
         }
@@ -150,6 +151,12 @@ mod tests {
         let (report, _) = verify("test $(wc -l < $D/runs) -lt 3 || { echo broken; exit 22; }", 500, 1_500).await;
         assert_eq!((report.ok, report.exit), (false, Some(22)));
         assert_eq!(report.output, "did not hold for 500ms within 1.5s; it last failed with status 22\nbroken");
+    }
+
+    #[tokio::test]
+    async fn crash_loop_ends_the_wait() {
+        let (report, runs) = verify(&format!("echo wiki.service {CRASH_LOOP}; exit 1"), 200, 30_000).await;
+        assert_eq!((report.ok, report.exit, runs), (false, Some(1), 1));
     }
 
     /// The first run may have asked a process that is about to end.

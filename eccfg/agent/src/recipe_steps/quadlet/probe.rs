@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use super::generator::Generated;
 use super::podman::{Container, Containers};
+use super::reload::is_in_crash_loop;
 use super::units::{self, Instance, State};
 use crate::recipe_steps::error::{Result, fail, fail_on};
 use crate::recipe_steps::machine::journal;
 use crate::recipe_steps::step::{Kind, Step};
 
+/// `verify` prints this after the name of a unit. The agent then does not repeat the step.
+pub(crate) const CRASH_LOOP: &str = "has failed after each of its restarts since the reload";
 /// A container that systemd has restarted counts as running after this time. Otherwise a loop of crashes would pass.
 const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 
@@ -23,7 +26,7 @@ pub(in crate::recipe_steps) fn probe(step: &Step) -> Result {
     let mut failures = Vec::new();
     for instance in &instances {
         let name = &instance.quadlet.unit;
-        let result = probe_unit(instance).and_then(|()| match containers.of_unit(name) {
+        let result = probe_unit(instance, step).and_then(|()| match containers.of_unit(name) {
             Some(container) if instance.quadlet.kind() == "container" => {
                 probe_container(container, generated.image(&instance.quadlet), step)
             }
@@ -56,9 +59,13 @@ fn needs_container(instance: &Instance) -> bool {
         && instance.quadlet.value("GlobalArgs").is_empty()
 }
 
-fn probe_unit(instance: &Instance) -> Result {
+fn probe_unit(instance: &Instance, step: &Step) -> Result {
     let unit = &instance.unit;
     let is_restarted = units::number(unit, "NRestarts") > 0 && units::age(unit) < RECOVERED_AFTER;
+    let is_unstable = is_restarted || matches!(instance.state(), State::Changing | State::Failed);
+    if step.kind == Kind::Verify && is_unstable && is_in_crash_loop(unit, step) {
+        return fail(CRASH_LOOP);
+    }
     match instance.state() {
         State::Failed => fail("has failed"),
         State::Running | State::Changing if is_restarted => fail("has failed, and systemd has just restarted it"),

@@ -27,6 +27,8 @@ const STARTED_AFTER: Duration = Duration::from_secs(3);
 const WATCH_LIMIT: Duration = Duration::from_secs(15);
 /// systemd's default limit, which a slow machine does not reach within systemd's interval.
 const MAX_RESTARTS: u64 = 5;
+/// The note with the units that the last reload has started. The restarts of other units may precede the update.
+const STARTED_NOTE: &str = "started";
 
 /// The units that an update has stopped. Its rollback starts them, in whatever state the failure has left them.
 #[derive(Default, Serialize, Deserialize)]
@@ -73,6 +75,12 @@ pub(in crate::recipe_steps) fn reload(step: &Step) -> Result {
     start(&due, step)?;
     interrupted.finish(step);
     warn_of_idle(&instances)
+}
+
+/// Whether the last reload has started the unit, and systemd has restarted it too often since.
+pub(super) fn is_in_crash_loop(unit: &Unit, step: &Step) -> bool {
+    let started: BTreeSet<String> = step.note(STARTED_NOTE).read().unwrap_or_default();
+    started.contains(unit.get("Id")) && has_too_many_restarts(unit, step)
 }
 
 impl Interrupted {
@@ -193,6 +201,7 @@ fn start(names: &BTreeSet<String>, step: &Step) -> Result {
     let (jobs, daemons): (Vec<Unit>, Vec<Unit>) = loaded.into_iter().partition(Unit::is_oneshot);
     systemctl(&["start", "--no-block"], &ids(&jobs))?;
     let names = ids(&daemons);
+    step.note(STARTED_NOTE).write(&names);
     let started = systemctl(&["start"], &names).and_then(|()| watch_for_crashes(&names, step));
     let Err(error) = started else { return Ok(()) };
     let mut failed = units::show(&names)?;
@@ -218,8 +227,11 @@ fn watch_for_crashes(names: &[String], step: &Step) -> Result {
 }
 
 fn has_crashed(unit: &Unit, step: &Step) -> bool {
-    let counts_restarts = step.undoes.is_none() && !expects_restarts(unit);
-    State::of(unit) == State::Failed || (counts_restarts && units::number(unit, "NRestarts") >= MAX_RESTARTS)
+    State::of(unit) == State::Failed || has_too_many_restarts(unit, step)
+}
+
+fn has_too_many_restarts(unit: &Unit, step: &Step) -> bool {
+    step.undoes.is_none() && !expects_restarts(unit) && units::number(unit, "NRestarts") >= MAX_RESTARTS
 }
 
 /// An application that ends until its database answers needs other settings than these, which are systemd's defaults.
