@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
 use sha1::{Digest as _, Sha1};
+use zlib_rs::adler32::adler32;
 
 use crate::Oid;
 use crate::oid::PackId;
@@ -13,8 +14,8 @@ use crate::reader::ObjectKind;
 /// Data up to this size is not compressed. It is mostly object ids, in small trees and in the deltas of trees, and
 /// zlib would clear 128 KiB of its state to save a few bytes at best.
 const MAX_UNCOMPRESSED_BYTES: usize = 128;
-/// The largest prime below 2^16.
-const ADLER_MODULUS: u32 = 65_521;
+/// The Adler-32 checksum of no data.
+const INITIAL_ADLER: u32 = 1;
 
 pub(crate) struct PackWriter<W: Write> {
     out: W,
@@ -134,17 +135,7 @@ fn push_uncompressed(data: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&length.to_le_bytes());
     out.extend_from_slice(&(!length).to_le_bytes());
     out.extend_from_slice(data);
-    out.extend_from_slice(&adler32(data).to_be_bytes());
-}
-
-fn adler32(data: &[u8]) -> u32 {
-    let mut low: u32 = 1;
-    let mut high: u32 = 0;
-    for byte in data {
-        low = (low + u32::from(*byte)) % ADLER_MODULUS;
-        high = (high + low) % ADLER_MODULUS;
-    }
-    (high << 16) | low
+    out.extend_from_slice(&adler32(INITIAL_ADLER, data).to_be_bytes());
 }
 
 #[cfg(test)]
