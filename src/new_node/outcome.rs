@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::columns::columns;
+use cluster_api::remedies::{WOULD_LOAD, WOULD_START};
 use cluster_api::report::{HeldService, WARNING_MARK};
 use cluster_api::text::{printable, shell_word};
 use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ServiceHealth, ServiceState};
@@ -117,6 +118,12 @@ impl Outcome {
         let mut lines =
             vec!["This machine's own files stay as they are until you decide, from any machine:".to_owned()];
         lines.extend(indented(&rows));
+        for (name, _) in self.0.iter().filter(|(_, service)| service.would_activate_own_files()) {
+            lines.push(format!(
+                "If you agree, {} starts with files that it has not loaded yet. No rollback can undo that.",
+                printable(name)
+            ));
+        }
         lines
     }
 
@@ -163,6 +170,10 @@ impl Service {
         Self { failure: Some(failure), ..Self::new(state, reason) }
     }
 
+    fn would_activate_own_files(&self) -> bool {
+        self.reason.contains(WOULD_LOAD) || self.reason.contains(WOULD_START)
+    }
+
     fn text(&self) -> String {
         let state: &str = self.state.into();
         if self.reason.is_empty() { state.to_owned() } else { format!("{state}: {}", printable(&self.reason)) }
@@ -182,4 +193,24 @@ impl From<State> for &'static str {
 
 fn indented(rows: &[Vec<String>]) -> impl Iterator<Item = String> {
     columns(rows).into_iter().map(|line| format!("    {line}"))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use cluster_api::remedies::WOULD_REPLACE;
+
+    use super::*;
+
+    fn waiting(name: &str, why: &str) -> (String, Service) {
+        let failure = serde_json::from_value(serde_json::json!({ "cause": "edits", "service": name })).unwrap();
+        (name.to_owned(), Service::refused(failure, &format!("{name} waits, because {why} file /etc/{name}")))
+    }
+
+    #[test]
+    fn choices_warn_only_of_unloaded_files() {
+        let outcome = Outcome([waiting("blog", WOULD_LOAD), waiting("web", WOULD_REPLACE)].into());
+        let warning = "If you agree, blog starts with files that it has not loaded yet. No rollback can undo that.";
+        assert_eq!(outcome.choices("n1").last().unwrap(), warning);
+    }
 }
