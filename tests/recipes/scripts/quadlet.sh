@@ -147,3 +147,10 @@ not commit; grep -q 'late.container for the first time' ~/printed
 eccfg node discard n1 late
 eventually prints EDIT=1 podman inspect systemd-late
 eventually eccfg wait
+
+# A revert needs no consent, although the container was restored and edited by hand.
+mv ../late/late.container ~/; accept
+removal=$(sed -n 's/^Committed revision //p' ~/printed)
+cp ~/late.container $LATE; systemctl daemon-reload; systemctl start late
+mkdir $LATE/late.container.d; printf '[Container]\nEnvironment=EDIT=2\n' > $LATE/late.container.d/edit.conf
+eccfg revert --commit "r$removal" --wait; runs late

@@ -140,7 +140,7 @@ impl Installer {
     }
 }
 
-/// Adds what a first installation waits for, and no file of the machine shows.
+/// Adds what a takeover waits for, and no file of the machine shows.
 fn describe_takeover(work: &mut HandWork, waiting: &Waiting, wanted: &WantedFiles, node: &str) {
     for path in waiting.paths(Clash::Reconfigured).filter(|path| matches!(access::state(path), Ok(None))) {
         let Some(file) = wanted.get(path) else { continue };

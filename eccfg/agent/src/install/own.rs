@@ -28,7 +28,7 @@ pub(super) struct Survey {
     /// The paths at which it has files.
     pub(super) planned: BTreeSet<MachinePath>,
     /// The adopted files then count as not installed.
-    pub(super) reverts_adoption: bool,
+    reverts_adoption: bool,
 }
 
 /// A service whose update needs an operator's consent.
@@ -60,7 +60,8 @@ impl Installer {
         let mut takeovers = search.takeovers.clone();
         for (name, survey) in surveys {
             let service = search.plan.get(&name);
-            if request.layers.keeps_own_files && service.is_some_and(|one| takeover::gains_container(one, &survey)) {
+            let may_wait = request.layers.keeps_own_files && !request.layers.undone.concerns(&name);
+            if may_wait && service.is_some_and(|one| takeover::gains_container(one, &survey)) {
                 takeovers.entry(name.clone()).or_default();
             }
             let mut files = Collisions::new();

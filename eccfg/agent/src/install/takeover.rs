@@ -1,4 +1,4 @@
-//! What the first installation of a service would disturb, beside the machine's own files that it replaces.
+//! What the takeover of a service or a container would disturb, beside the machine's own files that it replaces.
 //!
 //! Invariant: nothing counts unless the service has a file of the machine. One that is as its package has left it is
 //! taken over without a question.
@@ -79,11 +79,11 @@ impl Installer {
     }
 }
 
-/// Whether the service gets a quadlet file that the machine has already. A service can take over containers one by one,
+/// Whether a service of containers gets a file that the machine has already. It can take them over one by one,
 /// long after its first installation.
 pub(super) fn gains_container(service: &Service, survey: &Survey) -> bool {
     let exists = |path: &MachinePath| matches!(access::state(path), Ok(Some(_)));
-    service.runs_containers() && !survey.reverts_adoption && survey.planned.iter().any(exists)
+    service.runs_containers() && survey.planned.iter().any(exists)
 }
 
 /// Returns all files that a plan adds, changes or removes.
