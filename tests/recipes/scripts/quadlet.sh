@@ -150,7 +150,6 @@ eventually eccfg wait
 
 # A revert needs no consent, although the container was restored and edited by hand.
 mv ../late/late.container ~/; accept
-removal=$(sed -n 's/^Committed revision //p' ~/printed)
 cp ~/late.container $LATE; systemctl daemon-reload; systemctl start late
 mkdir $LATE/late.container.d; printf '[Container]\nEnvironment=EDIT=2\n' > $LATE/late.container.d/edit.conf
-eccfg revert --commit "r$removal" --wait; runs late
+undo; runs late
