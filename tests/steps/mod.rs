@@ -40,6 +40,11 @@ fn busy_agent_reports_edits() {
 }
 
 #[test]
+fn discard_removes_only_new_files_that_block() {
+    play("discard_removes_only_new_files_that_block");
+}
+
+#[test]
 fn shell_stays_in_its_working_copy() {
     play("shell_stays_in_its_working_copy");
 }

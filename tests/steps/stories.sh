@@ -155,6 +155,24 @@ reload = ['sh', '$D/reload']\nsettle = '0s'\ndebounce = '0s'" --wait
   rm gate busy
 }
 
+discard_removes_only_new_files_that_block() {
+  server
+  put default/app/a one
+  node web1
+  echo stays > web1/conf/default/app/state
+  for kind in untracked added; do
+    local file=default/app/$kind
+    echo "$kind by hand" > web1/conf/$file
+    [ $kind = untracked ] || git -C web1/conf add $file
+    fails put $file committed --wait | has overlap
+    eccfg node discard web1 | has $file
+    eventually "cmp text web1/conf/$file"
+    is web1 healthy
+    grep -rqs --exclude-dir=.conf.eccfg "$kind by hand" "$D"
+  done
+  has stays < web1/conf/default/app/state
+}
+
 shell_stays_in_its_working_copy() {
   server
   put default/app/a one

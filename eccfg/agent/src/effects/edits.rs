@@ -1,7 +1,7 @@
 //! Notices and discards edits by hand, of the working copy and of installed files.
 //!
 //! The agent merges edits into every update, so they last, and only the node knows of them. Files that are
-//! not in the repository do not count: services write them.
+//! not in the repository do not count, because services write them. They are discarded only if they block an update.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -109,23 +109,47 @@ impl Effects {
         let mut candidates = self.index_edits().await?;
         candidates
             .extend(changes.filter(|change| change.kind != ChangeKind::Untracked).map(|change| change.path.clone()));
+        let selects = |path: &TreePath| service.is_none_or(|service| service.reads(path) || is_source(path, &entries));
         let mut paths = BTreeSet::new();
         let mut edited = Vec::new();
         for candidate in candidates {
             let Some(path) = candidate.as_str().map(TreePath::new) else { continue };
-            if service.is_none_or(|service| service.reads(&path) || is_source(&path, &entries)) {
+            if selects(&path) {
                 paths.insert(path);
                 edited.push(candidate);
             }
         }
         self.save_copy_edits(&paths).await?;
         let mut dropped = BTreeSet::from_iter(self.drop_copy_edits(edited).await?);
+        let mut in_the_way = self.writes.overlapping.clone();
+        in_the_way.retain(|path| path.as_str().is_some_and(|path| selects(&TreePath::new(path))));
+        dropped.extend(self.remove_untracked(&in_the_way).await?);
         if service.is_none() {
             dropped.extend(self.undo_pulls().await?);
         }
         let root = self.tree.wc.root();
         let in_copy = dropped.iter().map(|path| root.join(path.as_path()).display().to_string()).collect();
         Ok((in_copy, self.with_installer(move |installer| installer.discard_edits_of(&entries)).await?))
+    }
+
+    /// Saves and removes those of the files that git does not track, and returns them.
+    async fn remove_untracked(&mut self, paths: &[RepoPath]) -> Result<Vec<RepoPath>, UpdaterError> {
+        let status = self.tree.status().await?;
+        let mut removed = Vec::new();
+        for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
+            if change.kind == ChangeKind::Untracked && paths.contains(&change.path) {
+                removed.push(change.path.clone());
+            }
+        }
+        let files: Vec<MachinePath> = removed.iter().map(|path| self.machine_path(path)).collect();
+        self.with_installer(move |installer| installer.save_and_remove(&files)).await?.map_err(InstallError::from)?;
+        Ok(removed)
+    }
+
+    fn machine_path(&self, path: &RepoPath) -> MachinePath {
+        // The agent follows no link.
+        let root = self.tree.wc.root().canonicalize().unwrap_or_else(|_| self.tree.wc.root().to_owned());
+        MachinePath::new(root.join(path.as_path()).to_string_lossy())
     }
 
     async fn index_edits(&mut self) -> Result<Vec<RepoPath>, UpdaterError> {
@@ -137,13 +161,11 @@ impl Effects {
     /// Saves the files of the working copy that were edited or added by hand at these paths. Returns the edited ones.
     pub(super) async fn save_copy_edits(&mut self, paths: &BTreeSet<TreePath>) -> Result<Vec<RepoPath>, UpdaterError> {
         let status = self.tree.status().await?;
-        // The agent follows no link.
-        let root = self.tree.wc.root().canonicalize().unwrap_or_else(|_| self.tree.wc.root().to_owned());
         let mut files = Vec::new();
         let mut edited = Vec::new();
         for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
             if change.path.as_str().is_some_and(|path| paths.contains(path)) {
-                files.push(MachinePath::new(root.join(change.path.as_path()).to_string_lossy()));
+                files.push(self.machine_path(&change.path));
                 edited.extend((change.kind != ChangeKind::Untracked).then(|| change.path.clone()));
             }
         }
@@ -203,6 +225,8 @@ pub(crate) struct Writes {
     installed: Vec<MachinePath>,
     returned: Returned,
     next_scan: Instant,
+    /// The local files that have blocked the last update.
+    pub(super) overlapping: Vec<RepoPath>,
 }
 
 /// The shortest time between two scans, and how much longer than a scan the pause after it is: a log file
@@ -217,6 +241,7 @@ impl Writes {
             installed: Vec::new(),
             returned: Returned::default(),
             next_scan: Instant::now() + SCAN_INTERVAL,
+            overlapping: Vec::new(),
         }
     }
 

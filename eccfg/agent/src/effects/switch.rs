@@ -210,9 +210,13 @@ impl Effects {
         reason: &str,
         on_overlap: OnOverlap,
     ) -> Result<Staging, UpdaterError> {
+        self.writes.overlapping.clear();
         match self.tree.stage(heads, reason, on_overlap).await {
             Ok(staged) => Ok(Staging::Done(Box::new(staged))),
-            Err(UpdaterError::Worktree(_, error)) if error.is_conflict() => Ok(Staging::Blocked(with_hint(&error))),
+            Err(UpdaterError::Worktree(_, error)) if error.is_conflict() => {
+                self.writes.overlapping = error.paths().to_vec();
+                Ok(Staging::Blocked(with_hint(&error)))
+            }
             Err(error) => Err(error),
         }
     }

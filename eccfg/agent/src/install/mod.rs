@@ -448,6 +448,14 @@ impl Installer {
         })
     }
 
+    pub(crate) fn save_and_remove(&self, paths: &[MachinePath]) -> Result<(), AccessError> {
+        for path in paths {
+            Saved::new(&self.data).keep(path, path)?;
+            access::remove(path)?;
+        }
+        Ok(())
+    }
+
     /// Ends the installation of files that are restored.
     pub(crate) fn forget(&mut self, share: &Share) -> Result<(), InstallError> {
         if let Share::Of(entries) = share {
