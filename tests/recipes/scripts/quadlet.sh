@@ -129,7 +129,9 @@ accept; runs patient; [ -e /srv/patient/5 ]
 
 # A container outlives the reload, and then crashes in a loop. Its health check keeps verify from passing before that.
 container 1 Network=none 'Exec=sleep 4' 'HealthCmd=test -e /missing' '[Service]' Restart=always > looping.container
-refuse 'looping.service has failed after each of its restarts'; not runs looping
+refuse 'looping.service has crashed'; not runs looping
+container 1 Network=none 'Exec=sh -c "sleep 6; exit 1"' 'HealthCmd=test -e /missing' > crashing.container
+refuse 'crashing.service has crashed'
 
 # A new service needs consent before it restarts a container with an edit that the container has not loaded.
 LATE=/run/containers/systemd
@@ -149,7 +151,7 @@ eventually prints EDIT=1 podman inspect systemd-late
 eventually eccfg wait
 
 # A revert needs no consent, although the container was restored and edited by hand.
-mv ../late/late.container ~/; accept
+echo '[Volume]' > ../late/spare.volume; mv ../late/late.container ~/; accept
 cp ~/late.container $LATE; systemctl daemon-reload; systemctl start late
 mkdir $LATE/late.container.d; printf '[Container]\nEnvironment=EDIT=2\n' > $LATE/late.container.d/edit.conf
 undo; runs late

@@ -13,7 +13,7 @@ use cluster_api::StepReport;
 
 use super::command::{CommandLine, NOT_HELD};
 use super::running::{Event, Units};
-use crate::recipe_steps::CRASH_LOOP;
+use crate::recipe_steps::CRASHED;
 use crate::stop::Stop;
 
 /// The bounds of the pause between two runs; it is a tenth of `settle`.
@@ -77,7 +77,7 @@ pub(crate) async fn hold(verify: &CommandLine, settle: Duration, mut units: Unit
             if report.exit.is_some() || failure.is_none() {
                 failure = Some(report.clone());
             }
-            if stop.is_requested() || report.output.contains(CRASH_LOOP) {
+            if stop.is_requested() || report.output.contains(CRASHED) {
                 return with_duration(report, begun);
             }
         }
@@ -154,8 +154,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn crash_loop_ends_the_wait() {
-        let (report, runs) = verify(&format!("echo wiki.service {CRASH_LOOP}; exit 1"), 200, 30_000).await;
+    async fn crash_ends_the_wait() {
+        let (report, runs) = verify(&format!("echo wiki.service {CRASHED}; exit 1"), 200, 30_000).await;
         assert_eq!((report.ok, report.exit, runs), (false, Some(1), 1));
     }
 

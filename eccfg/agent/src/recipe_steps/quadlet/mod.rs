@@ -20,7 +20,7 @@ mod unloaded;
 
 pub(super) use check::check;
 pub(super) use fetch::fetch;
-pub(crate) use probe::CRASH_LOOP;
+pub(crate) use probe::CRASHED;
 pub(super) use probe::probe;
 pub(super) use prove::prove;
 pub(super) use reload::reload;

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::generator::Generated;
 use super::podman::{Container, Containers};
-use super::reload::is_in_crash_loop;
+use super::reload::has_crashed_since_reload;
 use super::units::{self, Instance, State};
 use crate::recipe_steps::error::{Result, fail, fail_on};
 use crate::recipe_steps::machine::journal;
 use crate::recipe_steps::step::{Kind, Step};
 
 /// `verify` prints this after the name of a unit. The agent then does not repeat the step.
-pub(crate) const CRASH_LOOP: &str = "has failed after each of its restarts since the reload";
+pub(crate) const CRASHED: &str = "has crashed since the reload";
 /// A container that systemd has restarted counts as running after this time. Otherwise a loop of crashes would pass.
 const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 
@@ -63,8 +63,8 @@ fn probe_unit(instance: &Instance, step: &Step) -> Result {
     let unit = &instance.unit;
     let is_restarted = units::number(unit, "NRestarts") > 0 && units::age(unit) < RECOVERED_AFTER;
     let is_unstable = is_restarted || matches!(instance.state(), State::Changing | State::Failed);
-    if step.kind == Kind::Verify && is_unstable && is_in_crash_loop(unit, step) {
-        return fail(CRASH_LOOP);
+    if step.kind == Kind::Verify && is_unstable && has_crashed_since_reload(unit, step) {
+        return fail(CRASHED);
     }
     match instance.state() {
         State::Failed => fail("has failed"),

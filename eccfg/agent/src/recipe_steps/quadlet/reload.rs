@@ -77,10 +77,10 @@ pub(in crate::recipe_steps) fn reload(step: &Step) -> Result {
     warn_of_idle(&instances)
 }
 
-/// Whether the last reload has started the unit, and systemd has restarted it too often since.
-pub(super) fn is_in_crash_loop(unit: &Unit, step: &Step) -> bool {
+/// Whether the last reload has started the unit, and it has failed for good or was restarted too often.
+pub(super) fn has_crashed_since_reload(unit: &Unit, step: &Step) -> bool {
     let started: BTreeSet<String> = step.note(STARTED_NOTE).read().unwrap_or_default();
-    started.contains(unit.get("Id")) && has_too_many_restarts(unit, step)
+    started.contains(unit.get("Id")) && has_crashed(unit, step)
 }
 
 impl Interrupted {
@@ -227,11 +227,8 @@ fn watch_for_crashes(names: &[String], step: &Step) -> Result {
 }
 
 fn has_crashed(unit: &Unit, step: &Step) -> bool {
-    State::of(unit) == State::Failed || has_too_many_restarts(unit, step)
-}
-
-fn has_too_many_restarts(unit: &Unit, step: &Step) -> bool {
-    step.undoes.is_none() && !expects_restarts(unit) && units::number(unit, "NRestarts") >= MAX_RESTARTS
+    let counts_restarts = step.undoes.is_none() && !expects_restarts(unit);
+    State::of(unit) == State::Failed || (counts_restarts && units::number(unit, "NRestarts") >= MAX_RESTARTS)
 }
 
 /// An application that ends until its database answers needs other settings than these, which are systemd's defaults.
