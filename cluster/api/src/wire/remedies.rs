@@ -50,8 +50,10 @@ fn takeover_remedy(failure: &NodeFailure, node: &str, reason: &str) -> Option<St
     } else {
         return None;
     };
-    let by_hand =
-        format!("check the files and {verb} {service} on {node} yourself, then run `eccfg node retry {node}`");
+    let by_hand = format!(
+        "on {node}, check the files, run `systemctl daemon-reload` and {verb} {service} yourself, then run \
+         `eccfg node retry {node}`"
+    );
     let risk = format!("{verb}s {service} with this machine's own files, which no rollback can undo");
     if why.contains(WOULD_REPLACE) || why.contains(WOULD_RECONFIGURE) {
         return Some(format!("{adopt}; {by_hand}; or agree with {discard}: it saves what it replaces, and {risk}"));
@@ -80,7 +82,8 @@ mod tests {
     fn remedy_says_what_discard_would_do() {
         assert_eq!(
             remedy_of_blog(WOULD_LOAD),
-            "check the files and restart blog on n1 yourself, then run `eccfg node retry n1`; or agree with \
+            "on n1, check the files, run `systemctl daemon-reload` and restart blog yourself, then run \
+             `eccfg node retry n1`; or agree with \
              `eccfg node discard n1 blog`: it keeps the files, and restarts blog with this machine's own files, which \
              no rollback can undo"
         );
