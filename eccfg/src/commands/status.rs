@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use cluster_api::error::Chain;
 use cluster_api::remedies::remedy_for;
 use cluster_api::source::SourceStatus;
-use cluster_api::{GLOBAL, Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceState};
+use cluster_api::{
+    GLOBAL, Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceHealth, ServiceState,
+};
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy, WorktreeError};
 use serde::Serialize;
@@ -309,7 +311,7 @@ fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), 
     for report in &node.reports {
         print_report(args, report, target, cx)?;
     }
-    print_services(&node.services, cx)?;
+    print_services(&node.services, node.reports.iter().any(is_loading), cx)?;
     if let Some(failure) = &node.failure {
         if let Some(runs) = fleet::runs(node) {
             let blamed =
@@ -321,9 +323,23 @@ fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), 
     Ok(())
 }
 
-fn print_services(services: &BTreeMap<String, ServiceState>, cx: &mut Context<'_>) -> Result<(), CommandError> {
+/// The agent does not probe services that load an update, so their states may be outdated.
+fn is_loading(report: &NodeReport) -> bool {
+    report.program == "agent" && report.state == ReportState::Applied
+}
+
+fn print_services(
+    services: &BTreeMap<String, ServiceState>,
+    is_loading: bool,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
     for (name, service) in services {
-        let line = fleet::one_line(&format!("service {name} is {service}"));
+        let line = if is_loading && service.state == ServiceHealth::Healthy {
+            format!("service {name} passed its last probe; the update is not verified yet")
+        } else {
+            format!("service {name} is {service}")
+        };
+        let line = fleet::one_line(&line);
         let line = if service.needs_attention() { cx.ui.styled(Style::Red, &line) } else { line };
         cx.ui.line(format!("  {line}"))?;
     }
@@ -336,7 +352,7 @@ fn print_agent(args: &Args, agent: &AgentStatus, cx: &mut Context<'_>) -> Result
     if let Some(report) = &agent.report {
         print_report(args, report, agent.target.as_ref().map(|target| target.serial), cx)?;
     }
-    print_services(&agent.health, cx)?;
+    print_services(&agent.health, agent.report.as_ref().is_some_and(is_loading), cx)?;
     if let Some(error) = &agent.last_error {
         cx.ui.line(format!("  {error}"))?;
     }
