@@ -94,7 +94,8 @@ impl Pursuit {
         }
 
         let running = ledger.way_back.running(ledger.accepted());
-        let can_split = newest.is_some() && self.can_split(&running, seen);
+        let is_tree_ahead = seen.tree == self.target.repos && !running.is_empty() && seen.tree != *running.tree();
+        let can_split = newest.is_some() && self.can_split(is_tree_ahead);
         if can_split && self.survey.is_none() && !is_paused {
             return Next::Survey;
         }
@@ -103,7 +104,9 @@ impl Pursuit {
         overtaken
             .retain(|entry| desired.is_whole() || entry.services.iter().any(|name| !desired.held.contains_key(name)));
         let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
-        if let Some(Split { mut revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
+        // Only a try can move the working copy back.
+        let split = split.filter(|_| self.allows_partial() && (has_gain || !is_tree_ahead));
+        if let Some(Split { mut revisions, held_commits, .. }) = split {
             for (name, staying) in desired.held {
                 // A service that stays can fail too, with the new entries of a pool.
                 if staying.runs == *running.of(&name) || !revisions.held.contains_key(&name) {
@@ -217,9 +220,9 @@ impl Pursuit {
     }
 
     /// Whether the refusals are those of single services.
-    fn can_split(&self, running: &NodeRevisions, seen: &Observed) -> bool {
-        // Local edits have kept a rollback from moving the working copy.
-        let is_tree_stuck = seen.tree == self.target.repos && !running.is_empty() && seen.tree != *running.tree();
+    fn can_split(&self, is_tree_ahead: bool) -> bool {
+        // Local edits have kept a rollback from moving the working copy. A transient refusal has had no rollback.
+        let is_tree_stuck = is_tree_ahead && !self.refusals.iter().all(|refusal| refusal.is_transient);
         self.by_service().len() == self.refusals.len() && !is_tree_stuck
     }
 
