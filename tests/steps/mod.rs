@@ -45,6 +45,16 @@ fn discard_removes_only_new_files_that_block() {
 }
 
 #[test]
+fn edit_holds_only_its_service_after_a_pull() {
+    play("edit_holds_only_its_service_after_a_pull");
+}
+
+#[test]
+fn status_calls_no_loading_service_healthy() {
+    play("status_calls_no_loading_service_healthy");
+}
+
+#[test]
 fn shell_stays_in_its_working_copy() {
     play("shell_stays_in_its_working_copy");
 }

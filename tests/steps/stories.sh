@@ -173,6 +173,39 @@ discard_removes_only_new_files_that_block() {
   has stays < web1/conf/default/app/state
 }
 
+edit_holds_only_its_service_after_a_pull() {
+  server
+  for name in blog wiki; do put default/$name/a one; done
+  put default/services.toml "[service.blog]\n$(keys blog web1 blog)\n[service.wiki]\n$(keys wiki web1 wiki)"
+  node web1 --managed
+  eccfg wait
+  stop web1
+  echo edited > web1/blog/a
+  for name in blog wiki; do put default/$name/a two; done
+  eccfg pull --wc web1/conf
+  has two < web1/conf/default/wiki/a
+  agent web1
+  eventually 'has two < web1/wiki/a'
+  has edited < web1/blog/a
+  eccfg node discard web1
+  eventually 'has two < web1/blog/a'
+  is web1 healthy
+}
+
+status_calls_no_loading_service_healthy() {
+  server
+  put default/app/a one
+  local steps="verify = ['sh', '-c', 'while test -e $D/busy; do sleep 0.1; done']\nhealth = ['true']\ntimeout = '2m'"
+  put default/services.toml "[service.app]\n$(keys app web1 app)\n$steps"
+  node web1 --managed
+  eventually "eccfg status --node web1 | has 'service app is healthy'"
+  touch busy
+  put default/app/a two
+  eventually "eccfg status --node web1 | has 'service app passed its last probe; the update is not verified yet'"
+  rm busy
+  eventually "eccfg status --node web1 | has 'service app is healthy'"
+}
+
 shell_stays_in_its_working_copy() {
   server
   put default/app/a one
