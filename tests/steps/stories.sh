@@ -187,6 +187,7 @@ edit_holds_only_its_service_after_a_pull() {
   agent web1
   eventually 'has two < web1/wiki/a'
   has edited < web1/blog/a
+  has two < web1/conf/default/blog/a
   eccfg node discard web1
   eventually 'has two < web1/blog/a'
   is web1 healthy

@@ -99,14 +99,12 @@ impl Pursuit {
         if can_split && self.survey.is_none() && !is_paused {
             return Next::Survey;
         }
-        let split = if can_split { self.split(&running) } else { None };
+        let split = if can_split { self.split(&running, is_tree_ahead) } else { None };
         let mut overtaken = newest.map(|newest| self.overtaken(ledger, reverted, &newest.timers)).unwrap_or_default();
         overtaken
             .retain(|entry| desired.is_whole() || entry.services.iter().any(|name| !desired.held.contains_key(name)));
         let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
-        // Only a try can move the working copy back.
-        let split = split.filter(|_| self.allows_partial() && (has_gain || !is_tree_ahead));
-        if let Some(Split { mut revisions, held_commits, .. }) = split {
+        if let Some(Split { mut revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
             for (name, staying) in desired.held {
                 // A service that stays can fail too, with the new entries of a pool.
                 if staying.runs == *running.of(&name) || !revisions.held.contains_key(&name) {
@@ -230,9 +228,10 @@ impl Pursuit {
         self.refusals.iter().filter_map(|refusal| Some((refusal.service()?, refusal))).collect()
     }
 
-    fn split(&self, running: &NodeRevisions) -> Option<Split> {
+    fn split(&self, running: &NodeRevisions, is_tree_ahead: bool) -> Option<Split> {
         let ties = Ties { running, target: &self.target.repos, survey: self.survey.as_ref()? };
-        ties.split(&self.by_service(), &self.affected)
+        let split = ties.split(&self.by_service(), &self.affected)?;
+        if is_tree_ahead { ties.with_tree_at_target(split) } else { Some(split) }
     }
 
     /// Returns the accepted updates that the target reverts, oldest first.

@@ -103,6 +103,17 @@ impl Ties<'_> {
         Some(Split { revisions, has_gain, held_commits: held_commits.into_iter().cloned().collect() })
     }
 
+    /// Leaves the working copy at the target, where an operator has moved it. Returns `None` if that gains nothing, or if
+    /// something that is held needs the former tree.
+    pub(crate) fn with_tree_at_target(&self, mut split: Split) -> Option<Split> {
+        let held = &mut split.revisions.held;
+        held.remove(WORKING_COPY);
+        let holds_reader =
+            self.survey.services.iter().any(|(name, ties)| ties.reads_working_copy && held.contains_key(name));
+        let holds_commit = split.held_commits.iter().any(|commit| commit.services.contains(WORKING_COPY));
+        (split.has_gain && !holds_reader && !holds_commit).then_some(split)
+    }
+
     /// Puts the services that hold each other side by side, after all others that hold them. Otherwise the order stays.
     pub(crate) fn in_groups(&self, mut services: Vec<Arc<Service>>) -> Vec<Arc<Service>> {
         let commits = self.survey.changes.commits.as_deref().unwrap_or_default();
