@@ -129,9 +129,9 @@ accept; runs patient; [ -e /srv/patient/5 ]
 
 # A container outlives the reload, and then crashes in a loop. Its health check keeps verify from passing before that.
 container 1 Network=none 'Exec=sleep 4' 'HealthCmd=test -e /missing' '[Service]' Restart=always > looping.container
-refuse 'looping.service has crashed'; not runs looping
+refuse 'looping.service has failed since the reload'; not runs looping
 container 1 Network=none 'Exec=sh -c "sleep 6; exit 1"' 'HealthCmd=test -e /missing' > crashing.container
-refuse 'crashing.service has crashed'
+refuse 'crashing.service has failed since the reload'
 
 # A new service needs consent before it restarts a container with an edit that the container has not loaded.
 LATE=/run/containers/systemd

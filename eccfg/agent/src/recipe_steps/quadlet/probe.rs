@@ -11,7 +11,7 @@ use crate::recipe_steps::machine::journal;
 use crate::recipe_steps::step::{Kind, Step};
 
 /// `verify` prints this after the name of a unit. The agent then does not repeat the step.
-pub(crate) const CRASHED: &str = "has crashed since the reload";
+pub(crate) const CRASHED: &str = "has failed since the reload";
 /// A container that systemd has restarted counts as running after this time. Otherwise a loop of crashes would pass.
 const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 
