@@ -74,7 +74,10 @@ impl Return {
         target: Target,
     ) -> Self {
         let rest = rest.revisions.clone();
-        let spared = entry.services.extract_if(.., |name| rest.of(name) == accepted.of(name)).collect();
+        let stays = |name: &String| rest.of(name) == accepted.of(name);
+        let mut spared: Vec<String> = entry.services.extract_if(.., |name| stays(name)).collect();
+        // An earlier failure has taken these out of the entry, but its journal still has their files.
+        spared.extend(accepted.held.keys().filter(|name| stays(name)).cloned());
         Self {
             entry,
             failure,

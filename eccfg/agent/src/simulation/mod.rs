@@ -125,6 +125,11 @@ fn return_past_later_updates_installs_the_recorded_revisions() {
 }
 
 #[test]
+fn second_failure_in_a_hold_spares_the_held_service() {
+    keep_promises(163..164);
+}
+
+#[test]
 fn lost_ring_borrows_no_node_that_cannot_testify() {
     keep_promises(87..88);
 }
