@@ -34,6 +34,8 @@ _enter() {
   mount --bind "$DIR" /mnt
   trap '[ $? = 0 ] || tail -n 100 /mnt/logs/* >&2' EXIT
   mount --bind "$DIR/etc" /etc/eccluster
+  # libfaketime names its shared memory by process id, and those ids repeat in each namespace.
+  mount -t tmpfs none /dev/shm
   ip link set lo up
   ip link add eth1 type veth peer name eth2
   ip addr add 10.1.1.11/24 dev eth1
