@@ -29,7 +29,8 @@ use crate::recipe_steps::run_program;
 use crate::services::health::Prober;
 use eccfg_agent_core::work::node::Expected;
 
-/// In the data directory. Beside the record and the script it has the script's `pid`, `output` and `status`.
+/// In the data directory. Beside the record and the script it has the script's `pid`, `output` and `status`,
+/// and the `errors` of its start.
 const DIRECTORY: &str = "maintenance";
 const RECORD: &str = "run.json";
 const SCRIPT: &str = "run.sh";
@@ -228,6 +229,7 @@ impl Runs {
 
     /// Returns when the script runs.
     fn launch(&self, id: &str) -> Result<(), Failure> {
+        let errors = std::fs::File::create(self.0.join("errors")).map_err(|error| Failure::of(&error))?;
         let unit = format!("--unit=eccluster-maintenance-{id}");
         let has_units = os::has_systemd() && nix::unistd::geteuid().is_root();
         let remove_drop_in = format!("rm {FIREWALL_DROP_IN} && systemctl daemon-reload");
@@ -245,16 +247,21 @@ impl Runs {
         for private in ["ECCFG_PASSWORD", "ECCFG_PROXY", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {
             command.env_remove(private);
         }
-        let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors).status();
         if starter.contains(&clean_up.as_str()) && !status.as_ref().is_ok_and(ExitStatus::success) {
             // No unit is going to remove it, and with it a start of nftables would load no rules.
             run_program(&["sh", "-c", &remove_drop_in]).map_err(|error| Failure::of(&error))?;
         }
-        let is_started = status.map_err(|error| Failure::of(&error))?.success();
+        self.await_start(starter[0], status.map_err(|error| Failure::of(&error))?.success())
+    }
+
+    fn await_start(&self, starter: &str, is_started: bool) -> Result<(), Failure> {
         let deadline = Instant::now() + START_TIMEOUT;
         while self.read("pid").is_empty() {
             if !is_started || Instant::now() >= deadline {
-                return Err(Failure::new(format!("{} has not started the maintenance command", starter[0])));
+                let errors = self.read("errors");
+                let why = errors.lines().last().unwrap_or("it gave no reason");
+                return Err(Failure::new(format!("{starter} has not started the maintenance command: {why}")));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -310,4 +317,19 @@ fn set_held(names: &[String], is_held: bool) -> Result<(), Failure> {
 
 fn text(arguments: &Value, name: &str) -> String {
     arguments[name].as_str().unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn failed_start_gives_its_reason() {
+        let dir = tempfile::tempdir().unwrap();
+        let runs = Runs(dir.path().to_owned());
+        std::fs::write(dir.path().join("errors"), "Failed to connect to bus\n").unwrap();
+        let message = runs.await_start("systemd-run", false).unwrap_err().to_string();
+        assert_eq!(message, "systemd-run has not started the maintenance command: Failed to connect to bus");
+    }
 }
