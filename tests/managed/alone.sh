@@ -376,6 +376,17 @@ one_failed_probe_excuses_no_update() {
   has one < b/mail/conf
 }
 
+mostly_failing_service_stops_its_ring() {
+  echo "grep -q shaky $D/\$EC_NODE/mail/conf || exit 0; echo >> $D/probes; test \$((\$(wc -l < $D/probes) % 3)) = 1" > probe
+  web_and_mail "health = ['sh', '$D/probe']\nhealth_interval = '1s'"
+  canary 1h
+  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  put default/mail/conf shaky
+  eventually 'test -s probes'
+  eventually 'has one < a/mail/conf'
+  has one < b/mail/conf
+}
+
 confirm_needs_a_node_that_runs_it() {
   web_and_mail
   fails put default/web/conf BAD --wait

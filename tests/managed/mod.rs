@@ -115,6 +115,7 @@ stories! {
     discard_loads_a_bad_change_only_once,
     canary_has_to_stay_healthy,
     one_failed_probe_excuses_no_update,
+    mostly_failing_service_stops_its_ring,
     failure_before_an_update_reverts_nothing,
     promote_names_the_awaited_confirmation,
     abort_takes_only_its_own_service_back,

@@ -320,7 +320,7 @@ fn with_jitter(pause: Duration) -> Duration {
     pause.mul_f64(1.0 + JITTER * (2.0 * random - 1.0))
 }
 
-/// Results in a row that contradict the state of a service.
+/// Counts the results that contradict the state of a service.
 #[derive(Debug, Default)]
 struct Streak {
     is_good: bool,
@@ -332,7 +332,8 @@ impl Streak {
     fn decides(&mut self, known: &ServiceState, found: &ServiceState, watch: &Watch) -> bool {
         use ServiceHealth::{Failing, Healthy, Unknown};
         if (known.state, known.unit_down) == (found.state, found.unit_down) {
-            self.count = 0;
+            // A success offsets only one failure. Otherwise a service that fails most probes could stay healthy.
+            self.count = if found.state == Healthy { self.count.saturating_sub(1) } else { 0 };
             // The output of a failing command may differ each time.
             return found.state != Failing && (&known.reason, &known.unit) != (&found.reason, &found.unit);
         }
@@ -353,12 +354,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_results_in_a_row_change_the_state() {
+    fn only_prevailing_results_change_the_state() {
         let watch = Watch { health: None, interval: Default::default(), timeout: Default::default(), rise: 2, fall: 3 };
         // `+` passes, `-` fails, `u` has a unit that is down. A dot is a result that is not published.
-        for (results, published) in
-            [("++--+--+", "+......."), ("+-----+-++", "+..-.....+"), ("--+", "..+"), ("+u-u-+-u---", "+..u......-")]
-        {
+        for (results, published) in [
+            ("++--+--+--+", "+.....-...."),
+            ("+--++--+", "+......."),
+            ("+-+-+-+-", "+......."),
+            ("+-----+-++", "+..-.....+"),
+            ("--+", "..+"),
+            ("+u-u-+-u---", "+..u......-"),
+        ] {
             let (mut known, mut streak, mut seen) = (ServiceState::default(), Streak::default(), String::new());
             for (index, result) in results.chars().enumerate() {
                 let found = ServiceState {
