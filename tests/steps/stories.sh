@@ -203,7 +203,9 @@ status_calls_no_loading_service_healthy() {
   touch busy
   put default/app/a two
   eventually "eccfg status --node web1 | has 'service app passed its last probe; the update is not verified yet'"
+  (eccfg doctor || true) | fails grep 'app is healthy'
   rm busy
+  eventually "(eccfg doctor || true) | has 'app is healthy'"
   eventually "eccfg status --node web1 | has 'service app is healthy'"
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use cluster_api::changes::WORKING_COPY;
-use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
+use cluster_api::{NodeHealth, NodeInfo, ReportState, ServiceHealth, ServiceRevisions, ServiceState};
 use cluster_daemon::client::escape;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::terms::AGENT;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
@@ -69,20 +70,28 @@ pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<R
     Ok(visit.show(&Services { nodes, hidden: all.iter().filter(|node| node.hidden).count(), filter }))
 }
 
-/// The last report of a silent node is no evidence that its services are healthy.
 pub(super) fn of_node(node: &NodeInfo) -> BTreeMap<String, ServiceState> {
     let mut services = node.services.clone();
     // A service that waits for its first installation has no state.
     for name in node.service_revisions.keys().filter(|name| *name != WORKING_COPY) {
         services.entry(name.clone()).or_default();
     }
-    if node.health == Some(NodeHealth::Silent) {
+    if let Some(why) = why_outdated(node) {
         for service in services.values_mut().filter(|service| service.state == ServiceHealth::Healthy) {
             service.state = ServiceHealth::Unknown;
-            service.reason = Some("the node is silent".to_owned());
+            service.reason = Some(why.to_owned());
         }
     }
     services
+}
+
+/// Returns why the last probes of a node are no evidence that its services are healthy.
+fn why_outdated(node: &NodeInfo) -> Option<&'static str> {
+    if node.health == Some(NodeHealth::Silent) {
+        return Some("the node is silent");
+    }
+    let is_loading = node.reports.iter().any(|report| report.program == AGENT && report.state == ReportState::Applied);
+    is_loading.then_some("the update is not verified yet")
 }
 
 fn tone(state: ServiceHealth) -> Tone {

@@ -171,6 +171,8 @@ fn sentence(hint: &str) -> String {
 }
 
 fn services(node: &NodeFacts, verdicts: &mut Verdicts) {
+    // The agent does not probe services that load an update.
+    let is_loading = node.reports.iter().any(|report| report.program == AGENT && report.state == ReportState::Applied);
     for (name, service) in node.agent.services() {
         let found = |kind| Found::new(kind, format!("{name} is {service}")).on(node.name()).about(&name);
         match service.state {
@@ -178,6 +180,7 @@ fn services(node: &NodeFacts, verdicts: &mut Verdicts) {
                 verdicts.add(after_change(found(&codes::SERVICE_FAILING), node.broken_by.get(&name)));
             }
             _ if !service.skipped.is_empty() => verdicts.add(found(&codes::SERVICE_SKIPPED)),
+            ServiceHealth::Healthy if is_loading => {}
             ServiceHealth::Healthy => verdicts.pass(node.name(), "services", format!("{} is healthy", one_line(&name))),
             ServiceHealth::Unknown => {}
         }
