@@ -50,6 +50,11 @@ fn edit_holds_only_its_service_after_a_pull() {
 }
 
 #[test]
+fn failure_beside_an_edit_keeps_a_pull() {
+    play("failure_beside_an_edit_keeps_a_pull");
+}
+
+#[test]
 fn status_calls_no_loading_service_healthy() {
     play("status_calls_no_loading_service_healthy");
 }

@@ -193,6 +193,25 @@ edit_holds_only_its_service_after_a_pull() {
   is web1 healthy
 }
 
+failure_beside_an_edit_keeps_a_pull() {
+  server
+  for name in blog wiki mail notes; do put default/$name/a one; done
+  local services="[service.blog]\n$(keys blog web1 blog)\n[service.wiki]\n$(keys wiki web1 wiki)"
+  services+="\n[service.mail]\ninstall = [{ from = 'mail', to = '$D/web1/mail' }]\nreload = ['grep', 'one', '$D/web1/mail/a']"
+  put default/services.toml "$services\n[service.notes]\npaths = ['default/notes/**']\nreload = ['true']"
+  node web1 --managed
+  eccfg wait
+  stop web1
+  echo edited > web1/blog/a
+  for name in blog wiki mail notes; do put default/$name/a two; done
+  eccfg pull --wc web1/conf
+  agent web1
+  eventually "eccfg service list --node web1 | has 'reload of mail failed'"
+  eventually 'has two < web1/wiki/a && has one < web1/mail/a'
+  has two < web1/conf/default/notes/a
+  has edited < web1/blog/a
+}
+
 status_calls_no_loading_service_healthy() {
   server
   put default/app/a one

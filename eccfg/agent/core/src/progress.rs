@@ -46,7 +46,8 @@ impl Progress {
     pub(crate) fn without(&self, failure: &Failure, present: &NodeRevisions) -> Option<Split> {
         let failed = failure.cause().service.filter(|name| self.affected.contains(name))?;
         let mut refusals = BTreeMap::new();
-        for (name, held) in &present.held {
+        // The ties of those that were held from the start are decided already.
+        for (name, held) in present.held.iter().filter(|(name, _)| !self.to.held.contains_key(*name)) {
             if let Some(cause) = &held.failure {
                 refusals.insert(name.clone(), Refusal::new(held.reason.clone(), cause.clone()));
             }
@@ -77,6 +78,6 @@ impl Progress {
     }
 
     pub(crate) fn ties(&self) -> Ties<'_> {
-        Ties { running: &self.from, target: &self.to.revisions, survey: &self.survey }
+        Ties { running: &self.from, target: &self.to.revisions, survey: &self.survey, is_tree_ahead: false }
     }
 }

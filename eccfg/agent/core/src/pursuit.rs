@@ -229,9 +229,10 @@ impl Pursuit {
     }
 
     fn split(&self, running: &NodeRevisions, is_tree_ahead: bool) -> Option<Split> {
-        let ties = Ties { running, target: &self.target.repos, survey: self.survey.as_ref()? };
+        let ties = Ties { running, target: &self.target.repos, survey: self.survey.as_ref()?, is_tree_ahead };
         let split = ties.split(&self.by_service(), &self.affected)?;
-        if is_tree_ahead { ties.with_tree_at_target(split) } else { Some(split) }
+        let undoes_pull = is_tree_ahead && split.revisions.held.contains_key(WORKING_COPY);
+        (!undoes_pull).then_some(split)
     }
 
     /// Returns the accepted updates that the target reverts, oldest first.

@@ -53,6 +53,8 @@ pub(crate) struct Ties<'a> {
     pub(crate) running: &'a NodeRevisions,
     pub(crate) target: &'a Heads,
     pub(crate) survey: &'a Survey,
+    /// An operator has moved the working copy to the target. A service that is blocked by edits does not move it back.
+    pub(crate) is_tree_ahead: bool,
 }
 
 /// By service.
@@ -101,17 +103,6 @@ impl Ties<'_> {
         let held = causes.into_iter().map(|(name, cause)| (name.clone(), self.held(&name, cause, refusals))).collect();
         let revisions = NodeRevisions { revisions: self.target.clone(), held };
         Some(Split { revisions, has_gain, held_commits: held_commits.into_iter().cloned().collect() })
-    }
-
-    /// Leaves the working copy at the target, where an operator has moved it. Returns `None` if that gains nothing, or if
-    /// something that is held needs the former tree.
-    pub(crate) fn with_tree_at_target(&self, mut split: Split) -> Option<Split> {
-        let held = &mut split.revisions.held;
-        held.remove(WORKING_COPY);
-        let holds_reader =
-            self.survey.services.iter().any(|(name, ties)| ties.reads_working_copy && held.contains_key(name));
-        let holds_commit = split.held_commits.iter().any(|commit| commit.services.contains(WORKING_COPY));
-        (split.has_gain && !holds_reader && !holds_commit).then_some(split)
     }
 
     /// Puts the services that hold each other side by side, after all others that hold them. Otherwise the order stays.
@@ -182,7 +173,7 @@ impl Ties<'_> {
     fn needs_former_tree(&self, held: &str, refusals: &Refusals<'_>) -> bool {
         let is_reader = self.survey.services.get(held).is_some_and(|ties| ties.reads_working_copy);
         let is_edited = refusals.get(held).is_some_and(|one| one.failure.cause().cause == FailureCause::Edits);
-        (is_reader || is_edited) && self.runs(held).is_some()
+        (is_reader || (is_edited && !self.is_tree_ahead)) && self.runs(held).is_some()
     }
 
     /// Returns the revisions of a service, unless it was never installed.
@@ -256,7 +247,13 @@ mod tests {
         let refusal = Refusal::new("no".into(), cause);
         let refusals = &BTreeMap::from([(failed.to_owned(), &refusal)]);
         let target = &heads(1 + survey.changes.commits.as_ref().unwrap().len() as u64);
-        Ties { running, target, survey }.split(refusals, &BTreeSet::new()).unwrap().revisions.held.into_keys().collect()
+        Ties { running, target, survey, is_tree_ahead: false }
+            .split(refusals, &BTreeSet::new())
+            .unwrap()
+            .revisions
+            .held
+            .into_keys()
+            .collect()
     }
 
     #[test]
@@ -286,7 +283,12 @@ mod tests {
             let services =
                 ["mail", "web", "app"].map(|name| Arc::new(Service { name: name.into(), ..Service::default() }));
             let running = &NodeRevisions::whole(heads(1));
-            let ties = Ties { running, target: &heads(1 + commits.len() as u64), survey: &survey(commits) };
+            let ties = Ties {
+                running,
+                target: &heads(1 + commits.len() as u64),
+                survey: &survey(commits),
+                is_tree_ahead: false,
+            };
             let names: Vec<String> = ties.in_groups(services.into()).iter().map(|one| one.name.clone()).collect();
             assert_eq!(names.join(" "), expected, "{commits:?}");
         }

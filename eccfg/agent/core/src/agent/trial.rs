@@ -128,7 +128,7 @@ impl Trial {
 
     fn next(&self, running: &NodeRevisions) -> Next {
         let Some(survey) = &self.survey else { return Next::Refuse(self.all_failures()) };
-        let ties = Ties { running, target: &self.edited, survey };
+        let ties = Ties { running, target: &self.edited, survey, is_tree_ahead: false };
         let Some(split) = ties.split(&self.by_service(), &self.affected) else {
             return Next::Refuse(self.all_failures());
         };
