@@ -21,7 +21,7 @@ const PROGRAM: &str = "agent";
 
 pub use cluster_api::NOT_PROBED;
 /// The reason of a service that does not start before the repository has its files.
-pub const NO_FILES: &str = "the layers have no file for it";
+pub const NO_FILES: &str = "the agent has installed no file for it";
 
 /// What a running agent reports about itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
