@@ -134,6 +134,9 @@ impl Effects {
 
     /// Saves and removes those of the files that git does not track, and returns them.
     async fn remove_untracked(&mut self, paths: &[RepoPath]) -> Result<Vec<RepoPath>, UpdaterError> {
+        if paths.is_empty() {
+            return Ok(Vec::new());
+        }
         let status = self.tree.status().await?;
         let mut removed = Vec::new();
         for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
