@@ -197,9 +197,12 @@ pub fn live_through_crashes_reboots_and_removal(machines: &mut Machines) {
     machines.wait("n2", "! pgrep 'ecconfigd|eccfg|logd|cidr|duravip'");
     machines.run("n2", "apt-get install -y ./eccluster/eccluster_1.deb 2>&1");
     wait_until_whole(machines);
-    machines.run("web1", "apt purge -y eccluster < /dev/null");
+    machines.run("web1", "mkdir -p /run/eccluster-recipes; apt purge -y eccluster < /dev/null");
     machines.wait("web1", "! pgrep 'eccfg|logd|cidr|duravip'");
-    machines.run("web1", "! ls -d /var/lib/eccluster /etc/eccluster /var/log/eccluster /run/eccluster | grep .");
+    machines.run(
+        "web1",
+        "! ls -d /var/lib/eccluster /etc/eccluster /var/log/eccluster /run/eccluster /run/eccluster-recipes | grep .",
+    );
 }
 
 /// A script that changes a unit until the next boot.
