@@ -209,3 +209,22 @@ impl Services {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn service_is_unknown_while_an_update_loads() {
+        for (state, expected) in [("applied", ServiceHealth::Unknown), ("healthy", ServiceHealth::Healthy)] {
+            let reports = json!([{ "program": AGENT, "serial": 1, "state": state }]);
+            let mut node: NodeInfo =
+                serde_json::from_value(json!({ "name": "n1", "subcluster": "default", "reports": reports })).unwrap();
+            node.services.entry("app".to_owned()).or_default().state = ServiceHealth::Healthy;
+            assert_eq!(of_node(&node)["app"].state, expected, "{state}");
+        }
+    }
+}
