@@ -198,7 +198,8 @@ failure_beside_an_edit_keeps_a_pull() {
   for name in blog wiki mail notes; do put default/$name/a one; done
   local services="[service.blog]\n$(keys blog web1 blog)\n[service.wiki]\n$(keys wiki web1 wiki)"
   services+="\n[service.mail]\ninstall = [{ from = 'mail', to = '$D/web1/mail' }]\nreload = ['grep', 'one', '$D/web1/mail/a']"
-  put default/services.toml "$services\n[service.notes]\npaths = ['default/notes/**']\nreload = ['true']"
+  services+="\n[service.notes]\npaths = ['default/notes/**']\nreload = ['cp', '$D/web1/conf/default/notes/a', '$D/loaded']"
+  put default/services.toml "$services"
   node web1 --managed
   eccfg wait
   stop web1
@@ -207,7 +208,7 @@ failure_beside_an_edit_keeps_a_pull() {
   eccfg pull --wc web1/conf
   agent web1
   eventually "eccfg service list --node web1 | has 'reload of mail failed'"
-  eventually 'has two < web1/wiki/a && has one < web1/mail/a'
+  eventually 'has two < web1/wiki/a && has two < loaded && has one < web1/mail/a'
   has two < web1/conf/default/notes/a
   has edited < web1/blog/a
 }

@@ -4,7 +4,7 @@
 //! * the services that one of its waiting commits changes too, so that a commit arrives whole or not at all;
 //! * the services that name it in `after`, and those that exchange a path or share a unit with it in one update;
 //! * the working copy, if it reads that or is blocked by edits. `eccfg adopt` merges an edit from the revisions of the
-//!   working copy. The working copy in turn holds all its readers.
+//!   working copy. Edits do not hold a copy that an operator has pulled. The working copy in turn holds all its readers.
 //!
 //! A service that was never installed has no waiting commit, so only `after` ties it to others.
 

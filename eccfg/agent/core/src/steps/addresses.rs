@@ -78,7 +78,7 @@ fn why_unready(cx: &Context<'_>, is_complete: bool) -> Option<String> {
         return Some(format!("it lacks services that {} had before: {}", cx.memory.settings.node, missing.join(", ")));
     }
     let idle = plan.services().iter().find(|service| service.is_idle)?;
-    Some(format!("the layers have no file for its service {}", idle.name))
+    Some(format!("the agent has installed no file for its service {}", idle.name))
 }
 
 fn has_no_service(cx: &Context<'_>) -> bool {
