@@ -207,7 +207,7 @@ failure_beside_an_edit_keeps_a_pull() {
   for name in blog wiki mail notes; do put default/$name/a two; done
   eccfg pull --wc web1/conf
   agent web1
-  eventually "eccfg service list --node web1 | has 'reload of mail failed'"
+  eventually "has 'reload of mail failed' < web1/log"
   eventually 'has two < web1/wiki/a && has two < loaded && has one < web1/mail/a'
   has two < web1/conf/default/notes/a
   has edited < web1/blog/a
