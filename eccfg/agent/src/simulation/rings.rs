@@ -6,8 +6,9 @@ use ecconfigd_replica::entry::{RepoName, Rollout};
 use ecconfigd_replica::in_process::Leader;
 
 use super::model::{At, Commit, Model, REPOS, at, plan, require, revisions, tree};
-use super::node::{Node, SERVICES};
+use super::node::{Files, Node, SERVICES};
 use super::services::inputs;
+use super::world::TYPO;
 use super::{Promise, Violation};
 
 /// The revisions that each of [`SERVICES`] runs.
@@ -134,7 +135,7 @@ impl Model {
             let Some(text) = &commit.text else { continue };
             let mut then = to;
             then[commit.repo] = commit.revision;
-            let has_it = |node: &Node, at| plan(leader, &node.name, at).values().any(|other| other == text);
+            let has_it = |node: &Node, at| declared_files(leader, &node.name, at).values().any(|other| other == text);
             let reached: Vec<&Node> = nodes.iter().filter(|node| has_it(node, then) && has_it(node, to)).collect();
             let is_tried = reached.iter().any(|node| rollout.ring_of(&node.name.parse().unwrap()) == 0);
             let how = || format!("no node of the first ring has loaded {commit:?}");
@@ -142,4 +143,13 @@ impl Model {
         }
         Ok(())
     }
+}
+
+/// Returns a node's plan without the files of `a`, if the node misspells the directory of that service.
+fn declared_files(leader: &Leader, node: &str, at: At) -> Files {
+    let mut files = plan(leader, node, at);
+    if tree(leader, 0, at[0]).get(&format!("{node}/services.toml")).is_some_and(|text| text.contains(TYPO)) {
+        files.retain(|name, _| !name.starts_with("a/"));
+    }
+    files
 }

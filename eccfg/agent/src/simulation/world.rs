@@ -37,7 +37,7 @@ use eccfg_base::trees::CommittedFiles;
 const USERS: [&str; 2] = ["alice", "bob"];
 const POLICY: &str = "[[ring]]\nname = \"canary\"\nnodes = [\"w0\"]\nhold = \"1m\"\n";
 const SPELT: &str = "from = \"a\"";
-const TYPO: &str = "from = \"typo\"";
+pub(super) const TYPO: &str = "from = \"typo\"";
 const NODES: usize = 4;
 const CONFIRM_MS: u64 = 150_000;
 /// What commits change: the repository, the path there, and the name on a node. `a/y` is a file or a directory.
