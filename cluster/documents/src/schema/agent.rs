@@ -136,7 +136,7 @@ pub struct Watch {
     pub timeout: HumanDuration,
     /// Successes in a row that make a failing service healthy.
     pub rise: u32,
-    /// Failures in a row that make a service failing.
+    /// Failures that make a service failing. A success offsets one of them.
     pub fall: u32,
 }
 
