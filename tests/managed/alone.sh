@@ -365,6 +365,83 @@ failure_before_an_update_reverts_nothing() {
   has two < a/mail/conf
 }
 
+# mail_needs_a_database INTERVAL [HOLD]: the canary a, and b. On each, mail fails `verify` and `health` while NODE/dead exists.
+mail_needs_a_database() {
+  server
+  put default/mail/conf one
+  for name in a b; do
+    local works="['sh', '-c', 'test ! -e $D/$name/dead && ! grep -r BAD $D/$name/mail']"
+    put $name/services.toml "[service.mail]\n$(keys mail $name mail)\nverify = $works\nhealth = $works\nhealth_interval = '$1'"
+    node $name --managed
+    eventually "eccfg service list --node $name | grep ^mail | has healthy"
+  done
+  put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '${2:-0s}'" --wait
+}
+
+# commit_survives BROKEN_NODE OTHER_NODE
+commit_survives() {
+  put default/mail/conf two
+  eventually "has two < $2/mail/conf"
+  eventually "eccfg rollout | has 'is done'"
+  fails eccfg wait --all-rings | has 'verify of mail failed'
+  has one < "$1/mail/conf"
+  has two < "$2/mail/conf"
+
+  rm "$1/dead"
+  eccfg node retry "$1"
+  eventually "has two < $1/mail/conf"
+}
+
+canary_that_just_broke_reverts_nothing() {
+  mail_needs_a_database 1h
+  touch a/dead
+  commit_survives a b
+}
+
+broken_node_of_the_last_ring_reverts_nothing() {
+  mail_needs_a_database 200ms
+  touch b/dead
+  eventually "eccfg service list --node b | grep ^mail | has failing"
+  commit_survives b a
+}
+
+repair_during_a_hold_reverts_nothing() {
+  mail_needs_a_database 1h 1h
+  touch a/dead
+  put default/mail/conf two
+  eventually 'has two < b/mail/conf'
+  eventually "eccfg service list --node a | grep ^mail | has failing"
+  # A new agent probes at once.
+  stop a
+  rm a/dead
+  agent a
+  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  eccfg node retry a
+  eventually 'has two < a/mail/conf'
+  eccfg rollout promote
+  eccfg wait --all-rings
+  has two < b/mail/conf
+}
+
+outage_during_a_rollout_counts() {
+  mail_needs_a_database 200ms 1h
+  put default/mail/conf two --wait
+  touch b/dead
+  eventually "eccfg service list --node b | grep ^mail | has failing"
+  eccfg rollout promote
+  eventually 'has one < a/mail/conf'
+}
+
+broken_canary_excuses_no_bad_commit() {
+  mail_needs_a_database 200ms
+  touch a/dead
+  eventually "eccfg service list --node a | grep ^mail | has failing"
+  put default/mail/conf BAD
+  eventually "eccfg rollout | has 'b: verify of mail failed'"
+  eventually "eccfg rollout | has reverted"
+  has one < b/mail/conf
+}
+
 one_failed_probe_excuses_no_update() {
   local probe="! rm $D/hiccup && ! grep -q deadly $D/a/mail/conf"
   web_and_mail "health = ['sh', '-c', '$probe']\nhealth_interval = '1h'\nhealth_fall = 2"

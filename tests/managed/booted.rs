@@ -1,4 +1,4 @@
-//! Packages, accounts and units on one booted machine. Each test is a function of `booted.sh` or `in_use.sh`.
+//! Packages, accounts and units on booted machines. Each test is a function of `booted.sh` or `in_use.sh`.
 
 use lab::machines::{Machines, PACKAGES};
 
@@ -222,4 +222,16 @@ fn unsigned_source_refuses_only_its_own_change() {
 #[ignore = "release tier"]
 fn proof_fails_only_what_an_update_causes() {
     play("proof_fails_only_what_an_update_causes", &["openssh-server"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn stopped_unit_reverts_nothing() {
+    let machines = Machines::boot(&["n1", "n2"], PACKAGES);
+    let prepare = "printf '[Service]\\nExecStart=sleep infinity\\n' > /etc/systemd/system/shop.service\n\
+                   /opt/eccluster install > /dev/null";
+    let created = machines.run("n1", &format!("{prepare}; eccluster init"));
+    let join = created.lines().find(|line| line.contains("eccluster join ecjoin_")).unwrap();
+    machines.run("n2", &format!("{prepare}; {join}"));
+    play_on(&machines, "stopped_unit_reverts_nothing");
 }

@@ -322,6 +322,28 @@ END
   eventually '! finding package-source-failing'
 }
 
+# The machine n2 has joined, and both have the unit shop.
+stopped_unit_reverts_nothing() {
+  eccfg bootstrap --clustername default --wc ~/conf
+  printf '[[ring]]\nnodes = ["n1"]\n' > ~/conf/.rollout.toml
+  file shop/conf one
+  cat > ~/conf/default/services.toml <<'END'
+[service.shop]
+install = [{ from = "shop", to = "/etc/shop" }]
+reload = ["systemctl", "restart", "shop"]
+health_interval = "1h"
+END
+  commit
+  eventually 'eccfg service list --node n1 | grep ^shop | has healthy'
+  systemctl stop shop
+  file shop/conf two
+  (cd ~/conf; eccfg commit -m Change)
+  eventually 'has two < /etc/shop/conf'
+  eventually "eccfg rollout | has 'is done'"
+  has two < /etc/shop/conf
+  state shop | has '<inactive'
+}
+
 misspelt_source_is_named_during_its_rollout() {
   : > /etc/apt/sources.list
   deb shop 1 '' shop.service

@@ -117,6 +117,15 @@ stories! {
     one_failed_probe_excuses_no_update,
     mostly_failing_service_stops_its_ring,
     failure_before_an_update_reverts_nothing,
+    #[ignore = "system tier"]
+    canary_that_just_broke_reverts_nothing,
+    broken_node_of_the_last_ring_reverts_nothing,
+    #[ignore = "system tier"]
+    broken_canary_excuses_no_bad_commit,
+    #[ignore = "system tier"]
+    repair_during_a_hold_reverts_nothing,
+    #[ignore = "system tier"]
+    outage_during_a_rollout_counts,
     promote_names_the_awaited_confirmation,
     abort_takes_only_its_own_service_back,
     #[ignore = "system tier"]

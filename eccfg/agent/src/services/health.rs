@@ -247,7 +247,7 @@ impl Probe {
             if counts {
                 environment.confirm(&service, &self.watch, found.state).await;
             }
-            if counts && found.state == ServiceHealth::Healthy && reporter.states().failed_before.contains(&service) {
+            if counts && found.state == ServiceHealth::Healthy && reporter.states().is_cleared_by_probe(&service) {
                 let (reporter, service) = (reporter.clone(), service.clone());
                 let clear =
                     move || reporter.change_states(|states| states.failed_before.retain(|name| *name != service));

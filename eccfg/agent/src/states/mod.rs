@@ -26,7 +26,7 @@ pub(crate) struct States {
     /// A copy of what the ledger has, which is stored here.
     pub(crate) unverified: BTreeMap<String, Unverified>,
     pub(crate) probations: BTreeMap<String, Probation>,
-    /// The services that failed their probes just before an update in rings, and have passed none since.
+    /// The services that failed their probes just before an update in rings, and have not recovered since.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) failed_before: BTreeSet<String>,
 }
@@ -74,11 +74,18 @@ impl States {
     pub(crate) fn reported(&self) -> BTreeMap<String, ServiceState> {
         let mut services = self.services.clone();
         for (name, service) in &mut services {
-            if service.state == ServiceHealth::Failing && self.failed_before.contains(name) {
+            let is_down = service.state == ServiceHealth::Failing || self.unverified.contains_key(name);
+            if is_down && self.failed_before.contains(name) {
                 service.skipped.push(SKIPPED_HEALTH.to_owned());
             }
         }
         services
+    }
+
+    /// Whether a passed probe removes a service from `failed_before`. After a failed rollback the node goes on reporting that
+    /// failure, which must not count against the update then.
+    pub(crate) fn is_cleared_by_probe(&self, service: &str) -> bool {
+        self.failed_before.contains(service) && !self.unverified.contains_key(service)
     }
 
     /// Returns the names of the services whose probes fail.

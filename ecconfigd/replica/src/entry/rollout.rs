@@ -143,6 +143,8 @@ pub struct CarriedRecord {
     pub known_silent: BTreeSet<NodeName>,
     /// The nodes whose silence has caused the present pause.
     pub fallen_silent: Vec<NodeName>,
+    /// The services that were down when the newest rollout began, with their nodes.
+    pub known_down: BTreeSet<(NodeName, String)>,
 }
 
 /// The services of a node that keep what a stopped rollout has brought.

@@ -22,7 +22,7 @@ pub(crate) struct Observation {
     pub(crate) reason: Option<String>,
     /// The services that are failing, or whose steps were skipped. They prove nothing about a change.
     pub(crate) down: Vec<String>,
-    /// Those of them that were already down when their last update arrived.
+    /// The services that were already down when their last update arrived.
     pub(crate) failed_before: BTreeSet<String>,
     /// What has failed, without any output of the node: `check of nginx failed`.
     pub(crate) summary: Option<String>,
@@ -384,6 +384,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::entry::{Head, JoinedRing, RepoName, TargetRecord};
+    use crate::rollout::outages;
     use crate::rollout::silence::cut_off_witnesses;
     use crate::rollout::witnesses::were_down_before;
 
@@ -575,6 +576,37 @@ mod tests {
         for (down, size) in [(["web", "web"], 1), (["web", "other"], 2)] {
             crate::rollout::witnesses::complete(&mut running, 0, &mut witnesses, &seen(down), |_| (false, false));
             assert_eq!(running.rings[0].nodes.len(), size);
+        }
+    }
+
+    #[test]
+    fn only_outages_older_than_the_rollout_are_discounted() {
+        use cluster_api::FailureCause::{Other, RollbackFailed};
+        let services = BTreeMap::from([("web".to_owned(), ["a", "b", "c"].map(node).into())]);
+        let joined = vec![JoinedRing { node: node("b"), ring: "r".into(), service: "web".into() }];
+        let witnesses = WitnessRecord { services, joined, ..WitnessRecord::default() };
+        // The node, its failure, whether its probes failed just before, where web was known to be down, and the result.
+        let cases = [
+            ("a", RollbackFailed, true, "", true),
+            ("a", RollbackFailed, false, "", false),
+            ("a", Other, true, "a", false),
+            ("b", RollbackFailed, true, "", false),
+            ("c", RollbackFailed, true, "", false),
+            ("c", RollbackFailed, false, "b c", true),
+            ("c", RollbackFailed, false, "a b c", false),
+        ];
+        for (name, cause, failed_before, down, is_discounted) in cases {
+            let held = HeldService { failure: Some(cause.into()), ..HeldService::default() };
+            let seen = Observation {
+                failed: ["web".to_owned()].into(),
+                failed_before: failed_before.then(|| "web".to_owned()).into_iter().collect(),
+                held: Some([("web".to_owned(), held)].into()),
+                ..Observation::new(NodeHealth::Failed)
+            };
+            let known = down.split_whitespace().map(|name| (node(name), "web".to_owned())).collect();
+            let mut nodes = BTreeMap::from([(node(name), seen)]);
+            outages::discount(&rollout(ring(&["a", "b"], &[])), &witnesses, &known, &mut nodes);
+            assert_eq!(nodes[&node(name)].is_blocked(), is_discounted, "{nodes:?} after {known:?}");
         }
     }
 

@@ -37,6 +37,7 @@ mod doubts;
 mod history;
 mod observation;
 mod operator;
+mod outages;
 mod pauses;
 mod plan;
 mod pools;

@@ -15,7 +15,7 @@ use super::revert::{self, Prepared};
 use super::staying::Staying;
 use super::stopping::{Decided, stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
-use super::{arrivals, carried, confirm, deployments, doubts, plan, pools, silence, undoing, witnesses};
+use super::{arrivals, carried, confirm, deployments, doubts, outages, plan, pools, silence, undoing, witnesses};
 use crate::entry::{
     NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
     WitnessRecord,
@@ -174,6 +174,7 @@ fn proceed(
     let mut nodes = observed.of(view, name, witnesses);
     discount_earlier_failures(rollout, &mut nodes);
     if let Some(witnesses) = witnesses {
+        outages::discount(rollout, witnesses, &carried::of(view, name).known_down, &mut nodes);
         for (node, seen) in nodes.iter_mut().filter(|(node, _)| rollout.ring_of(node) < rollout.active()) {
             seen.judge_probations(rollout, &witnesses::changed_on(witnesses, node));
         }
@@ -444,7 +445,9 @@ fn begin(
     };
     let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed)? else { return Ok(None) };
     let mut noted = carried::of(view, name);
-    noted.known_silent = silence::unheard(&observed.of(view, name, None));
+    let seen = observed.of(view, name, None);
+    noted.known_silent = silence::unheard(&seen);
+    noted.known_down = outages::present(&seen);
     noted.fallen_silent.clear();
     ops.extend(carried::set(view, name, noted));
     Ok(Some(ops))
