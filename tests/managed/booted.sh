@@ -679,6 +679,18 @@ unsigned_source_refuses_only_its_own_change() {
   fails commit | has "own ./ Release' is not signed"
   file app-sources/app.list 'deb [trusted=yes] file:/srv/own ./'
   commit
+
+  # The same holds while a package comes from a good source.
+  cp -r /srv/foreign /srv/second
+  rm /srv/own/Release /var/lib/apt/lists/_srv_own_*
+  deb tool 1 ''
+  app "'tool'" "sources = 'app-sources'"
+  file app-sources/second.list 'deb file:/srv/second ./'
+  fails commit | has "second ./ Release' is not signed"
+  fails dpkg --status tool
+  file app-sources/second.list 'deb [trusted=yes] file:/srv/second ./'
+  commit
+  dpkg --status tool
 }
 
 proof_fails_only_what_an_update_causes() {

@@ -194,7 +194,10 @@ impl Transaction {
             ran = self.run(&line)?;
         }
         match manager.read_simulation(&ran) {
-            Some(simulation) => self.refuse_harm(&simulation, &database).map(|()| simulation),
+            Some(simulation) => {
+                self.judge_keys(refreshed)?;
+                self.refuse_harm(&simulation, &database).map(|()| simulation)
+            }
             None => Err(self.explain(&ran, refreshed.as_ref(), &manager.database().unfinished)),
         }
     }

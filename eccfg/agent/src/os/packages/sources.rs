@@ -1,4 +1,4 @@
-//! Judges changed sources while no package is needed from them.
+//! Judges changed sources, which an installation may not need.
 //!
 //! Invariant: the key of another source refuses no update.
 
@@ -12,6 +12,11 @@ use super::run::Ran;
 use super::{Obstacle, Transaction, manager, unreachable};
 
 impl Transaction {
+    /// With a wrong key, an installation succeeds from old lists or from another source.
+    pub(super) fn judge_keys(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
+        self.judge_sources(refreshed.filter(has_unsigned_source))
+    }
+
     /// `refreshed` has read all sources of the machine.
     pub(super) fn judge_sources(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
         let Some(mut ran) = refreshed else { return Ok(()) };
