@@ -141,6 +141,14 @@ impl Reporter {
         });
     }
 
+    /// Stores the states if that has failed before, as on a full disk. Blocks then.
+    pub(crate) fn repeat_failed_write(&self) {
+        let mut file = locked(&self.file);
+        if file.is_behind {
+            file.store(self.states());
+        }
+    }
+
     /// A recorded report as it holds now, for the control socket.
     pub(crate) fn shown(&self, recorded: Option<&AgentReport>) -> Option<NodeReport> {
         let mut report = recorded?.clone();
@@ -249,4 +257,26 @@ async fn post(client: &ApiClient, node: &str, report: &Report, known: u32) -> Re
 async fn send(client: &ApiClient, path: &str, report: &(impl serde::Serialize + Sync)) -> Result<(), ClientError> {
     // Reports are idempotent, so another server may be tried after a lost answer.
     client.send(Call::post(path).json(report)?.idempotency_key(&random_key())).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use eccfg_agent_core::Unverified;
+
+    use super::*;
+
+    #[test]
+    fn failed_rollback_is_stored_after_a_failed_write() {
+        let data = tempfile::tempdir().unwrap();
+        let obstacle = data.path().join("health.json");
+        std::fs::create_dir(&obstacle).unwrap();
+        let (reporter, _outbox) = Reporter::without_delivery(data.path());
+        let unverified = Unverified { why: "verify of web failed".into(), needs_reload: false, tried_at: None };
+        reporter.change_states(|states| states.unverified = [("web".to_owned(), unverified.clone())].into());
+
+        std::fs::remove_dir(&obstacle).unwrap();
+        reporter.repeat_failed_write();
+        let (restarted, _outbox) = Reporter::without_delivery(data.path());
+        assert_eq!(restarted.states().unverified.get("web"), Some(&unverified));
+    }
 }

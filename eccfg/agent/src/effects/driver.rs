@@ -184,10 +184,12 @@ impl Driver {
     fn store_and_report(&mut self) -> Result<(), UpdaterError> {
         let ledger = &mut self.agent.ledger;
         let reporter = &self.effects.reporter;
-        let stored = self.files.store(ledger);
+        // A restart repeats a rollback until the ledger has its end. So its failure is stored first.
+        reporter.repeat_failed_write();
         if reporter.states().unverified != ledger.unverified {
             reporter.change_states(|states| states.unverified.clone_from(&ledger.unverified));
         }
+        let stored = self.files.store(ledger);
         if let Some(report) = ledger.take_report() {
             reporter.send(report, ledger.accepted().partial());
         }

@@ -130,25 +130,33 @@ impl States {
 pub(crate) struct StatesFile {
     path: PathBuf,
     pub(crate) stored: States,
+    /// The last write has failed, and the log says so.
+    pub(crate) is_behind: bool,
 }
 
 impl StatesFile {
     pub(crate) fn open(data: &Path) -> StatesFile {
         let path = data.join(FILE);
         let stored = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        StatesFile { path, stored: stored.unwrap_or_default() }
+        StatesFile { path, stored: stored.unwrap_or_default(), is_behind: false }
     }
 
     /// Writes what is wrong, if that has changed. Blocks.
     pub(crate) fn store(&mut self, states: States) {
         let states = states.durable();
+        let was_behind = std::mem::take(&mut self.is_behind);
         if states == self.stored {
             return;
         }
         let text = serde_json::to_vec(&states).expect("its maps have strings as keys");
         match cluster_daemon::os::files::write_atomic(&self.path, &text, 0o600) {
             Ok(()) => self.stored = states,
-            Err(error) => tracing::warn!(error = %Chain(&error), "a restart forgets which services have failed"),
+            Err(error) => {
+                self.is_behind = true;
+                if !was_behind {
+                    tracing::warn!(error = %Chain(&error), "a restart forgets which services have failed");
+                }
+            }
         }
     }
 }
