@@ -416,7 +416,9 @@ repair_during_a_hold_reverts_nothing() {
   rm a/dead
   agent a
   eventually "eccfg service list --node a | grep ^mail | has healthy"
-  eccfg node retry a
+  stop a
+  agent a
+  eventually 'eccfg node retry a'
   eventually 'has two < a/mail/conf'
   eccfg rollout promote
   eccfg wait --all-rings

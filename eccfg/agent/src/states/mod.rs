@@ -73,10 +73,11 @@ impl States {
     /// Returns the states as the servers get them.
     pub(crate) fn reported(&self) -> BTreeMap<String, ServiceState> {
         let mut services = self.services.clone();
-        for (name, service) in &mut services {
-            let is_down = service.state == ServiceHealth::Failing || self.unverified.contains_key(name);
-            if is_down && self.failed_before.contains(name) {
-                service.skipped.push(SKIPPED_HEALTH.to_owned());
+        for name in &self.failed_before {
+            let is_failing = services.get(name).is_some_and(|service| service.state == ServiceHealth::Failing);
+            if is_failing || self.unverified.contains_key(name) {
+                // An agent that has just started does not list all services yet.
+                services.entry(name.clone()).or_default().skipped.push(SKIPPED_HEALTH.to_owned());
             }
         }
         services

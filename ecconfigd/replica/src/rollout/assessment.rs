@@ -589,6 +589,7 @@ mod tests {
         let cases = [
             ("a", RollbackFailed, true, "", true),
             ("a", RollbackFailed, false, "", false),
+            ("a", RollbackFailed, true, "b c", false),
             ("a", Other, true, "a", false),
             ("b", RollbackFailed, true, "", false),
             ("c", RollbackFailed, true, "", false),
@@ -604,7 +605,9 @@ mod tests {
                 ..Observation::new(NodeHealth::Failed)
             };
             let known = down.split_whitespace().map(|name| (node(name), "web".to_owned())).collect();
-            let mut nodes = BTreeMap::from([(node(name), seen)]);
+            let mut nodes =
+                BTreeMap::from(["a", "b", "c"].map(|name| (node(name), Observation::new(NodeHealth::Healthy))));
+            nodes.insert(node(name), seen);
             outages::discount(&rollout(ring(&["a", "b"], &[])), &witnesses, &known, &mut nodes);
             assert_eq!(nodes[&node(name)].is_blocked(), is_discounted, "{nodes:?} after {known:?}");
         }

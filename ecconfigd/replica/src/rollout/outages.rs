@@ -5,17 +5,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::FailureCause;
+use cluster_api::{FailureCause, NodeHealth};
 
 use super::assessment::Observation;
-use crate::entry::{NodeName, Rollout, WitnessRecord};
+use crate::entry::{CarriedRecord, NodeName, Rollout, WitnessRecord};
 
 /// Nodes with the name of a service that is down there.
 type Outages = BTreeSet<(NodeName, String)>;
 
-/// Returns the outages that a rollout which begins now has not caused.
-pub(super) fn present(nodes: &BTreeMap<NodeName, Observation>) -> Outages {
-    nodes.iter().flat_map(|(node, seen)| seen.down.iter().map(|service| (node.clone(), service.clone()))).collect()
+/// Records the outages that a rollout which begins now has not caused.
+pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Observation>) {
+    let mut down = Outages::new();
+    for (node, seen) in nodes {
+        down.extend(seen.down.iter().map(|service| (node.clone(), service.clone())));
+    }
+    // Where services have stayed, the changes began with an earlier rollout.
+    carried.known_down = if carried.staying.is_empty() { down } else { &down & &carried.known_down };
+}
+
+/// Forgets the outages that have ended.
+pub(super) fn forget_ended(known: &mut Outages, nodes: &BTreeMap<NodeName, Observation>) {
+    known.retain(|(node, service)| {
+        nodes.get(node).is_some_and(|seen| seen.health != NodeHealth::Healthy || seen.down.contains(service))
+    });
 }
 
 /// Clears the failures of services that were down before the rollout, and still are with their previous files. Their node is
@@ -26,17 +38,55 @@ pub(super) fn discount(
     known: &Outages,
     nodes: &mut BTreeMap<NodeName, Observation>,
 ) {
-    for (node, seen) in nodes {
-        // The probes of the first nodes precede the change everywhere, and are newer than what the servers knew.
-        let is_first = rollout.ring_of(node) == 0 && witnesses.joined.iter().all(|joined| joined.node != *node);
-        for (service, held) in seen.held.iter().flatten() {
-            let is_known = |node: &NodeName| known.contains(&(node.clone(), service.clone()));
-            let was_down = is_known(node) || (is_first && seen.failed_before.contains(service));
-            let stays_down = held.failure.as_ref().is_some_and(|failure| failure.cause == FailureCause::RollbackFailed);
-            let mut affected = witnesses.services.get(service).into_iter().flatten();
-            if was_down && stays_down && affected.any(|other| other != node && !is_known(other)) {
-                seen.failed.remove(service);
-            }
+    let mut older = known.clone();
+    // The first nodes probe their services as the rollout begins, which is newer than what the servers knew.
+    for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) == 0) {
+        if witnesses.joined.iter().all(|joined| joined.node != *node) {
+            older.extend(seen.failed_before.iter().map(|service| (node.clone(), service.clone())));
         }
+    }
+    for (node, service) in &older {
+        let can_test = |other: &NodeName| {
+            nodes.get(other).is_some_and(|seen| !matches!(seen.health, NodeHealth::Manual | NodeHealth::Silent))
+                && !older.contains(&(other.clone(), service.clone()))
+        };
+        if witnesses.services.get(service).is_some_and(|affected| affected.iter().any(can_test))
+            && let Some(seen) = nodes.get_mut(node).filter(|seen| has_failed_rollback(seen, service))
+        {
+            seen.failed.remove(service);
+        }
+    }
+}
+
+fn has_failed_rollback(seen: &Observation, service: &str) -> bool {
+    let failure = seen.held.as_ref().and_then(|held| held.get(service)?.failure.as_ref());
+    failure.is_some_and(|failure| failure.cause == FailureCause::RollbackFailed)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::entry::StayingRecord;
+
+    #[test]
+    fn outage_is_known_from_the_first_rollout_until_it_ends() {
+        let node: NodeName = "a".parse().unwrap();
+        let seen = |health, down: &[&str]| {
+            let down = down.iter().map(|name| (*name).to_owned()).collect();
+            BTreeMap::from([(node.clone(), Observation { down, ..Observation::new(health) })])
+        };
+        let mut carried = CarriedRecord::default();
+        note(&mut carried, &seen(NodeHealth::Healthy, &["web"]));
+        carried
+            .staying
+            .insert(node.clone(), StayingRecord { reached: BTreeMap::new(), services: ["db".into()].into() });
+        note(&mut carried, &seen(NodeHealth::Healthy, &["mail", "web"]));
+        forget_ended(&mut carried.known_down, &seen(NodeHealth::Healthy, &["mail", "web"]));
+        forget_ended(&mut carried.known_down, &seen(NodeHealth::Failed, &[]));
+        assert_eq!(carried.known_down, Outages::from([(node.clone(), "web".to_owned())]));
+
+        forget_ended(&mut carried.known_down, &seen(NodeHealth::Healthy, &[]));
+        assert_eq!(carried.known_down, Outages::new());
     }
 }

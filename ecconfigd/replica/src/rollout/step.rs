@@ -174,7 +174,12 @@ fn proceed(
     let mut nodes = observed.of(view, name, witnesses);
     discount_earlier_failures(rollout, &mut nodes);
     if let Some(witnesses) = witnesses {
-        outages::discount(rollout, witnesses, &carried::of(view, name).known_down, &mut nodes);
+        let mut noted = carried::of(view, name);
+        outages::forget_ended(&mut noted.known_down, &nodes);
+        outages::discount(rollout, witnesses, &noted.known_down, &mut nodes);
+        if let Some(forget) = carried::set(view, name, noted) {
+            return Ok(Some(vec![set(name, record, rollout.clone(), None), forget]));
+        }
         for (node, seen) in nodes.iter_mut().filter(|(node, _)| rollout.ring_of(node) < rollout.active()) {
             seen.judge_probations(rollout, &witnesses::changed_on(witnesses, node));
         }
@@ -447,7 +452,7 @@ fn begin(
     let mut noted = carried::of(view, name);
     let seen = observed.of(view, name, None);
     noted.known_silent = silence::unheard(&seen);
-    noted.known_down = outages::present(&seen);
+    outages::note(&mut noted, &seen);
     noted.fallen_silent.clear();
     ops.extend(carried::set(view, name, noted));
     Ok(Some(ops))
