@@ -687,7 +687,6 @@ unsigned_source_refuses_only_its_own_change() {
   app "'tool'" "sources = 'app-sources'"
   file app-sources/second.list 'deb file:/srv/second ./'
   fails commit | has "second ./ Release' is not signed"
-  fails dpkg --status tool
   file app-sources/second.list 'deb [trusted=yes] file:/srv/second ./'
   commit
   dpkg --status tool

@@ -194,10 +194,7 @@ impl Transaction {
             ran = self.run(&line)?;
         }
         match manager.read_simulation(&ran) {
-            Some(simulation) => {
-                self.judge_keys(refreshed)?;
-                self.refuse_harm(&simulation, &database).map(|()| simulation)
-            }
+            Some(simulation) => self.refuse_harm(&simulation, &database).map(|()| simulation),
             None => Err(self.explain(&ran, refreshed.as_ref(), &manager.database().unfinished)),
         }
     }
@@ -220,6 +217,10 @@ impl Transaction {
         }
         let after = manager.database();
         if unmet.iter().all(|entry| after.meets(entry, manager)) {
+            // Only now, because a package may bring a source's key. Other obstacles do not undo the installation.
+            if let Err(refused @ Obstacle::Refused { .. }) = self.judge_keys() {
+                return Err(refused);
+            }
             warnings.extend(manager.failed_scripts(&ran.output));
             return Ok(warnings);
         }

@@ -12,27 +12,28 @@ use super::run::Ran;
 use super::{Obstacle, Transaction, manager, unreachable};
 
 impl Transaction {
-    /// With a wrong key, an installation succeeds from old lists or from another source.
-    pub(super) fn judge_keys(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
-        self.judge_sources(refreshed.filter(has_unsigned_source))
-    }
-
     /// `refreshed` has read all sources of the machine.
     pub(super) fn judge_sources(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
-        let Some(mut ran) = refreshed else { return Ok(()) };
+        let Some(ran) = refreshed else { return Ok(()) };
         if self.order.judged_sources.is_empty() || !has_unreadable_source(&ran) {
             return Ok(());
         }
-        // The messages do not say which file declares a source.
-        if has_unsigned_source(&ran) {
-            let directory = directory_with(&self.order.judged_sources)
-                .map_err(|error| Obstacle::Temporary(format!("cannot copy the sources: {error}")))?;
-            ran = self.run(&manager().refreshing_only(directory.path()))?;
-            if !has_unsigned_source(&ran) {
-                return Ok(());
-            }
+        if has_unsigned_source(&ran) { self.judge_keys() } else { Err(self.refusal(&ran)) }
+    }
+
+    /// Reads the changed sources alone, because the messages do not say which file declares a source.
+    pub(super) fn judge_keys(&self) -> Result<(), Obstacle> {
+        if self.order.judged_sources.is_empty() {
+            return Ok(());
         }
-        Err(Obstacle::Refused { why: self.reason(&ran), output: ran.tail() })
+        let directory = directory_with(&self.order.judged_sources)
+            .map_err(|error| Obstacle::Temporary(format!("cannot copy the sources: {error}")))?;
+        let ran = self.run(&manager().refreshing_only(directory.path()))?;
+        if has_unsigned_source(&ran) { Err(self.refusal(&ran)) } else { Ok(()) }
+    }
+
+    fn refusal(&self, ran: &Ran) -> Obstacle {
+        Obstacle::Refused { why: self.reason(ran), output: ran.tail() }
     }
 }
 
