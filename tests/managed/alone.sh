@@ -382,7 +382,7 @@ mail_needs_a_database() {
 commit_survives() {
   put default/mail/conf two
   eventually "has two < $2/mail/conf"
-  eventually "eccfg rollout | has 'is done'"
+  eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
   fails eccfg wait --all-rings | has 'verify of mail failed'
   has one < "$1/mail/conf"
   has two < "$2/mail/conf"
