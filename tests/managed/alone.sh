@@ -365,16 +365,22 @@ failure_before_an_update_reverts_nothing() {
   has two < a/mail/conf
 }
 
-# mail_needs_a_database INTERVAL [HOLD]: the canary a, and b. On each, mail fails `verify` and `health` while NODE/dead exists.
+# mail_node NAME INTERVAL: a node whose mail fails `verify` and `health` while NAME/dead exists.
+mail_node() {
+  local lives="test ! -e $D/$1/dead"
+  put "$1/services.toml" "[service.mail]\n$(keys mail "$1" mail)\nhealth_interval = '$2'
+verify = ['sh', '-c', '$lives && ! grep -r BAD $D/$1/mail']
+health = ['sh', '-c', '$lives && ! grep -r deadly $D/$1/mail']"
+  node "$1" --managed
+  mail_is "$1" healthy
+}
+mail_is() { eventually "eccfg service list --node $1 | grep ^mail | has $2"; }
+
+# mail_needs_a_database INTERVAL [HOLD [THIRD_NODE]]: the canary a, and b.
 mail_needs_a_database() {
   server
   put default/mail/conf one
-  for name in a b; do
-    local works="['sh', '-c', 'test ! -e $D/$name/dead && ! grep -r BAD $D/$name/mail']"
-    put $name/services.toml "[service.mail]\n$(keys mail $name mail)\nverify = $works\nhealth = $works\nhealth_interval = '$1'"
-    node $name --managed
-    eventually "eccfg service list --node $name | grep ^mail | has healthy"
-  done
+  for name in a b ${3:-}; do mail_node "$name" "$1"; done
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '${2:-0s}'" --wait
 }
 
@@ -401,7 +407,7 @@ canary_that_just_broke_reverts_nothing() {
 broken_node_of_the_last_ring_reverts_nothing() {
   mail_needs_a_database 200ms
   touch b/dead
-  eventually "eccfg service list --node b | grep ^mail | has failing"
+  mail_is b failing
   commit_survives b a
 }
 
@@ -410,12 +416,12 @@ repair_during_a_hold_reverts_nothing() {
   touch a/dead
   put default/mail/conf two
   eventually 'has two < b/mail/conf'
-  eventually "eccfg service list --node a | grep ^mail | has failing"
+  mail_is a failing
   # A new agent probes at once.
   stop a
   rm a/dead
   agent a
-  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  mail_is a healthy
   stop a
   agent a
   eventually 'eccfg node retry a'
@@ -429,7 +435,7 @@ outage_during_a_rollout_counts() {
   mail_needs_a_database 200ms 1h
   put default/mail/conf two --wait
   touch b/dead
-  eventually "eccfg service list --node b | grep ^mail | has failing"
+  mail_is b failing
   eccfg rollout promote
   eventually 'has one < a/mail/conf'
 }
@@ -437,11 +443,22 @@ outage_during_a_rollout_counts() {
 broken_canary_excuses_no_bad_commit() {
   mail_needs_a_database 200ms
   touch a/dead
-  eventually "eccfg service list --node a | grep ^mail | has failing"
+  mail_is a failing
   put default/mail/conf BAD
   eventually "eccfg rollout | has 'b: verify of mail failed'"
   eventually "eccfg rollout | has reverted"
   has one < b/mail/conf
+}
+
+borrowed_node_that_fails_is_not_replaced() {
+  mail_needs_a_database 1s 1h c
+  touch a/dead
+  mail_is a failing
+  : > c/steps
+  put default/mail/conf deadly
+  eventually "eccfg rollout | has reverted"
+  eventually 'has one < b/mail/conf'
+  reloaded c
 }
 
 one_failed_probe_excuses_no_update() {

@@ -126,6 +126,8 @@ stories! {
     repair_during_a_hold_reverts_nothing,
     #[ignore = "system tier"]
     outage_during_a_rollout_counts,
+    #[ignore = "system tier"]
+    borrowed_node_that_fails_is_not_replaced,
     promote_names_the_awaited_confirmation,
     abort_takes_only_its_own_service_back,
     #[ignore = "system tier"]

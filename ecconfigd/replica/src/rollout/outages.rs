@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_api::{FailureCause, NodeHealth};
 
 use super::assessment::Observation;
+use super::witnesses::is_borrowed;
 use crate::entry::{CarriedRecord, NodeName, Rollout, WitnessRecord};
 
 /// Nodes with the name of a service that is down there.
@@ -41,7 +42,7 @@ pub(super) fn discount(
     let mut older = known.clone();
     // The first nodes probe their services as the rollout begins, which is newer than what the servers knew.
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) == 0) {
-        if witnesses.joined.iter().all(|joined| joined.node != *node) {
+        if !is_borrowed(witnesses, node) {
             older.extend(seen.failed_before.iter().map(|service| (node.clone(), service.clone())));
         }
     }
@@ -54,6 +55,25 @@ pub(super) fn discount(
             && let Some(seen) = nodes.get_mut(node).filter(|seen| has_failed_rollback(seen, service))
         {
             seen.failed.remove(service);
+        }
+    }
+}
+
+/// Leaves out the outages in the newest ring that the change may have caused. Their nodes are about to fail, so no other node
+/// may take their place.
+pub(super) fn keep_only_older(
+    rollout: &Rollout,
+    witnesses: &WitnessRecord,
+    known: &Outages,
+    nodes: &mut BTreeMap<NodeName, Observation>,
+) {
+    // Nothing is known about the earlier outages of released agents.
+    for (node, seen) in nodes.iter_mut().filter(|(_, seen)| seen.reports_fetch) {
+        if rollout.ring_of(node) + 1 == rollout.active() {
+            seen.down.retain(|service| {
+                known.contains(&(node.clone(), service.clone()))
+                    || (seen.failed_before.contains(service) && !is_borrowed(witnesses, node))
+            });
         }
     }
 }

@@ -270,6 +270,7 @@ fn replace_blocked_witnesses(
     if !known.joined.is_empty() {
         nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health != NodeHealth::Failed);
     }
+    outages::keep_only_older(rollout, known, &carried::of(view, name).known_down, &mut nodes);
     let mut rollout = rollout.clone();
     let mut completed = known.clone();
     let cluster = trees::cluster_at(view, &rollout.from)?;

@@ -223,6 +223,10 @@ fn borrow(rollout: &mut Rollout, at: usize, node: &NodeName, subject: &str) -> J
     JoinedRing { node: node.clone(), ring: ring.name.clone(), service: subject.to_owned() }
 }
 
+pub(super) fn is_borrowed(record: &WitnessRecord, node: &NodeName) -> bool {
+    record.joined.iter().any(|joined| joined.node == *node)
+}
+
 /// Whether a service is failing on a node, or was left alone there.
 pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
     nodes.get(node).is_some_and(|seen| seen.down.iter().any(|name| name == service_of(service)))
@@ -238,9 +242,9 @@ pub(super) fn were_down_before(
 ) -> bool {
     let mut is_any_down = false;
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) + 1 == rollout.active()) {
-        let is_borrowed = record.joined.iter().any(|joined| joined.node == *node);
         for service in seen.down.iter().filter(|service| changed_on(record, node).contains(*service)) {
-            if is_borrowed || !seen.failed_before.contains(service) || !has_accepted(nodes, node, service) {
+            if is_borrowed(record, node) || !seen.failed_before.contains(service) || !has_accepted(nodes, node, service)
+            {
                 return false;
             }
             is_any_down = true;
