@@ -461,6 +461,15 @@ borrowed_node_that_fails_is_not_replaced() {
   reloaded c
 }
 
+ring_of_broken_nodes_keeps_a_tested_commit() {
+  mail_needs_a_database 200ms 0s c
+  touch {a,b}/dead
+  for name in a b; do mail_is $name failing; done
+  put default/mail/conf two
+  eventually "eccfg rollout | has 'is not healthy on 2 of its nodes'"
+  has two < c/mail/conf
+}
+
 one_failed_probe_excuses_no_update() {
   local probe="! rm $D/hiccup && ! grep -q deadly $D/a/mail/conf"
   web_and_mail "health = ['sh', '-c', '$probe']\nhealth_interval = '1h'\nhealth_fall = 2"

@@ -301,7 +301,9 @@ fn unproven_service<'a>(
         let in_ring = || following().filter(|node| rollout.ring_of(node) == newest).filter(is_present);
         // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
         let has_borrowed = witnesses.joined.iter().any(|joined| affected.contains(&joined.node));
-        let is_exhausted = has_borrowed && in_ring().any(|node| is_blocked(nodes, node, service));
+        let has_passed =
+            following().any(|node| rollout.ring_of(node) < newest && proves(node) && !is_down(nodes, node, service));
+        let is_exhausted = has_borrowed && !has_passed && in_ring().any(|node| is_blocked(nodes, node, service));
         let is_at_stake = is_exhausted || following().any(|node| rollout.ring_of(node) > newest);
         // A ring has no witness only if it could get none.
         in_ring().next().is_some() && is_at_stake && !in_ring().any(proves)
