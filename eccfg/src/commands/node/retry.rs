@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_api::units::HumanDuration;
-use cluster_api::{NodeHealth, NodeInfo};
+use cluster_api::{NodeHealth, NodeInfo, NodeReport};
 use tokio::time::Instant;
 
 use crate::client::ConfigClient;
@@ -73,21 +73,55 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 /// The node after its agent has reported the end of another attempt, or as it is at the deadline.
 async fn result(
     client: &ConfigClient,
-    before: NodeInfo,
+    mut before: NodeInfo,
     deadline: Instant,
     ui: &mut Ui,
 ) -> Result<NodeInfo, CommandError> {
-    let reported = |node: &NodeInfo| {
-        node.reports.iter().find(|report| report.program == "agent").and_then(|report| report.time.clone())
-    };
+    let reported = |node: &NodeInfo| agent_report(node).and_then(|report| report.time.clone());
     let mut activity = Activity::new();
     loop {
         let now = client.node(&before.name).await?;
+        if has_only_probed(&before, &now) {
+            before.clone_from(&now);
+        }
         let ended = now.health != Some(NodeHealth::Pending) && reported(&now) != reported(&before);
         if ended || Instant::now() >= deadline {
             return Ok(now);
         }
         activity.show_polled(&now, ui);
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn agent_report(node: &NodeInfo) -> Option<&NodeReport> {
+    node.reports.iter().find(|report| report.program == "agent")
+}
+
+/// An agent repeats its last report when a probe changes a service's state, as it does after a repair.
+fn has_only_probed(before: &NodeInfo, now: &NodeInfo) -> bool {
+    let attempt = |node: &NodeInfo| agent_report(node).map(|report| NodeReport { time: None, ..report.clone() });
+    now.health == before.health && now.services != before.services && attempt(now) == attempt(before)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn probe_is_not_the_end_of_an_attempt() {
+        let node = |time: &str, detail: &str, state: &str| -> NodeInfo {
+            let report = json!({ "program": "agent", "serial": 1, "state": "failed", "detail": detail, "time": time });
+            let services = json!({ "web": { "state": state } });
+            serde_json::from_value(
+                json!({ "name": "a", "subcluster": "default", "reports": [report], "services": services }),
+            )
+            .unwrap()
+        };
+        let before = node("10:00", "verify failed", "failing");
+        assert!(has_only_probed(&before, &node("10:01", "verify failed", "healthy")));
+        assert!(!has_only_probed(&before, &node("10:01", "verify failed", "failing")));
+        assert!(!has_only_probed(&before, &node("10:01", "reload failed", "healthy")));
     }
 }
