@@ -470,6 +470,18 @@ ring_of_broken_nodes_keeps_a_tested_commit() {
   has two < c/mail/conf
 }
 
+retry_waits_for_health() {
+  server
+  put default/mail/conf one
+  mail_node a 1s
+  touch a/dead
+  fails put default/mail/conf deadly --wait | has 'verify of mail failed'
+  mail_is a failing
+  rm a/dead
+  mail_is a healthy
+  fails eccfg node retry a | has 'has the update, and mail is failing'
+}
+
 one_failed_probe_excuses_no_update() {
   local probe="! rm $D/hiccup && ! grep -q deadly $D/a/mail/conf"
   web_and_mail "health = ['sh', '-c', '$probe']\nhealth_interval = '1h'\nhealth_fall = 2"

@@ -127,6 +127,8 @@ stories! {
     #[ignore = "system tier"]
     outage_during_a_rollout_counts,
     #[ignore = "system tier"]
+    retry_waits_for_health,
+    #[ignore = "system tier"]
     ring_of_broken_nodes_keeps_a_tested_commit,
     #[ignore = "system tier"]
     borrowed_node_that_fails_is_not_replaced,

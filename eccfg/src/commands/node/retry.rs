@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_api::units::HumanDuration;
-use cluster_api::{NodeHealth, NodeInfo, NodeReport};
+use cluster_api::{NodeHealth, NodeInfo, NodeReport, RevisionSpec, ServiceHealth};
 use tokio::time::Instant;
 
 use crate::client::ConfigClient;
@@ -47,6 +47,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let error = CommandError::failed(format!("{} tries again; the result is hidden from this account", args.node));
         return Err(error.or_hint("`eccfg wait REV` says whether your revision has arrived"));
     }
+    let former = before.services.clone();
     let after = if before.health == Some(NodeHealth::Healthy) {
         cx.ui.note(format!("nothing has failed on {}", args.node));
         // The request also ends the finding `retirement-unconfirmed`.
@@ -61,10 +62,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if cx.ui.json() {
         cx.ui.json_document(&after)?;
     }
-    let text = fleet::summary(&after).unwrap_or_else(|| "has not reported".to_owned());
+    let mut text = fleet::summary(&after).unwrap_or_else(|| "has not reported".to_owned());
     if after.health == Some(NodeHealth::Healthy) {
-        cx.ui.progress(format!("{}  {text}", args.node))?;
-        return Ok(0);
+        let has_worked = |name: &str| former.get(name).is_some_and(|service| service.state == ServiceHealth::Healthy);
+        let broken = after.services.iter().find(|(name, now)| now.state == ServiceHealth::Failing && has_worked(name));
+        let Some((name, service)) = broken else {
+            cx.ui.progress(format!("{}  {text}", args.node))?;
+            return Ok(0);
+        };
+        text = fleet::one_line(&format!("has the update, and {name} is {service}"));
     }
     Err(CommandError::failed(format!("{}  {text}", args.node))
         .or_hint(&format!("`eccfg status --node {}` shows the output of its services", args.node)))
@@ -80,7 +86,7 @@ async fn result(
     let reported = |node: &NodeInfo| agent_report(node).and_then(|report| report.time.clone());
     let mut activity = Activity::new();
     loop {
-        let now = client.node(&before.name).await?;
+        let now = probed_node(client, &before.name).await?;
         if has_only_probed(&before, &now) {
             before.clone_from(&now);
         }
@@ -91,6 +97,23 @@ async fn result(
         activity.show_polled(&now, ui);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the node, as pending while a service has yet to pass `health` after its update.
+async fn probed_node(client: &ConfigClient, name: &str) -> Result<NodeInfo, CommandError> {
+    let node = client.node(name).await?;
+    let Some(report) = agent_report(&node).filter(|_| node.health == Some(NodeHealth::Healthy)) else {
+        return Ok(node);
+    };
+    for (repo, head) in report.repos.clone() {
+        // Old servers lack the route, and an account may lack the right to read `global`.
+        let Ok(mut rollout) = client.rollout(&repo, &RevisionSpec::Number(head.revision)).await else { continue };
+        if let Some(pending) = rollout.nodes.remove(name).filter(|node| node.state == NodeHealth::Pending) {
+            return Ok(NodeInfo { health: Some(NodeHealth::Pending), reason: pending.reason, ..node });
+        }
+    }
+    // The first answer may be older than the last probe.
+    Ok(client.node(name).await?)
 }
 
 fn agent_report(node: &NodeInfo) -> Option<&NodeReport> {
