@@ -293,7 +293,11 @@ fn unproven_service<'a>(
     let health = |node: &NodeName| nodes.get(node).map(|seen| seen.health);
     let mut services = witnesses.services.iter();
     let unproven = services.find(|(service, affected)| {
-        let must_work = works_later(rollout, newest, service, affected, nodes);
+        let working = || affected.iter().filter(|node| !is_down(nodes, node, service));
+        let has_passed = working().any(|node| rollout.ring_of(node) < newest && has_accepted(nodes, node, service));
+        // A blocked node loads the change later, too.
+        let must_work = works_later(rollout, newest, service, affected, nodes)
+            || (!has_passed && working().any(|node| is_blocked(nodes, node, service)));
         let proves =
             |node: &NodeName| has_accepted(nodes, node, service) && !(must_work && is_down(nodes, node, service));
         let following = || affected.iter().filter(|node| follows(health(node)));
@@ -301,8 +305,6 @@ fn unproven_service<'a>(
         let in_ring = || following().filter(|node| rollout.ring_of(node) == newest).filter(is_present);
         // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
         let has_borrowed = witnesses.joined.iter().any(|joined| affected.contains(&joined.node));
-        let has_passed =
-            following().any(|node| rollout.ring_of(node) < newest && proves(node) && !is_down(nodes, node, service));
         let is_exhausted = has_borrowed && !has_passed && in_ring().any(|node| is_blocked(nodes, node, service));
         let is_at_stake = is_exhausted || following().any(|node| rollout.ring_of(node) > newest);
         // A ring has no witness only if it could get none.
@@ -612,6 +614,19 @@ mod tests {
             nodes.insert(node(name), seen);
             outages::discount(&rollout(ring(&["a", "b"], &[])), &witnesses, &known, &mut nodes);
             assert_eq!(nodes[&node(name)].is_blocked(), is_discounted, "{nodes:?} after {known:?}");
+        }
+    }
+
+    #[test]
+    fn failing_service_proves_nothing_for_a_blocked_node() {
+        let services = BTreeMap::from([("db".to_owned(), ["a", "b", "c"].map(node).into())]);
+        let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let down = Observation { down: vec!["db".into()], ..Observation::new(NodeHealth::Healthy) };
+        let held = Some([("db".to_owned(), HeldService::default())].into());
+        let blocked = Observation { held, ..Observation::new(NodeHealth::Failed) };
+        for (b, expected) in [(blocked, Verdict::Wait), (down.clone(), Verdict::Hold)] {
+            let nodes = BTreeMap::from([(node("a"), down.clone()), (node("b"), b), (node("c"), down.clone())]);
+            assert_eq!(assess(&rollout(ring(&["a", "b"], &[])), Some(&witnesses), &nodes, 0, false), expected);
         }
     }
 
