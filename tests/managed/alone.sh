@@ -365,12 +365,12 @@ failure_before_an_update_reverts_nothing() {
   has two < a/mail/conf
 }
 
-# mail_node NAME INTERVAL: a node whose mail fails `verify` and `health` while NAME/dead exists.
+# mail_node NAME INTERVAL: a node whose mail fails `verify` and `health` while NAME/dead exists, and `health` with NAME/ill.
 mail_node() {
   local lives="test ! -e $D/$1/dead"
-  put "$1/services.toml" "[service.mail]\n$(keys mail "$1" mail)\nhealth_interval = '$2'
+  put "$1/services.toml" "[service.mail]\n$(keys mail "$1" mail)\nhealth_interval = '$2'\nhealth_fall = 1
 verify = ['sh', '-c', '$lives && ! grep -r BAD $D/$1/mail']
-health = ['sh', '-c', '$lives && ! grep -r deadly $D/$1/mail']"
+health = ['sh', '-c', '$lives && test ! -e $D/$1/ill && ! grep -r deadly $D/$1/mail']"
   node "$1" --managed
   mail_is "$1" healthy
 }
@@ -417,14 +417,11 @@ repair_during_a_hold_reverts_nothing() {
   put default/mail/conf two
   eventually 'has two < b/mail/conf'
   mail_is a failing
-  # A new agent probes at once.
+  # A new agent probes at once, and tries the update again.
   stop a
   rm a/dead
   agent a
   mail_is a healthy
-  stop a
-  agent a
-  eventually 'eccfg node retry a'
   eventually 'has two < a/mail/conf'
   eccfg rollout promote
   eccfg wait --all-rings
@@ -480,6 +477,21 @@ retry_waits_for_health() {
   rm a/dead
   mail_is a healthy
   fails eccfg node retry a | has 'has the update, and mail is failing'
+}
+
+ring_borrows_beside_an_outage_from_its_wait() {
+  server
+  put default/mail/conf one
+  for name in a b c d; do mail_node $name 200ms; done
+  put b/web/conf one
+  put b/services.toml "$(service web b)\n$(service mail b)\nafter = ['web']" --wait
+  fails put b/web/conf BAD --wait
+  put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'\n[[ring]]\nnodes = ['b', 'c']" --wait
+  put default/mail/conf two --wait
+  touch c/ill
+  mail_is c failing
+  eccfg rollout promote
+  eventually 'has two < d/mail/conf'
 }
 
 one_failed_probe_excuses_no_update() {

@@ -332,6 +332,7 @@ stopped_unit_reverts_nothing() {
 install = [{ from = "shop", to = "/etc/shop" }]
 reload = ["systemctl", "restart", "shop"]
 health_interval = "1h"
+health_fall = 1
 END
   commit
   eventually 'eccfg service list --node n1 | grep ^shop | has healthy'

@@ -127,6 +127,8 @@ stories! {
     #[ignore = "system tier"]
     outage_during_a_rollout_counts,
     #[ignore = "system tier"]
+    ring_borrows_beside_an_outage_from_its_wait,
+    #[ignore = "system tier"]
     retry_waits_for_health,
     #[ignore = "system tier"]
     ring_of_broken_nodes_keeps_a_tested_commit,

@@ -87,17 +87,19 @@ impl Prober {
         running.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Returns those of the services that fail `health_fall` probes in a row within [`GRACE`], and records them for reports.
+    /// Returns those of the services that are known to be failing, or fail `health_fall` probes in a row within [`GRACE`].
+    /// Records them for reports.
     pub(crate) async fn failing_before_update(&self, services: &BTreeSet<String>) -> BTreeSet<String> {
+        let known = self.environment.reporter.states().failing();
+        let mut failing: BTreeSet<String> = known.into_iter().filter(|name| services.contains(name)).collect();
         let mut probes = locked(&self.probes).clone();
-        probes.retain(|name, _| services.contains(name));
+        probes.retain(|name, _| services.contains(name) && !failing.contains(name));
         let deadline = Instant::now() + GRACE;
         let mut running = JoinSet::new();
         for (name, probe) in probes {
             let environment = self.environment.clone();
             running.spawn(async move { probe.keeps_failing(&name, &environment, deadline).await.then_some(name) });
         }
-        let mut failing = BTreeSet::new();
         while let Ok(Some(result)) = tokio::time::timeout_at(deadline.into(), running.join_next()).await {
             failing.extend(result.ok().flatten());
         }

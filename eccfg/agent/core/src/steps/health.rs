@@ -1,4 +1,4 @@
-//! Finds the services that have broken since their last probe.
+//! Finds the services that are broken before an update, also those that passed their last probe.
 //!
 //! Invariants: a failure that these probes find does not count against the update, which a ring would revert. A failure
 //! that the target may have caused always counts.
@@ -16,7 +16,7 @@ pub(super) fn find_broken(cx: &mut Context<'_>) -> Vec<Step> {
     let suspects = match cx.memory.broken.take() {
         // The earlier attempt may have broken others.
         Some((probed_for, broken)) if probed_for == serial => broken,
-        _ if is_untouched_by_rollout(cx) => cx.run.healthy.clone(),
+        _ if is_untouched_by_rollout(cx) => cx.run.healthy.iter().chain(cx.seen.failing.keys()).cloned().collect(),
         _ => BTreeSet::new(),
     };
     cx.memory.broken = Some((serial, BTreeSet::new()));

@@ -13,7 +13,7 @@ use crate::{Heads, Plan};
 pub enum NodeWork {
     /// Declares these services to the servers, and probes them.
     Watch(Arc<Plan>),
-    /// Probes these services now. Answer: the names of those that fail `health_fall` times in a row.
+    /// Probes these services now. Answer: those that are failing already, or fail `health_fall` times in a row.
     Probe(BTreeSet<String>),
     /// By service: the change that its `health` has to confirm. `None` ends a probation.
     Probations(BTreeMap<String, Option<NewProbation>>),
