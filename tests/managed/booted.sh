@@ -681,15 +681,13 @@ unsigned_source_refuses_only_its_own_change() {
   file app-sources/app.list 'deb [trusted=yes] file:/srv/own ./'
   commit
 
-  # The same holds while a package comes from a good source.
+  # A package from a good source is installed, with a warning.
   cp -r /srv/foreign /srv/second
   rm /srv/own/Release /var/lib/apt/lists/_srv_own_*
   deb tool 1 ''
   app "'tool'" "sources = 'app-sources'"
   file app-sources/second.list 'deb file:/srv/second ./'
-  fails commit | has "second ./ Release' is not signed"
-  file app-sources/second.list 'deb [trusted=yes] file:/srv/second ./'
-  commit
+  commit | grep warning: | has "second ./ Release' is not signed"
   dpkg --status tool
 }
 

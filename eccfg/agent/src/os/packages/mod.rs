@@ -217,9 +217,9 @@ impl Transaction {
         }
         let after = manager.database();
         if unmet.iter().all(|entry| after.meets(entry, manager)) {
-            // Only now, because a package may bring a source's key. Other obstacles do not undo the installation.
-            if let Err(refused @ Obstacle::Refused { .. }) = self.judge_keys() {
-                return Err(refused);
+            // Only now, because a package may bring a source's key. That of a later service may still do so.
+            if let Err(Obstacle::Refused { why, .. }) = self.judge_keys() {
+                warnings.push(format!("a source of this service was ignored: {why}"));
             }
             warnings.extend(manager.failed_scripts(&ran.output));
             return Ok(warnings);
