@@ -15,14 +15,14 @@ use crate::error::CommandError;
 use crate::fleet;
 use crate::output::Ui;
 
-/// How often the node's report is read. It is one node, for as long as its services take.
+/// How often the node's report is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Have a node try a failed revision again
 ///
 /// A revision that failed on a node is not tried again until it changes. Once you have fixed the cause on the node,
 /// this command asks the node's agent for another attempt, and waits for the result. Exits with 0 if the node is
-/// healthy then, with 1 otherwise.
+/// healthy then and no service has begun to fail, with 1 otherwise.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node retry web1")]
