@@ -346,7 +346,7 @@ discard_loads_a_bad_change_only_once() {
 canary_has_to_stay_healthy() {
   web_and_mail "health = ['sh', '-c', '! grep -q deadly $D/a/mail/conf']\nhealth_interval = '50ms'"
   canary 1h
-  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  mail_is a healthy
   put default/mail/conf deadly
   eventually "eccfg rollout | has 'health of mail failed'"
   eventually 'has one < a/mail/conf'
@@ -356,7 +356,7 @@ canary_has_to_stay_healthy() {
 failure_before_an_update_reverts_nothing() {
   web_and_mail "health = ['test', '!', '-e', '$D/dead']\nhealth_interval = '1h'\nhealth_fall = 1"
   canary 0s
-  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  mail_is a healthy
   touch dead
   put default/mail/conf two
   eventually 'has two < b/mail/conf'
@@ -498,7 +498,7 @@ one_failed_probe_excuses_no_update() {
   local probe="! rm $D/hiccup && ! grep -q deadly $D/a/mail/conf"
   web_and_mail "health = ['sh', '-c', '$probe']\nhealth_interval = '1h'\nhealth_fall = 2"
   canary 0s
-  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  mail_is a healthy
   touch hiccup
   put default/mail/conf deadly
   eventually "eccfg rollout | has 'health of mail failed'"
@@ -509,7 +509,7 @@ mostly_failing_service_stops_its_ring() {
   echo "grep -q shaky $D/\$EC_NODE/mail/conf || exit 0; echo >> $D/probes; test \$((\$(wc -l < $D/probes) % 3)) = 1" > probe
   web_and_mail "health = ['sh', '$D/probe']\nhealth_interval = '1s'"
   canary 1h
-  eventually "eccfg service list --node a | grep ^mail | has healthy"
+  mail_is a healthy
   put default/mail/conf shaky
   eventually 'test -s probes'
   eventually 'has one < a/mail/conf'
