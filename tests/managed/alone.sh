@@ -437,6 +437,29 @@ outage_during_a_rollout_counts() {
   eventually 'has one < a/mail/conf'
 }
 
+restart_excuses_no_failed_rollback() {
+  mail_needs_a_database 200ms 0s c
+  put a/services.toml "[service.mail]\n$(keys mail a mail)\nhealth_interval = '200ms'\nhealth_fall = 1
+verify = ['sh', '-c', 'grep two $D/a/mail/conf && touch $D/a/dead $D/tried; test ! -e $D/a/dead']
+health = ['test', '!', '-e', '$D/a/dead']" --wait
+  eccfg wait --all-rings
+  put .rollout.toml "[[ring]]\nnodes = ['a', 'b']\nmax_failed = 1\nhold = '1h'" --wait
+  eccfg wait --all-rings
+  put default/mail/conf two
+  eventually "eccfg rollout | has 'verify of mail failed'"
+  eventually 'has two < b/mail/conf'
+  mail_is a failing
+
+  stop a
+  rm tried
+  agent a
+  eventually 'test -e tried && has one < a/mail/conf'
+  eventually "eccfg rollout | has 'verify of mail failed'"
+  touch b/ill
+  eventually 'eccfg rollout | has reverted'
+  has one < c/mail/conf
+}
+
 broken_canary_excuses_no_bad_commit() {
   mail_needs_a_database 200ms
   touch a/dead

@@ -127,6 +127,8 @@ stories! {
     #[ignore = "system tier"]
     outage_during_a_rollout_counts,
     #[ignore = "system tier"]
+    restart_excuses_no_failed_rollback,
+    #[ignore = "system tier"]
     ring_borrows_beside_an_outage_from_its_wait,
     #[ignore = "system tier"]
     retry_waits_for_health,

@@ -16,7 +16,11 @@ pub(super) fn find_broken(cx: &mut Context<'_>) -> Vec<Step> {
     let suspects = match cx.memory.broken.take() {
         // The earlier attempt may have broken others.
         Some((probed_for, broken)) if probed_for == serial => broken,
-        _ if is_untouched_by_rollout(cx) => cx.run.healthy.iter().chain(cx.seen.failing.keys()).cloned().collect(),
+        _ if is_untouched_by_rollout(cx) => {
+            // A failed rollback may be from an attempt at this target before the agent restarted.
+            let failing = cx.seen.failing.keys().filter(|name| !cx.ledger.unverified.contains_key(*name));
+            cx.run.healthy.iter().chain(failing).cloned().collect()
+        }
         _ => BTreeSet::new(),
     };
     cx.memory.broken = Some((serial, BTreeSet::new()));
