@@ -291,13 +291,14 @@ fn unproven_service<'a>(
 ) -> Option<(&'a String, &'a NodeName)> {
     let newest = rollout.active() - 1;
     let health = |node: &NodeName| nodes.get(node).map(|seen| seen.health);
+    let has_released_rules = |node: &NodeName| !nodes.get(node).is_some_and(|seen| seen.reports_fetch);
     let mut services = witnesses.services.iter();
     let unproven = services.find(|(service, affected)| {
         let working = || affected.iter().filter(|node| !is_down(nodes, node, service));
         let has_passed = working().any(|node| rollout.ring_of(node) < newest && has_accepted(nodes, node, service));
         // A blocked node loads the change later, too.
         let must_work = works_later(rollout, newest, service, affected, nodes)
-            || (!has_passed && working().any(|node| is_blocked(nodes, node, service)));
+            || (!has_passed && working().any(|node| is_blocked(nodes, node, service) && !has_released_rules(node)));
         let proves =
             |node: &NodeName| has_accepted(nodes, node, service) && !(must_work && is_down(nodes, node, service));
         let following = || affected.iter().filter(|node| follows(health(node)));
@@ -305,7 +306,8 @@ fn unproven_service<'a>(
         let in_ring = || following().filter(|node| rollout.ring_of(node) == newest).filter(is_present);
         // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
         let has_borrowed = witnesses.joined.iter().any(|joined| affected.contains(&joined.node));
-        let is_exhausted = has_borrowed && !has_passed && in_ring().any(|node| is_blocked(nodes, node, service));
+        let needs_proof = |node| is_blocked(nodes, node, service) && (!has_passed || has_released_rules(node));
+        let is_exhausted = has_borrowed && in_ring().any(needs_proof);
         let is_at_stake = is_exhausted || following().any(|node| rollout.ring_of(node) > newest);
         // A ring has no witness only if it could get none.
         in_ring().next().is_some() && is_at_stake && !in_ring().any(proves)
@@ -623,10 +625,25 @@ mod tests {
         let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
         let down = Observation { down: vec!["db".into()], ..Observation::new(NodeHealth::Healthy) };
         let held = Some([("db".to_owned(), HeldService::default())].into());
-        let blocked = Observation { held, ..Observation::new(NodeHealth::Failed) };
-        for (b, expected) in [(blocked, Verdict::Wait), (down.clone(), Verdict::Hold)] {
+        let released = Observation { held, ..Observation::new(NodeHealth::Failed) };
+        let blocked = Observation { reports_fetch: true, ..released.clone() };
+        for (b, expected) in [(blocked, Verdict::Wait), (released, Verdict::Hold), (down.clone(), Verdict::Hold)] {
             let nodes = BTreeMap::from([(node("a"), down.clone()), (node("b"), b), (node("c"), down.clone())]);
             assert_eq!(assess(&rollout(ring(&["a", "b"], &[])), Some(&witnesses), &nodes, 0, false), expected);
+        }
+    }
+
+    #[test]
+    fn earlier_ring_proves_a_change_for_a_blocked_node() {
+        let running = Rollout { active: 2, ..rollout(ring(&["a"], &[])) };
+        let services = BTreeMap::from([("db".to_owned(), ["a", "b"].map(node).into())]);
+        let joined = vec![JoinedRing { node: node("a"), ring: "r".into(), service: "db".into() }];
+        let witnesses = WitnessRecord { services, joined, ..WitnessRecord::default() };
+        for reports_fetch in [true, false] {
+            let held = Some([("db".to_owned(), HeldService::default())].into());
+            let blocked = Observation { held, reports_fetch, ..Observation::new(NodeHealth::Failed) };
+            let nodes = BTreeMap::from([(node("a"), Observation::new(NodeHealth::Healthy)), (node("b"), blocked)]);
+            assert_eq!(unproven_service(&running, &witnesses, &nodes).is_none(), reports_fetch);
         }
     }
 
