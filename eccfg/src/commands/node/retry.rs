@@ -106,8 +106,11 @@ async fn probed_node(client: &ConfigClient, name: &str) -> Result<NodeInfo, Comm
         return Ok(node);
     };
     for (repo, head) in report.repos.clone() {
-        // Old servers lack the route, and an account may lack the right to read `global`.
-        let Ok(mut rollout) = client.rollout(&repo, &RevisionSpec::Number(head.revision)).await else { continue };
+        let mut rollout = match client.rollout(&repo, &RevisionSpec::Number(head.revision)).await {
+            // Old servers lack the route, and an account may lack the right to read `global`.
+            Err(error) if !error.is_temporary() => continue,
+            answer => answer?,
+        };
         if let Some(pending) = rollout.nodes.remove(name).filter(|node| node.state == NodeHealth::Pending) {
             return Ok(NodeInfo { health: Some(NodeHealth::Pending), reason: pending.reason, ..node });
         }
