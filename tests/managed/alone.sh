@@ -423,6 +423,28 @@ broken_node_of_the_last_ring_reverts_nothing() {
   commit_survives b a
 }
 
+last_node_that_just_broke_reverts_nothing() {
+  mail_needs_a_database 1h
+  touch b/dead
+  commit_survives b a
+}
+
+borrowed_node_that_just_broke_reverts_nothing() {
+  mail_needs_a_database 1h 0s c
+  touch a/dead b/dead
+  put default/mail/conf two
+  eventually "eccfg rollout | has 'is not healthy on 2 of its nodes'"
+  cat {a,b,c}/mail/conf | xargs | has 'one one two'
+}
+
+canary_that_breaks_a_later_node_is_reverted() {
+  mail_needs_a_database 1h
+  ln -s "$D/a/mail/new" b/dead
+  put default/mail/new file
+  eventually "eccfg rollout | has reverted"
+  eventually 'test ! -e a/mail/new'
+}
+
 repair_during_a_hold_reverts_nothing() {
   mail_needs_a_database 1h 1h
   touch a/dead

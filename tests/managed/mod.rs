@@ -125,6 +125,12 @@ stories! {
     #[ignore = "system tier"]
     repair_during_a_hold_reverts_nothing,
     #[ignore = "system tier"]
+    last_node_that_just_broke_reverts_nothing,
+    #[ignore = "system tier"]
+    borrowed_node_that_just_broke_reverts_nothing,
+    #[ignore = "system tier"]
+    canary_that_breaks_a_later_node_is_reverted,
+    #[ignore = "system tier"]
     outage_during_a_rollout_counts,
     #[ignore = "system tier"]
     restart_excuses_no_failed_rollback,

@@ -13,6 +13,7 @@ mod alerts;
 pub mod audit;
 mod authority;
 mod backup;
+mod baselines;
 mod ca_key;
 mod catchup;
 mod certify;

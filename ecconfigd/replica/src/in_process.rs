@@ -23,8 +23,8 @@ use crate::entry::{
 use crate::error::{Error, Result};
 use crate::raft::{Entry, log_id};
 use crate::rollout::{
-    Heads, Work, abort, announce, assignment, changed_services, confirm, meant, next, node_changes, observe, pause,
-    record_obstacle, resume, reverts,
+    Baseline, Heads, Outages, Work, abort, announce, assignment, changed_services, confirm, meant, next, node_changes,
+    observe, pause, record_obstacle, resume, reverts,
 };
 use crate::state::{State, View};
 
@@ -178,13 +178,20 @@ impl Leader {
 
     /// Takes all steps that are due.
     pub fn lead(&mut self) -> Result<()> {
+        let mut baselines = BTreeMap::new();
         for _ in 0..MAX_STEPS {
             let view = self.view();
             let mut observed = observe(&self.state, &view, || self.contacts())?;
             observed.clock_ms = self.clock_ms;
+            observed.baselines.clone_from(&baselines);
             match next(&self.state, &view, &observed)? {
                 None => return Ok(()),
                 Some(Work::Propose(ops)) => self.apply(ops, Vec::new())?,
+                // Its nodes take no commands.
+                Some(Work::Probe(subcluster, request)) => {
+                    baselines
+                        .insert(subcluster, Baseline::Probed { services: request.services, failed: Outages::new() });
+                }
                 Some(Work::Commit(request)) => {
                     if let Err(error) = self.request(&request) {
                         let ops = record_obstacle(&self.state, &view, &request, error.to_string())?;

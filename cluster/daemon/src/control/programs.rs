@@ -103,7 +103,9 @@ pub mod agent {
         &[required("paths", Rest("\n")), flag("undo")],
     );
     pub static FACTS: Declaration = read("facts", "the facts of the machine, for templates", &[]);
-    pub static PROBE: Declaration = read("probe", "the services that fail their probes now", &[]);
+    /// Named services get two seconds to fail. The leader asks for them before a rollout.
+    pub static PROBE: Declaration =
+        read("probe", "the services that fail their probes now", &[optional("services", Rest(" "))]);
     pub static MACHINE: Declaration = read("machine", "the boot, and the last run of the maintenance command", &[]);
     pub static MAINTAIN: Declaration =
         change("maintain", "start the maintenance command, once for each name", &[required("run", Text)]);

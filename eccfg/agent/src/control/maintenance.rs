@@ -74,7 +74,9 @@ pub(crate) fn add_commands(router: Router, data: &Path, expectations: Expectatio
         .declare(&programs::agent::MACHINE, move |_, _| shown.clone().state())
         .declare(&programs::agent::MAINTAIN, move |arguments, _| started.clone().start(text(&arguments, "run")))
         .declare(&programs::agent::REBOOT, move |arguments, _| rebooted.clone().reboot(text(&arguments, "boot")))
-        .declare(&programs::agent::PROBE, move |_, _| probed.clone().probe(prober.clone()))
+        .declare(&programs::agent::PROBE, move |arguments, _| {
+            probed.clone().probe(prober.clone(), text(&arguments, "services"))
+        })
 }
 
 /// Waits for the end of the last run, so that its packages are released even if no client asks for it.
@@ -135,8 +137,11 @@ impl Machine {
         Ok(Value::Null)
     }
 
-    async fn probe(self, prober: Prober) -> Result<Value, Failure> {
+    async fn probe(self, prober: Prober, services: String) -> Result<Value, Failure> {
         self.expected()?;
+        if !services.is_empty() {
+            return Ok(json!(prober.failing_promptly(&services.split(' ').collect()).await));
+        }
         let mut failing = prober.failing().await;
         failing.extend(os::perform(move || self.units.failing()).await.map_err(|error| Failure::of(&error))?);
         Ok(json!(failing))

@@ -89,6 +89,18 @@ impl Prober {
         running.join_all().await.into_iter().flatten().collect()
     }
 
+    /// Probes these services once, and returns those that fail within [`GRACE`]. That changes no state.
+    pub(crate) async fn failing_promptly(&self, services: &BTreeSet<&str>) -> FailingServices {
+        let mut probes = locked(&self.probes).clone();
+        probes.retain(|name, _| services.contains(name.as_str()));
+        let mut running = JoinSet::new();
+        for (name, probe) in probes {
+            let environment = self.environment.clone();
+            running.spawn(async move { probe.prompt_failure(&name, &environment).await.map(|reason| (name, reason)) });
+        }
+        running.join_all().await.into_iter().flatten().collect()
+    }
+
     /// Returns those of the services that are known to be failing, or fail several probes in a row.
     /// Records them for reports.
     pub(crate) async fn failing_before_update(&self, services: &BTreeSet<String>) -> BTreeSet<String> {
@@ -200,6 +212,16 @@ impl Probe {
         (found.state == ServiceHealth::Failing).then(|| found.reason.unwrap_or_default())
     }
 
+    /// Probes once, and returns the reason if the service fails within [`GRACE`].
+    async fn prompt_failure(&self, service: &str, environment: &Environment) -> Option<String> {
+        let probe = self.clone();
+        let service = service.to_owned();
+        let environment = environment.clone();
+        // A slower probe runs on. The update ends it if it needs the service's turn.
+        let running = tokio::spawn(async move { probe.failure(&service, &environment).await });
+        tokio::time::timeout(GRACE, running).await.ok()?.ok()?
+    }
+
     /// Whether `health_fall` probes, but at most [`PROBES_BEFORE_UPDATE`], fail in a row, each within [`GRACE`].
     async fn keeps_failing(&self, service: &str, environment: &Environment) -> bool {
         let count = self.watch.fall.min(PROBES_BEFORE_UPDATE);
@@ -207,12 +229,7 @@ impl Probe {
             if number > 0 {
                 tokio::time::sleep(GRACE / 2 / count).await;
             }
-            let probe = self.clone();
-            let service = service.to_owned();
-            let environment = environment.clone();
-            // A slower probe runs on. The update ends it if it needs the service's turn.
-            let running = tokio::spawn(async move { probe.failure(&service, &environment).await });
-            if !matches!(tokio::time::timeout(GRACE, running).await, Ok(Ok(Some(_)))) {
+            if self.prompt_failure(service, environment).await.is_none() {
                 return false;
             }
         }

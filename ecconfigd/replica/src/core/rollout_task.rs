@@ -12,6 +12,7 @@ use cluster_api::version::Feature;
 use tokio::time::Instant;
 
 use super::Core;
+use super::baselines::Baselines;
 use super::rollouts::Rollouts;
 use crate::actor::Actor;
 use crate::applied::Contacts;
@@ -41,6 +42,7 @@ const NODES_RETURN_WITHIN: Duration = Duration::from_secs(15);
 struct Memory {
     leads_since: Option<Instant>,
     contacts: Option<(Instant, Contacts)>,
+    baselines: Baselines,
     /// The repositories that were searched for policies, and the cluster version then.
     searched: Option<(u32, BTreeSet<RepoName>)>,
 }
@@ -60,6 +62,8 @@ pub(super) async fn run(core: Core) {
         batches.borrow_and_update();
         match core.inner.stopping.run_until_cancelled(core.rollouts().take_step(&mut memory, started_ms)).await {
             Some(Ok(true)) => pause = NEXT_STEP,
+            // The answers to probes have no entry.
+            Some(Ok(false)) if !memory.baselines.is_empty() => pause = STEP_INTERVAL,
             Some(Ok(false)) if rollout::is_due(&core.view()) => {
                 drop(tokio::time::timeout(SILENCE_INTERVAL, batches.changed()).await);
                 pause = STEP_INTERVAL;
@@ -88,6 +92,7 @@ impl Rollouts<'_> {
             }
             memory.searched = Some((view.version, repos));
         }
+        let baselines = memory.baselines.refresh(&view);
         if !rollout::is_due(&view) {
             return Ok(false);
         }
@@ -99,6 +104,7 @@ impl Rollouts<'_> {
             let mut observed = rollout::observe(&state, &view, || core.agents().with_own_contacts(contacts))?;
             observed.unverified_before_ms = unverified_before_ms;
             observed.time_ms = Some(time_ms);
+            observed.baselines = baselines;
             rollout::next(&state, &view, &observed)
         });
         match next.await.map_err(Error::internal)?? {
@@ -109,6 +115,10 @@ impl Rollouts<'_> {
                 Ok(outcomes.iter().all(|outcome| *outcome == Outcome::Done))
             }
             Some(Work::Commit(request)) => self.commit_revert(request).await.map(|()| true),
+            Some(Work::Probe(subcluster, request)) => {
+                memory.baselines.start(self.core.clone(), subcluster, request);
+                Ok(true)
+            }
         }
     }
 

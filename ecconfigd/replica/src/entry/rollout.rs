@@ -145,6 +145,8 @@ pub struct CarriedRecord {
     pub fallen_silent: Vec<NodeName>,
     /// The services that were down when the newest rollout began, with their nodes.
     pub known_down: BTreeSet<(NodeName, String)>,
+    /// The services that still counted as healthy then, but failed a probe.
+    pub failed_probes: BTreeSet<(NodeName, String)>,
 }
 
 /// The services of a node that keep what a stopped rollout has brought.

@@ -22,6 +22,8 @@ pub(crate) struct Observation {
     pub(crate) reason: Option<String>,
     /// The services that are failing, or whose steps were skipped. They prove nothing about a change.
     pub(crate) down: Vec<String>,
+    /// The services that their probes show as healthy. Empty below cluster version 5.
+    pub(crate) passing: BTreeSet<String>,
     /// The services that were already down when their last update arrived.
     pub(crate) failed_before: BTreeSet<String>,
     /// What has failed, without any output of the node: `check of nginx failed`.
@@ -54,6 +56,7 @@ impl Observation {
             health,
             reason: None,
             down: Vec::new(),
+            passing: BTreeSet::new(),
             failed_before: BTreeSet::new(),
             summary: None,
             failed: BTreeSet::new(),
@@ -106,9 +109,11 @@ impl Observation {
         self.repeats_failure &= changed.is_some_and(|changed| changed.is_disjoint(&self.failed));
         let (NodeHealth::Failed, Some(held), Some(changed)) = (self.health, &self.held, changed) else { return self };
         if !held.keys().any(|service| changed.contains(service)) {
-            let Self { down, failed_before, reports_fetch, has_fetched, is_disconnected, probations, .. } = self;
+            let Self { down, passing, failed_before, reports_fetch, has_fetched, is_disconnected, probations, .. } =
+                self;
             return Self {
                 down,
+                passing,
                 failed_before,
                 reports_fetch,
                 has_fetched,
@@ -431,7 +436,7 @@ impl Count {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::entry::{Head, JoinedRing, RepoName, TargetRecord};
+    use crate::entry::{CarriedRecord, Head, JoinedRing, RepoName, TargetRecord};
     use crate::rollout::outages;
     use crate::rollout::silence::cut_off_witnesses;
     use crate::rollout::witnesses::were_down_before;
@@ -657,12 +662,35 @@ mod tests {
                 held: Some([("web".to_owned(), held)].into()),
                 ..Observation::new(NodeHealth::Failed)
             };
-            let mut known = down.split_whitespace().map(|name| (node(name), "web".to_owned())).collect();
+            let known_down = down.split_whitespace().map(|name| (node(name), "web".to_owned())).collect();
+            let mut known = CarriedRecord { known_down, ..CarriedRecord::default() };
             let mut nodes =
                 BTreeMap::from(["a", "b", "c"].map(|name| (node(name), Observation::new(NodeHealth::Healthy))));
             nodes.insert(node(name), seen);
             outages::discount(&rollout(ring(&["a", "b"], &[])), &witnesses, &mut known, &mut nodes);
             assert_eq!(nodes[&node(name)].is_blocked(), is_discounted, "{nodes:?} after {known:?}");
+        }
+    }
+
+    #[test]
+    fn failed_probe_excuses_only_a_lasting_outage() {
+        use cluster_api::FailureCause::{Change, RollbackFailed};
+        let services = BTreeMap::from([("web".to_owned(), ["a", "c"].map(node).into())]);
+        let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let cases = [(RollbackFailed, true, true), (RollbackFailed, false, false), (Change, true, false)];
+        for (cause, failed_before, is_discounted) in cases {
+            let held = HeldService { failure: Some(cause.into()), ..HeldService::default() };
+            let seen = Observation {
+                failed: ["web".to_owned()].into(),
+                failed_before: failed_before.then(|| "web".to_owned()).into_iter().collect(),
+                held: Some([("web".to_owned(), held)].into()),
+                ..Observation::new(NodeHealth::Failed)
+            };
+            let mut known =
+                CarriedRecord { failed_probes: [(node("c"), "web".to_owned())].into(), ..CarriedRecord::default() };
+            let mut nodes = BTreeMap::from([(node("a"), Observation::new(NodeHealth::Healthy)), (node("c"), seen)]);
+            outages::discount(&rollout(ring(&["a"], &[])), &witnesses, &mut known, &mut nodes);
+            assert_eq!(nodes[&node("c")].is_blocked(), is_discounted, "{nodes:?}");
         }
     }
 
@@ -675,7 +703,8 @@ mod tests {
         let blocked = Observation { held, ..Observation::new(NodeHealth::Failed) };
         let broken = Observation { failed: ["web".to_owned()].into(), ..blocked.clone() };
         let mut nodes = BTreeMap::from([(node("a"), broken.clone()), (node("b"), blocked)]);
-        let mut known = [(node("a"), "web".to_owned())].into();
+        let mut known =
+            CarriedRecord { known_down: [(node("a"), "web".to_owned())].into(), ..CarriedRecord::default() };
         outages::discount(&rollout(ring(&["a", "b"], &[])), &witnesses, &mut known, &mut nodes);
         assert_eq!(nodes[&node("a")], broken);
     }
@@ -721,12 +750,14 @@ mod tests {
             [(&older, &older, true), (&older, &broken, false), (&older, &updating, false), (&healthy, &healthy, false)];
         for (a, b, expected) in cases {
             let nodes = BTreeMap::from([(node("a"), a.clone()), (node("b"), b.clone())]);
-            assert_eq!(were_down_before(&running, &witnesses, &nodes), expected, "{a:?} {b:?}");
+            assert_eq!(were_down_before(&running, &witnesses, &BTreeSet::new(), &nodes), expected, "{a:?} {b:?}");
         }
 
         let joined = vec![JoinedRing { node: node("b"), ring: "r".into(), service: "web".into() }];
         let nodes = BTreeMap::from([(node("a"), older.clone()), (node("b"), older)]);
-        assert!(!were_down_before(&running, &WitnessRecord { joined, ..witnesses }, &nodes), "it borrows only once");
+        let witnesses = WitnessRecord { joined, ..witnesses };
+        assert!(!were_down_before(&running, &witnesses, &BTreeSet::new(), &nodes), "it borrows only once");
+        assert!(were_down_before(&running, &witnesses, &[(node("b"), "web".to_owned())].into(), &nodes));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::report::Report;
 use cluster_api::version::Feature;
-use cluster_api::{FailureCause, NodeHealth, NodeReport, ReportState, Target};
+use cluster_api::{FailureCause, NodeHealth, NodeReport, ReportState, ServiceHealth, Target};
 use time::OffsetDateTime;
 
 use super::assessment::Observation;
@@ -67,6 +67,8 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
             seen.has_fetched = agent.tried() == target.as_ref().map(|target| &target.repos)
                 || agent.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
             seen.is_disconnected = !agent.is_connected();
+            let passing = agent.services().into_iter().filter(|(_, service)| service.state == ServiceHealth::Healthy);
+            seen.passing = passing.map(|(name, _)| name).collect();
             seen.probations = agent.probations().clone();
             seen.failed_before = agent.failed_before().clone();
             seen.unprepared = seen.failed.iter().filter(|name| agent.has_failed_preparation(name)).cloned().collect();

@@ -12,16 +12,22 @@ use super::witnesses::{is_blocked, is_borrowed};
 use crate::entry::{CarriedRecord, NodeName, Rollout, WitnessRecord};
 
 /// Nodes with the name of a service that is down there.
-type Outages = BTreeSet<(NodeName, String)>;
+pub(crate) type Outages = BTreeSet<(NodeName, String)>;
 
 /// Records the outages that a rollout which begins now has not caused.
-pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Observation>) {
+pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Observation>, failed_probes: Outages) {
     let mut down = Outages::new();
     for (node, seen) in nodes {
         down.extend(seen.down.iter().map(|service| (node.clone(), service.clone())));
     }
-    // Where services have stayed, the changes began with an earlier rollout.
-    carried.known_down = if carried.staying.is_empty() { down } else { &down & &carried.known_down };
+    if carried.staying.is_empty() {
+        carried.known_down = down;
+        carried.failed_probes = failed_probes;
+    } else {
+        // Where services have stayed, the changes began with an earlier rollout.
+        carried.known_down.retain(|outage| down.contains(outage));
+        carried.failed_probes.retain(|outage| down.contains(outage) || failed_probes.contains(outage));
+    }
 }
 
 /// Forgets the outages that have ended.
@@ -36,10 +42,10 @@ pub(super) fn forget_ended(known: &mut Outages, nodes: &BTreeMap<NodeName, Obser
 pub(super) fn discount(
     rollout: &Rollout,
     witnesses: &WitnessRecord,
-    known: &mut Outages,
+    carried: &mut CarriedRecord,
     nodes: &mut BTreeMap<NodeName, Observation>,
 ) {
-    let mut older = known.clone();
+    let mut older = older_outages(carried, nodes);
     // The first nodes probe their services as the rollout begins, which is newer than what the servers knew.
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) == 0) {
         if !is_borrowed(witnesses, node) {
@@ -57,7 +63,7 @@ pub(super) fn discount(
         {
             seen.failed.remove(service);
             // After a repair, the node still reports the failure, but no longer the outage.
-            known.insert((node.clone(), service.clone()));
+            carried.known_down.insert((node.clone(), service.clone()));
         }
     }
 }
@@ -67,9 +73,10 @@ pub(super) fn discount(
 pub(super) fn keep_only_older(
     rollout: &Rollout,
     witnesses: &WitnessRecord,
-    known: &Outages,
+    carried: &CarriedRecord,
     nodes: &mut BTreeMap<NodeName, Observation>,
 ) {
+    let known = older_outages(carried, nodes);
     // Nothing is known about the earlier outages of released agents.
     for (node, seen) in nodes.iter_mut().filter(|(_, seen)| seen.reports_fetch) {
         if rollout.ring_of(node) + 1 == rollout.active() {
@@ -79,6 +86,13 @@ pub(super) fn keep_only_older(
             });
         }
     }
+}
+
+/// One failed probe before the rollout shows an outage only if the service was still down when its update arrived.
+fn older_outages(carried: &CarriedRecord, nodes: &BTreeMap<NodeName, Observation>) -> Outages {
+    let mut lasting = carried.failed_probes.clone();
+    lasting.retain(|(node, service)| nodes.get(node).is_some_and(|seen| seen.failed_before.contains(service)));
+    &lasting | &carried.known_down
 }
 
 /// A `verify` that passes again with the previous files has shown that the change is the cause.
@@ -101,11 +115,13 @@ mod tests {
             BTreeMap::from([(node.clone(), Observation { down, ..Observation::new(health) })])
         };
         let mut carried = CarriedRecord::default();
-        note(&mut carried, &seen(NodeHealth::Healthy, &["web"]));
+        let probes = |names: &[&str]| names.iter().map(|name| (node.clone(), (*name).to_owned())).collect::<Outages>();
+        note(&mut carried, &seen(NodeHealth::Healthy, &["web"]), probes(&["app", "dns"]));
         carried
             .staying
             .insert(node.clone(), StayingRecord { reached: BTreeMap::new(), services: ["db".into()].into() });
-        note(&mut carried, &seen(NodeHealth::Healthy, &["mail", "web"]));
+        note(&mut carried, &seen(NodeHealth::Healthy, &["mail", "web"]), probes(&["app", "db"]));
+        assert_eq!(carried.failed_probes, probes(&["app"]));
         forget_ended(&mut carried.known_down, &seen(NodeHealth::Healthy, &["mail", "web"]));
         forget_ended(&mut carried.known_down, &seen(NodeHealth::Failed, &[]));
         assert_eq!(carried.known_down, Outages::from([(node.clone(), "web".to_owned())]));

@@ -201,6 +201,7 @@ impl World {
                     let outcomes = self.apply(ops, Vec::new());
                     assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
                 }
+                Some(Work::Probe(..)) => panic!("these nodes report no services"),
                 Some(Work::Commit(request)) => {
                     self.entries += 1;
                     self.request(&request).unwrap();

@@ -9,6 +9,7 @@ use cluster_documents::schema::rollout_policy;
 use repos::{Change, Mode};
 
 use super::assessment::{Observation, Verdict, assess, discount_earlier_failures};
+use super::baseline::{Baseline, ProbeRequest};
 use super::history::open_changes;
 use super::pauses::carried_pause;
 use super::revert::{self, Prepared};
@@ -43,6 +44,8 @@ pub(crate) struct Observed {
     pub(crate) unverified_before_ms: Option<u64>,
     /// The wall clock, by which revisions of the future are recognised. Simulations have none.
     pub(crate) time_ms: Option<u64>,
+    /// The results of [`Work::Probe`], by subcluster.
+    pub(crate) baselines: BTreeMap<RepoName, Baseline>,
 }
 
 /// Something that the leader has to do.
@@ -52,6 +55,8 @@ pub(crate) enum Work {
     Propose(Vec<Op>),
     /// Commit this. A refusal goes to [`record_obstacle`].
     Commit(CommitRequest),
+    /// Have services probed. The next rollout of this subcluster waits for the result.
+    Probe(RepoName, ProbeRequest),
 }
 
 /// Whether there may be something to do, from the view alone.
@@ -122,9 +127,10 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         }
         if running(record).is_none()
             && !is_blocked(view, name)
-            && let Some(ops) = begin(state, view, name, record, observed)?
+            && observed.baselines.get(name) != Some(&Baseline::Probing)
+            && let Some(work) = begin(state, view, name, record, observed)?
         {
-            return Ok(Some(Work::Propose(ops)));
+            return Ok(Some(work));
         }
     }
     Ok(None)
@@ -176,7 +182,7 @@ fn proceed(
     if let Some(witnesses) = witnesses {
         let mut noted = carried::of(view, name);
         outages::forget_ended(&mut noted.known_down, &nodes);
-        outages::discount(rollout, witnesses, &mut noted.known_down, &mut nodes);
+        outages::discount(rollout, witnesses, &mut noted, &mut nodes);
         if let Some(forget) = carried::set(view, name, noted) {
             return Ok(Some(vec![set(name, record, rollout.clone(), None), forget]));
         }
@@ -259,10 +265,11 @@ fn replace_blocked_witnesses(
     clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
     let newest = rollout.active() - 1;
+    let noted = carried::of(view, name);
     let cannot_try = |seen: &Observation| seen.is_blocked() || seen.is_bystander();
     let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest)
         || arrivals::has_lost_member(view, rollout, &nodes)
-        || witnesses::were_down_before(rollout, known, &nodes);
+        || witnesses::were_down_before(rollout, known, &noted.failed_probes, &nodes);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }
@@ -270,7 +277,7 @@ fn replace_blocked_witnesses(
     if !known.joined.is_empty() {
         nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health != NodeHealth::Failed);
     }
-    outages::keep_only_older(rollout, known, &carried::of(view, name).known_down, &mut nodes);
+    outages::keep_only_older(rollout, known, &noted, &mut nodes);
     let mut rollout = rollout.clone();
     let mut completed = known.clone();
     let cluster = trees::cluster_at(view, &rollout.from)?;
@@ -402,7 +409,7 @@ fn begin(
     name: &RepoName,
     record: &RolloutRecord,
     observed: &Observed,
-) -> Result<Option<Vec<Op>>> {
+) -> Result<Option<Work>> {
     let present = &view.targets[name].record;
     let heads = view.target_heads(name);
     if present.repos == heads {
@@ -413,14 +420,19 @@ fn begin(
     let target = TargetRecord { serial: present.serial + 1, repos: heads };
     if !has_policy {
         let (subcluster, expected) = (name.clone(), record.version);
-        return Ok(Some(vec![Op::SetRollout { subcluster, expected, record: None, target: Some(target) }]));
+        return Ok(Some(Work::Propose(vec![Op::SetRollout {
+            subcluster,
+            expected,
+            record: None,
+            target: Some(target),
+        }])));
     }
     let nodes = trees::traits(view, name, &present.repos)?;
     let has_changes = has_changes(state, view, &present.repos, &target.repos)?;
     let Some(policy) = policy.filter(|_| has_changes && !nodes.is_empty()) else {
         let (subcluster, expected) = (name.clone(), record.version);
         let record = Some(Box::new(RolloutRecord { version: expected + 1, newest: record.newest.clone() }));
-        return Ok(Some(vec![Op::SetRollout { subcluster, expected, record, target: Some(target) }]));
+        return Ok(Some(Work::Propose(vec![Op::SetRollout { subcluster, expected, record, target: Some(target) }])));
     };
     if carried_pause(view, name).is_some() {
         return Ok(None);
@@ -449,14 +461,30 @@ fn begin(
         ring_clock_ms: observed.clock_ms,
         healthy_clock_ms: None,
     };
-    let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed)? else { return Ok(None) };
-    let mut noted = carried::of(view, name);
+    begin_first_ring(view, name, record, rollout, witnesses, observed)
+}
+
+/// Begins a planned rollout, and records what was wrong before it.
+fn begin_first_ring(
+    view: &View,
+    name: &RepoName,
+    record: &RolloutRecord,
+    rollout: Rollout,
+    witnesses: Option<WitnessRecord>,
+    observed: &Observed,
+) -> Result<Option<Work>> {
     let seen = observed.of(view, name, None);
+    let request = witnesses.as_ref().map(|witnesses| ProbeRequest::new(&rollout, witnesses, &seen)).unwrap_or_default();
+    let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed)? else { return Ok(None) };
+    let Some(failed_probes) = request.answer(observed.baselines.get(name)) else {
+        return Ok(Some(Work::Probe(name.clone(), request)));
+    };
+    let mut noted = carried::of(view, name);
     noted.known_silent = silence::unheard(&seen);
-    outages::note(&mut noted, &seen);
+    outages::note(&mut noted, &seen, failed_probes);
     noted.fallen_silent.clear();
     ops.extend(carried::set(view, name, noted));
-    Ok(Some(ops))
+    Ok(Some(Work::Propose(ops)))
 }
 
 /// Whether people have changed anything between two targets. A revision and its revert together change nothing.
