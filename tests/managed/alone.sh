@@ -445,6 +445,33 @@ canary_that_breaks_a_later_node_is_reverted() {
   eventually 'test ! -e a/mail/new'
 }
 
+doctor_names_all_commits_that_waited() {
+  STEP=check mail_needs_a_database 200ms
+  touch b/dead
+  mail_is b failing
+  put default/mail/conf two
+  good=$(revision)
+  fails eccfg wait --all-rings
+  put b/mail/more deadly
+  bad=$(revision)
+  eventually "eccfg rollout | has 'Revision ${bad#r} of default is not healthy on 1 of its nodes'"
+
+  rm b/dead
+  mail_is b healthy
+  fails eccfg node retry b
+  eventually "examine; has 'after $good of default and $bad of default, mail is failing' < findings"
+  has 'Any of these 2 revisions' < findings
+}
+
+retry_shows_why_a_service_fails_now() {
+  web_and_mail "health = ['sh', '-c', '! cat $D/outage']\nhealth_interval = '50ms'"
+  echo 'old reason' > outage
+  mail_is a failing
+  echo 'new reason' > outage
+  put default/mail/conf two --wait
+  eccfg node retry a 2>&1 | has 'a: mail is failing: health failed: new reason'
+}
+
 repair_during_a_hold_reverts_nothing() {
   mail_needs_a_database 1h 1h
   touch a/dead

@@ -114,12 +114,19 @@ impl States {
 
     /// Applies the result of a probe that began at `begun` to the probation of its service.
     pub(crate) fn review_probation(&mut self, service: &str, found: &ServiceState, begun: Instant) {
-        let Some(known) = self.services.get(service) else { return };
+        let Some(known) = self.services.get_mut(service) else { return };
         let Some(probation) = self.probations.get_mut(service) else { return };
         match probation.verdict(known.state, found, begun) {
-            Verdict::Over => drop(self.probations.remove(service)),
+            Verdict::Over => {
+                self.probations.remove(service);
+                // A service that failed before the update may now fail for another reason.
+                known.reason.clone_from(&found.reason);
+            }
             // The output of a failing command may differ each time.
-            Verdict::Broken(why) if probation.is_undecided() => probation.reported.failure = Some(why),
+            Verdict::Broken(why) if probation.is_undecided() => {
+                probation.reported.failure = Some(why);
+                known.reason.clone_from(&found.reason);
+            }
             Verdict::Broken(_) | Verdict::Undecided => {}
         }
     }

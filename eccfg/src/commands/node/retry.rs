@@ -72,6 +72,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let broken = after.services.iter().find(|(name, now)| now.state == ServiceHealth::Failing && has_worked(name));
         let Some((name, service)) = broken else {
             cx.ui.progress(format!("{}  {text}", args.node))?;
+            for (name, service) in after.services.iter().filter(|(_, now)| now.state == ServiceHealth::Failing) {
+                cx.ui.warning(fleet::one_line(&format!("{}: {name} is {service}", args.node)));
+            }
             return Ok(0);
         };
         text = fleet::one_line(&format!("has the update, and {name} is {service}"));

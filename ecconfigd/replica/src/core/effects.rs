@@ -127,19 +127,29 @@ impl Effects<'_> {
         from: &Heads,
         to: &Heads,
     ) -> Result<Option<BlamedRevision>> {
+        let suspects = self.suspects(node, service, from, to)?;
+        for suspect in &suspects {
+            let repo = suspect.repo.parse().map_err(Error::internal)?;
+            // Where later commits have changed the same lines, those have to be reverted first.
+            if rollout::can_revert(self.state, &self.state.view(), &repo, suspect.revision)? {
+                return Ok(Some(suspect.clone()));
+            }
+        }
+        Ok(suspects.into_iter().next())
+    }
+
+    /// Returns the revisions that change a service of a node and have not been undone, oldest first.
+    fn suspects(
+        self,
+        node: &NodeRecord,
+        service: Option<&str>,
+        from: &Heads,
+        to: &Heads,
+    ) -> Result<Vec<BlamedRevision>> {
         let mut effects = self.commit_effects(node, from, to)?.unwrap_or_default();
         effects.retain(|effect| service.map_or(!effect.services.is_empty(), |name| effect.services.contains(name)));
-        let mut first = None;
-        for part in effects.into_iter().flat_map(|effect| effect.parts).filter(|part| part.undone.is_none()) {
-            let repo = part.repo.parse().map_err(Error::internal)?;
-            let blamed = BlamedRevision { repo: part.repo, revision: part.revision };
-            // Where later commits have changed the same lines, those have to be reverted first.
-            if rollout::can_revert(self.state, &self.state.view(), &repo, part.revision)? {
-                return Ok(Some(blamed));
-            }
-            first.get_or_insert(blamed);
-        }
-        Ok(first)
+        let parts = effects.into_iter().flat_map(|effect| effect.parts).filter(|part| part.undone.is_none());
+        Ok(parts.map(|part| BlamedRevision { repo: part.repo, revision: part.revision }).collect())
     }
 
     /// True if it is known that a revision changes the plan of no node, and no document.

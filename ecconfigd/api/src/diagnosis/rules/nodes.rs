@@ -179,7 +179,8 @@ fn services(node: &NodeFacts, verdicts: &mut Verdicts) {
         let found = |kind| Found::new(kind, format!("{name} is {service}")).on(node.name()).about(&name);
         match service.state {
             ServiceHealth::Failing => {
-                verdicts.add(after_change(found(&codes::SERVICE_FAILING), node.broken_by.get(&name)));
+                let suspects = node.broken_by.get(&name).map(Vec::as_slice).unwrap_or_default();
+                verdicts.add(after_change(found(&codes::SERVICE_FAILING), suspects));
             }
             _ if !service.skipped.is_empty() => verdicts.add(found(&codes::SERVICE_SKIPPED)),
             ServiceHealth::Healthy if is_loading => {}
@@ -198,12 +199,23 @@ fn missing_services(node: &NodeFacts, verdicts: &mut Verdicts) {
     }
 }
 
-/// Names the revision that has broken a service, if one has. The subject stays, so silences and the time hold.
-fn after_change(found: Found, blamed: Option<&BlamedRevision>) -> Found {
-    let Some(blamed) = blamed else { return found };
-    let revert = revert_command(blamed);
-    let remedy = format!("Correct {blamed}, or undo it with {revert}. If the cause is on the node: {}", found.remedy());
-    Found { message: format!("after {blamed}, {}", found.message), own_remedy: Some(remedy), ..found }
+/// Names the revisions that can have broken a service. The subject stays, so silences and the time hold.
+fn after_change(found: Found, suspects: &[BlamedRevision]) -> Found {
+    const NAMED: usize = 5;
+    let Some(first) = suspects.first() else { return found };
+    let revert = revert_command(first);
+    let advice = match suspects.len() {
+        1 => format!("Correct {first}, or undo it with {revert}"),
+        count => format!(
+            "Any of these {count} revisions can be the cause, so read them all. Correct the faulty one or undo it, as in {revert}"
+        ),
+    };
+    let mut names: Vec<String> = suspects.iter().take(NAMED).map(ToString::to_string).collect();
+    if suspects.len() > NAMED {
+        names.push(format!("{} more", suspects.len() - NAMED));
+    }
+    let remedy = format!("{advice}. If the cause is on the node: {}", found.remedy());
+    Found { message: format!("after {}, {}", names.join(" and "), found.message), own_remedy: Some(remedy), ..found }
 }
 
 /// A program that follows the servers itself.
