@@ -380,7 +380,7 @@ check = ['test', '!', '-e', '$D/dead']"
 # If STEP is `check`, that fails in place of `verify`.
 mail_node() {
   local lives="test ! -e $D/$1/dead"
-  put "$1/services.toml" "[service.mail]\n$(keys mail "$1" mail)\nhealth_interval = '$2'\nhealth_fall = 1
+  put "$1/services.toml" "[service.mail]\n$(keys mail "$1" mail)\nhealth_interval = '$2'\nhealth_fall = ${FALL:-1}
 ${STEP:-verify} = ['sh', '-c', '$lives && ! grep -r BAD $D/$1/mail']
 health = ['sh', '-c', '$lives && test ! -e $D/$1/ill && ! grep -r deadly $D/$1/mail']"
   node "$1" --managed
@@ -388,7 +388,7 @@ health = ['sh', '-c', '$lives && test ! -e $D/$1/ill && ! grep -r deadly $D/$1/m
 }
 mail_is() { eventually "eccfg service list --node $1 | grep ^mail | has $2"; }
 
-# mail_needs_a_database INTERVAL [HOLD [THIRD_NODE]]: the canary a, and b.
+# mail_needs_a_database INTERVAL [HOLD [FURTHER_NODES]]: the canary a, and b.
 mail_needs_a_database() {
   server
   put default/mail/conf one
@@ -424,17 +424,25 @@ broken_node_of_the_last_ring_reverts_nothing() {
 }
 
 last_node_that_just_broke_reverts_nothing() {
-  mail_needs_a_database 1h
+  FALL=5 mail_needs_a_database 1h
   touch b/dead
   commit_survives b a
 }
 
-borrowed_node_that_just_broke_reverts_nothing() {
-  mail_needs_a_database 1h 0s c
+two_nodes_that_just_broke_revert_nothing() {
+  FALL=5 mail_needs_a_database 1h 0s c
   touch a/dead b/dead
   put default/mail/conf two
   eventually "eccfg rollout | has 'is not healthy on 2 of its nodes'"
   cat {a,b,c}/mail/conf | xargs | has 'one one two'
+}
+
+shared_outage_spreads_no_untested_commit() {
+  FALL=5 mail_needs_a_database 1h 1h 'c d'
+  touch {a,b,c,d}/dead
+  put default/mail/conf two
+  eventually "eccfg rollout | has reverted"
+  for name in b c d; do reloaded $name mail; done
 }
 
 canary_that_breaks_a_later_node_is_reverted() {

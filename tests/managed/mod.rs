@@ -125,13 +125,15 @@ stories! {
     #[ignore = "system tier"]
     repair_during_a_hold_reverts_nothing,
     #[ignore = "system tier"]
+    shared_outage_spreads_no_untested_commit,
+    #[ignore = "system tier"]
     doctor_names_all_commits_that_waited,
     #[ignore = "system tier"]
     retry_shows_why_a_service_fails_now,
     #[ignore = "system tier"]
     last_node_that_just_broke_reverts_nothing,
     #[ignore = "system tier"]
-    borrowed_node_that_just_broke_reverts_nothing,
+    two_nodes_that_just_broke_revert_nothing,
     #[ignore = "system tier"]
     canary_that_breaks_a_later_node_is_reverted,
     #[ignore = "system tier"]

@@ -188,9 +188,8 @@ impl Leader {
                 None => return Ok(()),
                 Some(Work::Propose(ops)) => self.apply(ops, Vec::new())?,
                 // Its nodes take no commands.
-                Some(Work::Probe(subcluster, request)) => {
-                    baselines
-                        .insert(subcluster, Baseline::Probed { services: request.services, failed: Outages::new() });
+                Some(Work::Probe(subcluster, _)) => {
+                    baselines.insert(subcluster, Baseline::Probed { failed: Outages::new() });
                 }
                 Some(Work::Commit(request)) => {
                     if let Err(error) = self.request(&request) {

@@ -103,9 +103,12 @@ pub mod agent {
         &[required("paths", Rest("\n")), flag("undo")],
     );
     pub static FACTS: Declaration = read("facts", "the facts of the machine, for templates", &[]);
-    /// Named services get two seconds to fail. The leader asks for them before a rollout.
-    pub static PROBE: Declaration =
-        read("probe", "the services that fail their probes now", &[optional("services", Rest(" "))]);
+    /// Before a rollout, the leader sends it with `quick`.
+    pub static PROBE: Declaration = read(
+        "probe",
+        "the services that fail their probes now; --quick skips slow probes and known failures",
+        &[flag("quick")],
+    );
     pub static MACHINE: Declaration = read("machine", "the boot, and the last run of the maintenance command", &[]);
     pub static MAINTAIN: Declaration =
         change("maintain", "start the maintenance command, once for each name", &[required("run", Text)]);

@@ -75,7 +75,7 @@ pub(crate) fn add_commands(router: Router, data: &Path, expectations: Expectatio
         .declare(&programs::agent::MAINTAIN, move |arguments, _| started.clone().start(text(&arguments, "run")))
         .declare(&programs::agent::REBOOT, move |arguments, _| rebooted.clone().reboot(text(&arguments, "boot")))
         .declare(&programs::agent::PROBE, move |arguments, _| {
-            probed.clone().probe(prober.clone(), text(&arguments, "services"))
+            probed.clone().probe(prober.clone(), arguments["quick"] == true)
         })
 }
 
@@ -137,10 +137,10 @@ impl Machine {
         Ok(Value::Null)
     }
 
-    async fn probe(self, prober: Prober, services: String) -> Result<Value, Failure> {
+    async fn probe(self, prober: Prober, is_quick: bool) -> Result<Value, Failure> {
         self.expected()?;
-        if !services.is_empty() {
-            return Ok(json!(prober.failing_promptly(&services.split(' ').collect()).await));
+        if is_quick {
+            return Ok(json!(prober.failing_promptly().await));
         }
         let mut failing = prober.failing().await;
         failing.extend(os::perform(move || self.units.failing()).await.map_err(|error| Failure::of(&error))?);

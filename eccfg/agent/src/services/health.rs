@@ -89,14 +89,18 @@ impl Prober {
         running.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Probes these services once, and returns those that fail within [`GRACE`]. That changes no state.
-    pub(crate) async fn failing_promptly(&self, services: &BTreeSet<&str>) -> FailingServices {
+    /// Probes the healthy services once, and returns those that fail within [`GRACE`]. Their next regular probe follows at once.
+    pub(crate) async fn failing_promptly(&self) -> FailingServices {
         let mut probes = locked(&self.probes).clone();
-        probes.retain(|name, _| services.contains(name.as_str()));
+        probes.retain(|name, _| self.environment.state_of(name) == Some(ServiceHealth::Healthy));
         let mut running = JoinSet::new();
         for (name, probe) in probes {
             let environment = self.environment.clone();
-            running.spawn(async move { probe.prompt_failure(&name, &environment).await.map(|reason| (name, reason)) });
+            running.spawn(async move {
+                let reason = probe.prompt_failure(&name, &environment).await?;
+                environment.turns.of(&name).watched.notify_one();
+                Some((name, reason))
+            });
         }
         running.join_all().await.into_iter().flatten().collect()
     }

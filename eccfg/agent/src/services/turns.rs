@@ -26,7 +26,7 @@ pub(crate) struct Turn {
     probe: Mutex<Option<Stop>>,
     /// Notified when the service was reloaded, so that its last probe is outdated.
     pub(crate) reloaded: Notify,
-    /// Notified when a hold asks for a probe.
+    /// Notified when a rollout asks for a probe.
     pub(crate) watched: Notify,
 }
 

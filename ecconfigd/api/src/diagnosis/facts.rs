@@ -116,7 +116,7 @@ pub(super) struct NodeFacts {
     pub failure: Option<NodeFailure>,
     /// Of further services that have failed on a node with a part of its target, each with its reason.
     pub other_failures: Vec<(NodeFailure, String)>,
-    /// By service: the revision since which its probes fail.
+    /// By service: the revisions since which its probes fail.
     pub broken_by: BTreeMap<String, Vec<BlamedRevision>>,
     /// The daemons that its documents give work.
     pub needs: Vec<String>,

@@ -19,7 +19,7 @@ use crate::applied::AGENT;
 use crate::delegation::OF_PAGE;
 use crate::entry::{NodeName, RepoName};
 use crate::error::Result;
-use crate::rollout::{self, Baseline, Outages, ProbeRequest};
+use crate::rollout::{self, Baseline, Outages};
 use crate::state::View;
 
 /// An agent gives a probe two seconds. Operators' commands wait five for a rollout to begin.
@@ -30,44 +30,43 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(2300);
 pub(super) struct Baselines(BTreeMap<RepoName, watch::Receiver<Baseline>>);
 
 impl Baselines {
-    pub(super) fn start(&mut self, core: Core, subcluster: RepoName, request: ProbeRequest) {
+    pub(super) fn start(&mut self, core: Core, subcluster: RepoName, nodes: Vec<NodeName>) {
         let (sender, receiver) = watch::channel(Baseline::Probing);
         self.0.insert(subcluster, receiver);
         let stopping = core.inner.stopping.clone();
         tokio::spawn(stopping.run_until_cancelled_owned(async move {
-            let failed = probe(&core, &request).await.unwrap_or_else(|error| {
+            let failed = probe(&core, nodes).await.unwrap_or_else(|error| {
                 tracing::warn!("a rollout begins without probes: {}", Chain(&error));
                 Outages::new()
             });
-            sender.send_replace(Baseline::Probed { services: request.services, failed });
+            sender.send_replace(Baseline::Probed { failed });
         }));
     }
 
     /// Returns the baselines of the rollouts that are about to begin, and forgets all others.
     pub(super) fn refresh(&mut self, view: &View) -> BTreeMap<RepoName, Baseline> {
         self.0.retain(|name, _| rollout::is_about_to_begin(view, name));
-        self.0.iter().map(|(name, baseline)| (name.clone(), baseline.borrow().clone())).collect()
+        self.0.iter_mut().map(|(name, baseline)| (name.clone(), baseline.borrow_and_update().clone())).collect()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// Whether there is a result, now or soon, that the last refresh did not have.
+    pub(super) fn are_awaited(&self) -> bool {
+        self.0
+            .values()
+            .map(watch::Receiver::borrow)
+            .any(|baseline| *baseline == Baseline::Probing || baseline.has_changed())
     }
 }
 
 /// A node that does not answer in time has no failed probes.
-async fn probe(core: &Core, request: &ProbeRequest) -> Result<Outages> {
-    let services = Vec::from_iter(request.services.iter().cloned()).join(" ");
+async fn probe(core: &Core, nodes: Vec<NodeName>) -> Result<Outages> {
     let order = Order {
         // The mark keeps it out of the list of users' commands.
-        line: format!("{OF_PAGE}{AGENT} {} {services}", PROBE.name),
-        command: ParsedCommand {
-            program: Some(AGENT),
-            declaration: &PROBE,
-            arguments: json!({ "services": services }),
-        },
+        line: format!("{OF_PAGE}{AGENT} {} --quick", PROBE.name),
+        command: ParsedCommand { program: Some(AGENT), declaration: &PROBE, arguments: json!({ "quick": true }) },
         user: Actor::Server.record().user,
         role: AccountRole::Reader,
-        nodes: request.nodes.iter().cloned().collect(),
+        nodes,
         timeout: ANSWER_TIMEOUT,
     };
     let deadline = Instant::now() + ANSWER_TIMEOUT;
@@ -78,8 +77,7 @@ async fn probe(core: &Core, request: &ProbeRequest) -> Result<Outages> {
         let batch = core.commands().events(id, position, deadline.saturating_duration_since(Instant::now())).await?;
         position = batch.next;
         for (node, failing) in batch.events.into_iter().filter_map(read_answer) {
-            let requested = failing.into_keys().filter(|service| request.services.contains(service));
-            failed.extend(requested.map(|service| (node.clone(), service)));
+            failed.extend(failing.into_keys().map(|service| (node.clone(), service)));
         }
         if batch.is_done || Instant::now() >= deadline {
             return Ok(failed);

@@ -103,43 +103,25 @@ impl Effects<'_> {
         let runs = failure.service.as_ref().map_or(agent.runs(), |service| agent.runs_of(service));
         let tried = agent.tried().and_then(|tried| rollout::heads_of(node, tried));
         let Some((from, to)) = rollout::heads_of(node, runs).zip(tried) else { return Ok(None) };
-        self.blame_between(node, failure.service.as_deref(), &from, &to)
+        Ok(self.suspects(node, failure.service.as_deref(), &from, &to)?.into_iter().next())
     }
 
-    fn blame_between(
+    /// Returns the revisions that change a service of a node and have not been undone. The oldest that can be reverted comes first.
+    fn suspects(
         self,
         node: &NodeRecord,
         service: Option<&str>,
         from: &Heads,
         to: &Heads,
-    ) -> Result<Option<BlamedRevision>> {
+    ) -> Result<Vec<BlamedRevision>> {
         let view = self.state.view();
         let newest = view.target_heads(&node.subcluster);
         let key = (node.name.clone(), service.map(str::to_owned), [compact(from), compact(to), compact(&newest)]);
-        let find = || self.first_revertible(node, service, from, to);
+        let find = || self.find_suspects(node, service, from, to);
         self.known.blamed.get(&view, key, find)
     }
 
-    fn first_revertible(
-        self,
-        node: &NodeRecord,
-        service: Option<&str>,
-        from: &Heads,
-        to: &Heads,
-    ) -> Result<Option<BlamedRevision>> {
-        let suspects = self.suspects(node, service, from, to)?;
-        for suspect in &suspects {
-            let repo = suspect.repo.parse().map_err(Error::internal)?;
-            // Where later commits have changed the same lines, those have to be reverted first.
-            if rollout::can_revert(self.state, &self.state.view(), &repo, suspect.revision)? {
-                return Ok(Some(suspect.clone()));
-            }
-        }
-        Ok(suspects.into_iter().next())
-    }
-
-    /// Returns the revisions that change a service of a node and have not been undone, oldest first.
-    fn suspects(
+    fn find_suspects(
         self,
         node: &NodeRecord,
         service: Option<&str>,
@@ -149,7 +131,17 @@ impl Effects<'_> {
         let mut effects = self.commit_effects(node, from, to)?.unwrap_or_default();
         effects.retain(|effect| service.map_or(!effect.services.is_empty(), |name| effect.services.contains(name)));
         let parts = effects.into_iter().flat_map(|effect| effect.parts).filter(|part| part.undone.is_none());
-        Ok(parts.map(|part| BlamedRevision { repo: part.repo, revision: part.revision }).collect())
+        let mut suspects: Vec<_> =
+            parts.map(|part| BlamedRevision { repo: part.repo, revision: part.revision }).collect();
+        for (position, suspect) in suspects.iter().enumerate() {
+            let repo = suspect.repo.parse().map_err(Error::internal)?;
+            // Where later commits have changed the same lines, those have to be reverted first.
+            if rollout::can_revert(self.state, &self.state.view(), &repo, suspect.revision)? {
+                suspects[..=position].rotate_right(1);
+                break;
+            }
+        }
+        Ok(suspects)
     }
 
     /// True if it is known that a revision changes the plan of no node, and no document.
@@ -201,7 +193,7 @@ type Held = (NodeName, String, Vec<(String, CompactHeads)>, CompactHeads);
 #[derive(Default)]
 pub(crate) struct KnownEffects {
     services: Memo<(NodeName, CompactHeads, CompactHeads), BTreeSet<String>>,
-    blamed: Memo<Failed, Option<BlamedRevision>>,
+    blamed: Memo<Failed, Vec<BlamedRevision>>,
     ties: Memo<Held, Ties>,
     used: Memo<(CompactHeads, CompactHeads), bool>,
 }

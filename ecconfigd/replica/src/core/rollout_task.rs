@@ -63,7 +63,7 @@ pub(super) async fn run(core: Core) {
         match core.inner.stopping.run_until_cancelled(core.rollouts().take_step(&mut memory, started_ms)).await {
             Some(Ok(true)) => pause = NEXT_STEP,
             // The answers to probes have no entry.
-            Some(Ok(false)) if !memory.baselines.is_empty() => pause = STEP_INTERVAL,
+            Some(Ok(false)) if memory.baselines.are_awaited() => pause = STEP_INTERVAL,
             Some(Ok(false)) if rollout::is_due(&core.view()) => {
                 drop(tokio::time::timeout(SILENCE_INTERVAL, batches.changed()).await);
                 pause = STEP_INTERVAL;
@@ -115,8 +115,8 @@ impl Rollouts<'_> {
                 Ok(outcomes.iter().all(|outcome| *outcome == Outcome::Done))
             }
             Some(Work::Commit(request)) => self.commit_revert(request).await.map(|()| true),
-            Some(Work::Probe(subcluster, request)) => {
-                memory.baselines.start(self.core.clone(), subcluster, request);
+            Some(Work::Probe(subcluster, nodes)) => {
+                memory.baselines.start(self.core.clone(), subcluster, nodes);
                 Ok(true)
             }
         }

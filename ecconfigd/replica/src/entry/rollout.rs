@@ -145,7 +145,7 @@ pub struct CarriedRecord {
     pub fallen_silent: Vec<NodeName>,
     /// The services that were down when the newest rollout began, with their nodes.
     pub known_down: BTreeSet<(NodeName, String)>,
-    /// The services that still counted as healthy then, but failed a probe.
+    /// The services that still counted as healthy then, but failed a probe. They move to `known_down` once they are reported.
     pub failed_probes: BTreeSet<(NodeName, String)>,
 }
 

@@ -22,8 +22,8 @@ pub(crate) struct Observation {
     pub(crate) reason: Option<String>,
     /// The services that are failing, or whose steps were skipped. They prove nothing about a change.
     pub(crate) down: Vec<String>,
-    /// The services that their probes show as healthy. Empty below cluster version 5.
-    pub(crate) passing: BTreeSet<String>,
+    /// Probes show one of its services as healthy. False below cluster version 5.
+    pub(crate) passes_probes: bool,
     /// The services that were already down when their last update arrived.
     pub(crate) failed_before: BTreeSet<String>,
     /// What has failed, without any output of the node: `check of nginx failed`.
@@ -56,7 +56,7 @@ impl Observation {
             health,
             reason: None,
             down: Vec::new(),
-            passing: BTreeSet::new(),
+            passes_probes: false,
             failed_before: BTreeSet::new(),
             summary: None,
             failed: BTreeSet::new(),
@@ -109,11 +109,19 @@ impl Observation {
         self.repeats_failure &= changed.is_some_and(|changed| changed.is_disjoint(&self.failed));
         let (NodeHealth::Failed, Some(held), Some(changed)) = (self.health, &self.held, changed) else { return self };
         if !held.keys().any(|service| changed.contains(service)) {
-            let Self { down, passing, failed_before, reports_fetch, has_fetched, is_disconnected, probations, .. } =
-                self;
+            let Self {
+                down,
+                passes_probes,
+                failed_before,
+                reports_fetch,
+                has_fetched,
+                is_disconnected,
+                probations,
+                ..
+            } = self;
             return Self {
                 down,
-                passing,
+                passes_probes,
                 failed_before,
                 reports_fetch,
                 has_fetched,
@@ -750,14 +758,12 @@ mod tests {
             [(&older, &older, true), (&older, &broken, false), (&older, &updating, false), (&healthy, &healthy, false)];
         for (a, b, expected) in cases {
             let nodes = BTreeMap::from([(node("a"), a.clone()), (node("b"), b.clone())]);
-            assert_eq!(were_down_before(&running, &witnesses, &BTreeSet::new(), &nodes), expected, "{a:?} {b:?}");
+            assert_eq!(were_down_before(&running, &witnesses, &nodes), expected, "{a:?} {b:?}");
         }
 
         let joined = vec![JoinedRing { node: node("b"), ring: "r".into(), service: "web".into() }];
         let nodes = BTreeMap::from([(node("a"), older.clone()), (node("b"), older)]);
-        let witnesses = WitnessRecord { joined, ..witnesses };
-        assert!(!were_down_before(&running, &witnesses, &BTreeSet::new(), &nodes), "it borrows only once");
-        assert!(were_down_before(&running, &witnesses, &[(node("b"), "web".to_owned())].into(), &nodes));
+        assert!(!were_down_before(&running, &WitnessRecord { joined, ..witnesses }, &nodes), "it borrows only once");
     }
 
     #[test]

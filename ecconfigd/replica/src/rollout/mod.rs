@@ -28,7 +28,6 @@
 
 mod arrivals;
 mod assessment;
-mod baseline;
 mod carried;
 mod changes;
 mod confirm;
@@ -59,7 +58,6 @@ mod undoing;
 mod verdict;
 mod witnesses;
 
-pub(crate) use baseline::{Baseline, ProbeRequest};
 pub(crate) use carried::staying as staying_services;
 pub(crate) use changes::{changed_services, commit_effects, is_known, node_changes};
 pub(crate) use confirm::{
@@ -72,7 +70,7 @@ pub use history::was_unconfirmed;
 pub(crate) use history::{is_by_cluster, stops};
 pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
-pub(crate) use outages::Outages;
+pub(crate) use outages::{Baseline, Outages};
 pub use pauses::Pause;
 pub(crate) use pauses::{pauses, undone_during_pause};
 pub(crate) use pools::{POOL_TRAILER, has_fetched_change, is_cut_off};

@@ -67,8 +67,7 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
             seen.has_fetched = agent.tried() == target.as_ref().map(|target| &target.repos)
                 || agent.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
             seen.is_disconnected = !agent.is_connected();
-            let passing = agent.services().into_iter().filter(|(_, service)| service.state == ServiceHealth::Healthy);
-            seen.passing = passing.map(|(name, _)| name).collect();
+            seen.passes_probes = agent.services().values().any(|service| service.state == ServiceHealth::Healthy);
             seen.probations = agent.probations().clone();
             seen.failed_before = agent.failed_before().clone();
             seen.unprepared = seen.failed.iter().filter(|name| agent.has_failed_preparation(name)).cloned().collect();

@@ -8,11 +8,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_api::{FailureCause, NodeHealth};
 
 use super::assessment::Observation;
-use super::witnesses::{is_blocked, is_borrowed};
-use crate::entry::{CarriedRecord, NodeName, Rollout, WitnessRecord};
+use super::witnesses::{is_blocked, is_borrowed, is_down};
+use crate::entry::{CarriedRecord, NodeName, RingRecord, Rollout, WitnessRecord};
 
 /// Nodes with the name of a service that is down there.
 pub(crate) type Outages = BTreeSet<(NodeName, String)>;
+
+/// By then, the regular probes have confirmed an outage.
+const CONFIRMED_WITHIN_MS: u64 = 60_000;
+
+/// The probes before a subcluster's next rollout, which find the outages that no report names yet. They end before any node of
+/// that subcluster gets the change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Baseline {
+    Probing,
+    Probed { failed: Outages },
+}
+
+/// Returns the nodes to ask for a [`Baseline`]. Those of the first ring probe their services without a request.
+pub(super) fn nodes_to_probe(first: &RingRecord, nodes: &BTreeMap<NodeName, Observation>) -> Vec<NodeName> {
+    let able = nodes.iter().filter(|(_, seen)| seen.passes_probes && !seen.is_disconnected);
+    able.map(|(node, _)| node.clone()).filter(|node| !first.nodes.contains(node)).collect()
+}
 
 /// Records the outages that a rollout which begins now has not caused.
 pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Observation>, failed_probes: Outages) {
@@ -27,6 +44,24 @@ pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Obser
         // Where services have stayed, the changes began with an earlier rollout.
         carried.known_down.retain(|outage| down.contains(outage));
         carried.failed_probes.retain(|outage| down.contains(outage) || failed_probes.contains(outage));
+    }
+}
+
+/// A failed probe becomes a known outage when its node reports one. Otherwise it was a fluke, and must not excuse a later failure.
+pub(super) fn settle_probes(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Observation>, ring_age_ms: u64) {
+    let confirmed = carried.failed_probes.extract_if(.., |(node, service)| is_down(nodes, node, service));
+    carried.known_down.extend(confirmed);
+    if ring_age_ms >= CONFIRMED_WITHIN_MS {
+        carried.failed_probes = lasting_failures(carried, nodes);
+    }
+}
+
+/// Treats the failed probes of later rings as outages. Otherwise a ring would borrow one broken node after the other.
+pub(super) fn presume_down(rollout: &Rollout, failed_probes: &Outages, nodes: &mut BTreeMap<NodeName, Observation>) {
+    for (node, service) in failed_probes.iter().filter(|(node, _)| rollout.ring_of(node) >= rollout.active()) {
+        if let Some(seen) = nodes.get_mut(node) {
+            seen.down.push(service.clone());
+        }
     }
 }
 
@@ -45,18 +80,19 @@ pub(super) fn discount(
     carried: &mut CarriedRecord,
     nodes: &mut BTreeMap<NodeName, Observation>,
 ) {
-    let mut older = older_outages(carried, nodes);
+    let mut older = &carried.known_down | &lasting_failures(carried, nodes);
     // The first nodes probe their services as the rollout begins, which is newer than what the servers knew.
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) == 0) {
         if !is_borrowed(witnesses, node) {
             older.extend(seen.failed_before.iter().map(|service| (node.clone(), service.clone())));
         }
     }
+    let suspected = &older | &carried.failed_probes;
     for (node, service) in &older {
         let can_test = |other: &NodeName| {
             nodes.get(other).is_some_and(|seen| !matches!(seen.health, NodeHealth::Manual | NodeHealth::Silent))
                 && !is_blocked(nodes, other, service)
-                && !older.contains(&(other.clone(), service.clone()))
+                && !suspected.contains(&(other.clone(), service.clone()))
         };
         if witnesses.services.get(service).is_some_and(|affected| affected.iter().any(can_test))
             && let Some(seen) = nodes.get_mut(node).filter(|seen| outage_explains_failure(seen, service))
@@ -73,10 +109,9 @@ pub(super) fn discount(
 pub(super) fn keep_only_older(
     rollout: &Rollout,
     witnesses: &WitnessRecord,
-    carried: &CarriedRecord,
+    known: &Outages,
     nodes: &mut BTreeMap<NodeName, Observation>,
 ) {
-    let known = older_outages(carried, nodes);
     // Nothing is known about the earlier outages of released agents.
     for (node, seen) in nodes.iter_mut().filter(|(_, seen)| seen.reports_fetch) {
         if rollout.ring_of(node) + 1 == rollout.active() {
@@ -89,10 +124,10 @@ pub(super) fn keep_only_older(
 }
 
 /// One failed probe before the rollout shows an outage only if the service was still down when its update arrived.
-fn older_outages(carried: &CarriedRecord, nodes: &BTreeMap<NodeName, Observation>) -> Outages {
+fn lasting_failures(carried: &CarriedRecord, nodes: &BTreeMap<NodeName, Observation>) -> Outages {
     let mut lasting = carried.failed_probes.clone();
     lasting.retain(|(node, service)| nodes.get(node).is_some_and(|seen| seen.failed_before.contains(service)));
-    &lasting | &carried.known_down
+    lasting
 }
 
 /// A `verify` that passes again with the previous files has shown that the change is the cause.
@@ -106,6 +141,24 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::entry::StayingRecord;
+
+    #[test]
+    fn failed_probe_is_confirmed_or_forgotten() {
+        let node: NodeName = "a".parse().unwrap();
+        let outages = |names: &str| names.split(' ').map(|name| (node.clone(), name.to_owned())).collect::<Outages>();
+        let seen = Observation {
+            down: vec!["web".into()],
+            failed_before: ["db".into()].into(),
+            ..Observation::new(NodeHealth::Pending)
+        };
+        let nodes = BTreeMap::from([(node.clone(), seen)]);
+        let mut carried = CarriedRecord { failed_probes: outages("db mail web"), ..CarriedRecord::default() };
+        for (ring_age_ms, undecided) in [(0, "db mail"), (CONFIRMED_WITHIN_MS, "db")] {
+            settle_probes(&mut carried, &nodes, ring_age_ms);
+            assert_eq!(carried.known_down, outages("web"));
+            assert_eq!(carried.failed_probes, outages(undecided));
+        }
+    }
 
     #[test]
     fn outage_is_known_from_the_first_rollout_until_it_ends() {

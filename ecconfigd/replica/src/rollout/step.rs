@@ -9,8 +9,8 @@ use cluster_documents::schema::rollout_policy;
 use repos::{Change, Mode};
 
 use super::assessment::{Observation, Verdict, assess, discount_earlier_failures};
-use super::baseline::{Baseline, ProbeRequest};
 use super::history::open_changes;
+use super::outages::{Baseline, Outages};
 use super::pauses::carried_pause;
 use super::revert::{self, Prepared};
 use super::staying::Staying;
@@ -55,8 +55,8 @@ pub(crate) enum Work {
     Propose(Vec<Op>),
     /// Commit this. A refusal goes to [`record_obstacle`].
     Commit(CommitRequest),
-    /// Have services probed. The next rollout of this subcluster waits for the result.
-    Probe(RepoName, ProbeRequest),
+    /// Have these nodes probe their services. The next rollout of their subcluster waits for the result.
+    Probe(RepoName, Vec<NodeName>),
 }
 
 /// Whether there may be something to do, from the view alone.
@@ -127,7 +127,6 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         }
         if running(record).is_none()
             && !is_blocked(view, name)
-            && observed.baselines.get(name) != Some(&Baseline::Probing)
             && let Some(work) = begin(state, view, name, record, observed)?
         {
             return Ok(Some(work));
@@ -181,8 +180,10 @@ fn proceed(
     discount_earlier_failures(rollout, &mut nodes);
     if let Some(witnesses) = witnesses {
         let mut noted = carried::of(view, name);
+        outages::settle_probes(&mut noted, &nodes, observed.clock_ms.saturating_sub(rollout.ring_clock_ms));
         outages::forget_ended(&mut noted.known_down, &nodes);
         outages::discount(rollout, witnesses, &mut noted, &mut nodes);
+        outages::presume_down(rollout, &noted.failed_probes, &mut nodes);
         if let Some(forget) = carried::set(view, name, noted) {
             return Ok(Some(vec![set(name, record, rollout.clone(), None), forget]));
         }
@@ -248,7 +249,7 @@ fn proceed(
         }
         Verdict::Pass => {
             let next = Rollout { active: rollout.active + 1, ..rollout.clone() };
-            begin_ring(view, name, record, next, witnesses.cloned(), observed)
+            begin_ring(view, name, record, next, witnesses.cloned(), observed, &carried::of(view, name).failed_probes)
         }
     }
 }
@@ -265,11 +266,10 @@ fn replace_blocked_witnesses(
     clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
     let newest = rollout.active() - 1;
-    let noted = carried::of(view, name);
     let cannot_try = |seen: &Observation| seen.is_blocked() || seen.is_bystander();
     let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest)
         || arrivals::has_lost_member(view, rollout, &nodes)
-        || witnesses::were_down_before(rollout, known, &noted.failed_probes, &nodes);
+        || witnesses::were_down_before(rollout, known, &nodes);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }
@@ -277,7 +277,7 @@ fn replace_blocked_witnesses(
     if !known.joined.is_empty() {
         nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health != NodeHealth::Failed);
     }
-    outages::keep_only_older(rollout, known, &noted, &mut nodes);
+    outages::keep_only_older(rollout, known, &carried::of(view, name).known_down, &mut nodes);
     let mut rollout = rollout.clone();
     let mut completed = known.clone();
     let cluster = trees::cluster_at(view, &rollout.from)?;
@@ -327,8 +327,11 @@ fn begin_ring(
     mut rollout: Rollout,
     mut witnesses: Option<WitnessRecord>,
     observed: &Observed,
+    failed_probes: &Outages,
 ) -> Result<Option<Vec<Op>>> {
-    let (at, nodes) = (rollout.active() - 1, observed.of(view, name, witnesses.as_ref()));
+    let at = rollout.active() - 1;
+    let mut nodes = observed.of(view, name, witnesses.as_ref());
+    outages::presume_down(&rollout, failed_probes, &mut nodes);
     let cluster = trees::cluster_at(view, &rollout.from)?;
     while !rollout.is_in_last_ring() {
         if let Some(witnesses) = &mut witnesses {
@@ -439,6 +442,13 @@ fn begin(
     }
     let together = trees::changed_members(view, name, &present.repos, &target.repos)?;
     let mut rings = plan::rings(&policy, &nodes, &together);
+    let unprobed = outages::nodes_to_probe(&rings[0], &observed.of(view, name, None));
+    let failed_probes = match observed.baselines.get(name) {
+        Some(Baseline::Probed { failed }) => failed.clone(),
+        Some(Baseline::Probing) => return Ok(None),
+        None if unprobed.is_empty() => Outages::new(),
+        None => return Ok(Some(Work::Probe(name.clone(), unprobed))),
+    };
     let services = match view.supports_plans() {
         true => witnesses::find(state, view, name, &present.repos, &target.repos)?,
         false => BTreeMap::new(),
@@ -461,7 +471,7 @@ fn begin(
         ring_clock_ms: observed.clock_ms,
         healthy_clock_ms: None,
     };
-    begin_first_ring(view, name, record, rollout, witnesses, observed)
+    Ok(begin_first_ring(view, name, record, rollout, witnesses, observed, failed_probes)?.map(Work::Propose))
 }
 
 /// Begins a planned rollout, and records what was wrong before it.
@@ -472,19 +482,18 @@ fn begin_first_ring(
     rollout: Rollout,
     witnesses: Option<WitnessRecord>,
     observed: &Observed,
-) -> Result<Option<Work>> {
-    let seen = observed.of(view, name, None);
-    let request = witnesses.as_ref().map(|witnesses| ProbeRequest::new(&rollout, witnesses, &seen)).unwrap_or_default();
-    let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed)? else { return Ok(None) };
-    let Some(failed_probes) = request.answer(observed.baselines.get(name)) else {
-        return Ok(Some(Work::Probe(name.clone(), request)));
+    failed_probes: Outages,
+) -> Result<Option<Vec<Op>>> {
+    let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed, &failed_probes)? else {
+        return Ok(None);
     };
     let mut noted = carried::of(view, name);
+    let seen = observed.of(view, name, None);
     noted.known_silent = silence::unheard(&seen);
     outages::note(&mut noted, &seen, failed_probes);
     noted.fallen_silent.clear();
     ops.extend(carried::set(view, name, noted));
-    Ok(Some(Work::Propose(ops)))
+    Ok(Some(ops))
 }
 
 /// Whether people have changed anything between two targets. A revision and its revert together change nothing.

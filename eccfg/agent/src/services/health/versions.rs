@@ -112,7 +112,7 @@ impl Environment {
         });
     }
 
-    fn state_of(&self, service: &str) -> Option<ServiceHealth> {
+    pub(super) fn state_of(&self, service: &str) -> Option<ServiceHealth> {
         self.reporter.states().services.get(service).map(|known| known.state)
     }
 

@@ -207,7 +207,7 @@ fn after_change(found: Found, suspects: &[BlamedRevision]) -> Found {
     let advice = match suspects.len() {
         1 => format!("Correct {first}, or undo it with {revert}"),
         count => format!(
-            "Any of these {count} revisions can be the cause, so read them all. Correct the faulty one or undo it, as in {revert}"
+            "Any of these {count} revisions can be the cause, so read `eccfg log` first. Correct the faulty one or undo it, as in {revert}"
         ),
     };
     let mut names: Vec<String> = suspects.iter().take(NAMED).map(ToString::to_string).collect();

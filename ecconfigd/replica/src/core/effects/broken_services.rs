@@ -34,9 +34,6 @@ impl Effects<'_> {
         let from = rollout::heads_of(node, &probation.from)?;
         let to = rollout::heads_of(node, &probation.to)?;
         // A report may name revisions that a restore has lost. The failure is true all the same.
-        let blamed = self.blame_between(node, Some(service), &from, &to).ok()??;
-        let mut suspects = self.suspects(node, Some(service), &from, &to).ok()?;
-        suspects.sort_by_key(|suspect| *suspect != blamed);
-        Some(suspects)
+        self.suspects(node, Some(service), &from, &to).ok()
     }
 }
