@@ -442,7 +442,9 @@ shared_outage_spreads_no_untested_commit() {
   touch {a,b,c,d}/dead
   put default/mail/conf two
   eventually "eccfg rollout | has reverted"
-  for name in b c d; do reloaded $name mail; done
+  # The ring may borrow b.
+  reloaded c mail
+  reloaded d mail
 }
 
 canary_that_breaks_a_later_node_is_reverted() {

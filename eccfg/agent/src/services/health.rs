@@ -89,7 +89,7 @@ impl Prober {
         running.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Probes the healthy services once, and returns those that fail within [`GRACE`]. Their next regular probe follows at once.
+    /// Returns the services that count as healthy, but fail all probes within [`GRACE`]. Their next regular probe follows at once.
     pub(crate) async fn failing_promptly(&self) -> FailingServices {
         let mut probes = locked(&self.probes).clone();
         probes.retain(|name, _| self.environment.state_of(name) == Some(ServiceHealth::Healthy));
@@ -97,7 +97,7 @@ impl Prober {
         for (name, probe) in probes {
             let environment = self.environment.clone();
             running.spawn(async move {
-                let reason = probe.prompt_failure(&name, &environment).await?;
+                let reason = probe.lasting_failure(&name, &environment, GRACE).await?;
                 environment.turns.of(&name).watched.notify_one();
                 Some((name, reason))
             });
@@ -115,7 +115,7 @@ impl Prober {
         let mut running = JoinSet::new();
         for (name, probe) in probes {
             let environment = self.environment.clone();
-            running.spawn(async move { probe.keeps_failing(&name, &environment).await.then_some(name) });
+            running.spawn(async move { probe.lasting_failure(&name, &environment, Duration::MAX).await.map(|_| name) });
         }
         failing.extend(running.join_all().await.into_iter().flatten());
         self.environment.reporter.change_states(|states| states.note_probes_before_update(services, &failing));
@@ -216,8 +216,9 @@ impl Probe {
         (found.state == ServiceHealth::Failing).then(|| found.reason.unwrap_or_default())
     }
 
-    /// Probes once, and returns the reason if the service fails within [`GRACE`].
+    /// Probes once, and returns the reason if the service fails within [`GRACE`]. A running probe gets as long to end first.
     async fn prompt_failure(&self, service: &str, environment: &Environment) -> Option<String> {
+        tokio::time::timeout(GRACE, environment.turns.of(service).until_free()).await.ok()?;
         let probe = self.clone();
         let service = service.to_owned();
         let environment = environment.clone();
@@ -226,18 +227,24 @@ impl Probe {
         tokio::time::timeout(GRACE, running).await.ok()?.ok()?
     }
 
-    /// Whether `health_fall` probes, but at most [`PROBES_BEFORE_UPDATE`], fail in a row, each within [`GRACE`].
-    async fn keeps_failing(&self, service: &str, environment: &Environment) -> bool {
+    /// Returns the reason if `health_fall` probes, but at most [`PROBES_BEFORE_UPDATE`], fail promptly in a row. After `limit`, the
+    /// probes that have ended decide.
+    async fn lasting_failure(&self, service: &str, environment: &Environment, limit: Duration) -> Option<String> {
         let count = self.watch.fall.min(PROBES_BEFORE_UPDATE);
-        for number in 0..count {
-            if number > 0 {
-                tokio::time::sleep(GRACE / 2 / count).await;
+        let mut reason = None;
+        let probing = async {
+            for number in 0..count {
+                if number > 0 {
+                    tokio::time::sleep(GRACE / 2 / count).await;
+                }
+                reason = self.prompt_failure(service, environment).await;
+                if reason.is_none() {
+                    break;
+                }
             }
-            if self.prompt_failure(service, environment).await.is_none() {
-                return false;
-            }
-        }
-        true
+        };
+        drop(tokio::time::timeout(limit, probing).await);
+        reason
     }
 
     async fn repeat(self, service: String, environment: Environment) {

@@ -47,6 +47,11 @@ impl Turn {
         }
     }
 
+    /// Waits until the commands that run or wait now have ended.
+    pub(crate) async fn until_free(&self) {
+        drop(self.lock.lock().await);
+    }
+
     /// An update may end `stop`.
     pub(crate) async fn for_probe(&self, stop: &Stop) -> OwnedMutexGuard<()> {
         let guard = Arc::clone(&self.lock).lock_owned().await;

@@ -681,6 +681,31 @@ mod tests {
     }
 
     #[test]
+    fn failed_probe_is_confirmed_or_forgotten() {
+        // The node, whether it reports the outage, and did so before its update, the time, and the numbers of known and open outages.
+        let cases = [
+            ("c", true, false, 0, (1, 0)),
+            ("a", true, true, 0, (1, 0)),
+            ("a", true, false, 0, (0, 1)),
+            ("a", false, true, 60_000, (0, 1)),
+            ("c", false, false, 59_999, (0, 1)),
+            ("c", false, false, 60_000, (0, 0)),
+        ];
+        for (name, is_down, failed_before, clock_ms, expected) in cases {
+            let seen = Observation {
+                down: is_down.then(|| "web".to_owned()).into_iter().collect(),
+                failed_before: failed_before.then(|| "web".to_owned()).into_iter().collect(),
+                ..Observation::new(NodeHealth::Pending)
+            };
+            let nodes = BTreeMap::from([(node(name), seen)]);
+            let mut known =
+                CarriedRecord { failed_probes: [(node(name), "web".to_owned())].into(), ..CarriedRecord::default() };
+            outages::settle_probes(&rollout(ring(&["a"], &[])), &mut known, &nodes, clock_ms);
+            assert_eq!((known.known_down.len(), known.failed_probes.len()), expected, "{nodes:?} at {clock_ms}");
+        }
+    }
+
+    #[test]
     fn failed_probe_excuses_only_a_lasting_outage() {
         use cluster_api::FailureCause::{Change, RollbackFailed};
         let services = BTreeMap::from([("web".to_owned(), ["a", "c"].map(node).into())]);
@@ -758,12 +783,14 @@ mod tests {
             [(&older, &older, true), (&older, &broken, false), (&older, &updating, false), (&healthy, &healthy, false)];
         for (a, b, expected) in cases {
             let nodes = BTreeMap::from([(node("a"), a.clone()), (node("b"), b.clone())]);
-            assert_eq!(were_down_before(&running, &witnesses, &nodes), expected, "{a:?} {b:?}");
+            assert_eq!(were_down_before(&running, &witnesses, &BTreeSet::new(), &nodes), expected, "{a:?} {b:?}");
         }
 
         let joined = vec![JoinedRing { node: node("b"), ring: "r".into(), service: "web".into() }];
         let nodes = BTreeMap::from([(node("a"), older.clone()), (node("b"), older)]);
-        assert!(!were_down_before(&running, &WitnessRecord { joined, ..witnesses }, &nodes), "it borrows only once");
+        let witnesses = WitnessRecord { joined, ..witnesses };
+        assert!(!were_down_before(&running, &witnesses, &BTreeSet::new(), &nodes), "it borrows only once");
+        assert!(were_down_before(&running, &witnesses, &[(node("b"), "web".to_owned())].into(), &nodes));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::entry::{CarriedRecord, NodeName, RingRecord, Rollout, WitnessRecord};
 /// Nodes with the name of a service that is down there.
 pub(crate) type Outages = BTreeSet<(NodeName, String)>;
 
-/// By then, the regular probes have confirmed an outage.
+/// By then, the regular probes have confirmed an outage, with a `health_fall` of up to about ten.
 const CONFIRMED_WITHIN_MS: u64 = 60_000;
 
 /// The probes before a subcluster's next rollout, which find the outages that no report names yet. They end before any node of
@@ -26,7 +26,8 @@ pub(crate) enum Baseline {
 }
 
 /// Returns the nodes to ask for a [`Baseline`]. Those of the first ring probe their services without a request.
-pub(super) fn nodes_to_probe(first: &RingRecord, nodes: &BTreeMap<NodeName, Observation>) -> Vec<NodeName> {
+pub(super) fn nodes_to_probe(rings: &[RingRecord], nodes: &BTreeMap<NodeName, Observation>) -> Vec<NodeName> {
+    let [first, _, ..] = rings else { return Vec::new() };
     let able = nodes.iter().filter(|(_, seen)| seen.passes_probes && !seen.is_disconnected);
     able.map(|(node, _)| node.clone()).filter(|node| !first.nodes.contains(node)).collect()
 }
@@ -48,19 +49,36 @@ pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Obser
 }
 
 /// A failed probe becomes a known outage when its node reports one. Otherwise it was a fluke, and must not excuse a later failure.
-pub(super) fn settle_probes(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Observation>, ring_age_ms: u64) {
-    let confirmed = carried.failed_probes.extract_if(.., |(node, service)| is_down(nodes, node, service));
-    carried.known_down.extend(confirmed);
-    if ring_age_ms >= CONFIRMED_WITHIN_MS {
-        carried.failed_probes = lasting_failures(carried, nodes);
+pub(super) fn settle_probes(
+    rollout: &Rollout,
+    carried: &mut CarriedRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+    clock_ms: u64,
+) {
+    let lasting = lasting_failures(carried, nodes);
+    let has_expired = clock_ms.saturating_sub(rollout.ring_clock_ms) >= CONFIRMED_WITHIN_MS;
+    for outage in std::mem::take(&mut carried.failed_probes) {
+        let (node, service) = &outage;
+        let has_lasted = lasting.contains(&outage);
+        let lacks_change = rollout.ring_of(node) >= rollout.active();
+        if is_down(nodes, node, service) && (lacks_change || has_lasted) {
+            carried.known_down.insert(outage);
+        } else if has_lasted || !has_expired {
+            carried.failed_probes.insert(outage);
+        }
     }
 }
 
-/// Treats the failed probes of later rings as outages. Otherwise a ring would borrow one broken node after the other.
-pub(super) fn presume_down(rollout: &Rollout, failed_probes: &Outages, nodes: &mut BTreeMap<NodeName, Observation>) {
-    for (node, service) in failed_probes.iter().filter(|(node, _)| rollout.ring_of(node) >= rollout.active()) {
-        if let Some(seen) = nodes.get_mut(node) {
-            seen.down.push(service.clone());
+/// Adds the [presumed outages](presumed_outages) to what their nodes report.
+pub(super) fn presume_down(
+    rollout: &Rollout,
+    witnesses: &WitnessRecord,
+    carried: &CarriedRecord,
+    nodes: &mut BTreeMap<NodeName, Observation>,
+) {
+    for (node, service) in presumed_outages(rollout, witnesses, carried) {
+        if let Some(seen) = nodes.get_mut(&node) {
+            seen.down.push(service);
         }
     }
 }
@@ -87,7 +105,7 @@ pub(super) fn discount(
             older.extend(seen.failed_before.iter().map(|service| (node.clone(), service.clone())));
         }
     }
-    let suspected = &older | &carried.failed_probes;
+    let suspected = &older | &presumed_outages(rollout, witnesses, carried);
     for (node, service) in &older {
         let can_test = |other: &NodeName| {
             nodes.get(other).is_some_and(|seen| !matches!(seen.health, NodeHealth::Manual | NodeHealth::Silent))
@@ -123,7 +141,16 @@ pub(super) fn keep_only_older(
     }
 }
 
-/// One failed probe before the rollout shows an outage only if the service was still down when its update arrived.
+/// A failed probe may be a fluke, so the first node is borrowed regardless. After that, the failed probes of later rings count as
+/// outages, or a ring would borrow one broken node after the other.
+fn presumed_outages(rollout: &Rollout, witnesses: &WitnessRecord, carried: &CarriedRecord) -> Outages {
+    if witnesses.joined.is_empty() {
+        return Outages::new();
+    }
+    carried.failed_probes.iter().filter(|(node, _)| rollout.ring_of(node) >= rollout.active()).cloned().collect()
+}
+
+/// A failed probe before the rollout shows an outage only if the service was still down when its update arrived.
 fn lasting_failures(carried: &CarriedRecord, nodes: &BTreeMap<NodeName, Observation>) -> Outages {
     let mut lasting = carried.failed_probes.clone();
     lasting.retain(|(node, service)| nodes.get(node).is_some_and(|seen| seen.failed_before.contains(service)));
@@ -141,24 +168,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::entry::StayingRecord;
-
-    #[test]
-    fn failed_probe_is_confirmed_or_forgotten() {
-        let node: NodeName = "a".parse().unwrap();
-        let outages = |names: &str| names.split(' ').map(|name| (node.clone(), name.to_owned())).collect::<Outages>();
-        let seen = Observation {
-            down: vec!["web".into()],
-            failed_before: ["db".into()].into(),
-            ..Observation::new(NodeHealth::Pending)
-        };
-        let nodes = BTreeMap::from([(node.clone(), seen)]);
-        let mut carried = CarriedRecord { failed_probes: outages("db mail web"), ..CarriedRecord::default() };
-        for (ring_age_ms, undecided) in [(0, "db mail"), (CONFIRMED_WITHIN_MS, "db")] {
-            settle_probes(&mut carried, &nodes, ring_age_ms);
-            assert_eq!(carried.known_down, outages("web"));
-            assert_eq!(carried.failed_probes, outages(undecided));
-        }
-    }
 
     #[test]
     fn outage_is_known_from_the_first_rollout_until_it_ends() {

@@ -180,10 +180,9 @@ fn proceed(
     discount_earlier_failures(rollout, &mut nodes);
     if let Some(witnesses) = witnesses {
         let mut noted = carried::of(view, name);
-        outages::settle_probes(&mut noted, &nodes, observed.clock_ms.saturating_sub(rollout.ring_clock_ms));
+        outages::settle_probes(rollout, &mut noted, &nodes, observed.clock_ms);
         outages::forget_ended(&mut noted.known_down, &nodes);
         outages::discount(rollout, witnesses, &mut noted, &mut nodes);
-        outages::presume_down(rollout, &noted.failed_probes, &mut nodes);
         if let Some(forget) = carried::set(view, name, noted) {
             return Ok(Some(vec![set(name, record, rollout.clone(), None), forget]));
         }
@@ -249,7 +248,7 @@ fn proceed(
         }
         Verdict::Pass => {
             let next = Rollout { active: rollout.active + 1, ..rollout.clone() };
-            begin_ring(view, name, record, next, witnesses.cloned(), observed, &carried::of(view, name).failed_probes)
+            begin_ring(view, name, record, next, witnesses.cloned(), observed)
         }
     }
 }
@@ -266,10 +265,11 @@ fn replace_blocked_witnesses(
     clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
     let newest = rollout.active() - 1;
+    let noted = carried::of(view, name);
     let cannot_try = |seen: &Observation| seen.is_blocked() || seen.is_bystander();
     let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest)
         || arrivals::has_lost_member(view, rollout, &nodes)
-        || witnesses::were_down_before(rollout, known, &nodes);
+        || witnesses::were_down_before(rollout, known, &noted.known_down, &nodes);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }
@@ -277,7 +277,8 @@ fn replace_blocked_witnesses(
     if !known.joined.is_empty() {
         nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health != NodeHealth::Failed);
     }
-    outages::keep_only_older(rollout, known, &carried::of(view, name).known_down, &mut nodes);
+    outages::keep_only_older(rollout, known, &noted.known_down, &mut nodes);
+    outages::presume_down(rollout, known, &noted, &mut nodes);
     let mut rollout = rollout.clone();
     let mut completed = known.clone();
     let cluster = trees::cluster_at(view, &rollout.from)?;
@@ -327,11 +328,8 @@ fn begin_ring(
     mut rollout: Rollout,
     mut witnesses: Option<WitnessRecord>,
     observed: &Observed,
-    failed_probes: &Outages,
 ) -> Result<Option<Vec<Op>>> {
-    let at = rollout.active() - 1;
-    let mut nodes = observed.of(view, name, witnesses.as_ref());
-    outages::presume_down(&rollout, failed_probes, &mut nodes);
+    let (at, nodes) = (rollout.active() - 1, observed.of(view, name, witnesses.as_ref()));
     let cluster = trees::cluster_at(view, &rollout.from)?;
     while !rollout.is_in_last_ring() {
         if let Some(witnesses) = &mut witnesses {
@@ -442,7 +440,8 @@ fn begin(
     }
     let together = trees::changed_members(view, name, &present.repos, &target.repos)?;
     let mut rings = plan::rings(&policy, &nodes, &together);
-    let unprobed = outages::nodes_to_probe(&rings[0], &observed.of(view, name, None));
+    let seen = observed.of(view, name, None);
+    let unprobed = outages::nodes_to_probe(&rings, &seen);
     let failed_probes = match observed.baselines.get(name) {
         Some(Baseline::Probed { failed }) => failed.clone(),
         Some(Baseline::Probing) => return Ok(None),
@@ -471,29 +470,13 @@ fn begin(
         ring_clock_ms: observed.clock_ms,
         healthy_clock_ms: None,
     };
-    Ok(begin_first_ring(view, name, record, rollout, witnesses, observed, failed_probes)?.map(Work::Propose))
-}
-
-/// Begins a planned rollout, and records what was wrong before it.
-fn begin_first_ring(
-    view: &View,
-    name: &RepoName,
-    record: &RolloutRecord,
-    rollout: Rollout,
-    witnesses: Option<WitnessRecord>,
-    observed: &Observed,
-    failed_probes: Outages,
-) -> Result<Option<Vec<Op>>> {
-    let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed, &failed_probes)? else {
-        return Ok(None);
-    };
+    let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed)? else { return Ok(None) };
     let mut noted = carried::of(view, name);
-    let seen = observed.of(view, name, None);
     noted.known_silent = silence::unheard(&seen);
     outages::note(&mut noted, &seen, failed_probes);
     noted.fallen_silent.clear();
     ops.extend(carried::set(view, name, noted));
-    Ok(Some(ops))
+    Ok(Some(Work::Propose(ops)))
 }
 
 /// Whether people have changed anything between two targets. A revision and its revert together change nothing.

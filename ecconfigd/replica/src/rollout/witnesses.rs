@@ -17,6 +17,7 @@ use cluster_plan::{Change, NodeSpec};
 
 use super::assessment::Observation;
 use super::changes;
+use super::outages::Outages;
 use super::trees::{self, Heads};
 use crate::entry::{JoinedRing, NodeKind, NodeName, RepoName, Rollout, WitnessRecord};
 use crate::error::Result;
@@ -234,17 +235,18 @@ pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, 
 
 /// Whether changed services are down in the newest ring, and all of them were so before the change arrived. Any other
 /// failure may be the change's, which its node is about to report. So may that of a borrowed node, which can depend
-/// on a node that has the change.
+/// on a node that has the change, unless its outage is known to be older than the rollout.
 pub(super) fn were_down_before(
     rollout: &Rollout,
     record: &WitnessRecord,
+    known_down: &Outages,
     nodes: &BTreeMap<NodeName, Observation>,
 ) -> bool {
     let mut is_any_down = false;
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) + 1 == rollout.active()) {
         for service in seen.down.iter().filter(|service| changed_on(record, node).contains(*service)) {
-            if is_borrowed(record, node) || !seen.failed_before.contains(service) || !has_accepted(nodes, node, service)
-            {
+            let may_be_new = is_borrowed(record, node) && !known_down.contains(&(node.clone(), service.clone()));
+            if may_be_new || !seen.failed_before.contains(service) || !has_accepted(nodes, node, service) {
                 return false;
             }
             is_any_down = true;
