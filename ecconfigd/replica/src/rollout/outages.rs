@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_api::{FailureCause, NodeHealth};
 
 use super::assessment::Observation;
-use super::witnesses::{is_blocked, is_borrowed, is_down};
-use crate::entry::{CarriedRecord, NodeName, RingRecord, Rollout, WitnessRecord};
+use super::witnesses::{has_accepted, is_blocked, is_borrowed, is_down};
+use crate::entry::{CarriedRecord, NodeName, Phase, RingRecord, Rollout, WitnessRecord};
 
 /// Nodes with the name of a service that is down there.
 pub(crate) type Outages = BTreeSet<(NodeName, String)>;
@@ -139,6 +139,45 @@ pub(super) fn keep_only_older(
             });
         }
     }
+}
+
+/// Returns the paused rollout if a changed service has gone down on several nodes, and more than a tenth, while they waited for
+/// their turn. The change on earlier nodes may be the cause, or something else, so the operator decides. Call it for a ring that passes.
+pub(super) fn pause(
+    rollout: &Rollout,
+    witnesses: &WitnessRecord,
+    carried: &mut CarriedRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+) -> Option<Rollout> {
+    if rollout.rings[rollout.active() - 1].promoted_by.is_some() {
+        return None;
+    }
+    for (service, affected) in &witnesses.services {
+        let mut new = Outages::new();
+        for node in
+            affected.iter().filter(|node| has_waited(rollout, witnesses, node) && !carried.known_silent.contains(*node))
+        {
+            if is_down(nodes, node, service)
+                && nodes[node].failed_before.contains(service)
+                && has_accepted(nodes, node, service)
+            {
+                new.insert((node.clone(), service.clone()));
+            }
+        }
+        new.retain(|outage| !carried.known_down.contains(outage));
+        if new.len() > 1 && new.len() * 10 > affected.len() {
+            let by = format!("the outage of {} on {} nodes", cluster_api::text::printable(service), new.len());
+            // They do not pause it a second time.
+            carried.known_down.extend(new);
+            return Some(Rollout { phase: Phase::Paused { by }, ..rollout.clone() });
+        }
+    }
+    None
+}
+
+/// Whether a node has got the change, but possibly later than another node.
+fn has_waited(rollout: &Rollout, witnesses: &WitnessRecord, node: &NodeName) -> bool {
+    (1..rollout.active()).contains(&rollout.ring_of(node)) || is_borrowed(witnesses, node)
 }
 
 /// A failed probe may be a fluke, so the first node is borrowed regardless. After that, the failed probes of later rings count as

@@ -221,7 +221,11 @@ fn proceed(
     }
     if view.supports_service_verdicts() && !matches!(verdict, Verdict::Stop(_)) {
         let mut noted = carried::of(view, name);
-        if let Some(paused) = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms) {
+        let mut paused = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms);
+        if let Some(witnesses) = witnesses.filter(|_| paused.is_none() && verdict == Verdict::Pass) {
+            paused = outages::pause(rollout, witnesses, &mut noted, &nodes);
+        }
+        if let Some(paused) = paused {
             let pause = set(name, record, paused, None);
             return Ok(Some([pause].into_iter().chain(carried::set(view, name, noted)).collect()));
         }
