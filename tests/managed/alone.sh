@@ -502,6 +502,16 @@ outage_of_the_later_nodes_pauses_a_rollout() {
   eccfg wait --all-rings
 }
 
+pending_probe_is_not_called_a_failure() {
+  web_and_mail "health = ['sh', '-c', 'while test -e $D/hang; do sleep 0.05; done']\nhealth_timeout = '5m'"
+  fails put default/web/conf BAD --wait
+  touch hang
+  put default/mail/conf two
+  eventually "fails eccfg wait --timeout 1s | has 'pending: the health check of mail'"
+  rm hang
+  fails eccfg wait | has 'verify of web failed'
+}
+
 repair_during_a_hold_reverts_nothing() {
   mail_needs_a_database 1h 1h
   touch a/dead

@@ -125,6 +125,8 @@ stories! {
     #[ignore = "system tier"]
     repair_during_a_hold_reverts_nothing,
     #[ignore = "system tier"]
+    pending_probe_is_not_called_a_failure,
+    #[ignore = "system tier"]
     outage_of_the_later_nodes_pauses_a_rollout,
     #[ignore = "system tier"]
     shared_outage_spreads_no_untested_commit,

@@ -226,7 +226,9 @@ pub async fn until_done(
         let mut rollout: Rollout = serde_json::from_str(&event.data)
             .map_err(|error| CommandError::caused_by("the server's answer cannot be read", error))?;
         if until.judges_whole_nodes {
-            for node in rollout.nodes.values_mut().filter(|node| node.failure.is_some()) {
+            for node in
+                rollout.nodes.values_mut().filter(|node| node.failure.is_some() && node.state != NodeHealth::Pending)
+            {
                 // The last warning of a healthy node says the same as its reason.
                 if std::mem::replace(&mut node.state, NodeHealth::Failed) == NodeHealth::Healthy {
                     node.warnings.pop();
