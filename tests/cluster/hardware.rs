@@ -157,6 +157,23 @@ fn server_far_behind_is_not_ready() {
 
 #[test]
 #[ignore = "system tier"]
+fn wait_takes_no_revision_from_a_stale_server() {
+    let (lab, [leader, stale, other]) = cluster();
+    let wait = ["wait", "--json"];
+    eventually("it knows the account", || {
+        lab.eccfg_command(&[&stale], &wait).output().ok()?.status.success().then_some(())
+    });
+    lab.block(&leader, &stale);
+    lab.block(&other, &stale);
+    let revision = commit(&lab, &leader, "default/new");
+
+    let printed = lab::servers::retry("wait", || lab.eccfg_command(&[&stale, &leader], &wait));
+    let rollout: cluster_api::Rollout = serde_json::from_str(&printed).unwrap();
+    assert_eq!(rollout.revision, revision);
+}
+
+#[test]
+#[ignore = "system tier"]
 fn operator_sets_the_election_timeout() {
     let (mut lab, names) = cluster();
     for name in &names {

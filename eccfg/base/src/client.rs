@@ -183,6 +183,13 @@ impl ConfigClient {
         self.client.get_json(&format!("/api/v1/repos/{}/head", escape(repo))).await
     }
 
+    /// The same, or an error if the server cannot confirm with the leader that it is the newest. Released servers do not check that.
+    pub async fn confirmed_head(&self, repo: &str) -> Result<Head, ClientError> {
+        let call = Call::get(&format!("/api/v1/repos/{}/head", escape(repo)))
+            .header("cache-control", "no-cache, stale-if-error=0");
+        self.client.send(call).await?.json().await
+    }
+
     /// The same as the base of a commit, which would conflict with revisions that a lagging server lacks.
     pub async fn base(&self, repo: &str) -> Result<Head, ClientError> {
         let call = Call::get(&format!("/api/v1/repos/{}/head", escape(repo))).header("cache-control", "no-cache");

@@ -3,6 +3,7 @@
 pub(super) mod activity;
 mod underway;
 
+use cluster_api::backoff::Backoff;
 use cluster_api::released_texts::Unsupported;
 use cluster_api::remedies::remedy_for;
 use cluster_api::units::HumanDuration;
@@ -131,7 +132,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let (revision, underway) = match revision {
         Some(revision) => (revision, Vec::new()),
         None => {
-            let newest = client.head(&repo).await?.revision;
+            let newest = newest_revision(&client, &repo, until.deadline).await?;
             let mut underway = vec![Underway::before(&client, &repo, newest).await?];
             // The same rollouts bring the commits to `global`. An account may lack the right to read it.
             if repo != GLOBAL
@@ -179,6 +180,19 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     conclude(&rollouts, args.all_rings, cx)?;
     Ok(0)
+}
+
+/// A server that lags behind would name an earlier revision, which may well be healthy.
+async fn newest_revision(client: &ConfigClient, repo: &str, deadline: Instant) -> Result<u64, CommandError> {
+    let mut backoff = Backoff::default();
+    loop {
+        match client.confirmed_head(repo).await {
+            Err(error) if error.status() == Some(503) && Instant::now() < deadline => {
+                tokio::time::sleep_until(deadline.min(Instant::now() + backoff.next_delay())).await;
+            }
+            answer => return Ok(answer?.revision),
+        }
+    }
 }
 
 /// A node that runs the revision may have failed with one of the other repository.
