@@ -485,21 +485,23 @@ retry_shows_why_a_service_fails_now() {
 outage_of_the_later_nodes_pauses_a_rollout() {
   mail_needs_a_database 200ms 0s c
   for name in b c; do ln -s "$D/a/mail/new" $name/ill; done
-  is_paused() { eventually "eccfg rollout | has 'the outage of mail on 2 nodes has paused it'"; }
   put default/mail/new file
-  is_paused
+  eventually "eccfg rollout | has 'the outage of mail on b, c has paused it'"
   fails eccfg wait --all-rings --timeout 1s
-  eccfg rollout abort
-  for name in b c; do mail_is $name healthy; done
-  eccfg wait --all-rings
-
-  put default/mail/new again
-  is_paused
   eccfg rollout resume
   eccfg wait --all-rings | has '2 degraded'
   # The outage is older than the next rollout.
   put default/mail/conf two
   eccfg wait --all-rings
+}
+
+recovery_of_the_later_nodes_needs_no_resume() {
+  mail_needs_a_database 200ms 0s c
+  for name in b c; do ln -s "$D/a/mail/new" $name/ill; done
+  put default/mail/new file
+  eventually "eccfg wait | has '2 degraded'"
+  rm b/ill c/ill
+  eccfg wait --all-rings --timeout 2m
 }
 
 pending_probe_is_not_called_a_failure() {

@@ -129,6 +129,8 @@ stories! {
     #[ignore = "system tier"]
     outage_of_the_later_nodes_pauses_a_rollout,
     #[ignore = "system tier"]
+    recovery_of_the_later_nodes_needs_no_resume,
+    #[ignore = "system tier"]
     shared_outage_spreads_no_untested_commit,
     #[ignore = "system tier"]
     doctor_names_all_commits_that_waited,

@@ -143,10 +143,12 @@ pub struct CarriedRecord {
     pub known_silent: BTreeSet<NodeName>,
     /// The nodes whose silence has caused the present pause.
     pub fallen_silent: Vec<NodeName>,
-    /// The services that were down when the newest rollout began, or whose outage has paused it, with their nodes.
+    /// The services that were down when the newest rollout began, with their nodes.
     pub known_down: BTreeSet<(NodeName, String)>,
     /// The services that still counted as healthy then, but failed a probe. They move to `known_down` once they are reported.
     pub failed_probes: BTreeSet<(NodeName, String)>,
+    /// An outage has paused the newest rollout, now or earlier.
+    pub has_paused_for_outage: bool,
 }
 
 /// The services of a node that keep what a stopped rollout has brought.

@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_api::{FailureCause, NodeHealth};
 
 use super::assessment::Observation;
+use super::silence::names_in_pause;
 use super::witnesses::{has_accepted, is_blocked, is_borrowed, is_down};
-use crate::entry::{CarriedRecord, NodeName, Phase, RingRecord, Rollout, WitnessRecord};
+use crate::entry::{CarriedRecord, NodeName, RingRecord, Rollout, WitnessRecord};
 
 /// Nodes with the name of a service that is down there.
 pub(crate) type Outages = BTreeSet<(NodeName, String)>;
 
-/// By then, the regular probes have confirmed an outage, with a `health_fall` of up to about ten.
+/// By then, the regular probes have confirmed an outage or a recovery, with a `health_fall` of up to about ten.
 const CONFIRMED_WITHIN_MS: u64 = 60_000;
 
 /// The probes before a subcluster's next rollout, which find the outages that no report names yet. They end before any node of
@@ -34,6 +35,7 @@ pub(super) fn nodes_to_probe(rings: &[RingRecord], nodes: &BTreeMap<NodeName, Ob
 
 /// Records the outages that a rollout which begins now has not caused.
 pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Observation>, failed_probes: Outages) {
+    carried.has_paused_for_outage = false;
     let mut down = Outages::new();
     for (node, seen) in nodes {
         down.extend(seen.down.iter().map(|service| (node.clone(), service.clone())));
@@ -56,7 +58,7 @@ pub(super) fn settle_probes(
     clock_ms: u64,
 ) {
     let lasting = lasting_failures(carried, nodes);
-    let has_expired = clock_ms.saturating_sub(rollout.ring_clock_ms) >= CONFIRMED_WITHIN_MS;
+    let has_expired = have_probes_settled(rollout, clock_ms);
     for outage in std::mem::take(&mut carried.failed_probes) {
         let (node, service) = &outage;
         let has_lasted = lasting.contains(&outage);
@@ -141,43 +143,48 @@ pub(super) fn keep_only_older(
     }
 }
 
-/// Returns the paused rollout if a changed service has gone down on several nodes, and more than a tenth, while they waited for
-/// their turn. The change on earlier nodes may be the cause, or something else, so the operator decides. Call it for a ring that passes.
-pub(super) fn pause(
+/// Whether the newest ring is old enough for the reports to show what regular probes find.
+pub(super) fn have_probes_settled(rollout: &Rollout, clock_ms: u64) -> bool {
+    clock_ms.saturating_sub(rollout.ring_clock_ms) >= CONFIRMED_WITHIN_MS
+}
+
+/// Describes the outage of a changed service that has begun on several nodes, and more than a tenth, while they waited for their
+/// turn. The change on earlier nodes may be the cause, or something else. So the operator decides, once for each rollout.
+pub(super) fn reason_to_pause(
     rollout: &Rollout,
     witnesses: &WitnessRecord,
-    carried: &mut CarriedRecord,
+    carried: &CarriedRecord,
     nodes: &BTreeMap<NodeName, Observation>,
-) -> Option<Rollout> {
-    if rollout.rings[rollout.active() - 1].promoted_by.is_some() {
+) -> Option<String> {
+    if carried.has_paused_for_outage || rollout.rings[rollout.active() - 1].promoted_by.is_some() {
         return None;
     }
     for (service, affected) in &witnesses.services {
-        let mut new = Outages::new();
-        for node in
-            affected.iter().filter(|node| has_waited(rollout, witnesses, node) && !carried.known_silent.contains(*node))
-        {
-            if is_down(nodes, node, service)
-                && nodes[node].failed_before.contains(service)
-                && has_accepted(nodes, node, service)
-            {
-                new.insert((node.clone(), service.clone()));
+        let mut fallen = Vec::new();
+        for node in affected.iter().filter(|node| has_waited(rollout, witnesses, node)) {
+            let may_be_older =
+                carried.known_silent.contains(node) || carried.known_down.contains(&(node.clone(), service.clone()));
+            let has_stayed_down = is_down(nodes, node, service) && nodes[node].failed_before.contains(service);
+            if !may_be_older && has_stayed_down && has_accepted(nodes, node, service) {
+                fallen.push(node.clone());
             }
         }
-        new.retain(|outage| !carried.known_down.contains(outage));
-        if new.len() > 1 && new.len() * 10 > affected.len() {
-            let by = format!("the outage of {} on {} nodes", cluster_api::text::printable(service), new.len());
-            // They do not pause it a second time.
-            carried.known_down.extend(new);
-            return Some(Rollout { phase: Phase::Paused { by }, ..rollout.clone() });
+        if fallen.len() > 1 && fallen.len() * 10 > affected.len() {
+            return Some(format!(
+                "the outage of {} on {}",
+                cluster_api::text::printable(service),
+                names_in_pause(&fallen)
+            ));
         }
     }
     None
 }
 
-/// Whether a node has got the change, but possibly later than another node.
+/// Whether a node has got the change after another node, in a ring that no operator has promoted.
 fn has_waited(rollout: &Rollout, witnesses: &WitnessRecord, node: &NodeName) -> bool {
-    (1..rollout.active()).contains(&rollout.ring_of(node)) || is_borrowed(witnesses, node)
+    let at = rollout.ring_of(node);
+    let is_judged = at < rollout.active() && rollout.rings[at].promoted_by.is_none();
+    is_judged && (at > 0 || is_borrowed(witnesses, node))
 }
 
 /// A failed probe may be a fluke, so the first node is borrowed regardless. After that, the failed probes of later rings count as

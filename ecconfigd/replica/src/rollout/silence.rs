@@ -12,7 +12,7 @@ use super::assessment::Observation;
 use super::witnesses::follows;
 use crate::entry::{CarriedRecord, NodeName, Phase, Rollout, WitnessRecord};
 
-/// Silent nodes that a pause names.
+/// Nodes that a pause names.
 const NAMED: usize = 3;
 
 /// Returns the nodes whose silence a rollout that begins now has not caused.
@@ -38,12 +38,16 @@ pub(super) fn pause(
     if rollout.phase != Phase::Running || fallen.is_empty() {
         return None;
     }
-    let named: Vec<&str> = fallen.iter().take(NAMED).map(NodeName::as_str).collect();
-    let more = if fallen.len() > NAMED { format!(" and {} more", fallen.len() - NAMED) } else { String::new() };
-    let by = format!("the silence of {}{more}", named.join(", "));
+    let by = format!("the silence of {}", names_in_pause(&fallen));
     carried.known_silent.extend(fallen.iter().cloned());
     carried.fallen_silent = fallen;
     Some(Rollout { phase: Phase::Paused { by }, ..rollout.clone() })
+}
+
+pub(super) fn names_in_pause(nodes: &[NodeName]) -> String {
+    let named: Vec<&str> = nodes.iter().take(NAMED).map(NodeName::as_str).collect();
+    let more = if nodes.len() > NAMED { format!(" and {} more", nodes.len() - NAMED) } else { String::new() };
+    format!("{}{more}", named.join(", "))
 }
 
 /// Returns the witnesses of a subject that are cut off, if it has no other witness that answers and the newest ring needs

@@ -222,8 +222,15 @@ fn proceed(
     if view.supports_service_verdicts() && !matches!(verdict, Verdict::Stop(_)) {
         let mut noted = carried::of(view, name);
         let mut paused = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms);
-        if let Some(witnesses) = witnesses.filter(|_| paused.is_none() && verdict == Verdict::Pass) {
-            paused = outages::pause(rollout, witnesses, &mut noted, &nodes);
+        if let Some(witnesses) = witnesses.filter(|_| paused.is_none() && verdict == Verdict::Pass)
+            && let Some(by) = outages::reason_to_pause(rollout, witnesses, &noted, &nodes)
+        {
+            // The change may be the repair.
+            if !outages::have_probes_settled(rollout, observed.clock_ms) {
+                return Ok(None);
+            }
+            noted.has_paused_for_outage = true;
+            paused = Some(Rollout { phase: Phase::Paused { by }, ..rollout.clone() });
         }
         if let Some(paused) = paused {
             let pause = set(name, record, paused, None);
