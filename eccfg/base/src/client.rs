@@ -183,10 +183,11 @@ impl ConfigClient {
         self.client.get_json(&format!("/api/v1/repos/{}/head", escape(repo))).await
     }
 
-    /// The same, or an error if the server cannot confirm with the leader that it is the newest. Released servers do not check that.
+    /// The same, or an error if the server cannot confirm with the leader that it is the newest. Released servers answer anyway.
     pub async fn confirmed_head(&self, repo: &str) -> Result<Head, ClientError> {
         let call = Call::get(&format!("/api/v1/repos/{}/head", escape(repo)))
-            .header("cache-control", "no-cache, stale-if-error=0");
+            .header("cache-control", "no-cache")
+            .header("prefer", "handling=strict");
         self.client.send(call).await?.json().await
     }
 

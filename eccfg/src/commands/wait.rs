@@ -185,14 +185,24 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 /// A server that lags behind would name an earlier revision, which may well be healthy.
 async fn newest_revision(client: &ConfigClient, repo: &str, deadline: Instant) -> Result<u64, CommandError> {
     let mut backoff = Backoff::default();
-    loop {
-        match client.confirmed_head(repo).await {
-            Err(error) if error.status() == Some(503) && Instant::now() < deadline => {
-                tokio::time::sleep_until(deadline.min(Instant::now() + backoff.next_delay())).await;
+    let mut last_error = None;
+    while let Ok(answer) = tokio::time::timeout_at(deadline, client.confirmed_head(repo)).await {
+        match answer {
+            // Only a cluster that has answered once is waited for. A wrong address fails at once.
+            Err(error) if error.is_temporary() && (error.api().is_some() || last_error.is_some()) => {
+                last_error = Some(error)
             }
             answer => return Ok(answer?.revision),
         }
+        if tokio::time::timeout_at(deadline, tokio::time::sleep(backoff.next_delay())).await.is_err() {
+            break;
+        }
     }
+    Err(unanswered(last_error))
+}
+
+fn unanswered(last_error: Option<ClientError>) -> CommandError {
+    last_error.map_or_else(|| CommandError::failed("no server has answered in time"), CommandError::from)
 }
 
 /// A node that runs the revision may have failed with one of the other repository.
@@ -252,11 +262,7 @@ pub async fn until_done(
         print_ended(newest.as_ref(), &rollout, cx)?;
         newest = Some(rollout);
     }
-    match (newest, last_error) {
-        (Some(rollout), _) => Ok(rollout),
-        (None, Some(error)) => Err(error.into()),
-        (None, None) => Err(CommandError::failed("no server has answered in time")),
-    }
+    newest.ok_or_else(|| unanswered(last_error))
 }
 
 /// A server that does not know the route has a version from before it.

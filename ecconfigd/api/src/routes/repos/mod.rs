@@ -121,7 +121,7 @@ async fn global_refuses_keys(app: &App) -> Result<bool, ApiError> {
 }
 
 /// Returns the revision and commit of `main`. With `Cache-Control: no-cache`, the server first tries to catch up with
-/// the leader. With `no-cache, stale-if-error=0`, it returns 503 if it cannot.
+/// the leader. With `Prefer: handling=strict`, it returns 503 if it cannot.
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/head", tag = "repositories", operation_id = "getHead",
     params(("repo" = String, Path, description = "The repository"), MinRevision), responses(
     (status = 200, description = "Revision and commit", body = Head,
@@ -136,14 +136,12 @@ async fn head(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     app.authorize_read(&caller, &repo, min.min_revision).await?;
-    match headers.get(header::CACHE_CONTROL).and_then(|value| value.to_str().ok()) {
+    if headers.get("prefer").is_some_and(|value| value == "handling=strict") {
+        app.core.quorum().ensure_connected()?;
+        app.core.catch_up().await?;
+    } else if headers.get(header::CACHE_CONTROL).is_some_and(|value| value == "no-cache") {
         // Without a leader, the commit that follows says what is wrong.
-        Some("no-cache") => drop(app.core.catch_up().await),
-        Some("no-cache, stale-if-error=0") => {
-            app.core.quorum().ensure_connected()?;
-            app.core.catch_up().await?;
-        }
-        _ => {}
+        drop(app.core.catch_up().await);
     }
     let head = app.core.repos().head(&repo)?;
     Ok(with_revision(head, JsonBody(Head::from(head))))
