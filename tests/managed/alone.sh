@@ -488,6 +488,7 @@ outage_of_the_later_nodes_pauses_a_rollout() {
   put default/mail/new file
   eventually "eccfg rollout | has 'the outage of mail on b, c has paused it'"
   fails eccfg wait --all-rings --timeout 1s
+  eccfg wait 2>&1 | has 'the rollout in default has not ended: the outage of mail'
   eccfg rollout resume
   eccfg wait --all-rings | has '2 degraded'
   # The outage is older than the next rollout.

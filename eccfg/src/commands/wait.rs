@@ -460,6 +460,9 @@ fn note_to_come(rollout: &Rollout, cx: &mut Context<'_>) {
         if let (RolloutStage::Running | RolloutStage::Done, Some(joined)) = (stage.state, &stage.reason) {
             cx.ui.note(joined.clone());
         }
+        if let (RolloutStage::Paused, Some(why)) = (stage.state, &stage.reason) {
+            cx.ui.warning(format!("the rollout in {} has not ended: {why}", stage.subcluster));
+        }
         let rings = stage.rings.iter().filter(|ring| !ring.reached);
         let shown = rings.map(|ring| match ring.nodes.len() {
             1 => format!("{} (1 node)", ring.name),
