@@ -377,12 +377,13 @@ check = ['test', '!', '-e', '$D/dead']"
 }
 
 # mail_node NAME INTERVAL: a node whose mail fails `verify` and `health` while NAME/dead exists, and `health` with NAME/ill.
-# If STEP is `check`, that fails in place of `verify`.
+# If STEP is `check`, that fails in place of `verify`. `health` first sleeps for the seconds in NAME/delay.
 mail_node() {
   local lives="test ! -e $D/$1/dead"
+  local delay="test ! -e $D/$1/delay || xargs sleep < $D/$1/delay"
   put "$1/services.toml" "[service.mail]\n$(keys mail "$1" mail)\nhealth_interval = '$2'\nhealth_fall = ${FALL:-1}
 ${STEP:-verify} = ['sh', '-c', '$lives && ! grep -r BAD $D/$1/mail']
-health = ['sh', '-c', '$lives && test ! -e $D/$1/ill && ! grep -r deadly $D/$1/mail']"
+health = ['sh', '-c', '$delay; $lives && test ! -e $D/$1/ill && ! grep -r deadly $D/$1/mail']"
   node "$1" --managed
   mail_is "$1" healthy
 }
@@ -427,6 +428,28 @@ last_node_that_just_broke_reverts_nothing() {
   FALL=5 mail_needs_a_database 1h
   touch b/dead
   commit_survives b a
+}
+
+# hanging_service_reverts_nothing HANGING_NODE OTHER_NODE
+hanging_service_reverts_nothing() {
+  FALL=3 mail_needs_a_database 1h
+  echo 600 > "$1/delay"
+  touch "$1/dead"
+  put default/mail/conf two
+  eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
+  cat {"$1","$2"}/mail/conf | xargs | has 'one two'
+}
+hanging_canary_reverts_nothing() { hanging_service_reverts_nothing a b; }
+hanging_last_node_reverts_nothing() { hanging_service_reverts_nothing b a; }
+
+late_answer_excuses_no_bad_commit() {
+  mail_needs_a_database 1h
+  echo 3 > a/delay
+  : > b/steps
+  put default/mail/conf deadly
+  eventually 'examine; has change-reverted < findings'
+  eventually 'has one < a/mail/conf'
+  test ! -s b/steps
 }
 
 two_nodes_that_just_broke_revert_nothing() {

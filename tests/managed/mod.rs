@@ -161,6 +161,12 @@ stories! {
     #[ignore = "system tier"]
     slow_failures_before_an_update_revert_nothing,
     #[ignore = "system tier"]
+    hanging_canary_reverts_nothing,
+    #[ignore = "system tier"]
+    hanging_last_node_reverts_nothing,
+    #[ignore = "system tier"]
+    late_answer_excuses_no_bad_commit,
+    #[ignore = "system tier"]
     ended_outage_excuses_no_failed_check,
     #[ignore = "system tier"]
     retry_waits_for_health,

@@ -5,15 +5,15 @@
 //!
 //! Non-goals: repairs. No file changes, and nothing is restarted.
 
+mod prober;
 mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::maintenance::FailingServices;
 use cluster_api::sync::{blocking, locked};
 use cluster_api::{ServiceHealth, ServiceState, StepReport};
 use cluster_documents::schema::agent::Watch;
@@ -21,10 +21,11 @@ use eccfg_agent_core::Service;
 use eccfg_base::local_agent::{NO_FILES, NOT_PROBED};
 use tokio::task::JoinSet;
 
+pub(crate) use self::prober::Prober;
 use super::command::{CommandLine, Role, TERM_GRACE, why_failed};
 use super::leftover;
 use super::systemd::{self, UnitCommand};
-use super::turns::{GRACE, Turns};
+use super::turns::Turns;
 use crate::report::Reporter;
 use crate::states::probation::Probation;
 use crate::stop::Stop;
@@ -35,8 +36,6 @@ const RUNNING: &str = "probes";
 const RECHECK: Duration = Duration::from_secs(5);
 /// By how much a pause may be shorter or longer, so that the nodes of a fleet do not probe in step.
 const JITTER: f64 = 0.1;
-/// Limits `health_fall` before an update, which may bring the repair and has to wait for these probes.
-const PROBES_BEFORE_UPDATE: u32 = 10;
 const REASON_CHARS: usize = 300;
 
 /// Ends the probes that the last agent has left running.
@@ -68,59 +67,6 @@ pub(crate) struct Watcher {
     environment: Environment,
     probes: Arc<Mutex<BTreeMap<String, Probe>>>,
     tasks: JoinSet<()>,
-}
-
-/// Probes the watched services on request.
-#[derive(Clone)]
-pub(crate) struct Prober {
-    environment: Environment,
-    probes: Arc<Mutex<BTreeMap<String, Probe>>>,
-}
-
-impl Prober {
-    /// Probes each service once. That changes no state.
-    pub(crate) async fn failing(&self) -> FailingServices {
-        let probes = locked(&self.probes).clone();
-        let mut running = JoinSet::new();
-        for (name, probe) in probes {
-            let environment = self.environment.clone();
-            running.spawn(async move { probe.failure(&name, &environment).await.map(|reason| (name, reason)) });
-        }
-        running.join_all().await.into_iter().flatten().collect()
-    }
-
-    /// Returns the services that count as healthy, but fail all probes within [`GRACE`]. Their next regular probe follows at once.
-    pub(crate) async fn failing_promptly(&self) -> FailingServices {
-        let mut probes = locked(&self.probes).clone();
-        probes.retain(|name, _| self.environment.state_of(name) == Some(ServiceHealth::Healthy));
-        let mut running = JoinSet::new();
-        for (name, probe) in probes {
-            let environment = self.environment.clone();
-            running.spawn(async move {
-                let reason = probe.lasting_failure(&name, &environment, GRACE).await?;
-                environment.turns.of(&name).watched.notify_one();
-                Some((name, reason))
-            });
-        }
-        running.join_all().await.into_iter().flatten().collect()
-    }
-
-    /// Returns those of the services that are known to be failing, or fail several probes in a row.
-    /// Records them for reports.
-    pub(crate) async fn failing_before_update(&self, services: &BTreeSet<String>) -> BTreeSet<String> {
-        let known = self.environment.reporter.states().failing();
-        let mut failing: BTreeSet<String> = known.into_iter().filter(|name| services.contains(name)).collect();
-        let mut probes = locked(&self.probes).clone();
-        probes.retain(|name, _| services.contains(name) && !failing.contains(name));
-        let mut running = JoinSet::new();
-        for (name, probe) in probes {
-            let environment = self.environment.clone();
-            running.spawn(async move { probe.lasting_failure(&name, &environment, Duration::MAX).await.map(|_| name) });
-        }
-        failing.extend(running.join_all().await.into_iter().flatten());
-        self.environment.reporter.change_states(|states| states.note_probes_before_update(services, &failing));
-        failing
-    }
 }
 
 impl Watcher {
@@ -208,45 +154,6 @@ impl Probe {
         (watch.health.is_some() || units.is_some()).then_some(Probe { watch, units })
     }
 
-    /// Probes once, and returns the reason if the service fails.
-    async fn failure(&self, service: &str, environment: &Environment) -> Option<String> {
-        let by_update = environment.stop.child();
-        let _turn = environment.turns.of(service).for_probe(&by_update).await;
-        let found = self.run(service, environment, &by_update).await;
-        (found.state == ServiceHealth::Failing).then(|| found.reason.unwrap_or_default())
-    }
-
-    /// Probes once, and returns the reason if the service fails within [`GRACE`]. A running probe gets as long to end first.
-    async fn prompt_failure(&self, service: &str, environment: &Environment) -> Option<String> {
-        tokio::time::timeout(GRACE, environment.turns.of(service).until_free()).await.ok()?;
-        let probe = self.clone();
-        let service = service.to_owned();
-        let environment = environment.clone();
-        // A slower probe runs on. The update ends it if it needs the service's turn.
-        let running = tokio::spawn(async move { probe.failure(&service, &environment).await });
-        tokio::time::timeout(GRACE, running).await.ok()?.ok()?
-    }
-
-    /// Returns the reason if `health_fall` probes, but at most [`PROBES_BEFORE_UPDATE`], fail promptly in a row. After `limit`, the
-    /// probes that have ended decide.
-    async fn lasting_failure(&self, service: &str, environment: &Environment, limit: Duration) -> Option<String> {
-        let count = self.watch.fall.min(PROBES_BEFORE_UPDATE);
-        let mut reason = None;
-        let probing = async {
-            for number in 0..count {
-                if number > 0 {
-                    tokio::time::sleep(GRACE / 2 / count).await;
-                }
-                reason = self.prompt_failure(service, environment).await;
-                if reason.is_none() {
-                    break;
-                }
-            }
-        };
-        drop(tokio::time::timeout(limit, probing).await);
-        reason
-    }
-
     async fn repeat(self, service: String, environment: Environment) {
         let Environment { reporter, turns, stop, .. } = &environment;
         let (turn, mut streak) = (turns.of(&service), Streak::default());
@@ -329,7 +236,12 @@ impl Probe {
             timeout: self.watch.timeout.get(),
             data: std::fs::create_dir_all(&data).is_ok().then_some(data),
         };
+        let turn = environment.turns.of(service);
+        let begun = turn.begin_health();
         let report = step.run(stop).await;
+        if report.ok {
+            turn.note_passed_health(begun.elapsed());
+        }
         ServiceState {
             state: if report.ok { ServiceHealth::Healthy } else { ServiceHealth::Failing },
             reason: reason(&report),

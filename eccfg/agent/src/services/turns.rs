@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_api::sync::locked;
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -13,6 +13,20 @@ use crate::stop::Stop;
 
 /// How long an update waits for a running probe before it ends the probe.
 pub(super) const GRACE: Duration = Duration::from_secs(2);
+/// A prompt `health` passes within this time.
+const PROMPT: Duration = Duration::from_secs(1);
+
+/// How long a service's `health` took when it last passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// Also before it has passed.
+    #[default]
+    Slow,
+    Prompt {
+        /// When it next ran, if it has.
+        awaited_since: Option<Instant>,
+    },
+}
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +38,7 @@ pub(crate) struct Turn {
     lock: Arc<tokio::sync::Mutex<()>>,
     /// Ends the newest probe.
     probe: Mutex<Option<Stop>>,
+    pace: Mutex<Pace>,
     /// Notified when the service was reloaded, so that its last probe is outdated.
     pub(crate) reloaded: Notify,
     /// Notified when a rollout asks for a probe.
@@ -57,5 +72,27 @@ impl Turn {
         let guard = Arc::clone(&self.lock).lock_owned().await;
         *locked(&self.probe) = Some(stop.clone());
         guard
+    }
+
+    pub(super) fn pace(&self) -> Pace {
+        *locked(&self.pace)
+    }
+
+    /// Records that `health` begins, and returns that time.
+    pub(super) fn begin_health(&self) -> Instant {
+        let now = Instant::now();
+        if let Pace::Prompt { awaited_since } = &mut *locked(&self.pace) {
+            awaited_since.get_or_insert(now);
+        }
+        now
+    }
+
+    pub(super) fn note_passed_health(&self, took: Duration) {
+        *locked(&self.pace) = if took < PROMPT { Pace::Prompt { awaited_since: None } } else { Pace::Slow };
+    }
+
+    /// Whether a `health` that used to be prompt should have passed by now.
+    pub(super) fn is_overdue(&self) -> bool {
+        matches!(self.pace(), Pace::Prompt { awaited_since: Some(since) } if since.elapsed() >= PROMPT)
     }
 }

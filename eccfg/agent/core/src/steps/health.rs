@@ -3,7 +3,7 @@
 //! Invariants: a failure that these probes find does not count against the update, which a ring would revert. A failure
 //! that the target may have caused always counts.
 //!
-//! Non-goals: waiting for slow probes, which would delay every update.
+//! Non-goals: waiting for probes that are always slow, which would delay every update.
 
 use std::collections::BTreeSet;
 
