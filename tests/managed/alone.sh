@@ -588,6 +588,28 @@ health = ['test', '!', '-e', '$D/a/dead']" --wait
   reloaded c
 }
 
+unrecorded_failed_rollback_survives_a_restart() {
+  server
+  put default/mail/conf one
+  put a/services.toml "[service.mail]\n$(keys mail a mail)\nverify = ['test', '!', '-e', '$D/dead']"
+  node a --managed
+  eccfg wait
+  rm -f a/data/health.json
+  mkdir a/data/health.json
+  touch dead
+  fails put default/mail/conf two --wait
+  fails put default/mail/conf one --wait
+
+  stop a
+  rmdir a/data/health.json
+  agent a
+  eventually 'has "verify of mail failed" < a/data/health.json'
+  fails put default/other unrelated --wait
+  rm dead
+  eccfg node retry a
+  is a healthy
+}
+
 broken_canary_excuses_no_bad_commit() {
   mail_needs_a_database 200ms
   touch a/dead

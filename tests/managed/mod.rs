@@ -167,6 +167,8 @@ stories! {
     #[ignore = "system tier"]
     late_answer_excuses_no_bad_commit,
     #[ignore = "system tier"]
+    unrecorded_failed_rollback_survives_a_restart,
+    #[ignore = "system tier"]
     ended_outage_excuses_no_failed_check,
     #[ignore = "system tier"]
     retry_waits_for_health,

@@ -22,9 +22,10 @@ use cluster_api::{ClientError, FailureCause, NodeReport, ReportState};
 use cluster_daemon::client::{ApiClient, Call, escape};
 use cluster_daemon::continuity::Withheld;
 use cluster_daemon::control::{self, ControlError};
-use eccfg_agent_core::AgentReport;
+use eccfg_agent_core::{AgentReport, Unverified};
 use tokio::sync::watch;
 
+use crate::effects::stored::RecordError;
 use crate::states::{States, StatesFile};
 use eccfg_base::client::random_key;
 
@@ -145,11 +146,19 @@ impl Reporter {
         });
     }
 
-    /// Stores the states if that has failed before, as on a full disk. Blocks then.
-    pub(crate) fn repeat_failed_write(&self) {
-        let mut file = locked(&self.file);
-        if file.is_behind {
-            file.store(self.states());
+    /// Takes over the ledger's unverified services, and repeats a write that has failed, as on a full disk. Blocks then.
+    /// Fails if a restart would forget one of these services.
+    pub(crate) fn store_unverified(&self, unverified: &BTreeMap<String, Unverified>) -> Result<(), RecordError> {
+        let is_behind = locked(&self.file).write_error.is_some();
+        if is_behind || self.states().unverified != *unverified {
+            self.change_states(|states| states.unverified.clone_from(unverified));
+        }
+        let file = locked(&self.file);
+        match &file.write_error {
+            Some(why) if unverified.keys().any(|name| !file.stored.unverified.contains_key(name)) => {
+                Err(RecordError::Write(file.path.clone(), std::io::Error::other(why.clone())))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -265,8 +274,6 @@ async fn send(client: &ApiClient, path: &str, report: &(impl serde::Serialize + 
 
 #[cfg(test)]
 mod tests {
-    use eccfg_agent_core::Unverified;
-
     use super::*;
 
     #[test]
@@ -287,10 +294,11 @@ mod tests {
         std::fs::create_dir(&obstacle).unwrap();
         let (reporter, _outbox) = Reporter::without_delivery(data.path());
         let unverified = Unverified { why: "verify of web failed".into(), needs_reload: false, tried_at: None };
-        reporter.change_states(|states| states.unverified = [("web".to_owned(), unverified.clone())].into());
+        let services = [("web".to_owned(), unverified.clone())].into();
+        assert!(reporter.store_unverified(&services).is_err());
 
         std::fs::remove_dir(&obstacle).unwrap();
-        reporter.repeat_failed_write();
+        reporter.store_unverified(&services).unwrap();
         let (restarted, _outbox) = Reporter::without_delivery(data.path());
         assert_eq!(restarted.states().unverified.get("web"), Some(&unverified));
     }

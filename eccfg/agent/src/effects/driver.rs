@@ -185,11 +185,7 @@ impl Driver {
         let ledger = &mut self.agent.ledger;
         let reporter = &self.effects.reporter;
         // A restart repeats a rollback until the ledger has its end. So its failure is stored first.
-        reporter.repeat_failed_write();
-        if reporter.states().unverified != ledger.unverified {
-            reporter.change_states(|states| states.unverified.clone_from(&ledger.unverified));
-        }
-        let stored = self.files.store(ledger);
+        let stored = reporter.store_unverified(&ledger.unverified).and_then(|()| self.files.store(ledger));
         if let Some(report) = ledger.take_report() {
             reporter.send(report, ledger.accepted().partial());
         }

@@ -144,23 +144,23 @@ impl States {
 /// The file, and what it has.
 #[derive(Debug)]
 pub(crate) struct StatesFile {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     pub(crate) stored: States,
-    /// The last write has failed, and the log says so.
-    pub(crate) is_behind: bool,
+    /// Why the last write has failed. The log says so.
+    pub(crate) write_error: Option<String>,
 }
 
 impl StatesFile {
     pub(crate) fn open(data: &Path) -> StatesFile {
         let path = data.join(FILE);
         let stored = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        StatesFile { path, stored: stored.unwrap_or_default(), is_behind: false }
+        StatesFile { path, stored: stored.unwrap_or_default(), write_error: None }
     }
 
     /// Writes what is wrong, if that has changed. Blocks.
     pub(crate) fn store(&mut self, states: States) {
         let states = states.durable();
-        let was_behind = std::mem::take(&mut self.is_behind);
+        let was_behind = self.write_error.take().is_some();
         if states == self.stored {
             return;
         }
@@ -168,7 +168,7 @@ impl StatesFile {
         match cluster_daemon::os::files::write_atomic(&self.path, &text, 0o600) {
             Ok(()) => self.stored = states,
             Err(error) => {
-                self.is_behind = true;
+                self.write_error = Some(Chain(&error).to_string());
                 if !was_behind {
                     tracing::warn!(error = %Chain(&error), "a restart forgets which services have failed");
                 }
