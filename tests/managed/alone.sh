@@ -455,6 +455,8 @@ late_answer_excuses_no_bad_commit() {
 two_nodes_that_just_broke_revert_nothing() {
   FALL=5 mail_needs_a_database 1h 0s c
   touch a/dead b/dead
+  # A late answer is no outage, so c can test the commit.
+  echo 3 > c/delay
   put default/mail/conf two
   eventually "eccfg rollout | has 'is not healthy on 2 of its nodes'"
   cat {a,b,c}/mail/conf | xargs | has 'one one two'

@@ -140,7 +140,7 @@ impl Machine {
     async fn probe(self, prober: Prober, is_quick: bool) -> Result<Value, Failure> {
         self.expected()?;
         if is_quick {
-            return Ok(json!(prober.failing_promptly().await));
+            return Ok(json!(prober.newly_failing().await));
         }
         let mut failing = prober.failing().await;
         failing.extend(os::perform(move || self.units.failing()).await.map_err(|error| Failure::of(&error))?);

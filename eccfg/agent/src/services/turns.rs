@@ -1,6 +1,6 @@
 //! Keeps a service's `health` apart from its other commands.
 //!
-//! Invariants: two commands of one service never run at once, and a `health` that hangs does not hold an update up.
+//! Invariants: two commands of one service never run at once, and an update that needs the turn ends a `health` that hangs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

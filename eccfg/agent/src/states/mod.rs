@@ -170,7 +170,7 @@ impl StatesFile {
             Err(error) => {
                 self.write_error = Some(Chain(&error).to_string());
                 if !was_behind {
-                    tracing::warn!(error = %Chain(&error), "a restart forgets which services have failed");
+                    tracing::warn!(error = %Chain(&error), "the failures of services are not recorded yet");
                 }
             }
         }

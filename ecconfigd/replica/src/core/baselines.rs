@@ -22,8 +22,8 @@ use crate::error::Result;
 use crate::rollout::{self, Baseline, Outages};
 use crate::state::View;
 
-/// An agent gives a probe two seconds. Operators' commands wait five for a rollout to begin.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(2300);
+/// An agent gives its probes ten seconds.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(11);
 
 /// The leader's probes, by subcluster.
 #[derive(Default)]

@@ -20,7 +20,7 @@ use crate::rollout::{self, Aborted, Confirmed, Pause, TakenAlong};
 use crate::state::View;
 
 /// How long an operator's command waits for the rollout of a commit that was just made.
-const BEGIN_TIMEOUT: Duration = Duration::from_secs(5);
+const BEGIN_TIMEOUT: Duration = super::baselines::ANSWER_TIMEOUT.saturating_add(Duration::from_secs(3));
 /// How often an operator's command is tried while something else changes the same records.
 const ATTEMPTS: usize = 20;
 

@@ -17,8 +17,9 @@ use crate::services::turns::{GRACE, Pace};
 
 /// Limits `health_fall` before an update, which may bring the repair and has to wait for these probes.
 const PROBES_BEFORE_UPDATE: u32 = 10;
-/// How long an update waits for them. A busy machine must not look like a service that hangs.
-const WAIT_BEFORE_UPDATE: Duration = Duration::from_secs(10);
+/// How long these probes may take together. A busy machine must not look like a service that hangs. Before a rollout, the leader
+/// waits slightly longer.
+const PROBING_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(crate) struct Prober {
@@ -32,10 +33,10 @@ impl Prober {
         self.failures(|_| true, Watched::failure).await
     }
 
-    /// Returns the services that count as healthy, but pass no probe within [`GRACE`]. Their next regular probe follows at once.
-    pub(crate) async fn failing_promptly(&self) -> FailingServices {
+    /// Returns the services that count as healthy, but fail several probes or hang. Their next regular probe follows at once.
+    pub(crate) async fn newly_failing(&self) -> FailingServices {
         let is_healthy = |name: &str| self.environment.state_of(name) == Some(ServiceHealth::Healthy);
-        let failing = self.failures(is_healthy, |watched| watched.lasting_failure(GRACE)).await;
+        let failing = self.failures(is_healthy, Watched::lasting_failure).await;
         for name in failing.keys() {
             self.environment.turns.of(name).watched.notify_one();
         }
@@ -48,7 +49,7 @@ impl Prober {
         let known = self.environment.reporter.states().failing();
         let mut failing: BTreeSet<String> = known.into_iter().filter(|name| services.contains(name)).collect();
         let needs_probe = |name: &str| services.contains(name) && !failing.contains(name);
-        let found = self.failures(needs_probe, |watched| watched.lasting_failure(WAIT_BEFORE_UPDATE)).await;
+        let found = self.failures(needs_probe, Watched::lasting_failure).await;
         failing.extend(found.into_keys());
         self.environment.reporter.change_states(|states| states.note_probes_before_update(services, &failing));
         failing
@@ -86,7 +87,7 @@ impl Watched {
         (found.state == ServiceHealth::Failing).then(|| found.reason.unwrap_or_default())
     }
 
-    /// Probes once, and returns the reason if the service fails. If its probes are always slow, this waits for [`GRACE`] at most,
+    /// Probes once, and returns the reason if the service fails. If its last pass was slow, this waits for [`GRACE`] at most,
     /// and as long for a running probe.
     async fn timely_failure(&self) -> Option<String> {
         let turn = self.environment.turns.of(&self.name);
@@ -96,9 +97,9 @@ impl Watched {
         timeout(patience(), tokio::spawn(self.clone().failure())).await.ok()?.ok()?
     }
 
-    /// Returns the reason if `health_fall` probes, but at most [`PROBES_BEFORE_UPDATE`], fail in a row. After `limit`, the
-    /// probes that have ended decide, or else the missing answer.
-    async fn lasting_failure(self, limit: Duration) -> Option<String> {
+    /// Returns the reason if `health_fall` probes, but at most [`PROBES_BEFORE_UPDATE`], fail in a row. After
+    /// [`PROBING_TIMEOUT`], the probes that have ended decide, or else the missing answer.
+    async fn lasting_failure(self) -> Option<String> {
         let count = self.probe.watch.fall.min(PROBES_BEFORE_UPDATE);
         let mut reason = None;
         let probing = async {
@@ -112,8 +113,8 @@ impl Watched {
                 }
             }
         };
-        let has_timed_out = timeout(limit, probing).await.is_err();
+        let has_timed_out = timeout(PROBING_TIMEOUT, probing).await.is_err();
         let hangs = has_timed_out && self.environment.turns.of(&self.name).is_overdue();
-        reason.or_else(|| hangs.then(|| format!("health gave no answer within {}s", limit.as_secs())))
+        reason.or_else(|| hangs.then(|| format!("health gave no answer within {}s", PROBING_TIMEOUT.as_secs())))
     }
 }
