@@ -606,7 +606,8 @@ unrecorded_failed_rollback_survives_a_restart() {
   rmdir a/data/health.json
   agent a
   eventually 'has "verify of mail failed" < a/data/health.json'
-  fails put default/other unrelated --wait
+  put default/other unrelated --wait
+  is a failed
   rm dead
   eccfg node retry a
   is a healthy
