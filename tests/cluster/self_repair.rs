@@ -26,9 +26,7 @@ fn packs(lab: &Lab, name: &str) -> Vec<PathBuf> {
 fn damage(path: &Path, offsets: impl Fn(&[u8]) -> Vec<usize>) {
     let file = OpenOptions::new().write(true).open(path).unwrap();
     let bytes = fs::read(path).unwrap();
-    let offsets = offsets(&bytes);
-    assert!(!offsets.is_empty(), "{}", path.display());
-    for offset in offsets {
+    for offset in offsets(&bytes) {
         file.write_all_at(&[bytes[offset] ^ 0x10], offset as u64).unwrap();
     }
 }
@@ -83,11 +81,14 @@ fn a_server_with_damaged_files_repairs_itself() {
 
     // The database is damaged, too, in the keys of its table.
     let key = b"repo/default";
-    damage(&lab.machine("n3").data().join("state.redb"), |bytes| {
-        let found = bytes.windows(key.len()).enumerate().filter(|(_, window)| window == key);
-        found.map(|(offset, _)| offset + 7).collect()
-    });
+    let old_database = lab.path("old.redb");
+    fs::hard_link(lab.machine("n3").data().join("state.redb"), &old_database).unwrap();
     eventually("n3 has a new database", || {
+        // A write before the next check replaces the damaged page from the server's cache.
+        damage(&old_database, |bytes| {
+            let found = bytes.windows(key.len()).enumerate().filter(|(_, window)| window == key);
+            found.map(|(offset, _)| offset + 7).collect()
+        });
         (metric(&lab, "n3", "ecconfigd_healed_total") == Some(2.0) && lab.is_ready("n3")).then_some(())
     });
     assert!(lab.machine("n3").log().contains("state.redb is damaged"));
