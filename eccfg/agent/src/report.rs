@@ -25,7 +25,6 @@ use cluster_daemon::control::{self, ControlError};
 use eccfg_agent_core::{AgentReport, Unverified};
 use tokio::sync::watch;
 
-use crate::effects::stored::RecordError;
 use crate::states::{States, StatesFile};
 use eccfg_base::client::random_key;
 
@@ -147,17 +146,15 @@ impl Reporter {
     }
 
     /// Takes over the ledger's unverified services, and repeats a write that has failed, as on a full disk. Blocks then.
-    /// Fails if a restart would forget one of these services.
-    pub(crate) fn store_unverified(&self, unverified: &BTreeMap<String, Unverified>) -> Result<(), RecordError> {
+    /// Returns the error of the write if a restart would forget one of these services.
+    pub(crate) fn store_unverified(&self, unverified: &BTreeMap<String, Unverified>) -> Result<(), String> {
         let is_behind = locked(&self.file).write_error.is_some();
         if is_behind || self.states().unverified != *unverified {
             self.change_states(|states| states.unverified.clone_from(unverified));
         }
         let file = locked(&self.file);
         match &file.write_error {
-            Some(why) if unverified.keys().any(|name| !file.stored.unverified.contains_key(name)) => {
-                Err(RecordError::Write(file.path.clone(), std::io::Error::other(why.clone())))
-            }
+            Some(why) if unverified.keys().any(|name| !file.stored.unverified.contains_key(name)) => Err(why.clone()),
             _ => Ok(()),
         }
     }

@@ -15,7 +15,7 @@ use repos::worktree::{Targets, WorkingCopy};
 use super::Effects;
 use super::error::UpdaterError;
 use super::plans::Plans;
-use super::stored::LedgerFiles;
+use super::stored::{LedgerFiles, RecordError};
 use crate::report::Reporter;
 use crate::stop::Stop;
 
@@ -185,7 +185,8 @@ impl Driver {
         let ledger = &mut self.agent.ledger;
         let reporter = &self.effects.reporter;
         // A restart repeats a rollback until the ledger has its end. So its failure is stored first.
-        let stored = reporter.store_unverified(&ledger.unverified).and_then(|()| self.files.store(ledger));
+        let recorded = reporter.store_unverified(&ledger.unverified).map_err(RecordError::Unverified);
+        let stored = recorded.and_then(|()| self.files.store(ledger));
         if let Some(report) = ledger.take_report() {
             reporter.send(report, ledger.accepted().partial());
         }

@@ -144,7 +144,7 @@ impl States {
 /// The file, and what it has.
 #[derive(Debug)]
 pub(crate) struct StatesFile {
-    pub(crate) path: PathBuf,
+    path: PathBuf,
     pub(crate) stored: States,
     /// Why the last write has failed. The log says so.
     pub(crate) write_error: Option<String>,
