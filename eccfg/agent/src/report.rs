@@ -25,7 +25,7 @@ use cluster_daemon::control::{self, ControlError};
 use eccfg_agent_core::{AgentReport, Unverified};
 use tokio::sync::watch;
 
-use crate::states::{States, StatesFile};
+use crate::states::{FailedWrite, States, StatesFile};
 use eccfg_base::client::random_key;
 
 /// The daemons that read the working copy.
@@ -147,7 +147,7 @@ impl Reporter {
 
     /// Takes over the ledger's unverified services, and repeats a write that has failed, as on a full disk. Blocks then.
     /// Returns the error of the write if a restart would forget one of these services.
-    pub(crate) fn store_unverified(&self, unverified: &BTreeMap<String, Unverified>) -> Result<(), String> {
+    pub(crate) fn store_unverified(&self, unverified: &BTreeMap<String, Unverified>) -> Result<(), FailedWrite> {
         let is_behind = locked(&self.file).write_error.is_some();
         if is_behind || self.states().unverified != *unverified {
             self.change_states(|states| states.unverified.clone_from(unverified));
@@ -292,7 +292,9 @@ mod tests {
         let (reporter, _outbox) = Reporter::without_delivery(data.path());
         let unverified = Unverified { why: "verify of web failed".into(), needs_reload: false, tried_at: None };
         let services = [("web".to_owned(), unverified.clone())].into();
-        assert!(reporter.store_unverified(&services).is_err());
+        let failed = reporter.store_unverified(&services).unwrap_err();
+        let cause = std::error::Error::source(&failed.cause).unwrap().downcast_ref::<std::io::Error>().unwrap();
+        assert_eq!(cause.kind(), std::io::ErrorKind::IsADirectory);
 
         std::fs::remove_dir(&obstacle).unwrap();
         reporter.store_unverified(&services).unwrap();

@@ -185,7 +185,9 @@ impl Driver {
         let ledger = &mut self.agent.ledger;
         let reporter = &self.effects.reporter;
         // A restart repeats a rollback until the ledger has its end. So its failure is stored first.
-        let recorded = reporter.store_unverified(&ledger.unverified).map_err(RecordError::Unverified);
+        let recorded = reporter
+            .store_unverified(&ledger.unverified)
+            .map_err(|failed| RecordError::Write(failed.path, std::io::Error::other(failed.cause)));
         let stored = recorded.and_then(|()| self.files.store(ledger));
         if let Some(report) = ledger.take_report() {
             reporter.send(report, ledger.accepted().partial());

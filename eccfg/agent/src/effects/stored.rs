@@ -47,8 +47,6 @@ pub(crate) enum RecordError {
     Read(PathBuf, #[source] io::Error),
     #[error("cannot write {path}", path = .0.display())]
     Write(PathBuf, #[source] io::Error),
-    #[error("cannot record a failed rollback: {0}")]
-    Unverified(String),
     #[error("{path} is not the agent's state", path = .0.display())]
     Parse(PathBuf, #[source] serde_json::Error),
     #[error("{path} has version {version}, and this agent knows up to version {PARTIAL_VERSION}", path = .0.display(), version = .1)]

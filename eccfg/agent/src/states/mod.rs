@@ -7,11 +7,13 @@ pub(crate) mod probation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use cluster_api::error::Chain;
 use cluster_api::report::{HeldService, Partial, SKIPPED_HEALTH};
 use cluster_api::{FailureCause, NodeFailure, ReportState, ServiceHealth, ServiceState};
+use cluster_daemon::os::files::{self, FileError};
 use eccfg_agent_core::{AgentReport, Unverified};
 use serde::{Deserialize, Serialize};
 
@@ -147,7 +149,13 @@ pub(crate) struct StatesFile {
     path: PathBuf,
     pub(crate) stored: States,
     /// Why the last write has failed. The log says so.
-    pub(crate) write_error: Option<String>,
+    pub(crate) write_error: Option<FailedWrite>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct FailedWrite {
+    pub(crate) path: PathBuf,
+    pub(crate) cause: Arc<FileError>,
 }
 
 impl StatesFile {
@@ -165,13 +173,13 @@ impl StatesFile {
             return;
         }
         let text = serde_json::to_vec(&states).expect("its maps have strings as keys");
-        match cluster_daemon::os::files::write_atomic(&self.path, &text, 0o600) {
+        match files::write_atomic(&self.path, &text, 0o600) {
             Ok(()) => self.stored = states,
             Err(error) => {
-                self.write_error = Some(Chain(&error).to_string());
                 if !was_behind {
                     tracing::warn!(error = %Chain(&error), "the failures of services are not recorded yet");
                 }
+                self.write_error = Some(FailedWrite { path: self.path.clone(), cause: Arc::new(error) });
             }
         }
     }
