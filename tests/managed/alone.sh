@@ -480,6 +480,27 @@ canary_that_breaks_a_later_node_is_reverted() {
   eventually 'test ! -e a/mail/new'
 }
 
+commit_for_one_blocked_node_is_kept() {
+  STEP=check mail_needs_a_database 200ms
+  touch b/dead
+  mail_is b failing
+  put default/mail/conf two
+  eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
+
+  # The borrowed node answers before the canary.
+  stop a
+  put b/mail/more kept
+  eventually "eccfg rollout | has 'failed: blocked by'"
+  agent a
+  eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
+  fails eccfg wait --all-rings | has 'blocked by'
+
+  rm b/dead
+  mail_is b healthy
+  eccfg node retry b
+  has kept < b/mail/more
+}
+
 doctor_names_all_commits_that_waited() {
   STEP=check mail_needs_a_database 200ms
   touch b/dead

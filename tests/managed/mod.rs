@@ -133,6 +133,8 @@ stories! {
     #[ignore = "system tier"]
     shared_outage_spreads_no_untested_commit,
     #[ignore = "system tier"]
+    commit_for_one_blocked_node_is_kept,
+    #[ignore = "system tier"]
     doctor_names_all_commits_that_waited,
     #[ignore = "system tier"]
     retry_shows_why_a_service_fails_now,

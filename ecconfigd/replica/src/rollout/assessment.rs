@@ -6,7 +6,7 @@ use cluster_api::NodeHealth;
 use cluster_api::report::{HeldService, Probation};
 use cluster_api::units::HumanDuration;
 
-use super::witnesses::{follows, has_accepted, is_blocked, is_down, service_of, works_later};
+use super::witnesses::{follows, has_accepted, is_blocked, is_borrowed, is_down, service_of, works_later};
 use crate::entry::{NodeName, Phase, RingRecord, Rollout, WitnessRecord};
 
 /// Failed nodes that a reason names.
@@ -275,7 +275,8 @@ pub(super) fn assess(
         return Verdict::Stop(counts[newest].without_proof(ring));
     }
     let is_unproven = is_unproven && !rollout.is_in_last_ring();
-    if is_unproven || counts[newest].pending > 0 || is_paused {
+    let awaits_answer = witnesses.is_some_and(|witnesses| awaits_borrowed_node(rollout, witnesses, nodes, clock_ms));
+    if is_unproven || counts[newest].pending > 0 || awaits_answer || is_paused {
         return Verdict::Wait;
     }
     match witnesses.and_then(|witnesses| unproven_service(rollout, witnesses, nodes)) {
@@ -296,6 +297,24 @@ pub(super) fn assess(
         }
         Some(_) => Verdict::Pass,
     }
+}
+
+/// Whether a node that the newest ring has borrowed still has time to answer. [`Count`] leaves out a node that was off or
+/// had failed before, but the ring has borrowed this one for its answer.
+fn awaits_borrowed_node(
+    rollout: &Rollout,
+    witnesses: &WitnessRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+    clock_ms: u64,
+) -> bool {
+    let newest = rollout.active() - 1;
+    if clock_ms.saturating_sub(rollout.ring_clock_ms) >= rollout.rings[newest].timeout_ms {
+        return false;
+    }
+    nodes.iter().any(|(node, seen)| {
+        let is_undecided = matches!(seen.health, NodeHealth::Pending | NodeHealth::Unknown) || seen.repeats_failure;
+        is_undecided && seen.reports_fetch && is_borrowed(witnesses, node) && rollout.ring_of(node) == newest
+    })
 }
 
 /// A service that later rings are going to load, and that no witness of the newest ring has accepted, with the first of
@@ -333,9 +352,10 @@ impl Change<'_> {
         }
         // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
         let has_borrowed = witnesses.joined.iter().any(|joined| self.affected.contains(&joined.node));
-        let has_passed = self.has_passed_earlier_ring();
+        // A change to a single node cannot spread.
+        let may_stay = self.has_passed_earlier_ring() || self.affected.len() == 1;
         let mut blocked = self.in_ring().filter(|node| is_blocked(self.nodes, node, self.service));
-        has_borrowed && !blocked.all(|node| has_passed && self.nodes[node].reports_fetch)
+        has_borrowed && !blocked.all(|node| may_stay && self.nodes[node].reports_fetch)
     }
 
     fn is_proven(&self) -> bool {
@@ -618,6 +638,27 @@ mod tests {
             let nodes = BTreeMap::from([(node("a"), blocked.clone()), (node("c"), borrowed)]);
             assert_eq!(assess(&running, Some(&witnesses), &nodes, 5, false), expected);
         }
+    }
+
+    #[test]
+    fn borrowed_node_decides_although_it_had_failed() {
+        let running = rollout(RingRecord { failing: vec![node("b"), node("c")], ..ring(&["a", "b", "c"], &[]) });
+        let pending = Observation { reports_fetch: true, ..Observation::new(NodeHealth::Pending) };
+        let held = Some([("app".to_owned(), HeldService::default())].into());
+        let blocked = Observation { health: NodeHealth::Failed, held, ..pending.clone() };
+        let verdict = |affected: &[&str], seen: &Observation, clock_ms| {
+            let services = BTreeMap::from([("app".to_owned(), affected.iter().copied().map(node).collect())]);
+            let joined = vec![JoinedRing { node: node("b"), ring: "r".into(), service: "app".into() }];
+            let witnesses = WitnessRecord { services, joined, ..WitnessRecord::default() };
+            let mut nodes = BTreeMap::from([(node("a"), Observation::new(NodeHealth::Healthy))]);
+            nodes.extend(affected.iter().map(|name| (node(name), seen.clone())));
+            assess(&running, Some(&witnesses), &nodes, clock_ms, false)
+        };
+        assert_eq!(verdict(&["b"], &pending, 5), Verdict::Wait);
+        assert_eq!(verdict(&["b"], &pending, 1000), Verdict::Hold, "the earlier failure may be what delays it");
+        assert_eq!(verdict(&["b"], &blocked, 5), Verdict::Hold);
+        assert_eq!(verdict(&["b", "c"], &pending, 5), Verdict::Wait);
+        assert_eq!(verdict(&["b", "c"], &blocked, 5), Verdict::Wait);
     }
 
     #[test]
