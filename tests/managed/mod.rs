@@ -190,6 +190,8 @@ stories! {
     ring_without_a_hold_awaits_health,
     #[ignore = "system tier"]
     canary_that_is_off_is_replaced,
+    #[ignore = "system tier"]
+    later_override_does_not_test_a_commit,
     #[ignore = "release tier"]
     arriving_nodes_are_not_silent,
     #[ignore = "system tier"]

@@ -93,6 +93,22 @@ ring_without_a_hold_awaits_health() {
   reloaded b
 }
 
+later_override_does_not_test_a_commit() {
+  web_and_mail
+  put c/services.toml "$(service web c)"
+  node c --managed
+  canary 1h
+  put default/mail/conf two --wait
+  # These two wait, and form the next rollout.
+  put default/web/conf BAD
+  bad=$(revision)
+  put a/web/conf own
+  : > c/steps
+  eccfg rollout promote
+  eventually "eccfg rollout $bad | has 'ring ring1: b: verify of web failed'"
+  reloaded c
+}
+
 canary_that_is_off_is_replaced() {
   web_and_mail
   canary 0s

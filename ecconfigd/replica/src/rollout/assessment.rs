@@ -352,7 +352,7 @@ impl Change<'_> {
         }
         // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
         let has_borrowed = witnesses.joined.iter().any(|joined| self.affected.contains(&joined.node));
-        // A change to a single node cannot spread.
+        // That is harmless if the change was tested, or cannot spread beyond one node.
         let may_stay = self.has_passed_earlier_ring() || self.affected.len() == 1;
         let mut blocked = self.in_ring().filter(|node| is_blocked(self.nodes, node, self.service));
         has_borrowed && !blocked.all(|node| may_stay && self.nodes[node].reports_fetch)

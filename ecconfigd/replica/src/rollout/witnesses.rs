@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_api::NodeHealth;
 use cluster_api::changes::WORKING_COPY;
 use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::{DocumentKind, services};
+use cluster_documents::{DocumentKind, Files, Overlay, services};
 use cluster_plan::{Change, NodeSpec};
 
 use super::assessment::Observation;
@@ -40,13 +40,24 @@ pub(super) fn find(state: &State, view: &View, name: &RepoName, from: &Heads, to
     }
 
     let lasting = trees::changed_paths(view, from, to)?;
+    let last_tree = trees::files(view, name, to)?;
     for commit in commits {
-        if trees::changed_paths(view, &commit.before, &commit.after)?.is_disjoint(&lasting) {
+        let paths = trees::changed_paths(view, &commit.before, &commit.after)?;
+        if paths.is_disjoint(&lasting) {
             continue;
         }
+        // A later commit can hide this one from a node, by giving that node its own version of a file.
+        let without_commit =
+            Overlay::new(&last_tree, trees::files(view, name, &commit.before)?, paths.iter().map(String::as_str));
+        let still_affected = compare_trees(&candidates, &without_commit, &last_tree, &paths);
+
         let part = &commit.parts[0];
         for (service, nodes) in changed_services(view, name, &candidates, &commit.before, &commit.after)? {
-            let Some(nodes) = subjects.get(&service).map(|all| all & &nodes) else { continue };
+            let Some(mut nodes) = subjects.get(&service).map(|all| all & &nodes) else { continue };
+            // The tree without the commit may have no plans. Then no node is ruled out.
+            if let Some(affected) = still_affected.get(&service) {
+                nodes.retain(|node| affected.contains(node));
+            }
             let is_known = subjects.iter().any(|(other, known)| service_of(other) == service && *known == nodes);
             if nodes.len() > 1 && !is_known {
                 subjects.insert(format!("{service} in r{} of {}", part.revision, part.repo), nodes);
@@ -69,18 +80,28 @@ fn changed_services(
     from: &Heads,
     to: &Heads,
 ) -> Result<Affected> {
-    let mut services = Affected::new();
     let changed = trees::changed_paths(view, from, to)?;
     let (before, after) = (trees::files(view, name, from)?, trees::files(view, name, to)?);
+    Ok(compare_trees(candidates, &before, &after, &changed))
+}
+
+/// Like [`changed_services`], for two trees that differ at these paths.
+fn compare_trees(
+    candidates: &[(&NodeName, NodeSpec)],
+    before: &dyn Files,
+    after: &dyn Files,
+    paths: &BTreeSet<String>,
+) -> Affected {
+    let mut services = Affected::new();
     // Without a `cluster.toml` that can be read, no node has a plan.
-    let Ok(change) = Change::new(&before, &after, &changed) else { return Ok(services) };
+    let Ok(change) = Change::new(before, after, paths) else { return services };
     for (node, spec) in candidates {
         let Ok(diff) = change.diff(spec) else { continue };
         for service in diff.changed_services() {
             services.entry(service).or_default().insert((*node).clone());
         }
     }
-    Ok(services)
+    services
 }
 
 /// Whether a rollout changes a service on one of these nodes. Blocks.
