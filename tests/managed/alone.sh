@@ -501,6 +501,29 @@ commit_for_one_blocked_node_is_kept() {
   has kept < b/mail/more
 }
 
+earlier_rollout_names_the_nodes_that_lack_it() {
+  STEP=check mail_needs_a_database 200ms
+  touch b/dead
+  mail_is b failing
+  put default/mail/conf two
+  local refused shared
+  refused=$(revision)
+  eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
+  put global/mail/more shared
+  shared=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
+  eventually "eccfg rollout --repo global | has 'is not healthy on 1 of its nodes'"
+  put a/mail/own file --wait
+
+  eventually "eccfg rollout $refused | has 'b  failed: check of mail failed'"
+  eccfg rollout "$refused" | has 'is not healthy on 1 of its nodes'
+  eccfg rollout "$shared" --repo global | has 'of global in default is not healthy on 1 of its nodes'
+  eccfg rollout "$shared" --repo global --json | has '"b":'
+
+  eccfg subcluster copy default second
+  put global/motd later
+  eventually "eccfg rollout $shared --repo global | has 'of global is not healthy on b: failed'"
+}
+
 doctor_names_all_commits_that_waited() {
   STEP=check mail_needs_a_database 200ms
   touch b/dead

@@ -135,6 +135,8 @@ stories! {
     #[ignore = "system tier"]
     commit_for_one_blocked_node_is_kept,
     #[ignore = "system tier"]
+    earlier_rollout_names_the_nodes_that_lack_it,
+    #[ignore = "system tier"]
     doctor_names_all_commits_that_waited,
     #[ignore = "system tier"]
     retry_shows_why_a_service_fails_now,

@@ -130,6 +130,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         for stage in &stages(rollout) {
             show(rollout, stage, &stops, cx)?;
         }
+        if !cx.ui.json() && count_done_without_rings(rollout) > 1 {
+            show_unhealthy_outside_rings(rollout, cx)?;
+        }
     }
     if !cx.ui.json() {
         show_stops(&repo, &stops, cx)?;
@@ -227,15 +230,54 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
     }]
 }
 
+/// The servers keep only the rings of a subcluster's newest rollout, and a revert may need no rollout.
+fn is_done_without_rings(stage: &SubclusterRollout) -> bool {
+    stage.state == RolloutStage::Done && stage.rings.is_empty()
+}
+
+fn count_done_without_rings(rollout: &Rollout) -> usize {
+    rollout.subclusters.iter().filter(|stage| is_done_without_rings(stage)).count()
+}
+
+fn has_in_ring(stage: &SubclusterRollout, node: &String) -> bool {
+    stage.rings.iter().any(|ring| ring.nodes.contains(node))
+}
+
+fn is_outside_rings(rollout: &Rollout, node: &String) -> bool {
+    !rollout.subclusters.iter().any(|stage| has_in_ring(stage, node))
+}
+
+fn nodes_of<'a>(rollout: &'a Rollout, stage: &SubclusterRollout) -> BTreeMap<&'a str, &'a RolloutNode> {
+    let has_remainder = is_done_without_rings(stage) && count_done_without_rings(rollout) == 1;
+    let mut nodes = BTreeMap::new();
+    for (name, node) in &rollout.nodes {
+        if has_in_ring(stage, name) || (has_remainder && is_outside_rings(rollout, name)) {
+            nodes.insert(name.as_str(), node);
+        }
+    }
+    nodes
+}
+
+/// If several subclusters have no rings on record, the servers' answer does not say which of them a node belongs to.
+fn show_unhealthy_outside_rings(rollout: &Rollout, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    let Rollout { revision, repo, nodes, .. } = rollout;
+    for (name, node) in nodes.iter().filter(|(name, node)| is_unhealthy(node) && is_outside_rings(rollout, name)) {
+        cx.ui.line(format!("Revision {revision} of {repo} is not healthy on {name}: {}", progress(node)))?;
+    }
+    Ok(())
+}
+
+fn is_unhealthy(node: &RolloutNode) -> bool {
+    !matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)
+}
+
 fn show(
     rollout: &Rollout,
     stage: &SubclusterRollout,
     stops: &[Stop],
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
-    let is_its = |name: &&String| stage.rings.iter().any(|ring| ring.nodes.contains(name));
-    let nodes: BTreeMap<&str, &RolloutNode> =
-        rollout.nodes.iter().filter(|(name, _)| is_its(name)).map(|(name, node)| (name.as_str(), node)).collect();
+    let nodes = nodes_of(rollout, stage);
     if cx.ui.json() {
         let shown = RolloutJson {
             repo: &rollout.repo,
@@ -252,8 +294,7 @@ fn show(
     }
     let at = if stage.subcluster == rollout.repo { String::new() } else { format!(" in {}", stage.subcluster) };
     let why = stage.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    let is_missing = |node: &&&RolloutNode| !matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual);
-    let state = match (stage.state, nodes.values().filter(is_missing).count()) {
+    let state = match (stage.state, nodes.values().filter(|node| is_unhealthy(node)).count()) {
         (RolloutStage::Done, missing @ 1..) => format!("not healthy on {missing} of its nodes"),
         (RolloutStage::Done, _) if rollout.confirm_within.is_some() => "done, but not confirmed".to_owned(),
         _ if stage.corrected_by.is_some() => "replaced".to_owned(),
