@@ -480,11 +480,16 @@ canary_that_breaks_a_later_node_is_reverted() {
   eventually 'test ! -e a/mail/new'
 }
 
-commit_for_one_blocked_node_is_kept() {
+# A good commit, which b refuses because its database is down.
+commit_during_an_outage() {
   STEP=check mail_needs_a_database 200ms
   touch b/dead
   mail_is b failing
   put default/mail/conf two
+}
+
+commit_for_one_blocked_node_is_kept() {
+  commit_during_an_outage
   eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
 
   # The borrowed node answers before the canary.
@@ -502,10 +507,7 @@ commit_for_one_blocked_node_is_kept() {
 }
 
 earlier_rollout_names_the_nodes_that_lack_it() {
-  STEP=check mail_needs_a_database 200ms
-  touch b/dead
-  mail_is b failing
-  put default/mail/conf two
+  commit_during_an_outage
   local refused shared
   refused=$(revision)
   eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
@@ -525,10 +527,7 @@ earlier_rollout_names_the_nodes_that_lack_it() {
 }
 
 doctor_names_all_commits_that_waited() {
-  STEP=check mail_needs_a_database 200ms
-  touch b/dead
-  mail_is b failing
-  put default/mail/conf two
+  commit_during_an_outage
   good=$(revision)
   fails eccfg wait --all-rings
   put b/mail/more deadly

@@ -312,7 +312,7 @@ fn awaits_borrowed_node(
         return false;
     }
     nodes.iter().any(|(node, seen)| {
-        let is_undecided = matches!(seen.health, NodeHealth::Pending | NodeHealth::Unknown) || seen.repeats_failure;
+        let is_undecided = seen.health.is_pending() || seen.repeats_failure;
         is_undecided && seen.reports_fetch && is_borrowed(witnesses, node) && rollout.ring_of(node) == newest
     })
 }

@@ -46,13 +46,14 @@ pub(super) fn find(state: &State, view: &View, name: &RepoName, from: &Heads, to
         if paths.is_disjoint(&lasting) {
             continue;
         }
+        let before = trees::files(view, name, &commit.before)?;
+        let after = trees::files(view, name, &commit.after)?;
         // A later commit can hide this one from a node, by giving that node its own version of a file.
-        let without_commit =
-            Overlay::new(&last_tree, trees::files(view, name, &commit.before)?, paths.iter().map(String::as_str));
+        let without_commit = Overlay::new(&last_tree, &before, paths.iter().map(String::as_str));
         let still_affected = compare_trees(&candidates, &without_commit, &last_tree, &paths);
 
         let part = &commit.parts[0];
-        for (service, nodes) in changed_services(view, name, &candidates, &commit.before, &commit.after)? {
+        for (service, nodes) in compare_trees(&candidates, &before, &after, &paths) {
             let Some(mut nodes) = subjects.get(&service).map(|all| all & &nodes) else { continue };
             // The tree without the commit may have no plans. Then no node is ruled out.
             if let Some(affected) = still_affected.get(&service) {
