@@ -194,6 +194,10 @@ stories! {
     canary_that_is_off_is_replaced,
     #[ignore = "system tier"]
     later_override_does_not_test_a_commit,
+    #[ignore = "system tier"]
+    bad_override_spares_the_shared_commit,
+    #[ignore = "system tier"]
+    change_undone_by_hand_stays_undone,
     #[ignore = "release tier"]
     arriving_nodes_are_not_silent,
     #[ignore = "system tier"]

@@ -109,6 +109,35 @@ later_override_does_not_test_a_commit() {
   reloaded c
 }
 
+# A rollout in its hold. Further commits wait, and form the next rollout after a `promote`.
+rollout_holds() {
+  web_and_mail
+  canary 1h
+  put default/mail/conf two --wait
+}
+
+bad_override_spares_the_shared_commit() {
+  rollout_holds
+  put default/web/conf shared
+  put a/web/conf BAD
+  bad=$(revision)
+  eccfg rollout promote
+  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  eccfg log --repo default --limit 1 | has "Revert revision ${bad#r} of default"
+  eventually "eccfg rollout promote; cat {a,b}/web/conf | xargs | has 'shared shared'"
+}
+
+change_undone_by_hand_stays_undone() {
+  rollout_holds
+  put default/web/conf unwanted
+  put default/web/conf one
+  put default/web/more BAD
+  eccfg rollout promote
+  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  eccfg wait
+  has one < a/web/conf
+}
+
 canary_that_is_off_is_replaced() {
   web_and_mail
   canary 0s
