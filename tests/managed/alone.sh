@@ -63,7 +63,7 @@ console_agrees_with_the_commands() {
   fails put default/web/conf BAD --wait
   bad=$(revision)
   put default/mail/conf two --wait
-  eccfg rollout | has 'is done'
+  eccfg rollout | has 'is done, but another change has failed on 1 of its nodes'
   counts / message:Changedefault/mail/conf | has 'healthy:1,failed:0,blocked:0'
   counts / message:Changedefault/web/conf | has 'healthy:0,failed:1,blocked:0'
   fails put default/web/more two --wait
@@ -523,7 +523,9 @@ earlier_rollout_names_the_nodes_that_lack_it() {
 
   eccfg subcluster copy default second
   put global/motd later
-  eventually "eccfg rollout $shared --repo global | has 'of global is not healthy on b: failed'"
+  eventually "eccfg rollout $shared --repo global | has 'of global in second is done'"
+  eventually "eccfg rollout $shared --repo global | has 'of global in default is not healthy on 1 of its nodes'"
+  eccfg rollout "$shared" --repo global --json | grep -c '"b":' | has 1
 }
 
 doctor_names_all_commits_that_waited() {

@@ -127,11 +127,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
     }
     for rollout in &rollouts {
+        let subclusters = subclusters_by_node(&client, rollout).await?;
         for stage in &stages(rollout) {
-            show(rollout, stage, &stops, cx)?;
-        }
-        if !cx.ui.json() && count_done_without_rings(rollout) > 1 {
-            show_unhealthy_outside_rings(rollout, cx)?;
+            show(rollout, stage, nodes_of(rollout, stage, &subclusters), &stops, cx)?;
         }
     }
     if !cx.ui.json() {
@@ -235,8 +233,18 @@ fn is_done_without_rings(stage: &SubclusterRollout) -> bool {
     stage.state == RolloutStage::Done && stage.rings.is_empty()
 }
 
-fn count_done_without_rings(rollout: &Rollout) -> usize {
-    rollout.subclusters.iter().filter(|stage| is_done_without_rings(stage)).count()
+/// Looks up the subcluster of each node, if the rollout's rings do not settle that. Otherwise the result is empty.
+async fn subclusters_by_node(
+    client: &ConfigClient,
+    rollout: &Rollout,
+) -> Result<BTreeMap<String, String>, CommandError> {
+    if rollout.nodes.is_empty() || rollout.subclusters.iter().filter(|stage| is_done_without_rings(stage)).count() < 2 {
+        return Ok(BTreeMap::new());
+    }
+    match client.nodes().await {
+        Err(error) if error.status() == Some(403) => Ok(BTreeMap::new()),
+        answer => Ok(answer?.into_iter().map(|node| (node.name, node.subcluster)).collect()),
+    }
 }
 
 fn has_in_ring(stage: &SubclusterRollout, node: &String) -> bool {
@@ -247,37 +255,50 @@ fn is_outside_rings(rollout: &Rollout, node: &String) -> bool {
     !rollout.subclusters.iter().any(|stage| has_in_ring(stage, node))
 }
 
-fn nodes_of<'a>(rollout: &'a Rollout, stage: &SubclusterRollout) -> BTreeMap<&'a str, &'a RolloutNode> {
-    let has_remainder = is_done_without_rings(stage) && count_done_without_rings(rollout) == 1;
+/// A node whose subcluster is unknown counts for each one that it may belong to, so that no failure is left out.
+fn nodes_of<'a>(
+    rollout: &'a Rollout,
+    stage: &SubclusterRollout,
+    subclusters: &BTreeMap<String, String>,
+) -> BTreeMap<&'a str, &'a RolloutNode> {
     let mut nodes = BTreeMap::new();
     for (name, node) in &rollout.nodes {
-        if has_in_ring(stage, name) || (has_remainder && is_outside_rings(rollout, name)) {
+        let belongs = if is_done_without_rings(stage) {
+            is_outside_rings(rollout, name) && subclusters.get(name).is_none_or(|own| *own == stage.subcluster)
+        } else {
+            has_in_ring(stage, name)
+        };
+        if belongs {
             nodes.insert(name.as_str(), node);
         }
     }
     nodes
 }
 
-/// If several subclusters have no rings on record, the servers' answer does not say which of them a node belongs to.
-fn show_unhealthy_outside_rings(rollout: &Rollout, cx: &mut Context<'_>) -> Result<(), CommandError> {
-    let Rollout { revision, repo, nodes, .. } = rollout;
-    for (name, node) in nodes.iter().filter(|(name, node)| is_unhealthy(node) && is_outside_rings(rollout, name)) {
-        cx.ui.line(format!("Revision {revision} of {repo} is not healthy on {name}: {}", progress(node)))?;
-    }
-    Ok(())
-}
-
 fn is_unhealthy(node: &RolloutNode) -> bool {
     !matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)
+}
+
+/// The state in a rollout's first line.
+fn summary(rollout: &Rollout, stage: &SubclusterRollout, nodes: &BTreeMap<&str, &RolloutNode>) -> String {
+    let unhealthy = nodes.values().filter(|node| is_unhealthy(node)).count();
+    let failed = nodes.values().filter(|node| node.state == NodeHealth::Healthy && node.failure.is_some()).count();
+    match stage.state {
+        RolloutStage::Done if unhealthy > 0 => format!("not healthy on {unhealthy} of its nodes"),
+        RolloutStage::Done if rollout.confirm_within.is_some() => "done, but not confirmed".to_owned(),
+        RolloutStage::Done if failed > 0 => format!("done, but another change has failed on {failed} of its nodes"),
+        _ if stage.corrected_by.is_some() => "replaced".to_owned(),
+        state => state.to_string(),
+    }
 }
 
 fn show(
     rollout: &Rollout,
     stage: &SubclusterRollout,
+    nodes: BTreeMap<&str, &RolloutNode>,
     stops: &[Stop],
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
-    let nodes = nodes_of(rollout, stage);
     if cx.ui.json() {
         let shown = RolloutJson {
             repo: &rollout.repo,
@@ -294,12 +315,7 @@ fn show(
     }
     let at = if stage.subcluster == rollout.repo { String::new() } else { format!(" in {}", stage.subcluster) };
     let why = stage.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    let state = match (stage.state, nodes.values().filter(|node| is_unhealthy(node)).count()) {
-        (RolloutStage::Done, missing @ 1..) => format!("not healthy on {missing} of its nodes"),
-        (RolloutStage::Done, _) if rollout.confirm_within.is_some() => "done, but not confirmed".to_owned(),
-        _ if stage.corrected_by.is_some() => "replaced".to_owned(),
-        (state, _) => state.to_string(),
-    };
+    let state = summary(rollout, stage, &nodes);
     let title = format!("Revision {} of {}{at} is {state}", rollout.revision, rollout.repo);
     let title = cx.ui.styled(Style::Bold, &title);
     cx.ui.line(format!("{title}{why}"))?;
