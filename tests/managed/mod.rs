@@ -198,6 +198,10 @@ stories! {
     bad_override_spares_the_shared_commit,
     #[ignore = "system tier"]
     change_undone_by_hand_stays_undone,
+    #[ignore = "system tier"]
+    doctor_blames_the_bad_override,
+    #[ignore = "system tier"]
+    copy_of_a_bad_file_shifts_no_blame,
     #[ignore = "release tier"]
     arriving_nodes_are_not_silent,
     #[ignore = "system tier"]

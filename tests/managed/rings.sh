@@ -130,12 +130,38 @@ bad_override_spares_the_shared_commit() {
 change_undone_by_hand_stays_undone() {
   rollout_holds
   put default/web/conf unwanted
-  put default/web/conf one
-  put default/web/more BAD
+  eccfg bootstrap --clustername default --wc me
+  echo one > me/default/web/conf
+  echo new > me/default/web/more
+  eccfg commit --wc me --add-all -m 'Restore one file and add another'
+  put a/web/conf BAD
   eccfg rollout promote
   eventually 'eccfg log --repo default --limit 1 | has Revert'
   eccfg wait
   has one < a/web/conf
+}
+
+doctor_blames_the_bad_override() {
+  web_and_mail
+  stop a
+  put default/web/conf shared
+  put a/web/conf BAD
+  bad=$(revision)
+  agent a
+  follow_remedy "$bad"
+  eccfg wait
+  has shared < a/web/conf
+}
+
+copy_of_a_bad_file_shifts_no_blame() {
+  web_and_mail
+  stop a
+  put default/web/conf BAD
+  bad=$(revision)
+  put a/web/conf BAD
+  put default/web/more good
+  agent a
+  follow_remedy "$bad"
 }
 
 canary_that_is_off_is_replaced() {

@@ -129,7 +129,11 @@ impl Effects<'_> {
         to: &Heads,
     ) -> Result<Vec<BlamedRevision>> {
         let mut effects = self.commit_effects(node, from, to)?.unwrap_or_default();
-        effects.retain(|effect| service.map_or(!effect.services.is_empty(), |name| effect.services.contains(name)));
+        effects.retain(|effect| !effect.services.is_empty());
+        if let Some(service) = service {
+            let update = rollout::FailedUpdate { node, service, from, to };
+            effects = update.suspects(self.state, &self.state.view(), &effects)?;
+        }
         let parts = effects.into_iter().flat_map(|effect| effect.parts).filter(|part| part.undone.is_none());
         let mut suspects: Vec<_> =
             parts.map(|part| BlamedRevision { repo: part.repo, revision: part.revision }).collect();

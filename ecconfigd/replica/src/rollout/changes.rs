@@ -119,11 +119,6 @@ impl Commit {
         self.parts.iter().all(|part| part.undone.is_some())
     }
 
-    /// Whether one of these revisions is a part of it.
-    pub(super) fn has_any(&self, revisions: &BTreeMap<RepoName, u64>) -> bool {
-        self.revisions().any(|(repo, revision)| revisions.get(&repo) == Some(&revision))
-    }
-
     pub(super) fn revisions(&self) -> impl Iterator<Item = (RepoName, u64)> {
         let moved = self.after.iter().filter(|(repo, head)| self.before.get(*repo) != Some(*head));
         moved.map(|(repo, head)| (repo.clone(), head.revision))

@@ -11,12 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::changes::CommitEffect;
 use cluster_documents::Overlay;
+use cluster_plan::Planner;
 use cluster_plan::inputs::Inputs;
-use cluster_plan::{Change, Planner};
 
 use super::assessment::{FailedNode, Halt};
-use super::changes::{self, Commit, changed_services, commit_effects, is_partial};
+use super::changes::{changed_services, commit_effects, is_partial};
 use super::history::open_changes;
+use super::overrides::FailedUpdate;
 use super::trees::{self, Heads};
 use super::{deployments, revert};
 use crate::entry::{CorrectionRecord, NodeRecord, RepoName, RevisionRecord, Rollout};
@@ -68,7 +69,8 @@ impl Case<'_> {
             let brought = self.effects(node, &self.rollout.from, &self.rollout.target.repos)?;
             let waiting = self.effects(node, &self.rollout.target.repos, &self.view.target_heads(self.subcluster))?;
             for service in services {
-                let commits = self.without_overridden(node, service, self.open_commits(&brought, service)?)?;
+                let update = FailedUpdate { node, service, from: &self.rollout.from, to: &self.rollout.target.repos };
+                let commits = self.open_commits(&update.suspects(self.state, self.view, &brought)?, service)?;
                 if commits.is_empty() {
                     return Ok(ToRevert::All);
                 }
@@ -117,40 +119,6 @@ impl Case<'_> {
             commits.extend((!parts.is_empty()).then_some(parts));
         }
         Ok(commits)
-    }
-
-    /// Leaves out the commits that the service has not loaded, because later ones override them on this node.
-    fn without_overridden(&self, node: &NodeRecord, service: &str, suspects: Vec<Parts>) -> Result<Vec<Parts>> {
-        if suspects.len() < 2 {
-            return Ok(suspects);
-        }
-        let commits = changes::commits(self.state, self.view, &self.rollout.from, &self.rollout.target.repos)?;
-        let mut loaded = suspects.clone();
-        for commit in commits.unwrap_or_default() {
-            let Some(index) = loaded.iter().position(|parts| commit.has_any(parts)) else { continue };
-            if self.is_overridden(node, service, &commit)? {
-                loaded.remove(index);
-            }
-        }
-        // An override that only copies the bad file changes no plan, so it is not among the suspects.
-        Ok(if loaded.is_empty() { suspects } else { loaded })
-    }
-
-    /// Whether the service's final plan stays the same with the old and with the new version of a commit's files.
-    ///
-    /// Testing only the old version would spare a commit that a later one has undone, and revert the undoing.
-    fn is_overridden(&self, node: &NodeRecord, service: &str, commit: &Commit) -> Result<bool> {
-        let paths = trees::changed_paths(self.view, &commit.before, &commit.after)?;
-        let last_tree = trees::files(self.view, self.subcluster, &self.rollout.target.repos)?;
-        for heads in [&commit.before, &commit.after] {
-            let version = trees::files(self.view, self.subcluster, heads)?;
-            let tree = Overlay::new(&last_tree, version, paths.iter().map(String::as_str));
-            let Ok(change) = Change::new(&tree, &last_tree, &paths) else { return Ok(false) };
-            if !change.services_on(&self.view.spec(node)).is_ok_and(|changed| !changed.contains(service)) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     fn open_change(&self, repo: &RepoName, revision: u64) -> Result<Option<RevisionRecord>> {
