@@ -523,7 +523,9 @@ earlier_rollout_names_the_nodes_that_lack_it() {
 
   eccfg subcluster copy default second
   put global/motd later
-  eventually "eccfg rollout $shared --repo global | has 'of global in second is done'"
+  without_rings() { eccfg rollout "$shared" --repo global --json | grep -c '"rings": *\[\]'; }
+  eventually 'without_rings | has 2'
+  eccfg rollout "$shared" --repo global | has 'of global in second is done'
   eventually "eccfg rollout $shared --repo global | has 'of global in default is not healthy on 1 of its nodes'"
   eccfg rollout "$shared" --repo global --json | grep -c '"b":' | has 1
 }

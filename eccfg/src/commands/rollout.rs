@@ -127,7 +127,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
     }
     for rollout in &rollouts {
-        let subclusters = subclusters_by_node(&client, rollout).await?;
+        let subclusters = subclusters_by_node(&client, rollout).await.unwrap_or_else(|_| {
+            cx.ui.note("cannot read the list of nodes, so a node may be shown in several subclusters");
+            BTreeMap::new()
+        });
         for stage in &stages(rollout) {
             show(rollout, stage, nodes_of(rollout, stage, &subclusters), &stops, cx)?;
         }
@@ -241,10 +244,7 @@ async fn subclusters_by_node(
     if rollout.nodes.is_empty() || rollout.subclusters.iter().filter(|stage| is_done_without_rings(stage)).count() < 2 {
         return Ok(BTreeMap::new());
     }
-    match client.nodes().await {
-        Err(error) if error.status() == Some(403) => Ok(BTreeMap::new()),
-        answer => Ok(answer?.into_iter().map(|node| (node.name, node.subcluster)).collect()),
-    }
+    Ok(client.nodes().await?.into_iter().map(|node| (node.name, node.subcluster)).collect())
 }
 
 fn has_in_ring(stage: &SubclusterRollout, node: &String) -> bool {
