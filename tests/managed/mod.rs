@@ -199,6 +199,10 @@ stories! {
     #[ignore = "system tier"]
     change_undone_by_hand_stays_undone,
     #[ignore = "system tier"]
+    pinned_node_is_spared_the_shared_change,
+    #[ignore = "system tier"]
+    queued_removal_of_an_override_is_a_fix,
+    #[ignore = "system tier"]
     doctor_blames_the_bad_override,
     #[ignore = "system tier"]
     copy_of_a_bad_file_shifts_no_blame,

@@ -141,6 +141,35 @@ change_undone_by_hand_stays_undone() {
   has one < a/web/conf
 }
 
+pinned_node_is_spared_the_shared_change() {
+  rollout_holds
+  put default/web/conf 'not for a'
+  put a/web/conf one
+  put a/web/more BAD
+  eccfg rollout promote
+  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  eccfg wait
+  has one < a/web/conf
+}
+
+queued_removal_of_an_override_is_a_fix() {
+  rollout_holds
+  put default/web/conf shared
+  put a/web/conf BAD
+  bad=$(revision)
+  eccfg bootstrap --clustername default --wc me
+  rm me/a/web/conf
+  echo corrected > me/default/web/conf
+
+  # The canary fails only when the fix is queued.
+  stop a
+  eccfg rollout promote
+  eventually "eccfg rollout $bad | has 'is running'"
+  eccfg commit --wc me --delete-all -m 'Share the file again'
+  agent a
+  eventually 'has corrected < a/web/conf'
+}
+
 doctor_blames_the_bad_override() {
   web_and_mail
   stop a

@@ -24,7 +24,8 @@ pub(crate) struct FailedUpdate<'a> {
 }
 
 impl FailedUpdate<'_> {
-    /// Returns those of the update's `effects` that change the service, and are not overridden. Blocks.
+    /// Returns those of the update's `effects` that change the service. If one overrides all others, returns only that
+    /// one. Blocks.
     pub(crate) fn suspects(&self, state: &State, view: &View, effects: &[CommitEffect]) -> Result<Vec<CommitEffect>> {
         let all: Vec<_> = effects.iter().filter(|effect| effect.services.contains(self.service)).cloned().collect();
         if all.len() < 2 {
@@ -34,8 +35,8 @@ impl FailedUpdate<'_> {
         let first_tree = trees::files(view, &self.node.subcluster, self.from)?;
         let last_tree = trees::files(view, &self.node.subcluster, self.to)?;
 
-        let mut loaded = Vec::new();
-        let mut loaded_paths = BTreeSet::new();
+        let mut effective = Vec::new();
+        let mut effective_paths = BTreeSet::new();
         let mut overridden_paths = BTreeSet::new();
         let commits = changes::commits(state, view, self.from, self.to)?.unwrap_or_default();
         for commit in commits.iter().filter(|commit| !commit.is_cancelled()) {
@@ -43,21 +44,25 @@ impl FailedUpdate<'_> {
             let paths = trees::changed_paths(view, &commit.before, &commit.after)?;
             let before = trees::files(view, &self.node.subcluster, &commit.before)?;
             if self.would_change(&spec, &last_tree, before, &paths) {
-                loaded.push(effect.clone());
-                loaded_paths.extend(paths);
+                effective.push(effect.clone());
+                effective_paths.extend(paths);
             } else {
                 overridden_paths.extend(paths);
             }
         }
 
+        // The override may be good if another commit can be the cause. Without it, the node must not get the shared change.
+        if effective.len() != 1 {
+            return Ok(all);
+        }
         // Reverting only some commits to a file could conflict, or bring back a change that one of them has undone.
-        if overridden_paths.is_empty() || !overridden_paths.is_disjoint(&loaded_paths) {
+        if overridden_paths.is_empty() || !overridden_paths.is_disjoint(&effective_paths) {
             return Ok(all);
         }
         // The override must be a suspect itself. A mere copy of a bad shared file is not, because it changes no plan.
-        let reverted = Overlay::new(&last_tree, &first_tree, loaded_paths.iter().map(String::as_str));
+        let reverted = Overlay::new(&last_tree, &first_tree, effective_paths.iter().map(String::as_str));
         let ends_override = self.would_change(&spec, reverted, &first_tree, &overridden_paths);
-        Ok(if ends_override && !loaded.is_empty() { loaded } else { all })
+        Ok(if ends_override { effective } else { all })
     }
 
     /// Whether the service's plan changes if `tree` takes these paths from `other`. True if either has no plan.

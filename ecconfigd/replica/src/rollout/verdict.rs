@@ -48,6 +48,13 @@ pub(super) enum ToRevert {
     },
 }
 
+/// How a verdict treats the commits that a failed node [overrides](super::overrides).
+#[derive(Clone, Copy)]
+enum Overridden {
+    Spared,
+    Suspected,
+}
+
 /// A failed rollout of a subcluster.
 pub(super) struct Case<'a> {
     pub(super) state: &'a State,
@@ -58,6 +65,14 @@ pub(super) struct Case<'a> {
 
 impl Case<'_> {
     pub(super) fn judge(&self, halt: &Halt) -> Result<ToRevert> {
+        match self.judge_with(halt, Overridden::Spared)? {
+            verdict @ ToRevert::Only { .. } => Ok(verdict),
+            // Sparing one commit must not cost those of other services, as when a waiting commit removes the override.
+            ToRevert::All | ToRevert::AllFor { .. } => self.judge_with(halt, Overridden::Suspected),
+        }
+    }
+
+    fn judge_with(&self, halt: &Halt, overridden: Overridden) -> Result<ToRevert> {
         let failed = &halt.failed;
         if failed.is_empty() || failed.iter().any(|node| node.services.is_empty()) {
             return Ok(ToRevert::All);
@@ -70,7 +85,12 @@ impl Case<'_> {
             let waiting = self.effects(node, &self.rollout.target.repos, &self.view.target_heads(self.subcluster))?;
             for service in services {
                 let update = FailedUpdate { node, service, from: &self.rollout.from, to: &self.rollout.target.repos };
-                let commits = self.open_commits(&update.suspects(self.state, self.view, &brought)?, service)?;
+                let commits = match overridden {
+                    Overridden::Spared => {
+                        self.open_commits(&update.suspects(self.state, self.view, &brought)?, service)?
+                    }
+                    Overridden::Suspected => self.open_commits(&brought, service)?,
+                };
                 if commits.is_empty() {
                     return Ok(ToRevert::All);
                 }
