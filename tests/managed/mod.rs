@@ -201,7 +201,7 @@ stories! {
     #[ignore = "system tier"]
     pinned_node_is_spared_the_shared_change,
     #[ignore = "system tier"]
-    queued_removal_of_an_override_is_a_fix,
+    queued_fix_of_the_overridden_file_counts,
     #[ignore = "system tier"]
     doctor_blames_the_bad_override,
     #[ignore = "system tier"]

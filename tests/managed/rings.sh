@@ -152,7 +152,7 @@ pinned_node_is_spared_the_shared_change() {
   has one < a/web/conf
 }
 
-queued_removal_of_an_override_is_a_fix() {
+queued_fix_of_the_overridden_file_counts() {
   rollout_holds
   put default/web/conf shared
   put a/web/conf BAD
