@@ -155,3 +155,17 @@ echo '[Volume]' > ../late/spare.volume; mv ../late/late.container ~/; accept
 cp ~/late.container $LATE; systemctl daemon-reload; systemctl start late
 mkdir $LATE/late.container.d; printf '[Container]\nEnvironment=EDIT=2\n' > $LATE/late.container.d/edit.conf
 undo; runs late
+
+# A new drop-in restarts a container of the machine, too. With the edit, that container would get an empty volume.
+echo '[Volume]' > $INSTALLED/own.volume
+container 1 Network=none Volume=own.volume:/data > $INSTALLED/own.container
+systemctl daemon-reload; systemctl start own
+mkdir own.container.d; printf '[Container]\nEnvironment=DROP_IN=1\n' > own.container.d/a.conf; accept
+own=$(start_of own)
+echo VolumeName=empty >> $INSTALLED/own.volume
+printf '[Container]\nEnvironment=DROP_IN=2\n' > own.container.d/b.conf
+not commit; grep -q 'own.volume for the first time' ~/printed
+[ "$(start_of own)" = "$own" ]
+eccfg node discard n1 "$RECIPE"
+eventually prints DROP_IN=2 podman inspect systemd-own
+eventually eccfg wait

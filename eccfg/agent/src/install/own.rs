@@ -61,7 +61,7 @@ impl Installer {
         for (name, survey) in surveys {
             let service = search.plan.get(&name);
             let may_wait = request.layers.keeps_own_files && !request.layers.undone.concerns(&name);
-            if may_wait && service.is_some_and(|one| takeover::gains_container(one, &survey)) {
+            if may_wait && service.is_some_and(|one| takeover::may_gain_container(one, &survey)) {
                 takeovers.entry(name.clone()).or_default();
             }
             let mut files = Collisions::new();

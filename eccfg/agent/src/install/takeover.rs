@@ -79,11 +79,10 @@ impl Installer {
     }
 }
 
-/// Whether a service of containers gets a file that the machine has already. It can take them over one by one,
-/// long after its first installation.
-pub(super) fn gains_container(service: &Service, survey: &Survey) -> bool {
-    let exists = |path: &MachinePath| matches!(access::state(path), Ok(Some(_)));
-    service.runs_containers() && survey.planned.iter().any(exists)
+/// Whether a service of containers gets a further file, which may define a container of the machine. It can take those
+/// over one by one, long after its first installation.
+pub(super) fn may_gain_container(service: &Service, survey: &Survey) -> bool {
+    service.runs_containers() && !survey.planned.is_empty()
 }
 
 /// Returns all files that a plan adds, changes or removes.

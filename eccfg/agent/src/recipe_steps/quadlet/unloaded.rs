@@ -17,19 +17,23 @@ pub(crate) fn unloaded_by_containers(planned: &[String], paths: &BTreeSet<String
     let mut found = BTreeSet::new();
     for instance in Instance::all_of(&quadlets)? {
         if instance.state().is_up() && !instance.unit.is_oneshot() && !instance.is_overridden() {
-            found.extend(paths.iter().filter(|path| is_unloaded(&instance, Path::new(path))).cloned());
+            let resources = generated.resources(&instance.quadlet);
+            found.extend(paths.iter().filter(|path| is_unloaded(&instance, &resources, Path::new(path))).cloned());
         }
     }
     Ok(found)
 }
 
-fn is_unloaded(instance: &Instance, path: &Path) -> bool {
-    if !path.is_file() || !instance.quadlet.reads(path) {
+/// `resources` are the container's networks, volumes and images. An edit of those can change its command.
+fn is_unloaded(instance: &Instance, resources: &[&Quadlet], path: &Path) -> bool {
+    let is_definition =
+        defines(path, &instance.quadlet.source) || resources.iter().any(|resource| defines(path, &resource.source));
+    let is_read = is_definition || instance.quadlet.reads(path);
+    if !is_read || !path.is_file() {
         return false;
     }
     // A restart without `systemctl daemon-reload` uses the unit that was generated before the edit.
     let generated = Path::new(instance.unit.get("FragmentPath")).metadata().and_then(|metadata| metadata.modified());
-    let is_unit_outdated =
-        defines(path, &instance.quadlet.source) && generated.is_ok_and(|time| has_changed_since(path, time));
+    let is_unit_outdated = is_definition && generated.is_ok_and(|time| has_changed_since(path, time));
     is_unit_outdated || has_changed_since(path, started(&instance.unit))
 }
