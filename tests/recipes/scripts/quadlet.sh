@@ -158,8 +158,10 @@ undo; runs late
 
 # A new drop-in restarts a container of the machine, too. With the edit, that container would get an empty volume.
 echo '[Volume]' > $INSTALLED/own.volume
-container 1 Network=none Volume=own.volume:/data > $INSTALLED/own.container
+mkdir $INSTALLED/uploads
+container 1 Network=none Volume=own.volume:/data Volume=./uploads:/uploads > $INSTALLED/own.container
 systemctl daemon-reload; systemctl start own
+echo data > $INSTALLED/uploads/file
 mkdir own.container.d; printf '[Container]\nEnvironment=DROP_IN=1\n' > own.container.d/a.conf; accept
 own=$(start_of own)
 echo VolumeName=empty >> $INSTALLED/own.volume

@@ -115,6 +115,11 @@ pub(super) fn defines(path: &Path, source: &Path) -> bool {
     path == source || drop_in_target(path).is_some_and(|target| target == type_of(name) || is_drop_in_of(target, name))
 }
 
+/// Like [`defines`], but false for a drop-in that applies to several quadlets.
+pub(super) fn belongs_to(path: &Path, source: &Path) -> bool {
+    path == source || drop_in_target(path) == Some(files::name(source))
+}
+
 /// `web.container` for `web.container.d/a.conf`.
 pub(super) fn drop_in_target(path: &Path) -> Option<&str> {
     let target = files::name(path.parent()?).strip_suffix(".d")?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::definition::{Quadlet, drop_in_target, is_literal, is_source};
+use super::definition::{Quadlet, belongs_to, is_literal, is_source};
 use crate::recipe_steps::error::{Result, fail};
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::program::attempt;
@@ -59,8 +59,6 @@ impl Generated {
             paths.extend(noted_sources(step).into_values());
         }
         paths.extend(step.listed().map(Path::to_owned));
-        let belongs_to =
-            |path: &Path, source: &Path| path == source || drop_in_target(path) == Some(files::name(source));
         self.quadlets.iter().filter(|quadlet| paths.iter().any(|path| belongs_to(path, &quadlet.source))).collect()
     }
 
