@@ -203,6 +203,8 @@ stories! {
     #[ignore = "system tier"]
     queued_fix_of_the_overridden_file_counts,
     #[ignore = "system tier"]
+    failed_node_counts_only_in_its_subcluster,
+    #[ignore = "system tier"]
     doctor_blames_the_bad_override,
     #[ignore = "system tier"]
     copy_of_a_bad_file_shifts_no_blame,

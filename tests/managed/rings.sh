@@ -170,6 +170,26 @@ queued_fix_of_the_overridden_file_counts() {
   eventually 'has corrected < a/web/conf'
 }
 
+failed_node_counts_only_in_its_subcluster() {
+  web_and_mail
+  canary 0s
+  eccfg subcluster create second
+  put default/services.toml "$(service web c)" --repo second
+  put default/web/more one --repo second
+  ECCLUSTER_CONFIG=$D/c/etc eccfg node enroll --node c --managed --token "$(eccfg node token --client --subcluster second)"
+  agent c
+  is c healthy
+
+  # Only c uses this file.
+  put global/web/conf BAD
+  bad=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
+  is c failed
+  put global/web/conf fixed --wait
+  put default/mail/conf two --wait
+  eventually "eccfg rollout $bad --repo global | has 'in second is replaced'"
+  eventually "eccfg rollout $bad --repo global | has 'in default is done'"
+}
+
 doctor_blames_the_bad_override() {
   web_and_mail
   stop a

@@ -241,7 +241,10 @@ async fn subclusters_by_node(
     client: &ConfigClient,
     rollout: &Rollout,
 ) -> Result<BTreeMap<String, String>, CommandError> {
-    if rollout.nodes.is_empty() || rollout.subclusters.iter().filter(|stage| is_done_without_rings(stage)).count() < 2 {
+    if rollout.nodes.is_empty()
+        || rollout.subclusters.len() < 2
+        || !rollout.subclusters.iter().any(is_done_without_rings)
+    {
         return Ok(BTreeMap::new());
     }
     Ok(client.nodes().await?.into_iter().map(|node| (node.name, node.subcluster)).collect())
