@@ -174,8 +174,11 @@ failed_node_counts_only_in_its_subcluster() {
   web_and_mail
   canary 0s
   eccfg subcluster create second
-  put default/services.toml "$(service web c)" --repo second
-  put default/web/more one --repo second
+  eccfg bootstrap --clustername second --wc me
+  mkdir -p me/default/web
+  service web c > me/default/services.toml
+  echo one > me/default/web/more
+  eccfg commit --wc me --add-all -m 'Declare web'
   ECCLUSTER_CONFIG=$D/c/etc eccfg node enroll --node c --managed --token "$(eccfg node token --client --subcluster second)"
   agent c
   is c healthy
