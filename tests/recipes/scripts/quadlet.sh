@@ -171,3 +171,9 @@ not commit; grep -q 'own.volume for the first time' ~/printed
 eccfg node discard n1 "$RECIPE"
 eventually prints DROP_IN=2 podman inspect systemd-own
 eventually eccfg wait
+
+# When the container itself is adopted, a file in its mounted directory may be an edit too.
+echo edit > $INSTALLED/uploads/file; cp $INSTALLED/own.container .
+not commit; grep -q 'uploads/file for the first time' ~/printed
+eccfg node discard n1 "$RECIPE"
+eventually eccfg wait

@@ -9,24 +9,32 @@ use super::units::{Instance, has_changed_since, started};
 use crate::recipe_steps::error::Result;
 
 /// Returns those of `paths` that a restart would load for the first time. Only the quadlets that a `planned` file
-/// belongs to count.
+/// adopts or belongs to count.
 pub(crate) fn unloaded_by_containers(planned: &[String], paths: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let generated = Generated::read()?;
     let mut quadlets: Vec<&Quadlet> = generated.quadlets.iter().filter(|quadlet| quadlet.has_processes()).collect();
-    quadlets.retain(|quadlet| planned.iter().any(|path| belongs_to(Path::new(path), &quadlet.source)));
+    quadlets.retain(|quadlet| {
+        is_adopted(quadlet, planned) || planned.iter().any(|path| belongs_to(Path::new(path), &quadlet.source))
+    });
     let mut found = BTreeSet::new();
     for instance in Instance::all_of(&quadlets)? {
         if instance.state().is_up() && !instance.unit.is_oneshot() && !instance.is_overridden() {
             let resources = generated.resources(&instance.quadlet);
-            let settings =
-                paths.iter().filter(|path| planned.contains(path) || !may_be_data(&instance.quadlet, Path::new(path)));
+            let counts_all = is_adopted(&instance.quadlet, planned);
+            let settings = paths.iter().filter(|path| counts_all || !may_be_data(&instance.quadlet, Path::new(path)));
             found.extend(settings.filter(|path| is_unloaded(&instance, &resources, Path::new(path))).cloned());
         }
     }
     Ok(found)
 }
 
-/// A container may write to a directory that it mounts, so a newer file there need not be an edit.
+/// Whether a planned file that defines the quadlet is on the machine already.
+fn is_adopted(quadlet: &Quadlet, planned: &[String]) -> bool {
+    planned.iter().map(Path::new).any(|path| defines(path, &quadlet.source) && path.exists())
+}
+
+/// A container may write to a directory that it mounts, so a newer file there need not be an edit. It must not hold
+/// back each new drop-in.
 fn may_be_data(quadlet: &Quadlet, path: &Path) -> bool {
     !defines(path, &quadlet.source) && quadlet.inputs().iter().any(|input| path != input && path.starts_with(input))
 }
