@@ -170,6 +170,27 @@ queued_fix_of_the_overridden_file_counts() {
   eventually 'has corrected < a/web/conf'
 }
 
+queued_fix_may_restore_the_former_lines() {
+  rollout_holds
+  put default/mail/conf three
+  put default/web/conf BAD
+  bad=$(revision)
+  # With a further change, the fix is no revert.
+  eccfg bootstrap --clustername default --wc me
+  echo one > me/default/web/conf
+  echo new > me/default/web/more
+
+  stop a
+  eccfg rollout promote
+  eventually "eccfg rollout $bad | has 'is running'"
+  eccfg commit --wc me --add-all -m 'Move the setting to its own file'
+  agent a
+  eventually 'has new < a/web/more'
+  eccfg wait
+  has three < a/mail/conf
+  fails eccfg wait "$bad"
+}
+
 failed_node_counts_only_in_its_subcluster() {
   web_and_mail
   canary 0s

@@ -20,7 +20,7 @@ use super::history::open_changes;
 use super::overrides::FailedUpdate;
 use super::trees::{self, Heads};
 use super::{deployments, revert};
-use crate::entry::{CorrectionRecord, NodeRecord, RepoName, RevisionRecord, Rollout};
+use crate::entry::{CorrectionRecord, Head, NodeRecord, RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::request::RepoChange;
 use crate::state::{State, View};
@@ -67,7 +67,7 @@ impl Case<'_> {
     pub(super) fn judge(&self, halt: &Halt) -> Result<ToRevert> {
         match self.judge_with(halt, Overridden::Spared)? {
             verdict @ ToRevert::Only { .. } => Ok(verdict),
-            // Sparing one commit must not cost those of other services, as when a waiting commit removes the override.
+            // Sparing one commit must not cost those of other services.
             ToRevert::All | ToRevert::AllFor { .. } => self.judge_with(halt, Overridden::Suspected),
         }
     }
@@ -98,6 +98,8 @@ impl Case<'_> {
                 let later = self.records(&self.open_commits(&waiting, service)?)?;
                 if self.is_corrected(&suspects, &later)? {
                     corrected.extend(self.corrections(&suspects, &later, &halt.summary)?);
+                } else if let Some(restored) = self.restorations(&suspects, &later, &halt.summary)? {
+                    corrected.extend(restored);
                 } else {
                     blamed.extend(commits);
                 }
@@ -185,6 +187,32 @@ impl Case<'_> {
         let paths: BTreeSet<String> = conflicts.iter().map(|conflict| conflict.path.to_string()).collect();
         let correction = later.iter().rfind(|record| record.paths.iter().any(|path| paths.contains(path)));
         Ok(correction.map(|record| record.revision))
+    }
+
+    /// Returns a correction for each failed revision, if waiting commits have left nothing of them to revert.
+    fn restorations(&self, failed: &Records, waiting: &Records, why: &str) -> Result<Option<Vec<CorrectionRecord>>> {
+        let mut corrections = Vec::new();
+        for (repo, records) in failed {
+            let Some(by) = self.restored_since(repo, records, waiting)? else { return Ok(None) };
+            for RevisionRecord { revision, .. } in records {
+                corrections.push(CorrectionRecord { repo: repo.clone(), revision: *revision, by, why: why.to_owned() });
+            }
+        }
+        Ok(Some(corrections))
+    }
+
+    /// Returns the waiting revision since which the revert of these revisions changes nothing.
+    fn restored_since(&self, repo: &RepoName, failed: &[RevisionRecord], waiting: &Records) -> Result<Option<u64>> {
+        let mut since = None;
+        for later in waiting.get(repo).into_iter().flatten().rev() {
+            let head = Head { revision: later.revision, commit: later.commit };
+            let revert = revert::reverted_on(self.state, self.view, repo, failed, head)?;
+            if !revert.is_ok_and(|revert| revert.changes.is_empty()) {
+                break;
+            }
+            since = Some(later.revision);
+        }
+        Ok(since)
     }
 
     fn can_revert_only(&self, blamed: &[Parts]) -> Result<bool> {
