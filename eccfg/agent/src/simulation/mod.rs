@@ -130,6 +130,11 @@ fn second_failure_in_a_hold_spares_the_held_service() {
 }
 
 #[test]
+fn commit_that_a_revert_uncovers_gets_a_witness() {
+    keep_promises(175..176);
+}
+
+#[test]
 fn lost_ring_borrows_no_node_that_cannot_testify() {
     keep_promises(87..88);
 }

@@ -52,8 +52,14 @@ pub(super) fn find(state: &State, view: &View, name: &RepoName, from: &Heads, to
         let without_commit = Overlay::new(&last_tree, &before, paths.iter().map(String::as_str));
         let still_affected = compare_trees(&candidates, &without_commit, &last_tree, &paths);
 
+        let mut changed = compare_trees(&candidates, &before, &after, &paths);
+        // A commit that was hidden from all nodes takes effect when the overriding file is reverted.
+        if changed.is_empty() {
+            changed.clone_from(&still_affected);
+        }
+
         let part = &commit.parts[0];
-        for (service, nodes) in compare_trees(&candidates, &before, &after, &paths) {
+        for (service, nodes) in changed {
             let Some(mut nodes) = subjects.get(&service).map(|all| all & &nodes) else { continue };
             // The tree without the commit may have no plans. Then no node is ruled out.
             if let Some(affected) = still_affected.get(&service) {
