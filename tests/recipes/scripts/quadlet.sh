@@ -172,6 +172,13 @@ eccfg node discard n1 "$RECIPE"
 eventually prints DROP_IN=2 podman inspect systemd-own
 eventually eccfg wait
 
+# A mounted file that the commit brings is no data.
+mkdir uploads; echo edit | tee $INSTALLED/uploads/setting > uploads/setting
+printf '[Container]\nEnvironment=DROP_IN=3\n' > own.container.d/c.conf
+not commit; grep -q 'uploads/setting for the first time' ~/printed
+eccfg node discard n1 "$RECIPE"
+eventually eccfg wait
+
 # When the container itself is adopted, a file in its mounted directory may be an edit too.
 echo edit > $INSTALLED/uploads/file; cp $INSTALLED/own.container .
 not commit; grep -q 'uploads/file for the first time' ~/printed

@@ -82,7 +82,7 @@ impl Installer {
 /// Whether a service of containers gets a further file, which may define a container of the machine. It can take those
 /// over one by one, long after its first installation.
 pub(super) fn may_gain_container(service: &Service, survey: &Survey) -> bool {
-    service.runs_containers() && !survey.planned.is_empty()
+    service.runs_containers() && survey.planned.iter().any(|path| recipe_steps::may_take_over_container(path))
 }
 
 /// Returns all files that a plan adds, changes or removes.

@@ -46,7 +46,7 @@ pub(crate) use machine::program::{attempt as attempt_program, run as run_program
 pub(crate) use nftables::{AddedRules, Rules};
 pub(crate) use postgresql::files_awaiting_restart;
 pub(crate) use proof::has_proof;
-pub(crate) use quadlet::{CRASHED, unloaded_by_containers};
+pub(crate) use quadlet::{CRASHED, may_take_over_container, unloaded_by_containers};
 use step::{Kind, Step};
 pub(crate) use systemd::{changed_since_start, failed_units, have_loaded, is_down, units_of_files};
 

@@ -24,4 +24,4 @@ pub(crate) use probe::CRASHED;
 pub(super) use probe::probe;
 pub(super) use prove::prove;
 pub(super) use reload::reload;
-pub(crate) use unloaded::unloaded_by_containers;
+pub(crate) use unloaded::{may_take_over_container, unloaded_by_containers};

@@ -3,10 +3,16 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::definition::{Quadlet, belongs_to, defines};
+use super::definition::{Quadlet, belongs_to, defines, drop_in_target};
 use super::generator::Generated;
 use super::units::{Instance, has_changed_since, started};
 use crate::recipe_steps::error::Result;
+
+/// False for a new file that is no drop-in. It cannot belong to a container that was set up by hand.
+pub(crate) fn may_take_over_container(planned: &str) -> bool {
+    let path = Path::new(planned);
+    path.exists() || drop_in_target(path).is_some()
+}
 
 /// Returns those of `paths` that a restart would load for the first time. Only the quadlets that a `planned` file
 /// adopts or belongs to count.
@@ -21,7 +27,9 @@ pub(crate) fn unloaded_by_containers(planned: &[String], paths: &BTreeSet<String
         if instance.state().is_up() && !instance.unit.is_oneshot() && !instance.is_overridden() {
             let resources = generated.resources(&instance.quadlet);
             let counts_all = is_adopted(&instance.quadlet, planned);
-            let settings = paths.iter().filter(|path| counts_all || !may_be_data(&instance.quadlet, Path::new(path)));
+            let settings = paths.iter().filter(|path| {
+                counts_all || planned.contains(path) || !may_be_data(&instance.quadlet, Path::new(path))
+            });
             found.extend(settings.filter(|path| is_unloaded(&instance, &resources, Path::new(path))).cloned());
         }
     }
@@ -51,4 +59,17 @@ fn is_unloaded(instance: &Instance, resources: &[&Quadlet], path: &Path) -> bool
     let generated = Path::new(instance.unit.get("FragmentPath")).metadata().and_then(|metadata| metadata.modified());
     let is_unit_outdated = is_definition && generated.is_ok_and(|time| has_changed_since(path, time));
     is_unit_outdated || has_changed_since(path, started(&instance.unit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_existing_files_and_drop_ins_take_a_container_over() {
+        let existing = tempfile::Builder::new().suffix(".container").tempfile().unwrap();
+        assert!(may_take_over_container(existing.path().to_str().unwrap()));
+        assert!(may_take_over_container("/etc/containers/systemd/missing.container.d/a.conf"));
+        assert!(!may_take_over_container("/etc/containers/systemd/missing.container"));
+    }
 }
