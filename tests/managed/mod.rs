@@ -205,6 +205,8 @@ stories! {
     #[ignore = "system tier"]
     queued_fix_may_restore_the_former_lines,
     #[ignore = "system tier"]
+    corrected_commit_stops_in_all_subclusters,
+    #[ignore = "system tier"]
     failed_node_counts_only_in_its_subcluster,
     #[ignore = "system tier"]
     doctor_blames_the_bad_override,

@@ -191,7 +191,8 @@ queued_fix_may_restore_the_former_lines() {
   fails eccfg wait "$bad"
 }
 
-failed_node_counts_only_in_its_subcluster() {
+# The canary a in default, and c in the subcluster second. Only c uses global/web/conf.
+two_subclusters() {
   web_and_mail
   canary 0s
   eccfg subcluster create second
@@ -203,8 +204,30 @@ failed_node_counts_only_in_its_subcluster() {
   ECCLUSTER_CONFIG=$D/c/etc eccfg node enroll --node c --managed --token "$(eccfg node token --client --subcluster second)"
   agent c
   is c healthy
+}
 
-  # Only c uses this file.
+corrected_commit_stops_in_all_subclusters() {
+  two_subclusters
+  printf "[[ring]]\nnodes = ['c']\nhold = '1h'\n" > me/.rollout.toml
+  eccfg commit --wc me --add-all -m 'Add a ring' --wait
+  eccfg bootstrap --clustername default --wc both
+  mkdir -p both/global/{web,mail}
+  echo first > both/global/web/conf
+  echo BAD > both/global/mail/more
+
+  # The canary of default fails only when the fix is queued.
+  stop a
+  eccfg commit --wc both --add-all -m 'Change web and mail'
+  eventually 'has first < c/web/conf'
+  echo fixed | tee both/global/web/conf > both/global/mail/more
+  eccfg commit --wc both -m 'Correct both'
+  agent a
+  eventually 'has fixed < c/web/conf'
+  eventually 'has fixed < b/mail/more'
+}
+
+failed_node_counts_only_in_its_subcluster() {
+  two_subclusters
   put global/web/conf BAD
   bad=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
   is c failed

@@ -45,7 +45,7 @@ pub(super) fn stopped(
     Ok([end].into_iter().chain(carried::set(view, name, record)).collect())
 }
 
-/// Stops the rollout of a subcluster, and those of others that bring what is to be reverted.
+/// Stops the rollout of a subcluster, and those of others that bring what is to be reverted or corrected.
 pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> Result<Vec<Op>> {
     let Some(rollout) = view.rollouts.get(name).and_then(|record| running(record)) else { return Ok(Vec::new()) };
     let mut decided = Decided::default();
@@ -72,7 +72,9 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
     decided.taken_along.clear();
     for (other, record) in view.rollouts.iter().filter(|(other, _)| *other != name) {
         let Some(rollout) = running(record) else { continue };
-        if reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
+        let lacks_correction =
+            corrected.iter().any(|one| rollout.brings(&one.repo, one.revision) && !rollout.brings(&one.repo, one.by));
+        if lacks_correction || reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
             ops.extend(stopped(state, view, other, rollout, &format!("{name}: {}", halt.whole), &decided)?);
         }
     }
