@@ -8,7 +8,7 @@ use super::generator::Generated;
 use super::units::{Instance, has_changed_since, started};
 use crate::recipe_steps::error::Result;
 
-/// False for a new file that is no drop-in. It cannot belong to a container that was set up by hand.
+/// True for a drop-in, and for a file that the machine has already. Either may define a container that was set up by hand.
 pub(crate) fn may_take_over_container(planned: &str) -> bool {
     let path = Path::new(planned);
     path.exists() || drop_in_target(path).is_some()
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_existing_files_and_drop_ins_take_a_container_over() {
+    fn new_quadlet_takes_no_container_over() {
         let existing = tempfile::Builder::new().suffix(".container").tempfile().unwrap();
         assert!(may_take_over_container(existing.path().to_str().unwrap()));
         assert!(may_take_over_container("/etc/containers/systemd/missing.container.d/a.conf"));
