@@ -205,6 +205,10 @@ stories! {
     #[ignore = "system tier"]
     queued_fix_may_restore_the_former_lines,
     #[ignore = "system tier"]
+    queued_fix_keeps_the_good_lines,
+    #[ignore = "system tier"]
+    queued_change_of_other_lines_is_no_fix,
+    #[ignore = "system tier"]
     corrected_commit_stops_in_all_subclusters,
     #[ignore = "system tier"]
     failed_node_counts_only_in_its_subcluster,

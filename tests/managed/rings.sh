@@ -191,6 +191,32 @@ queued_fix_may_restore_the_former_lines() {
   fails eccfg wait "$bad"
 }
 
+# queue_two FIRST SECOND: two versions of a file that has "one" and "old". The canary gets the first when both exist.
+queue_two() {
+  web_and_mail
+  put default/web/conf 'one\n#\n#\n#\nold' --wait
+  canary 1h
+  stop a
+  put default/web/conf "$1"
+  bad=$(revision)
+  eventually "eccfg rollout $bad | has 'is running'"
+  put default/web/conf "$2"
+  agent a
+}
+
+queued_fix_keeps_the_good_lines() {
+  queue_two 'BAD\n#\n#\n#\nnew' 'one\n#\n#\n#\nnew'
+  eventually "xargs < a/web/conf | has 'one # # # new'"
+  eccfg wait
+  fails eccfg wait "$bad"
+}
+
+queued_change_of_other_lines_is_no_fix() {
+  queue_two 'BAD\n#\n#\n#\nold' 'BAD\n#\n#\n#\nnew'
+  eventually "xargs < a/web/conf | has 'one # # # new'"
+  eccfg log --repo default --limit 1 | has "Revert revision ${bad#r} of default"
+}
+
 # The canary a in default, and c in the subcluster second. Only c uses global/web/conf.
 two_subclusters() {
   web_and_mail

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::RevisionSpec;
 use cluster_documents::MemoryFiles;
-use repos::{Change, Conflict, Content, Draft, Oid, Reader, TreeChange};
+use repos::{Change, Conflict, Content, Draft, Oid, Reader, RepoPath, TreeChange};
 
 use super::history::{Reverted, open_changes};
 use crate::entry::{Author, Head, RepoName, RevertRecord, RevisionRecord};
@@ -106,6 +106,25 @@ pub(super) fn reverted_on(
     }
     let changes = draft.changes(Some(newest), tree).map_err(Error::internal)?;
     Ok(Ok(RepoChange { base: RevisionSpec::Number(head.revision), changes: with_contents(&draft, &changes)? }))
+}
+
+/// Returns the files in which a later revision has lines again that `record` had replaced. Those are the files that
+/// change if `record` is applied once more. Returns none if that conflicts.
+pub(super) fn restored_paths(
+    state: &State,
+    view: &View,
+    record: &RevisionRecord,
+    later: u64,
+) -> Result<BTreeSet<RepoPath>> {
+    let repo = &record.repo;
+    let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
+    let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
+    let tree_at = |revision| tree_at(state, &draft, repo, revision);
+    let present = tree_at(later)?;
+    let inverse = (tree_at(record.revision - 1)?, tree_at(record.revision)?);
+    let repeated = undo(&mut draft, repo, present, inverse)?.unwrap_or(present);
+    let changes = draft.changes(Some(present), repeated).map_err(Error::internal)?;
+    Ok(changes.into_iter().map(|change| change.path).collect())
 }
 
 /// The revisions of a repository that the cluster may still revert, or that some nodes of a subcluster do not have.

@@ -273,7 +273,7 @@ pub(super) fn has_all_paths(revert: &RevisionRecord, undone: &RevisionRecord) ->
     undone.paths.iter().all(|path| paths.contains(path))
 }
 
-fn share_a_path(one: &RevisionRecord, other: &RevisionRecord) -> bool {
+pub(super) fn share_a_path(one: &RevisionRecord, other: &RevisionRecord) -> bool {
     let paths: BTreeSet<&String> = other.paths.iter().collect();
     one.paths_truncated || other.paths_truncated || one.paths.iter().any(|path| paths.contains(path))
 }

@@ -19,8 +19,9 @@ use super::changes::{changed_services, commit_effects, is_partial};
 use super::history::open_changes;
 use super::overrides::FailedUpdate;
 use super::trees::{self, Heads};
+use super::undoing::share_a_path;
 use super::{deployments, revert};
-use crate::entry::{CorrectionRecord, Head, NodeRecord, RepoName, RevisionRecord, Rollout};
+use crate::entry::{CorrectionRecord, NodeRecord, RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::request::RepoChange;
 use crate::state::{State, View};
@@ -98,8 +99,6 @@ impl Case<'_> {
                 let later = self.records(&self.open_commits(&waiting, service)?)?;
                 if self.is_corrected(&suspects, &later)? {
                     corrected.extend(self.corrections(&suspects, &later, &halt.summary)?);
-                } else if let Some(restored) = self.restorations(&suspects, &later, &halt.summary)? {
-                    corrected.extend(restored);
                 } else {
                     blamed.extend(commits);
                 }
@@ -180,39 +179,28 @@ impl Case<'_> {
         Ok(corrections)
     }
 
-    /// Returns the newest waiting revision that has changed a file in which the revert of these revisions conflicts.
+    /// Returns the newest waiting revision that has changed a file in which the revert of these revisions conflicts, or
+    /// that has restored some of their former lines.
     fn correction_of(&self, repo: &RepoName, failed: &[RevisionRecord], waiting: &Records) -> Result<Option<u64>> {
         let Some(later) = waiting.get(repo) else { return Ok(None) };
-        let Err(conflicts) = revert::reverted(self.state, self.view, repo, failed)? else { return Ok(None) };
+        let Err(conflicts) = revert::reverted(self.state, self.view, repo, failed)? else {
+            return self.restoration_of(failed, later);
+        };
         let paths: BTreeSet<String> = conflicts.iter().map(|conflict| conflict.path.to_string()).collect();
         let correction = later.iter().rfind(|record| record.paths.iter().any(|path| paths.contains(path)));
         Ok(correction.map(|record| record.revision))
     }
 
-    /// Returns a correction for each failed revision, if waiting commits have left nothing of them to revert.
-    fn restorations(&self, failed: &Records, waiting: &Records, why: &str) -> Result<Option<Vec<CorrectionRecord>>> {
-        let mut corrections = Vec::new();
-        for (repo, records) in failed {
-            let Some(by) = self.restored_since(repo, records, waiting)? else { return Ok(None) };
-            for RevisionRecord { revision, .. } in records {
-                corrections.push(CorrectionRecord { repo: repo.clone(), revision: *revision, by, why: why.to_owned() });
+    fn restoration_of(&self, failed: &[RevisionRecord], waiting: &[RevisionRecord]) -> Result<Option<u64>> {
+        for later in waiting.iter().rev() {
+            for record in failed.iter().filter(|record| share_a_path(record, later)) {
+                let restored_at = |revision| revert::restored_paths(self.state, self.view, record, revision);
+                if !restored_at(later.revision)?.is_subset(&restored_at(later.revision - 1)?) {
+                    return Ok(Some(later.revision));
+                }
             }
         }
-        Ok(Some(corrections))
-    }
-
-    /// Returns the waiting revision since which the revert of these revisions changes nothing.
-    fn restored_since(&self, repo: &RepoName, failed: &[RevisionRecord], waiting: &Records) -> Result<Option<u64>> {
-        let mut since = None;
-        for later in waiting.get(repo).into_iter().flatten().rev() {
-            let head = Head { revision: later.revision, commit: later.commit };
-            let revert = revert::reverted_on(self.state, self.view, repo, failed, head)?;
-            if !revert.is_ok_and(|revert| revert.changes.is_empty()) {
-                break;
-            }
-            since = Some(later.revision);
-        }
-        Ok(since)
+        Ok(None)
     }
 
     fn can_revert_only(&self, blamed: &[Parts]) -> Result<bool> {
