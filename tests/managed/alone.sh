@@ -1110,7 +1110,7 @@ upgraded_agent_ends_a_begun_update() {
       if [ $point/$text = recorded/BAD ]; then is a failed; stop a; else wait $! || :; fi
       E=$new agent a
       if [ $text = BAD ]; then fails eccfg wait | has 'verify of mail failed'; else eccfg wait; fi
-      cat a/{web,mail}/conf | xargs | has "one $point"
+      eventually "cat a/{web,mail}/conf | xargs | has 'one $point'"
     done
   done
 }
