@@ -171,6 +171,7 @@ pub(super) async fn deliver(
     }
     let changes_logd = delivery.wait && configures_logd(&request);
     let served = if delivery.wait { ServedAddresses::before(&request, client).await } else { Default::default() };
+    let edited = request.edited_paths();
     let mut uploads = Uploads::default();
     let mut contents = HashSet::new();
     let answer = match upload_large(&mut request, client, &mut uploads).await {
@@ -189,9 +190,11 @@ pub(super) async fn deliver(
     uploads.remove(client).await;
     let answer = answer?;
     show_notes(wc, &answer, cx);
-    // The repositories have the same content already. Only the working copy's base has to move to it.
+    // The repositories have the same changes already. Only the working copy has to move to them.
     if answer.repos.values().all(|repo| repo.unchanged) {
+        let sent: Vec<_> = edited.into_iter().map(|path| (content_id(wc, &path), path)).collect();
         follow(client, wc, &answer, contents, cx).await?;
+        warn_of_replaced(wc, &sent, cx);
         return nothing_to_commit(cx);
     }
     if !cx.ui.json() {
@@ -450,6 +453,12 @@ impl Request {
         self.repos.values().flat_map(|part| &part.changes).filter_map(id).collect()
     }
 
+    /// Returns the paths of the working copy whose local edits it commits.
+    fn edited_paths(&self) -> Vec<String> {
+        let parts = self.repos.values().filter(|_| self.is_of_edits);
+        parts.flat_map(|part| &part.lines).map(|(_, path)| path.clone()).collect()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.repos.is_empty()
     }
@@ -623,6 +632,21 @@ fn template(request: &Request) -> String {
         text.push_str(&format!("# {verb:<8}  {path}\n"));
     }
     text
+}
+
+fn content_id(wc: Option<&WorkingCopy>, path: &str) -> Option<Oid> {
+    let file = wc.map(|wc| wc.root().join(path)).filter(|file| !file.is_symlink())?;
+    std::fs::read(file).ok().map(|content| blob_oid(&content))
+}
+
+/// The fix of one line changes nothing if its commit was reverted meanwhile. That commit's other lines stay reverted.
+fn warn_of_replaced(wc: Option<&WorkingCopy>, sent: &[(Option<Oid>, String)], cx: &mut Context<'_>) {
+    for (_, path) in sent.iter().filter(|(id, path)| *id != content_id(wc, path)) {
+        cx.ui.warning(format!(
+            "your version of {path} is not in the repository: a newer commit, perhaps a revert, has changed other \
+             lines; `eccfg log` shows it"
+        ));
+    }
 }
 
 pub(super) fn nothing_to_commit(cx: &mut Context<'_>) -> Result<u8, CommandError> {
