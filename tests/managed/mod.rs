@@ -207,6 +207,8 @@ stories! {
     #[ignore = "system tier"]
     queued_fix_keeps_the_good_lines,
     #[ignore = "system tier"]
+    fix_after_the_revert_warns_of_lost_lines,
+    #[ignore = "system tier"]
     queued_change_of_other_lines_is_no_fix,
     #[ignore = "system tier"]
     corrected_commit_stops_in_all_subclusters,

@@ -217,6 +217,17 @@ queued_change_of_other_lines_is_no_fix() {
   eccfg log --repo default --limit 1 | has "Revert revision ${bad#r} of default"
 }
 
+fix_after_the_revert_warns_of_lost_lines() {
+  web_and_mail
+  put default/web/conf 'one\n#\n#\n#\nold' --wait
+  eccfg bootstrap --clustername default --wc me
+  sed -i 's/one/typo/; s/old/new/' me/default/web/conf
+  eccfg commit --wc me -m 'Change two lines'
+  revert "$(revision)"
+  sed -i 's/typo/one/' me/default/web/conf
+  eccfg commit --wc me -m 'Correct one line' 2>&1 | has 'your version of default/web/conf is not in the repository'
+}
+
 # The canary a in default, and c in the subcluster second. Only c uses global/web/conf.
 two_subclusters() {
   web_and_mail
@@ -244,12 +255,14 @@ corrected_commit_stops_in_all_subclusters() {
   # The canary of default fails only when the fix is queued.
   stop a
   eccfg commit --wc both --add-all -m 'Change web and mail'
+  bad=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
   eventually 'has first < c/web/conf'
   echo fixed | tee both/global/web/conf > both/global/mail/more
   eccfg commit --wc both -m 'Correct both'
   agent a
   eventually 'has fixed < c/web/conf'
   eventually 'has fixed < b/mail/more'
+  eccfg rollout "$bad" --repo global | has 'in second is replaced'
 }
 
 failed_node_counts_only_in_its_subcluster() {

@@ -13,7 +13,6 @@ use cluster_api::version::Feature;
 use cluster_api::{RolloutStage, SubclusterRollout};
 use repos::{Draft, MergeMode};
 
-use super::assessment::Halt;
 use super::changes::commit_effects;
 use super::history::why_reverted;
 use super::revert::tree_at;
@@ -27,13 +26,13 @@ use crate::state::{State, View};
 /// Records that are kept for one node, and so in memory. With one more, the oldest goes.
 const KEPT: usize = 100;
 
-/// Returns the operation that adds these records to those of the first failed node.
-pub(super) fn record(view: &View, halt: &Halt, corrections: Vec<CorrectionRecord>) -> Result<Option<Op>> {
+/// Returns the operation that adds these records to those of a node. They count for its whole subcluster.
+pub(super) fn record(view: &View, node: Option<&NodeName>, corrections: Vec<CorrectionRecord>) -> Result<Option<Op>> {
     if corrections.is_empty() || view.version < Feature::PartialUpdates.version() {
         return Ok(None);
     }
-    let Some(node) = halt.failed.first() else { return Ok(None) };
-    Ok(Some(Op::PutReport(added(view, &node.name, corrections)?)))
+    let Some(node) = node else { return Ok(None) };
+    Ok(Some(Op::PutReport(added(view, node, corrections)?)))
 }
 
 /// Returns the records of a failed node with the revisions that `next` corrects. `None` if it corrects none that is not on

@@ -72,14 +72,16 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
     decided.taken_along.clear();
     for (other, record) in view.rollouts.iter().filter(|(other, _)| *other != name) {
         let Some(rollout) = running(record) else { continue };
-        let lacks_correction =
-            corrected.iter().any(|one| rollout.brings(&one.repo, one.revision) && !rollout.brings(&one.repo, one.by));
-        if lacks_correction || reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
+        let mut lacking = corrected.clone();
+        lacking.retain(|one| rollout.brings(&one.repo, one.revision) && !rollout.brings(&one.repo, one.by));
+        if !lacking.is_empty() || reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
             ops.extend(stopped(state, view, other, rollout, &format!("{name}: {}", halt.whole), &decided)?);
+            let member = view.nodes.values().find(|node| node.subcluster == *other);
+            ops.extend(corrections::record(view, member.map(|node| &node.name), lacking)?);
         }
     }
     ops.extend(stop_reasons::record(state, view, rollout, halt)?);
-    ops.extend(corrections::record(view, halt, corrected)?);
+    ops.extend(corrections::record(view, halt.failed.first().map(|node| &node.name), corrected)?);
     Ok(ops)
 }
 
