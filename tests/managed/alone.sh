@@ -1109,8 +1109,14 @@ upgraded_agent_ends_a_begun_update() {
       # A failed update is never recorded.
       if [ $point/$text = recorded/BAD ]; then is a failed; stop a; else wait $! || :; fi
       E=$new agent a
-      if [ $text = BAD ]; then fails eccfg wait | has 'verify of mail failed'; else eccfg wait; fi
-      eventually "cat a/{web,mail}/conf | xargs | has 'one $point'"
+      if [ $text = BAD ]; then
+        fails eccfg wait | has 'verify of mail failed'
+        # That report may be the released agent's, from before its rollback.
+        eventually "has $point < a/mail/conf"
+      else
+        eccfg wait
+      fi
+      cat a/{web,mail}/conf | xargs | has "one $point"
     done
   done
 }
