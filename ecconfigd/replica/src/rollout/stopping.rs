@@ -72,7 +72,7 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
     decided.taken_along.clear();
     for (other, record) in view.rollouts.iter().filter(|(other, _)| *other != name) {
         let Some(rollout) = running(record) else { continue };
-        let mut lacking = corrected.clone();
+        let mut lacking = if view.supports_service_verdicts() { corrected.clone() } else { Vec::new() };
         lacking.retain(|one| rollout.brings(&one.repo, one.revision) && !rollout.brings(&one.repo, one.by));
         if !lacking.is_empty() || reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
             ops.extend(stopped(state, view, other, rollout, &format!("{name}: {}", halt.whole), &decided)?);
