@@ -660,6 +660,39 @@ unrecorded_failed_rollback_survives_a_restart() {
   is a healthy
 }
 
+damaged_record_hides_no_failed_rollback() {
+  server
+  for name in web mail; do put default/$name/conf one; done
+  put a/services.toml "$(service web a)\n[service.mail]\n$(keys mail a mail)\nverify = ['test', '!', '-e', '$D/dead']"
+  node a --managed
+  eccfg wait
+  touch dead
+  fails put default/mail/conf two --wait
+  fails put default/mail/conf one --wait
+
+  # At its start, the agent tries only the failed service again.
+  for loss in 'truncate --size 20' rm; do
+    stop a
+    : > a/steps
+    $loss a/data/health.json
+    agent a
+    eventually 'has mail < a/steps'
+    put default/other "$loss" --wait
+    is a failed
+    fails grep web a/steps
+  done
+
+  rm dead
+  eccfg node retry a
+  stop a
+  : > a/steps
+  rm a/data/health.json
+  agent a
+  put default/web/conf two --wait
+  is a healthy
+  reloaded a web
+}
+
 broken_canary_excuses_no_bad_commit() {
   mail_needs_a_database 200ms
   touch a/dead

@@ -151,6 +151,8 @@ stories! {
     #[ignore = "system tier"]
     restart_excuses_no_failed_rollback,
     #[ignore = "system tier"]
+    damaged_record_hides_no_failed_rollback,
+    #[ignore = "system tier"]
     ring_borrows_beside_an_outage_from_its_wait,
     #[ignore = "system tier"]
     check_of_broken_canary_reverts_nothing,

@@ -20,6 +20,8 @@ use serde::{Deserialize, Serialize};
 use self::probation::{Probation, Verdict};
 
 const FILE: &str = "health.json";
+/// A second record of the failed rollbacks. No probe would find those again if [`FILE`] is lost.
+const SPARE: &str = "health.spare.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -161,7 +163,11 @@ pub(crate) struct FailedWrite {
 impl StatesFile {
     pub(crate) fn open(data: &Path) -> StatesFile {
         let path = data.join(FILE);
-        let stored = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let stored = read(&path).or_else(|| {
+            let spare = read(&data.join(SPARE))?;
+            tracing::warn!(path = %path.display(), "the file is lost or damaged, so the agent uses its spare");
+            Some(spare)
+        });
         StatesFile { path, stored: stored.unwrap_or_default(), write_error: None }
     }
 
@@ -172,9 +178,13 @@ impl StatesFile {
         if states == self.stored {
             return;
         }
-        let text = serde_json::to_vec(&states).expect("its maps have strings as keys");
-        match files::write_atomic(&self.path, &text, 0o600) {
-            Ok(()) => self.stored = states,
+        match write(&self.path, &states) {
+            Ok(()) => {
+                if states.unverified != self.stored.unverified {
+                    self.store_spare(&states);
+                }
+                self.stored = states;
+            }
             Err(error) => {
                 if !was_behind {
                     tracing::warn!(error = %Chain(&error), "the failures of services are not recorded yet");
@@ -183,4 +193,20 @@ impl StatesFile {
             }
         }
     }
+
+    fn store_spare(&self, states: &States) {
+        let spare = States { unverified: states.unverified.clone(), ..States::default() };
+        if let Err(error) = write(&self.path.with_file_name(SPARE), &spare) {
+            tracing::warn!(error = %Chain(&error), "the spare record of failed rollbacks is outdated");
+        }
+    }
+}
+
+fn read(path: &Path) -> Option<States> {
+    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+}
+
+fn write(path: &Path, states: &States) -> Result<(), FileError> {
+    let text = serde_json::to_vec(states).expect("its maps have strings as keys");
+    files::write_atomic(path, &text, 0o600)
 }
