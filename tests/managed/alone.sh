@@ -693,6 +693,35 @@ damaged_record_hides_no_failed_rollback() {
   reloaded a web
 }
 
+lost_inventory_leaves_no_deleted_file() {
+  web_and_mail
+  for loss in 'truncate --size 20' rm; do
+    put default/web/old one --wait
+    stop a
+    $loss a/data/installed.json
+    eccfg revert --commit "$(revision)" --repo default
+    : > a/steps
+    agent a
+    eccfg wait
+    test ! -e a/web/old
+    reloaded a web
+  done
+}
+
+reload_warns_of_edits_that_it_activates() {
+  web_and_mail
+  put default/web/shop one --wait
+  rm a/web/shop
+  put default/mail/conf two --wait > said 2>&1
+  fails grep warning said
+  put default/web/conf two --wait 2>&1 | has "manual edits override the repository's $D/a/web/shop"
+
+  eccfg node discard a web
+  eventually 'has one < a/web/shop'
+  put default/web/conf three --wait > said 2>&1
+  fails grep warning said
+}
+
 broken_canary_excuses_no_bad_commit() {
   mail_needs_a_database 200ms
   touch a/dead

@@ -153,6 +153,10 @@ stories! {
     #[ignore = "system tier"]
     damaged_record_hides_no_failed_rollback,
     #[ignore = "system tier"]
+    lost_inventory_leaves_no_deleted_file,
+    #[ignore = "system tier"]
+    reload_warns_of_edits_that_it_activates,
+    #[ignore = "system tier"]
     ring_borrows_beside_an_outage_from_its_wait,
     #[ignore = "system tier"]
     check_of_broken_canary_reverts_nothing,

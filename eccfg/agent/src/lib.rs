@@ -39,6 +39,7 @@ mod simulation;
 mod states;
 mod stop;
 mod unit;
+mod with_spare;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

@@ -78,6 +78,11 @@ impl Driver {
 }
 
 impl Effects {
+    pub(super) async fn find_edits(&mut self, entries: Vec<InstallEntry>) -> Result<Vec<MachinePath>, UpdaterError> {
+        let scanned = self.writes.installed.clone();
+        self.with_installer(move |installer| installer.lasting_edits(&entries, &scanned)).await
+    }
+
     /// Whether the pause after the last scan is over.
     pub(crate) fn is_scan_due(&self) -> bool {
         self.writes.next_scan <= Instant::now()

@@ -28,6 +28,7 @@ impl Effects {
         match work {
             FileWork::CheckOut(heads) => self.check_out(&heads).await?,
             FileWork::FindOwn(search) => return self.find_own(*search, servers).await,
+            FileWork::FindEdits(entries) => return self.find_edits(entries).await.map(Event::Edits),
             FileWork::NoteReplaced(held) => {
                 return Ok(Event::OwnFiles(
                     self.with_installer(move |installer| installer.note_replaced(&held)).await?,

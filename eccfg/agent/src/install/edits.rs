@@ -1,14 +1,18 @@
 //! Installed files that were edited by hand: where the actual state differs from the accepted plan.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use eccfg_agent_core::work::files::Clash;
 use eccfg_agent_core::{InstallEntry, MachinePath};
 
 use super::adopt::Known;
-use super::inventory::below;
+use super::inventory::{InstalledFile, below};
 use super::{InstallError, Installer, access, change, decide};
+
+/// The files of a service that an update checks for edits. For further ones it relies on the last scan, so that its cost does
+/// not grow with them.
+const CHECKED_IN_UPDATE: usize = 1000;
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Returned(Vec<access::Stamp>);
@@ -21,19 +25,20 @@ impl Installer {
     }
 
     pub(super) fn edited_at(&mut self, now: SystemTime) -> Vec<MachinePath> {
-        let mut edited = Vec::new();
-        for (path, installed) in &self.inventory.files {
-            let stamp = access::stamp(path).ok().flatten();
-            let known = self.seen.get(path).filter(|(seen, _)| *seen == stamp).map(|(_, is_edited)| *is_edited);
-            let is_edited = known.unwrap_or_else(|| decide::is_edited(path, installed));
-            if known.is_none() && !stamp.is_some_and(|stamp| stamp.is_racy(now)) {
-                self.seen.insert(path.clone(), (stamp, is_edited));
-            }
-            if is_edited {
-                edited.push(path.clone());
-            }
+        edited_among(&self.inventory.files, &mut self.seen, now)
+    }
+
+    /// Returns the edited files of these entries that the present installation leaves as they are. `scanned` is the last
+    /// result of [`edited`](Self::edited).
+    pub(crate) fn lasting_edits(&mut self, entries: &[InstallEntry], scanned: &[MachinePath]) -> Vec<MachinePath> {
+        let is_of_entries = |path: &&MachinePath| entries.iter().any(|entry| entry.install.covers(path));
+        let mut paths: BTreeSet<&MachinePath> = scanned.iter().filter(is_of_entries).collect();
+        paths.extend(entries.iter().flat_map(|entry| self.inventory.paths_of(entry)).take(CHECKED_IN_UPDATE));
+        for changed in self.current().into_iter().flat_map(|plan| plan.services.values()) {
+            paths.retain(|path| !changed.contains(*path));
         }
-        edited
+        let files = paths.into_iter().filter_map(|path| self.inventory.files.get_key_value(path));
+        edited_among(files, &mut self.seen, SystemTime::now())
     }
 
     /// The installed files that a reboot has removed.
@@ -103,4 +108,25 @@ impl Installer {
         edited.extend(self.discard_own(|_, path, clash| clash == Clash::Replaced && is_named(path)));
         edited
     }
+}
+
+/// Reads only the files that have changed since they were `seen`.
+fn edited_among<'a>(
+    files: impl IntoIterator<Item = (&'a MachinePath, &'a InstalledFile)>,
+    seen: &mut BTreeMap<MachinePath, (Option<access::Stamp>, bool)>,
+    now: SystemTime,
+) -> Vec<MachinePath> {
+    let mut edited = Vec::new();
+    for (path, installed) in files {
+        let stamp = access::stamp(path).ok().flatten();
+        let known = seen.get(path).filter(|(seen, _)| *seen == stamp).map(|(_, is_edited)| *is_edited);
+        let is_edited = known.unwrap_or_else(|| decide::is_edited(path, installed));
+        if known.is_none() && !stamp.is_some_and(|stamp| stamp.is_racy(now)) {
+            seen.insert(path.clone(), (stamp, is_edited));
+        }
+        if is_edited {
+            edited.push(path.clone());
+        }
+    }
+    edited
 }

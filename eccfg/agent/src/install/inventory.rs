@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, NewDirectory};
 use super::former::Former;
+use crate::with_spare;
 
 pub(super) const FILE: &str = "installed.json";
 
@@ -86,21 +87,9 @@ impl InstalledFile {
 }
 
 impl Inventory {
-    /// An unreadable inventory counts as an empty one: the files are then saved before they are replaced.
+    /// Without a readable copy, the inventory is empty: the files are then saved before they are replaced.
     pub(super) fn load(data: &Path) -> Inventory {
-        let path = data.join(FILE);
-        let text = match std::fs::read(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Inventory::default(),
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot read what was installed");
-                return Inventory::default();
-            }
-        };
-        serde_json::from_slice(&text).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "cannot read what was installed");
-            Inventory::default()
-        })
+        with_spare::load(&data.join(FILE))
     }
 
     /// Returns the paths at which an entry of `install` has a file, or allows none.
@@ -124,8 +113,7 @@ impl Inventory {
     }
 
     pub(super) fn store(&self, data: &Path) -> Result<(), cluster_daemon::os::files::FileError> {
-        let text = serde_json::to_vec(self).expect("names, numbers and texts are valid JSON");
-        cluster_daemon::os::files::write_atomic(&data.join(FILE), &text, 0o600)
+        with_spare::store(&data.join(FILE), self)
     }
 }
 

@@ -13,15 +13,14 @@ use std::time::Instant;
 use cluster_api::error::Chain;
 use cluster_api::report::{HeldService, Partial, SKIPPED_HEALTH};
 use cluster_api::{FailureCause, NodeFailure, ReportState, ServiceHealth, ServiceState};
-use cluster_daemon::os::files::{self, FileError};
+use cluster_daemon::os::files::FileError;
 use eccfg_agent_core::{AgentReport, Unverified};
 use serde::{Deserialize, Serialize};
 
 use self::probation::{Probation, Verdict};
+use crate::with_spare;
 
 const FILE: &str = "health.json";
-/// A second record of the failed rollbacks. No probe would find those again if [`FILE`] is lost.
-const SPARE: &str = "health.spare.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -163,12 +162,8 @@ pub(crate) struct FailedWrite {
 impl StatesFile {
     pub(crate) fn open(data: &Path) -> StatesFile {
         let path = data.join(FILE);
-        let stored = read(&path).or_else(|| {
-            let spare = read(&data.join(SPARE))?;
-            tracing::warn!(path = %path.display(), "the file is lost or damaged, so the agent uses its spare");
-            Some(spare)
-        });
-        StatesFile { path, stored: stored.unwrap_or_default(), write_error: None }
+        let stored = with_spare::load(&path);
+        StatesFile { path, stored, write_error: None }
     }
 
     /// Writes what is wrong, if that has changed. Blocks.
@@ -178,13 +173,8 @@ impl StatesFile {
         if states == self.stored {
             return;
         }
-        match write(&self.path, &states) {
-            Ok(()) => {
-                if states.unverified != self.stored.unverified {
-                    self.store_spare(&states);
-                }
-                self.stored = states;
-            }
+        match with_spare::store(&self.path, &states) {
+            Ok(()) => self.stored = states,
             Err(error) => {
                 if !was_behind {
                     tracing::warn!(error = %Chain(&error), "the failures of services are not recorded yet");
@@ -193,20 +183,4 @@ impl StatesFile {
             }
         }
     }
-
-    fn store_spare(&self, states: &States) {
-        let spare = States { unverified: states.unverified.clone(), ..States::default() };
-        if let Err(error) = write(&self.path.with_file_name(SPARE), &spare) {
-            tracing::warn!(error = %Chain(&error), "the spare record of failed rollbacks is outdated");
-        }
-    }
-}
-
-fn read(path: &Path) -> Option<States> {
-    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
-}
-
-fn write(path: &Path, states: &States) -> Result<(), FileError> {
-    let text = serde_json::to_vec(states).expect("its maps have strings as keys");
-    files::write_atomic(path, &text, 0o600)
 }

@@ -142,6 +142,7 @@ impl Machine {
         match work {
             FileWork::Compare(comparison) => return self.compare(&comparison, servers).into(),
             FileWork::FindOwn(_) | FileWork::NoteReplaced(_) => return Event::OwnFiles(Vec::new()),
+            FileWork::FindEdits(_) => return Event::Edits(Vec::new()),
             FileWork::Stage { heads, .. } => self.staged = Some(number(&heads)),
             FileWork::Abandon => drop(self.kill_agent()),
             FileWork::Begin => self.begin(),

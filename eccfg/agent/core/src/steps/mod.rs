@@ -25,6 +25,7 @@ mod addresses;
 mod admission;
 mod checks;
 mod directories;
+mod edits;
 mod files;
 mod health;
 mod interim;
@@ -93,6 +94,7 @@ const UPDATE: &[Phase] = &[
     loading::load,
     package_warnings::report,
     own_files::report,
+    edits::warn,
     units::warn_of_given_back,
     files::finish,
 ];
@@ -144,6 +146,7 @@ const RESUME: &[Phase] = &[
     loading::load,
     package_warnings::report,
     own_files::report,
+    edits::warn,
     files::finish,
 ];
 

@@ -18,6 +18,8 @@ pub enum FileWork {
     FindOwn(Box<OwnSearch>),
     /// Records that those have been replaced, except for these held services. Answer: the replaced files.
     NoteReplaced(BTreeSet<String>),
+    /// Answer: the files of these entries that were edited by hand, and that the installation does not change.
+    FindEdits(Vec<InstallEntry>),
     /// Compares the desired files with the machine, and lists the changes for the commands. Answer: [`Compared`].
     Compare(Box<Comparison>),
     /// Writes the next working copy beside the present one. No local edit blocks the `reverted` paths.

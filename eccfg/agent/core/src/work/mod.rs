@@ -25,7 +25,7 @@ use self::prerequisites::{
 };
 use self::queries::{Query, Removal};
 use self::units::{UnitState, UnitWork};
-use crate::{Installation, Permissions, Plan, Refusal, Reverted};
+use crate::{Installation, MachinePath, Permissions, Plan, Refusal, Reverted};
 
 /// Makes an enum whose variants each wrap one type, and converts from these types.
 macro_rules! kinds {
@@ -78,6 +78,7 @@ kinds! {
         Removal(Removal),
         Compared(Compared),
         OwnFiles(Vec<OwnFile>),
+        Edits(Vec<MachinePath>),
         Sources(Vec<SourceFile>),
         Lacking(Vec<LackingPackage>),
         Represented(Represented),
