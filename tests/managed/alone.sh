@@ -709,12 +709,15 @@ lost_inventory_leaves_no_deleted_file() {
 }
 
 reload_warns_of_edits_that_it_activates() {
-  web_and_mail
+  # Both app and web install in the directory web.
+  web_and_mail "[service.app]\ninstall = [{ from = 'app', to = '$D/a/app' }, { from = 'top', to = '$D/a/web' }]
+reload = ['true']"
   put default/web/shop one --wait
   rm a/web/shop
-  put default/mail/conf two --wait > said 2>&1
-  fails grep warning said
   put default/web/conf two --wait 2>&1 | has "manual edits override the repository's $D/a/web/shop"
+  eventually "eccfg node list | has 'edited by hand'"
+  put default/app/conf two --wait > said 2>&1
+  fails grep 'manual edits' said
 
   eccfg node discard a web
   eventually 'has one < a/web/shop'

@@ -31,20 +31,22 @@ impl Installer {
     /// Returns the edited files of these entries that the present installation leaves as they are. `scanned` is the last
     /// result of [`edited`](Self::edited).
     pub(crate) fn lasting_edits(&mut self, entries: &[InstallEntry], scanned: &[MachinePath]) -> Vec<MachinePath> {
-        let is_of_entries = |path: &&MachinePath| entries.iter().any(|entry| entry.install.covers(path));
-        let mut paths: BTreeSet<&MachinePath> = scanned.iter().filter(is_of_entries).collect();
+        let mut paths: BTreeSet<&MachinePath> = scanned.iter().collect();
         paths.extend(entries.iter().flat_map(|entry| self.inventory.paths_of(entry)).take(CHECKED_IN_UPDATE));
         for changed in self.current().into_iter().flat_map(|plan| plan.services.values()) {
             paths.retain(|path| !changed.contains(*path));
         }
-        let files = paths.into_iter().filter_map(|path| self.inventory.files.get_key_value(path));
+        paths.retain(|path| !self.inventory.adopted.contains_key(*path) && !is_lost(path));
+
+        let mut files: Vec<_> = paths.into_iter().filter_map(|path| self.inventory.files.get_key_value(path)).collect();
+        // Several services can install below one directory.
+        files.retain(|(path, file)| entries.iter().any(|entry| file.belongs_to(entry) && entry.install.covers(path)));
         edited_among(files, &mut self.seen, SystemTime::now())
     }
 
     /// The installed files that a reboot has removed.
     pub(crate) fn lost(&self) -> BTreeSet<MachinePath> {
-        let volatile = self.inventory.files.keys().filter(|path| decide::is_volatile(path));
-        volatile.filter(|path| matches!(access::stamp(path), Ok(None))).cloned().collect()
+        self.inventory.files.keys().filter(|path| is_lost(path)).cloned().collect()
     }
 
     /// The files that must be absent and are there. The result differs for each file that comes back.
@@ -108,6 +110,10 @@ impl Installer {
         edited.extend(self.discard_own(|_, path, clash| clash == Clash::Replaced && is_named(path)));
         edited
     }
+}
+
+fn is_lost(path: &str) -> bool {
+    decide::is_volatile(path) && matches!(access::stamp(path), Ok(None))
 }
 
 /// Reads only the files that have changed since they were `seen`.
