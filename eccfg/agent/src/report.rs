@@ -46,6 +46,8 @@ pub(crate) struct Reporter {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
     newest: Option<AgentReport>,
+    /// No attempt has begun since that report.
+    is_of_attempt: bool,
     /// What the node runs, if that is a part of a target.
     partial: Option<Partial>,
     /// The node's services. Only the servers get them.
@@ -99,11 +101,24 @@ impl Reporter {
         (Reporter { outbox, file: Arc::new(Mutex::new(file)), stored: watch::Sender::new(None) }, receiver)
     }
 
-    /// Queues a report; it replaces one that was not delivered yet.
+    /// Queues a report; it replaces one that was not delivered yet. An attempt does not repeat its own report, because
+    /// `eccfg node retry` would take the repetition for the end of the next attempt.
     pub(crate) fn send(&self, report: AgentReport, partial: Option<Partial>) {
-        self.outbox.send_modify(|outbox| {
+        self.outbox.send_if_modified(|outbox| {
+            let is_same = outbox.newest.as_ref() == Some(&report) && outbox.partial == partial;
+            let is_repetition = is_same && outbox.is_of_attempt;
             outbox.newest = Some(report);
             outbox.partial = partial;
+            outbox.is_of_attempt = true;
+            !is_repetition
+        });
+    }
+
+    /// Lets the next report be delivered even if it equals the last one.
+    pub(crate) fn begin_attempt(&self) {
+        self.outbox.send_if_modified(|outbox| {
+            outbox.is_of_attempt = false;
+            false
         });
     }
 
@@ -282,6 +297,20 @@ mod tests {
         reporter.change_states(|states| states.failed_before = ["web".to_owned()].into());
         assert!(!outbox.has_changed().unwrap());
         assert_eq!(outbox.borrow().report().unwrap().services["web"].skipped, ["health"]);
+    }
+
+    #[test]
+    fn only_a_new_attempt_repeats_a_report() {
+        let data = tempfile::tempdir().unwrap();
+        let (reporter, mut outbox) = Reporter::without_delivery(data.path());
+        let failed: AgentReport = serde_json::from_str(r#"{"program":"agent","serial":1,"state":"failed"}"#).unwrap();
+        reporter.send(failed.clone(), None);
+        outbox.mark_unchanged();
+        reporter.send(failed.clone(), None);
+        reporter.begin_attempt();
+        assert!(!outbox.has_changed().unwrap());
+        reporter.send(failed, None);
+        assert!(outbox.has_changed().unwrap());
     }
 
     #[test]

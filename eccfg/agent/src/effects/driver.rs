@@ -109,6 +109,7 @@ impl Driver {
         clock: &impl Fn() -> Now,
     ) -> Result<Option<Duration>, UpdaterError> {
         let stop = self.effects.stop.clone();
+        self.effects.reporter.begin_attempt();
         let first = self.agent.start(situation, &self.observe(clock())?);
         let last = self.run(first, servers, clock, &stop, None).await;
         if last.is_err()
