@@ -182,7 +182,9 @@ fn agent_killed_at_first_start_completes_the_checkout() {
         node.agent.wc = node.agent.dir().join(number.to_string()).join("conf");
         // An empty directory at the working copy's path is replaced.
         std::fs::create_dir_all(&node.agent.wc).unwrap();
-        let _ = std::fs::remove_file(node.agent.dir().join("agent/state.json"));
+        for record in ["agent/state.json", "agent/state.spare.json"] {
+            let _ = std::fs::remove_file(node.agent.dir().join(record));
+        }
         node.take_steps();
         die_at(&mut node, point);
         node.agent.spawn();

@@ -708,6 +708,24 @@ lost_inventory_leaves_no_deleted_file() {
   done
 }
 
+lost_record_makes_no_first_installation() {
+  web_and_mail
+  eccfg secret set pw --generate --service web --node a
+  put default/web/pw.j2 '{{ secret("pw") }}' --wait
+  for loss in 'truncate --size 20' rm; do
+    stop a
+    $loss a/data/state.json
+    put default/web/conf BAD
+    : > a/steps
+    agent a
+    fails eccfg wait | has 'the revision before is back'
+    revert "$(revision)"
+    test -s a/web/pw
+    fails grep mail a/steps
+  done
+  fails grep 'removed a file with a secret' a/log
+}
+
 reload_warns_of_edits_that_it_activates() {
   # Both app and web install in the directory web.
   web_and_mail "[service.app]\ninstall = [{ from = 'app', to = '$D/a/app' }, { from = 'top', to = '$D/a/web' }]

@@ -155,6 +155,8 @@ stories! {
     #[ignore = "system tier"]
     lost_inventory_leaves_no_deleted_file,
     #[ignore = "system tier"]
+    lost_record_makes_no_first_installation,
+    #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,
     #[ignore = "system tier"]
     ring_borrows_beside_an_outage_from_its_wait,

@@ -36,7 +36,7 @@ pub(crate) fn store(path: &Path, value: &impl Serialize) -> Result<(), FileError
     Ok(())
 }
 
-fn spare_of(path: &Path) -> PathBuf {
+pub(crate) fn spare_of(path: &Path) -> PathBuf {
     path.with_extension("spare.json")
 }
 
@@ -56,7 +56,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     }
 }
 
-fn write_spare(path: &Path, text: &[u8]) {
+pub(crate) fn write_spare(path: &Path, text: &[u8]) {
     let spare = spare_of(path);
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(&spare);
     if let Err(error) = opened.and_then(|mut file| file.write_all(text)) {

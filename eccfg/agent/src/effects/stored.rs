@@ -14,6 +14,8 @@ use eccfg_agent_core::{Ledger, Now, Record};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::with_spare;
+
 const RECORD: &str = "state.json";
 const WAY_BACK: &str = "way-back.json";
 const FOOTPRINT: &str = "managed.json";
@@ -60,7 +62,7 @@ impl LedgerFiles {
         let mut stored = Ledger::default();
         stored.way_back = load(&data.join(WAY_BACK), parse)?;
         stored.way_back.resume_timers(now);
-        stored.record = load(&data.join(RECORD), parse_record)?;
+        stored.record = load_record(&data.join(RECORD))?;
         stored.footprint = load(&data.join(FOOTPRINT), parse)?;
         stored.progress = load(&data.join(PROGRESS), parse)?;
         let activated: Option<_> = load(&data.join(ACTIVATED), parse)?;
@@ -130,10 +132,24 @@ impl LedgerFiles {
             unreachable!("a struct whose maps have strings as keys becomes an object");
         };
         let version = if record.has_partial_update() { PARTIAL_VERSION } else { WHOLE_VERSION };
-        write(&self.data.join(RECORD), &Versioned { version, record: fields })?;
+        let path = self.data.join(RECORD);
+        with_spare::store(&path, &Versioned { version, record: fields })
+            .map_err(|cause| RecordError::Write(path, io::Error::other(cause)))?;
         self.stored.record.clone_from(record);
         Ok(())
     }
+}
+
+/// Without a record, the next update would be a first installation, and its failure would take the services away. So the
+/// record has a spare copy.
+fn load_record(path: &Path) -> Result<Record, RecordError> {
+    let Some(record) = load(path, |path, bytes| parse_record(path, bytes).map(Some))? else {
+        return load(&with_spare::spare_of(path), parse_record);
+    };
+    if let Some(bytes) = read(path)? {
+        with_spare::write_spare(path, &bytes);
+    }
+    Ok(record)
 }
 
 /// Returns the default for a file that is missing, and for a damaged one, which is kept as `NAME.damaged`.
