@@ -3,6 +3,7 @@
 //! Each has a copy, `NAME.spare.json`, which is read only if the file itself is missing or damaged. The copy is overwritten in
 //! place and not synced, so it costs no wait for the disk. A crash or an older agent can leave it outdated until the next start.
 
+use std::convert::Infallible;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -16,36 +17,41 @@ const MODE: u32 = 0o600;
 
 /// Reads the file and renews its copy, or restores the file from the copy. Returns the default if neither can be read, as at
 /// the agent's first start. Blocks.
-pub(crate) fn load<T: Serialize + DeserializeOwned + Default>(path: &Path) -> T {
-    if let Some(value) = read(path) {
-        write_spare(path, &to_json(&value));
-        return value;
+pub(crate) fn load<T: DeserializeOwned + Default>(path: &Path) -> T {
+    let Ok(value) = load_with(path, |path| Ok::<_, Infallible>(read(path)));
+    value
+}
+
+/// Like [`load`]. `read` returns a file's value and its bytes, or nothing if the file is missing or damaged.
+pub(crate) fn load_with<T: Default, E>(
+    path: &Path,
+    read: impl Fn(&Path) -> Result<Option<(T, Vec<u8>)>, E>,
+) -> Result<T, E> {
+    if let Some((value, text)) = read(path)? {
+        write_spare(path, &text);
+        return Ok(value);
     }
-    let Some(value) = read(&spare_of(path)) else { return T::default() };
+    let Some((value, text)) = read(&spare_of(path))? else { return Ok(T::default()) };
     tracing::warn!(path = %path.display(), "the file is missing or damaged, so the agent uses its spare copy");
     // If this fails, the next start uses the copy again.
-    let _ = files::write_atomic(path, &to_json(&value), MODE);
-    value
+    let _ = files::write_atomic(path, &text, MODE);
+    Ok(value)
 }
 
 /// Replaces the file atomically and durably, and then writes its copy. Blocks.
 pub(crate) fn store(path: &Path, value: &impl Serialize) -> Result<(), FileError> {
-    let text = to_json(value);
+    let text = serde_json::to_vec(value).expect("its maps have strings as keys");
     files::write_atomic(path, &text, MODE)?;
     write_spare(path, &text);
     Ok(())
 }
 
-pub(crate) fn spare_of(path: &Path) -> PathBuf {
+fn spare_of(path: &Path) -> PathBuf {
     path.with_extension("spare.json")
 }
 
-fn to_json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("its maps have strings as keys")
-}
-
-fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    let parsed = std::fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+fn read<T: DeserializeOwned>(path: &Path) -> Option<(T, Vec<u8>)> {
+    let parsed = std::fs::read(path).and_then(|text| Ok((serde_json::from_slice(&text)?, text)));
     match parsed {
         Ok(value) => Some(value),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -56,7 +62,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     }
 }
 
-pub(crate) fn write_spare(path: &Path, text: &[u8]) {
+fn write_spare(path: &Path, text: &[u8]) {
     let spare = spare_of(path);
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(&spare);
     if let Err(error) = opened.and_then(|mut file| file.write_all(text)) {

@@ -1,6 +1,6 @@
 //! What the agent has to know after a crash. The driver keeps it in `state.json`.
 //!
-//! Losing it costs a repeated reload, never a wrong tree. Released agents refuse unknown fields, so the fields of partial
+//! Without it, the next update counts as a first installation. Released agents refuse unknown fields, so the fields of partial
 //! updates are absent unless the node has one.
 
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 //!
 //! It is several files because released agents refuse a record with unknown fields. Each is replaced atomically and synced.
 //! What has happened is true even if the disk is full, so the ledger in memory may be ahead of them. A damaged file
-//! counts as missing, which costs a repeated reload. One of a newer agent is refused.
+//! counts as missing. One of a newer agent is refused.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -143,13 +143,7 @@ impl LedgerFiles {
 /// Without a record, the next update would be a first installation, and its failure would take the services away. So the
 /// record has a spare copy.
 fn load_record(path: &Path) -> Result<Record, RecordError> {
-    let Some(record) = load(path, |path, bytes| parse_record(path, bytes).map(Some))? else {
-        return load(&with_spare::spare_of(path), parse_record);
-    };
-    if let Some(bytes) = read(path)? {
-        with_spare::write_spare(path, &bytes);
-    }
-    Ok(record)
+    with_spare::load_with(path, |path| load(path, |path, bytes| Ok(Some((parse_record(path, bytes)?, bytes.to_vec())))))
 }
 
 /// Returns the default for a file that is missing, and for a damaged one, which is kept as `NAME.damaged`.
@@ -255,6 +249,19 @@ mod tests {
             std::fs::write(dir.path().join(RECORD), damaged).unwrap();
             assert_eq!(*LedgerFiles::open(dir.path(), system_clock(), Vec::new()).unwrap().record(), Record::default());
             assert_eq!(std::fs::read_to_string(dir.path().join("state.json.damaged")).unwrap(), damaged);
+        }
+    }
+
+    #[test]
+    fn lost_record_is_restored_at_the_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut ledger = Ledger::default();
+        ledger.record.applied_serial = 7;
+        LedgerFiles::open(dir.path(), system_clock(), Vec::new()).unwrap().store(&ledger).unwrap();
+        for lost in [RECORD, "state.spare.json", RECORD] {
+            std::fs::remove_file(dir.path().join(lost)).unwrap();
+            let files = LedgerFiles::open(dir.path(), system_clock(), Vec::new()).unwrap();
+            assert_eq!(files.record().applied_serial, 7, "without {lost}");
         }
     }
 
