@@ -65,8 +65,10 @@ impl Driver {
         let mut ledger = files.ledger();
         ledger.unverified = effects.reporter.states().unverified;
         let mut driver = Self { agent: Agent::new(ledger), files, effects };
-        let was_left_unbegun = locked(&driver.effects.installer).was_left_unbegun();
+        let was_left_unbegun = locked(&driver.effects.installer).has_unbegun_plan();
         driver.tell(|agent| was_left_unbegun.then(|| agent.forget_unbegun()));
+        // Not before `tell` has tried to store the ledger: without the plan, a recorded update looks as if it had begun.
+        locked(&driver.effects.installer).abandon();
         driver
     }
 

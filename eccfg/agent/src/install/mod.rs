@@ -105,8 +105,6 @@ pub(crate) struct Installer {
     next: Option<Journal>,
     /// A planned update that changes no file, and so needs no journal.
     unrecorded: Option<ChangeSet>,
-    /// The last agent was killed between planning an installation and beginning it.
-    was_left_unbegun: bool,
     /// Paths whose edits the next plan may replace.
     discarded: BTreeSet<MachinePath>,
     /// Those that a plan has seen. They count until the agent's attempt ends.
@@ -166,7 +164,6 @@ pub(crate) struct Limit<'a> {
 impl Installer {
     /// `data` is the agent's data directory, `others` are further directories in which nothing is installed.
     pub(crate) fn open(data: &Path, others: &[&Path]) -> Result<Installer, InstallError> {
-        let was_left_unbegun = std::fs::remove_file(data.join(NEXT)).is_ok();
         let inventory = Inventory::load(data);
         Ok(Installer {
             data: data.to_owned(),
@@ -180,7 +177,6 @@ impl Installer {
             begun: Journal::load(&data.join(BEGUN))?,
             next: None,
             unrecorded: None,
-            was_left_unbegun,
             discarded: BTreeSet::new(),
             replaceable: BTreeSet::new(),
             seen: BTreeMap::new(),
@@ -228,8 +224,9 @@ impl Installer {
         paths.filter(is_unit).any(|path| self.inventory.former.contains_key(path))
     }
 
-    pub(crate) fn was_left_unbegun(&self) -> bool {
-        self.was_left_unbegun
+    /// True if an installation is planned and has not begun, also if an earlier agent has planned it.
+    pub(crate) fn has_unbegun_plan(&self) -> bool {
+        self.data.join(NEXT).exists()
     }
 
     /// Plans an installation. Nothing changes yet. There is no preview if no file changes.
@@ -376,13 +373,12 @@ impl Installer {
         Ok(scratch)
     }
 
-    /// Forgets what was planned. After [`begin`](Self::begin) there is nothing to forget.
+    /// Forgets what was planned, also by an earlier agent. After [`begin`](Self::begin) there is nothing to forget.
     pub(crate) fn abandon(&mut self) {
         self.unrecorded = None;
-        if self.next.take().is_some() {
-            // One that stays is replaced by the next.
-            let _ = std::fs::remove_file(self.data.join(NEXT));
-        }
+        self.next = None;
+        // There may be none.
+        let _ = std::fs::remove_file(self.data.join(NEXT));
     }
 
     /// Protects the edits again that the plans so far could replace.

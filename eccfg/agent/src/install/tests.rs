@@ -209,6 +209,19 @@ fn texts(files: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 #[test]
+fn unbegun_plan_outlasts_starts_until_it_is_abandoned() {
+    let mut machine = Machine::new(false);
+    machine.plan(&tree(&[("default/app/a", "one")])).unwrap();
+    machine.reopen();
+    machine.reopen();
+    assert!(machine.installer.has_unbegun_plan());
+
+    machine.installer.abandon();
+    machine.reopen();
+    assert!(!machine.installer.has_unbegun_plan());
+}
+
+#[test]
 fn first_installation_saves_what_was_there() {
     let mut machine = Machine::new(false);
     machine.write("main.conf", "of the package");
