@@ -22,16 +22,16 @@ pub(crate) fn load<T: DeserializeOwned + Default>(path: &Path) -> T {
     value
 }
 
-/// Like [`load`]. `read` returns a file's value and its bytes, or nothing if the file is missing or damaged.
+/// Like [`load`]. `read_file` returns a file's value and its bytes, or nothing if the file is missing or damaged.
 pub(crate) fn load_with<T: Default, E>(
     path: &Path,
-    read: impl Fn(&Path) -> Result<Option<(T, Vec<u8>)>, E>,
+    read_file: impl Fn(&Path) -> Result<Option<(T, Vec<u8>)>, E>,
 ) -> Result<T, E> {
-    if let Some((value, text)) = read(path)? {
+    if let Some((value, text)) = read_file(path)? {
         write_spare(path, &text);
         return Ok(value);
     }
-    let Some((value, text)) = read(&spare_of(path))? else { return Ok(T::default()) };
+    let Some((value, text)) = read_file(&spare_of(path))? else { return Ok(T::default()) };
     tracing::warn!(path = %path.display(), "the file is missing or damaged, so the agent uses its spare copy");
     // If this fails, the next start uses the copy again.
     let _ = files::write_atomic(path, &text, MODE);

@@ -143,7 +143,15 @@ impl LedgerFiles {
 /// Without a record, the next update would be a first installation, and its failure would take the services away. So the
 /// record has a spare copy.
 fn load_record(path: &Path) -> Result<Record, RecordError> {
-    with_spare::load_with(path, |path| load(path, |path, bytes| Ok(Some((parse_record(path, bytes)?, bytes.to_vec())))))
+    with_spare::load_with(path, read_record)
+}
+
+/// Returns the record and its bytes, or nothing if the file is missing or damaged.
+fn read_record(path: &Path) -> Result<Option<(Record, Vec<u8>)>, RecordError> {
+    load(path, |file, bytes| {
+        let record = parse_record(file, bytes)?;
+        Ok(Some((record, bytes.to_vec())))
+    })
 }
 
 /// Returns the default for a file that is missing, and for a damaged one, which is kept as `NAME.damaged`.
