@@ -67,7 +67,6 @@ impl Driver {
         let mut driver = Self { agent: Agent::new(ledger), files, effects };
         let was_left_unbegun = locked(&driver.effects.installer).has_unbegun_plan();
         driver.tell(|agent| was_left_unbegun.then(|| agent.forget_unbegun()));
-        // Not before `tell` has tried to store the ledger: without the plan, a recorded update looks as if it had begun.
         locked(&driver.effects.installer).abandon();
         driver
     }

@@ -224,7 +224,7 @@ impl Installer {
         paths.filter(is_unit).any(|path| self.inventory.former.contains_key(path))
     }
 
-    /// True if an installation is planned and has not begun, also if an earlier agent has planned it.
+    /// True if no installation has begun since the last journal was planned, also by an earlier agent.
     pub(crate) fn has_unbegun_plan(&self) -> bool {
         self.data.join(NEXT).exists()
     }
@@ -374,11 +374,17 @@ impl Installer {
     }
 
     /// Forgets what was planned, also by an earlier agent. After [`begin`](Self::begin) there is nothing to forget.
+    ///
+    /// An empty [`NEXT`] stays. On a full disk the stored ledger may still have the update, which must not look as if it had begun.
     pub(crate) fn abandon(&mut self) {
+        let next = self.data.join(NEXT);
         self.unrecorded = None;
-        self.next = None;
+        if self.next.take().is_some() && self.begun.is_none() {
+            // `begin` may have renamed the journal, and then failed to sync the directory.
+            let _ = std::fs::rename(self.data.join(BEGUN), &next);
+        }
         // There may be none.
-        let _ = std::fs::remove_file(self.data.join(NEXT));
+        let _ = std::fs::File::options().write(true).truncate(true).open(next);
     }
 
     /// Protects the edits again that the plans so far could replace.
@@ -389,7 +395,12 @@ impl Installer {
     /// Begins the planned installation: from here on it can be brought to an end after a crash. Files that
     /// others have made are saved.
     pub(crate) fn begin(&mut self) -> Result<(), InstallError> {
-        let Some(journal) = &self.next else { return Ok(()) };
+        let Some(journal) = &self.next else {
+            if self.has_unbegun_plan() {
+                cluster_daemon::os::files::remove(&self.data.join(NEXT))?;
+            }
+            return Ok(());
+        };
         let saved = Saved::new(&self.data);
         for change in journal.plan.changes.iter().filter(|change| change.is_foreign) {
             saved.keep(&change.path, &change.path)?;

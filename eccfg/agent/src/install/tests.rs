@@ -209,16 +209,30 @@ fn texts(files: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn unbegun_plan_outlasts_starts_until_it_is_abandoned() {
+fn plan_stays_unbegun_until_another_begins() {
     let mut machine = Machine::new(false);
     machine.plan(&tree(&[("default/app/a", "one")])).unwrap();
     machine.reopen();
-    machine.reopen();
-    assert!(machine.installer.has_unbegun_plan());
-
     machine.installer.abandon();
     machine.reopen();
+    assert!(machine.installer.has_unbegun_plan());
+    // The contents may be secrets.
+    assert_eq!(std::fs::read(data(&machine.dir).join(NEXT)).unwrap(), b"");
+
+    machine.update(&[]).unwrap();
     assert!(!machine.installer.has_unbegun_plan());
+}
+
+#[test]
+fn failed_beginning_installs_nothing_later() {
+    let mut machine = Machine::new(false);
+    machine.plan(&tree(&[("default/app/a", "one")])).unwrap();
+    // This is what `begin` leaves if it cannot sync the directory.
+    std::fs::rename(data(&machine.dir).join(NEXT), data(&machine.dir).join(BEGUN)).unwrap();
+    machine.installer.abandon();
+    machine.reopen();
+    machine.installer.complete().unwrap();
+    assert_eq!(machine.read("a"), None);
 }
 
 #[test]
