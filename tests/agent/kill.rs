@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
 
 use cluster_api::{ChangeRequest, MultiCommitRequest, MultiCommitResponse, RepoChanges, ReportState};
 use eccfg::agent::fault as agent;
@@ -206,15 +207,21 @@ fn agent_killed_at_first_start_completes_the_checkout() {
     }
 }
 
-/// Three files of a service, which must be those of one revision once the next agent has ended the update.
-#[test]
-fn agent_killed_during_installation_ends_it() {
-    let mut node = Node::new(&["web"]);
+/// Lets the service `web` install its files. Returns their directory.
+fn install_web(node: &Node) -> PathBuf {
     let to = node.dir.join("etc-web");
     let agent_toml = node.agent.config.join("agent.toml");
     let text = std::fs::read_to_string(&agent_toml).unwrap();
     let install = format!("install = [{{ from = \"web\", to = \"{}\" }}]\n", to.display());
     std::fs::write(&agent_toml, text + &install).unwrap();
+    to
+}
+
+/// Three files of a service, which must be those of one revision once the next agent has ended the update.
+#[test]
+fn agent_killed_during_installation_ends_it() {
+    let mut node = Node::new(&["web"]);
+    let to = install_web(&node);
     let names = ["conf", "deep/er/file", "other"];
     let commit = |node: &Node, content: &str| {
         let paths = names.map(|name| format!("default/web/{name}"));
@@ -250,4 +257,24 @@ fn agent_killed_during_installation_ends_it() {
         assert_eq!(installed(), [content.as_str(); 3], "{point}");
         node.agent.kill();
     }
+}
+
+#[test]
+#[ignore = "system tier"]
+fn spare_journal_leaves_scarce_space_free() {
+    let mut node = Node::new(&["web"]);
+    let data = node.agent.dir().join("agent");
+    let _disk = lab::Tmpfs::mount(&data, 1 << 20);
+    install_web(&node);
+    node.server.commit("default", "Small", &[("default/web/conf", "one")]).unwrap();
+    node.start();
+    for (bytes, has_spare) in [(3_000, true), (300_000, false)] {
+        node.agent.kill();
+        let commit = node.server.commit("default", "Grow", &[("default/web/list", &"x".repeat(bytes))]).unwrap();
+        die_at(&mut node, "agent.installed");
+        assert_eq!(data.join("install.spare.journal").exists(), has_spare, "{bytes} bytes");
+        node.agent.spawn();
+        node.wait_healthy(commit.revision);
+    }
+    node.agent.kill();
 }

@@ -1,5 +1,7 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh` or `own_files.sh`.
+//! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh` or
+//! `journals.sh`.
+//!
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services.md`.
 
 mod booted;
@@ -13,7 +15,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,journals}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -156,6 +158,22 @@ stories! {
     lost_inventory_leaves_no_deleted_file,
     #[ignore = "system tier"]
     lost_record_makes_no_first_installation,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    update_outlasts_a_lost_journal,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    rollback_outlasts_a_lost_journal,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    outdated_spare_journal_is_not_installed,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    operator_recovers_from_two_damaged_journals,
+    #[ignore = "system tier"]
+    canary_rolls_back_from_a_spare_journal,
+    #[ignore = "system tier"]
+    canary_without_journals_claims_no_rollback,
     #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,
     #[ignore = "system tier"]

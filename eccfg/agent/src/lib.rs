@@ -151,6 +151,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     health::end_leftovers(&data, &options.wc).await;
     let subcluster = identity.current().peer().subcluster.clone();
     let local = config.services.iter().map(|service| service.name.clone()).collect();
+    if LedgerFiles::may_be_of_released_agent(&data) {
+        install::remove_outdated_spare(&data).map_err(|error| AgentError::Record(Box::new(error)))?;
+    }
     let mut ledger =
         LedgerFiles::open(&data, system_clock(), local).map_err(|error| AgentError::Record(Box::new(error)))?;
     effects::moved::follow(&data, &mut ledger, &subcluster).map_err(|error| AgentError::Record(Box::new(error)))?;

@@ -1,7 +1,8 @@
-//! The JSON files of the data directory whose loss would make the agent report something false.
+//! The files of the data directory whose loss would make the agent report something false.
 //!
-//! Each has a copy, `NAME.spare.json`, which is read only if the file itself is missing or damaged. The copy is overwritten in
-//! place and not synced, so it costs no wait for the disk. A crash or an older agent can leave it outdated until the next start.
+//! Each has a copy, such as `state.spare.json`, which is read only if the file itself is missing or damaged. The copy is
+//! overwritten in place and not synced, so it costs no wait for the disk. A crash or an older agent can leave it outdated until
+//! the next start.
 
 use std::convert::Infallible;
 use std::fs::OpenOptions;
@@ -11,9 +12,11 @@ use std::path::{Path, PathBuf};
 
 use cluster_daemon::os::files::{self, FileError};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 const MODE: u32 = 0o600;
+/// A copy is written only if this many times its size is free. It must not take the space that an update or its rollback needs.
+const FREE_SPACE_FACTOR: u64 = 10;
 
 /// Reads the file and renews its copy, or restores the file from the copy. Returns the default if neither can be read, as at
 /// the agent's first start. Blocks.
@@ -41,13 +44,50 @@ pub(crate) fn load_with<T: Default, E>(
 /// Replaces the file atomically and durably, and then writes its copy. Blocks.
 pub(crate) fn store(path: &Path, value: &impl Serialize) -> Result<(), FileError> {
     let text = serde_json::to_vec(value).expect("its maps have strings as keys");
-    files::write_atomic(path, &text, MODE)?;
-    write_spare(path, &text);
+    store_bytes(path, &text)
+}
+
+/// Like [`store`], for a file that is not JSON.
+pub(crate) fn store_bytes(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    files::write_atomic(path, bytes, MODE)?;
+    write_spare(path, bytes);
     Ok(())
 }
 
+/// Whether the file or its copy exists.
+pub(crate) fn exists(path: &Path) -> bool {
+    path.exists() || spare_of(path).exists()
+}
+
+/// Whether a JSON file and its copy are both intact, and differ.
+pub(crate) fn is_ahead_of_spare(path: &Path) -> bool {
+    let Some((_, text)) = read::<IgnoredAny>(path) else { return false };
+    read::<IgnoredAny>(&spare_of(path)).is_some_and(|(_, spare)| spare != text)
+}
+
+/// Removes both durably. The copy goes first, because it would bring the file back.
+pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
+    let spare = spare_of(path);
+    unless_missing(std::fs::remove_file(&spare), "remove", spare)?;
+    files::remove(path)
+}
+
+/// Renames both durably, the copy first.
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), FileError> {
+    let spare = spare_of(from);
+    unless_missing(std::fs::rename(&spare, spare_of(to)), "rename", spare)?;
+    files::rename(from, to)
+}
+
+fn unless_missing(result: io::Result<()>, action: &'static str, path: PathBuf) -> Result<(), FileError> {
+    match result {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(FileError::Io { action, path, source }),
+        _ => Ok(()),
+    }
+}
+
 fn spare_of(path: &Path) -> PathBuf {
-    path.with_extension("spare.json")
+    path.with_extension("spare").with_added_extension(path.extension().unwrap_or_default())
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> Option<(T, Vec<u8>)> {
@@ -62,12 +102,23 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<(T, Vec<u8>)> {
     }
 }
 
-fn write_spare(path: &Path, text: &[u8]) {
+/// Writes only the copy. A failure is logged, because the file itself suffices.
+pub(crate) fn write_spare(path: &Path, text: &[u8]) {
     let spare = spare_of(path);
-    let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(&spare);
-    if let Err(error) = opened.and_then(|mut file| file.write_all(text)) {
+    if let Err(error) = overwrite(&spare, text) {
         tracing::warn!(path = %spare.display(), %error, "cannot write the spare copy");
+        let _ = std::fs::remove_file(spare);
     }
+}
+
+fn overwrite(spare: &Path, text: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(spare)?;
+    let disk = rustix::fs::fstatvfs(&file)?;
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if text.len() as u64 > free_bytes / FREE_SPACE_FACTOR {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    file.write_all(text)
 }
 
 #[cfg(test)]

@@ -15,6 +15,9 @@ use crate::{Failure, Heads, NodeRevisions, Now, Progress};
 pub struct Entry {
     /// Also that of its journal.
     pub number: u64,
+    /// False if it changes no installed file, and in the entries of released agents.
+    #[serde(default)]
+    pub(crate) has_journal: bool,
     pub from: Heads,
     pub to: Heads,
     /// Both plans, unless they are whole.

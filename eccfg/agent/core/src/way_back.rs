@@ -111,6 +111,7 @@ impl WayBack {
             worked: if in_rings { self.judged_already(newest) } else { Vec::new() },
             dependants: BTreeMap::new(),
             verified: None,
+            has_journal: false,
             needs_tree: false,
             unconfirmed,
             in_rings,

@@ -201,8 +201,9 @@ impl Inquiry {
         }
         match desired {
             Desired::Journal => Ok(Answer::Installable(None)),
-            Desired::WayBack { number, after, spared } => {
-                Ok(installer.plan_return(*number, after, &[plan.entries(), withdrawn.clone()].concat(), spared)?.into())
+            Desired::WayBack { number, has_journal, after, spared } => {
+                let entries = [plan.entries(), withdrawn.clone()].concat();
+                Ok(installer.plan_return(*number, *has_journal, after, &entries, spared)?.into())
             }
             Desired::Layers(layers) if layers.only_lost && installer.lost().is_empty() => Ok(Answer::Installable(None)),
             Desired::Layers(layers) => {

@@ -76,6 +76,11 @@ impl LedgerFiles {
         Ok(files)
     }
 
+    /// Whether an agent that knows no spare copies may have run last. [`open`](Self::open) erases the evidence.
+    pub(crate) fn may_be_of_released_agent(data: &Path) -> bool {
+        with_spare::is_ahead_of_spare(&data.join(RECORD))
+    }
+
     pub(crate) fn record(&self) -> &Record {
         &self.stored.record
     }

@@ -69,6 +69,7 @@ impl NotInstallable {
                 NodeFailure { service: error.service().map(str::to_owned), ..FailureCause::Change.into() }
             }
             Self::Access(error) => error.failure(entries),
+            Self::LostJournal(_) => FailureCause::Other.into(),
         }
     }
 }

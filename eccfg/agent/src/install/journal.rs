@@ -4,9 +4,14 @@
 //! ```text
 //! {"version":1,"plan":…,"contents":[["<sha256>",<length>],…]}\n
 //! the contents, one after the other
+//! <sha256 of the first line>, which released agents neither write nor read
 //! ```
 //! One file, because each one that has to be durable before the first change delays the service's reload.
+//!
+//! An update that changes no file has no journal, so a lost journal would pass for one with nothing to do. Once its
+//! installation has begun, a journal therefore has a [spare copy](with_spare).
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{self, AccessError, FileState, Kind, hash};
 use super::plan::ChangeSet;
 use super::wanted::WantedFile;
+use crate::with_spare;
 
 const VERSION: u32 = 1;
 
@@ -37,7 +43,7 @@ struct Header<P> {
 /// What every version of the header has.
 #[derive(Deserialize)]
 struct Versioned {
-    version: Option<u64>,
+    version: u32,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +54,11 @@ pub enum JournalError {
     Read(PathBuf, #[source] std::io::Error),
     #[error("{path} is damaged", path = .0.display())]
     Damaged(PathBuf),
+    #[error(
+        "{path} and its spare copy are both damaged or missing; see \"Lost or damaged data\" in the manual's reference/agent.md",
+        path = .0.display()
+    )]
+    Lost(PathBuf),
     #[error("{path} has version {version}, and this agent knows version {VERSION}", path = .0.display(), version = .1)]
     Version(PathBuf, u32),
     #[error("{0} has changed while the update was prepared")]
@@ -107,30 +118,59 @@ impl Journal {
         }
     }
 
-    pub(super) fn store(&self, path: &Path) -> Result<(), FileError> {
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
         let contents = self.contents.iter().map(|(hash, data)| (hash.clone(), data.len())).collect();
         let header = Header { version: VERSION, plan: &self.plan, contents };
         let mut bytes = serde_json::to_vec(&header).expect("names, numbers and texts are valid JSON");
+        let checksum = hash(&bytes);
         bytes.push(b'\n');
         self.contents.values().for_each(|data| bytes.extend_from_slice(data));
-        cluster_daemon::os::files::write_atomic(path, &bytes, 0o600)
+        bytes.extend_from_slice(checksum.as_bytes());
+        bytes
     }
 
-    /// Reads a stored journal; `None` if there is none.
+    /// Reads the journal of an installation that has not begun; `None` if there is none.
+    pub(super) fn load_planned(path: &Path) -> Result<Option<Journal>, JournalError> {
+        Ok(Self::read(path)?.map(|(journal, _)| journal))
+    }
+
+    /// Reads a journal, or restores it from its spare copy. Returns `None` if neither exists.
     pub(super) fn load(path: &Path) -> Result<Option<Journal>, JournalError> {
-        let bytes = match std::fs::read(path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(JournalError::Read(path.to_owned(), error)),
-        };
+        let read_error = Cell::new(None);
+        let journal = with_spare::load_with(path, |copy| match Self::read(copy) {
+            Ok(read) => Ok(read.map(|(journal, bytes)| (Some(journal), bytes))),
+            Err(JournalError::Damaged(_)) => Ok(None),
+            Err(error @ JournalError::Read(..)) => {
+                read_error.set(Some(error));
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        })?;
+        match (journal, read_error.take()) {
+            // Its cause may pass, so the journal does not count as lost.
+            (None, Some(error)) => Err(error),
+            (None, None) if with_spare::exists(path) => Err(JournalError::Lost(path.to_owned())),
+            (journal, _) => Ok(journal),
+        }
+    }
+
+    fn read(path: &Path) -> Result<Option<(Journal, Vec<u8>)>, JournalError> {
+        match std::fs::read(path) {
+            Ok(bytes) => Ok(Some((Self::parse(path, &bytes)?, bytes))),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(JournalError::Read(path.to_owned(), error)),
+        }
+    }
+
+    fn parse(path: &Path, bytes: &[u8]) -> Result<Journal, JournalError> {
         let damaged = || JournalError::Damaged(path.to_owned());
         let end = bytes.iter().position(|byte| *byte == b'\n').ok_or_else(damaged)?;
         let (header, mut rest) = (&bytes[..end], &bytes[end + 1..]);
         let version = serde_json::from_slice::<Versioned>(header).map_err(|_| damaged())?.version;
-        if version != Some(VERSION.into()) {
-            let version = version.and_then(|version| u32::try_from(version).ok()).unwrap_or(0);
+        if version != VERSION {
             return Err(JournalError::Version(path.to_owned(), version));
         }
+        let checksum = hash(header);
         let header: Header<ChangeSet> = serde_json::from_slice(header).map_err(|_| damaged())?;
         let mut contents = BTreeMap::new();
         for (sha256, length) in header.contents {
@@ -141,6 +181,9 @@ impl Journal {
             contents.insert(sha256, data.to_vec());
             rest = more;
         }
-        Ok(Some(Journal { plan: header.plan, contents }))
+        if !rest.is_empty() && rest != checksum.as_bytes() {
+            return Err(damaged());
+        }
+        Ok(Journal { plan: header.plan, contents })
     }
 }

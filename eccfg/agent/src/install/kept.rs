@@ -8,9 +8,10 @@ use cluster_daemon::os::files::{self, FileError};
 use eccfg_agent_core::work::files::Undone;
 use eccfg_agent_core::{InstallEntry, Revisions};
 
-use super::journal::Journal;
+use super::journal::{Journal, JournalError};
 use super::wanted::{Wanted, WantedFile};
 use super::{BEGUN, InstallError, Installer, NotInstallable, Preview};
+use crate::with_spare;
 
 const DIRECTORY: &str = "way-back";
 
@@ -20,17 +21,23 @@ impl Installer {
     }
 
     /// Keeps the journal of the installation that has ended, or removes it.
-    pub(super) fn retire_journal(&self, kept_as: Option<u64>) -> Result<(), FileError> {
-        let Some(number) = kept_as else { return files::remove(&self.data.join(BEGUN)) };
+    pub(super) fn retire_journal(&self) -> Result<(), FileError> {
+        let Some(journal) = &self.begun else { return Ok(()) };
+        let begun = self.data.join(BEGUN);
+        let Some(number) = journal.plan.kept_as else { return with_spare::remove(&begun) };
+        if !begun.exists() {
+            // It was deleted during the update.
+            with_spare::store_bytes(&begun, &journal.to_bytes())?;
+        }
         files::create_dirs(&self.data.join(DIRECTORY), 0o700)?;
-        files::rename(&self.data.join(BEGUN), &self.kept_journal(number))
+        with_spare::rename(&begun, &self.kept_journal(number))
     }
 
     /// Removes the kept journals that have none of these numbers.
     pub(crate) fn keep_only(&self, numbers: &BTreeSet<u64>) {
         let kept = self.data.join(DIRECTORY).read_dir().into_iter().flatten().filter_map(Result::ok);
         for entry in kept {
-            let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
+            let number = entry.path().file_stem().and_then(|stem| stem.to_str()?.parse().ok());
             if !number.is_some_and(|number| numbers.contains(&number)) {
                 // If the removal fails, the next call repeats it.
                 let _ = std::fs::remove_file(entry.path());
@@ -39,16 +46,24 @@ impl Installer {
     }
 
     /// Plans the return of the files that a kept installation has changed. `from` are the revisions before it. Other
-    /// files stay as later installations have left them, and so do those of the `spared` services.
+    /// files stay as later installations have left them, and so do those of the `spared` services. `has_journal` says that the
+    /// installation is known to have left a journal.
     pub(crate) fn plan_return(
         &mut self,
         number: u64,
+        has_journal: bool,
         from: &Revisions,
         entries: &[InstallEntry],
         spared: &[String],
     ) -> Result<Result<Option<Preview>, NotInstallable>, InstallError> {
         self.abandon();
-        let Some(journal) = Journal::load(&self.kept_journal(number))? else { return Ok(Ok(None)) };
+        let kept = self.kept_journal(number);
+        let journal = match Journal::load(&kept) {
+            Ok(Some(journal)) => journal,
+            Ok(None) if !has_journal => return Ok(Ok(None)),
+            Ok(None) | Err(JournalError::Lost(_)) => return Ok(Err(NotInstallable::LostJournal(kept))),
+            Err(error) => return Err(error.into()),
+        };
         let (earlier, later) = (&journal.plan.earlier.files, &journal.plan.inventory.files);
         let mut scope: BTreeSet<_> = later.keys().filter(|path| !earlier.contains_key(*path)).cloned().collect();
         let mut wanted = Wanted::default();

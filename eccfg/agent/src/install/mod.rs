@@ -55,7 +55,7 @@ use eccfg_agent_core::work::files::{Layers, Share, Undone};
 pub use eccfg_agent_core::{InstallEntry, MachinePath, OwnKeys};
 use eccfg_agent_core::{Revisions, Service, TreePath};
 
-use super::fault;
+use super::{fault, with_spare};
 use access::{AccessError, Ownership, Stamp};
 pub use adopt::{AdoptedFile, DeletedFile, Found, Selection, find_all};
 use change::{Changer, Side};
@@ -81,7 +81,16 @@ const SCRATCH: &str = "scratch";
 
 /// Whether the agent with this data directory has stopped in the middle of an installation.
 pub fn is_interrupted(data: &Path) -> bool {
-    data.join(BEGUN).exists()
+    with_spare::exists(&data.join(BEGUN))
+}
+
+/// Removes a spare copy without its journal. A released agent leaves one if it ends an installation that this agent has begun.
+pub(crate) fn remove_outdated_spare(data: &Path) -> Result<(), FileError> {
+    let journal = data.join(BEGUN);
+    if is_interrupted(data) && !journal.exists() {
+        with_spare::remove(&journal)?;
+    }
+    Ok(())
 }
 
 /// The installed files of this machine. Its calls read and write files.
@@ -340,7 +349,7 @@ impl Installer {
         }
         let journal = Journal::new(ChangeSet { kept_as, ..plan }, wanted.files, restored)?;
         let preview = Preview { journal: self.data.join(NEXT), scratch: self.scratch()? };
-        journal.store(&preview.journal)?;
+        cluster_daemon::os::files::write_atomic(&preview.journal, &journal.to_bytes(), 0o600)?;
         self.next = Some(journal);
         Ok(Ok(Some(preview)))
     }
@@ -397,6 +406,7 @@ impl Installer {
     pub(crate) fn begin(&mut self) -> Result<(), InstallError> {
         let Some(journal) = &self.next else {
             if self.has_unbegun_plan() {
+                // The mark of an abandoned plan would make the next start forget this update.
                 cluster_daemon::os::files::remove(&self.data.join(NEXT))?;
             }
             return Ok(());
@@ -406,6 +416,7 @@ impl Installer {
             saved.keep(&change.path, &change.path)?;
         }
         cluster_daemon::os::files::rename(&self.data.join(NEXT), &self.data.join(BEGUN))?;
+        with_spare::write_spare(&self.data.join(BEGUN), &journal.to_bytes());
         self.begun = self.next.take();
         Ok(())
     }
@@ -474,7 +485,7 @@ impl Installer {
         // An agent that was killed when the update ended may have recorded the new ones already.
         self.is_stored &= !self.inventory.replace(&journal.plan.inventory, &journal.plan.earlier);
         self.store()?;
-        cluster_daemon::os::files::remove(&self.data.join(BEGUN))?;
+        with_spare::remove(&self.data.join(BEGUN))?;
         self.end();
         Ok(())
     }
@@ -490,7 +501,6 @@ impl Installer {
         let Some(plan) = self.begun.as_ref().map(|journal| &journal.plan).or(self.unrecorded.as_ref()) else {
             return self.store();
         };
-        let kept_as = plan.kept_as;
         for root in &plan.whole {
             whole::finish(root)?;
         }
@@ -506,7 +516,7 @@ impl Installer {
             sync(journal)?;
             self.store()?;
             fault::point("agent.installing");
-            self.retire_journal(kept_as)?;
+            self.retire_journal()?;
         }
         self.end();
         self.store()

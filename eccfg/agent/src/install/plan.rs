@@ -1,6 +1,7 @@
 //! What an update does to the files of the machine, or why it cannot. [`super::decide`] makes the plan.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use eccfg_agent_core::MachinePath;
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,8 @@ pub(crate) enum NotInstallable {
     MountedFile(String),
     #[error("{0} is immutable or append-only (see lsattr), and cannot be changed")]
     Immutable(String),
+    #[error("{path}, which had the previous files, is damaged or missing", path = .0.display())]
+    LostJournal(PathBuf),
     #[error(transparent)]
     Wanted(#[from] WantedError),
     #[error(transparent)]

@@ -9,6 +9,7 @@ use super::change::is_within;
 use super::inventory::{InstalledFile, Inventory, above, below};
 use super::plan::ChangeSet;
 use super::{BEGUN, InstallError, Installer, sync};
+use crate::with_spare;
 
 impl Installer {
     /// Says what the present installation changes. `former` and `entries` are those of `install` before and after it.
@@ -43,7 +44,7 @@ impl Installer {
         // An agent that was killed when the update ended may have recorded the new ones already.
         self.is_stored &= !self.inventory.replace(&restored.plan.inventory, &restored.plan.earlier);
         self.store()?;
-        rest.store(&self.data.join(BEGUN))?;
+        with_spare::store_bytes(&self.data.join(BEGUN), &rest.to_bytes())?;
         self.begun = Some(rest);
         Ok(())
     }

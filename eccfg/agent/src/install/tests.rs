@@ -236,6 +236,43 @@ fn failed_beginning_installs_nothing_later() {
 }
 
 #[test]
+fn journal_with_an_altered_path_is_restored() {
+    let mut machine = Machine::new(false);
+    machine.plan(&tree(&[("default/app/a", "one")])).unwrap();
+    machine.installer.begin().unwrap();
+    let journal = data(&machine.dir).join(BEGUN);
+    std::fs::write(&journal, std::fs::read_to_string(&journal).unwrap().replace("app/a", "app/b")).unwrap();
+    machine.reopen();
+    machine.installer.complete().unwrap();
+    assert_eq!(machine.files(), texts(&[("a", "one")]));
+    assert!(!is_interrupted(&data(&machine.dir)));
+}
+
+#[test]
+fn unreadable_journal_does_not_count_as_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal = dir.path().join(BEGUN);
+    std::fs::create_dir(&journal).unwrap();
+    assert!(matches!(Journal::load(&journal), Err(JournalError::Read(path, _)) if path == journal));
+}
+
+#[test]
+fn journal_deleted_during_its_update_is_kept() {
+    let mut machine = Machine::new(false);
+    machine.update(&[("default/app/a", "one")]).unwrap();
+    machine.plan(&tree(&[("default/app/a", "two")])).unwrap();
+    machine.installer.next.as_mut().unwrap().plan.kept_as = Some(1);
+    machine.installer.begin().unwrap();
+    with_spare::remove(&data(&machine.dir).join(BEGUN)).unwrap();
+    machine.installer.complete().unwrap();
+
+    machine.installer.plan_return(1, true, &Revisions::new(), &machine.entries, &[]).unwrap().unwrap();
+    machine.installer.begin().unwrap();
+    machine.installer.complete().unwrap();
+    assert_eq!(machine.files(), texts(&[("a", "one")]));
+}
+
+#[test]
 fn first_installation_saves_what_was_there() {
     let mut machine = Machine::new(false);
     machine.write("main.conf", "of the package");

@@ -46,6 +46,8 @@ pub(super) struct Machine {
     files: BTreeMap<String, Text>,
     inventory: BTreeMap<String, Text>,
     compared: Option<Journal>,
+    /// No installation has begun since the last journal was planned.
+    has_unbegun_plan: bool,
     pub(super) journal: Option<Journal>,
     kept: BTreeMap<u64, Journal>,
     pub(super) packages: BTreeSet<String>,
@@ -95,7 +97,8 @@ impl Machine {
     /// Kills the agent. Returns whether it has left an installation that has not begun.
     pub(super) fn kill_agent(&mut self) -> bool {
         self.staged = None;
-        self.compared.take().is_some()
+        self.compared = None;
+        self.has_unbegun_plan
     }
 
     /// Only enabled units start, with the files that are in place.
@@ -183,7 +186,8 @@ impl Machine {
         let mut journal = Journal::default();
         match desired {
             Desired::Journal => journal = self.journal.clone().unwrap_or_default(),
-            Desired::WayBack { number, spared, .. } => {
+            Desired::WayBack { number, has_journal, spared, .. } => {
+                assert!(!has_journal || self.kept.contains_key(number), "the way back {number} lacks its journal");
                 let changes = self.kept.get(number).into_iter().flat_map(|kept| &kept.changes);
                 let changes = changes.filter(|(service, _)| !spared.contains(service));
                 wanted.extend(changes.map(|(service, (before, _))| (service.clone(), *before)));
@@ -213,6 +217,7 @@ impl Machine {
         }
         compared.has_journal = !journal.changes.is_empty() && !matches!(desired, Desired::Journal);
         self.compared = compared.has_journal.then_some(journal);
+        self.has_unbegun_plan |= compared.has_journal;
         if servers.broken == Some(Promise::Checked) {
             compared.installed.remove("c");
         }
@@ -220,6 +225,7 @@ impl Machine {
     }
 
     fn begin(&mut self) {
+        self.has_unbegun_plan = false;
         let Some(journal) = self.compared.take() else { return };
         for (service, (_, after)) in journal.changes.iter().filter(|_| !journal.is_way_back) {
             let is_unchecked = |text: &Text| !self.checks.contains(&(service.clone(), Some(*text)));

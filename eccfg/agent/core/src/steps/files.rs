@@ -21,9 +21,12 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     let transition = &cx.run.transition;
     let desired = match (transition.course, transition.way_back) {
         (Course::Resume | Course::Rollback, _) => Desired::Journal,
-        (Course::Return, Some(number)) => {
-            Desired::WayBack { number, after: transition.reverted.after.clone(), spared: transition.spared.clone() }
-        }
+        (Course::Return, Some(number)) => Desired::WayBack {
+            number,
+            has_journal: cx.ledger.way_back.returning().is_some_and(|returning| returning.entry.has_journal),
+            after: transition.reverted.after.clone(),
+            spared: transition.spared.clone(),
+        },
         _ => Desired::Layers(layers(cx)),
     };
     let comparison = Comparison {
@@ -187,6 +190,7 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     }
     entry.dependants.retain(|name, _| working.contains(name));
     entry.services.extend(difference.redeclared.iter().filter(|name| difference.plan.get(name).is_none()).cloned());
+    entry.has_journal = compared.has_journal;
     entry.needs_tree = difference.is_redeclared || !compared.readers.is_empty() || compared.changes_documents;
     entry
 }

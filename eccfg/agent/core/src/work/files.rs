@@ -142,6 +142,8 @@ pub enum Desired {
     /// The former files in the journal of a way back. `after` are the revisions before its update.
     WayBack {
         number: u64,
+        /// That update is known to have left a journal.
+        has_journal: bool,
         after: Revisions,
         /// The services of that update which keep their files.
         spared: Vec<String>,

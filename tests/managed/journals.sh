@@ -1,0 +1,109 @@
+# The tests of mod.rs in which an agent loses the journal of an installation. site.sh and alone.sh have the commands.
+
+# die_at POINT: runs the agent of the node a up to this fault point.
+die_at() { ECCFG_FAULT=agent.$1 agent a; wait $! || :; }
+
+# web_with_health: the node a, whose web fails its health once the file `dead` exists, unless its conf is the first one.
+web_with_health() {
+  server
+  for name in web mail; do put default/$name/conf one; done
+  put a/services.toml "$(service web a)\nhealth = ['sh', '-c', 'test ! -e $D/dead || grep one $D/a/web/conf']
+health_interval = '1s'"
+  node a --managed
+  eventually "eccfg service list --node a | grep ^web | has healthy"
+}
+
+update_outlasts_a_lost_journal() {
+  web_and_mail
+  for loss in 'truncate --size 20' rm; do
+    for point in exchanged installed; do
+      stop a
+      put default/web/added new
+      die_at $point
+      $loss a/data/install.journal
+      agent a
+      eccfg wait
+      has new < a/web/added
+      revert "$(revision)"
+      test ! -e a/web/added
+    done
+  done
+}
+
+rollback_outlasts_a_lost_journal() {
+  web_and_mail
+  for loss in 'truncate --size 20' rm; do
+    for point in installed failed; do
+      stop a
+      put default/web/conf BAD
+      die_at $point
+      $loss a/data/install.journal
+      agent a
+      fails eccfg wait | has 'the revision before is back'
+      has one < a/web/conf
+      revert "$(revision)"
+    done
+  done
+}
+
+outdated_spare_journal_is_not_installed() {
+  web_and_mail
+  stop a
+  put default/web/conf two
+  die_at installed
+  cp a/data/*.spare.* .
+  agent a
+  put default/web/conf three --wait
+  stop a
+  # A released agent that ends the update leaves the spare copies as they were.
+  mv ./*.spare.* a/data
+  : > a/steps
+  agent a
+  put default/mail/conf two --wait
+  has three < a/web/conf
+  reloaded a mail
+  test ! -e a/data/install.spare.journal
+}
+
+operator_recovers_from_two_damaged_journals() {
+  web_and_mail
+  stop a
+  put default/web/conf BAD
+  die_at installed
+  truncate --size 20 a/data/install.{,spare.}journal
+  agent a
+  fails wait $!
+  has 'and its spare copy are both damaged or missing' < a/log
+
+  # The steps of the manual.
+  rm a/data/install.{,spare.}journal
+  agent a
+  fails eccfg wait
+  eccfg revert --commit "$(revision)" --repo default
+  eccfg node discard a
+  eventually 'has one < a/web/conf'
+  eccfg node retry a
+  is a healthy
+}
+
+canary_rolls_back_from_a_spare_journal() {
+  web_with_health
+  canary 1h
+  put default/web/conf two --wait
+  rm a/data/way-back/*[0-9]
+  touch dead
+  eventually "eccfg rollout | has 'went back by itself'"
+  has one < a/web/conf
+  has 'uses its spare copy' < a/log
+}
+
+canary_without_journals_claims_no_rollback() {
+  web_with_health
+  canary 1h
+  put default/web/conf two --wait
+  rm -r a/data/way-back
+  touch dead
+  eventually "eccfg rollout | has 'could not restore its installed files'"
+  eventually 'has one < a/web/conf'
+  is a healthy
+}
