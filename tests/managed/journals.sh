@@ -107,3 +107,15 @@ canary_without_journals_claims_no_rollback() {
   eventually 'has one < a/web/conf'
   is a healthy
 }
+
+hold_outlasts_a_lost_way_back() {
+  web_with_health
+  canary 1h
+  put default/web/conf two --wait
+  stop a
+  rm a/data/way-back.json
+  agent a
+  touch dead
+  eventually "eccfg rollout | has 'went back by itself'"
+  has one < a/web/conf
+}

@@ -175,6 +175,8 @@ stories! {
     #[ignore = "system tier"]
     canary_without_journals_claims_no_rollback,
     #[ignore = "system tier"]
+    hold_outlasts_a_lost_way_back,
+    #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,
     #[ignore = "system tier"]
     ring_borrows_beside_an_outage_from_its_wait,

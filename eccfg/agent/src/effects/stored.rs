@@ -2,14 +2,13 @@
 //! [states](crate::states).
 //!
 //! It is several files because released agents refuse a record with unknown fields. Each is replaced atomically and synced.
-//! What has happened is true even if the disk is full, so the ledger in memory may be ahead of them. A damaged file
-//! counts as missing. One of a newer agent is refused.
+//! What has happened is true even if the disk is full, so the ledger in memory may be ahead of them. A damaged or
+//! missing file is restored from its [spare copy](with_spare). One of a newer agent is refused.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
-use cluster_daemon::os::files;
 use eccfg_agent_core::{Ledger, Now, Record};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -62,7 +61,7 @@ impl LedgerFiles {
         let mut stored = Ledger::default();
         stored.way_back = load(&data.join(WAY_BACK), parse)?;
         stored.way_back.resume_timers(now);
-        stored.record = load_record(&data.join(RECORD))?;
+        stored.record = load(&data.join(RECORD), parse_record)?;
         stored.footprint = load(&data.join(FOOTPRINT), parse)?;
         stored.progress = load(&data.join(PROGRESS), parse)?;
         let activated: Option<_> = load(&data.join(ACTIVATED), parse)?;
@@ -122,7 +121,7 @@ impl LedgerFiles {
         }
         self.write_record(&ledger.record)?;
         if ledger.progress.is_none() && self.stored.progress.is_some() {
-            files::remove(&progress).map_err(|cause| RecordError::Write(progress, io::Error::other(cause)))?;
+            with_spare::remove(&progress).map_err(|cause| RecordError::Write(progress, io::Error::other(cause)))?;
             self.stored.progress = None;
         }
         write_changed(&way_back, &mut self.stored.way_back, &ledger.way_back)
@@ -137,40 +136,31 @@ impl LedgerFiles {
             unreachable!("a struct whose maps have strings as keys becomes an object");
         };
         let version = if record.has_partial_update() { PARTIAL_VERSION } else { WHOLE_VERSION };
-        let path = self.data.join(RECORD);
-        with_spare::store(&path, &Versioned { version, record: fields })
-            .map_err(|cause| RecordError::Write(path, io::Error::other(cause)))?;
+        write(&self.data.join(RECORD), &Versioned { version, record: fields })?;
         self.stored.record.clone_from(record);
         Ok(())
     }
 }
 
-/// Without a record, the next update would be a first installation, and its failure would take the services away. So the
-/// record has a spare copy.
-fn load_record(path: &Path) -> Result<Record, RecordError> {
-    with_spare::load_with(path, read_record)
+type Parser<T> = fn(&Path, &[u8]) -> Result<T, RecordError>;
+
+/// Returns the default if both the file and its spare copy are missing or damaged.
+fn load<T: Default>(path: &Path, parse: Parser<T>) -> Result<T, RecordError> {
+    with_spare::load_with(path, |copy| load_copy(copy, parse))
 }
 
-/// Returns the record and its bytes, or nothing if the file is missing or damaged.
-fn read_record(path: &Path) -> Result<Option<(Record, Vec<u8>)>, RecordError> {
-    load(path, |file, bytes| {
-        let record = parse_record(file, bytes)?;
-        Ok(Some((record, bytes.to_vec())))
-    })
-}
-
-/// Returns the default for a file that is missing, and for a damaged one, which is kept as `NAME.damaged`.
-fn load<T: Default>(path: &Path, parse: fn(&Path, &[u8]) -> Result<T, RecordError>) -> Result<T, RecordError> {
-    let Some(bytes) = read(path)? else { return Ok(T::default()) };
+/// Returns the value and its bytes. Returns nothing for a missing file, and for a damaged one, which is kept as `NAME.damaged`.
+fn load_copy<T>(path: &Path, parse: Parser<T>) -> Result<Option<(T, Vec<u8>)>, RecordError> {
+    let Some(bytes) = read(path)? else { return Ok(None) };
     match parse(path, &bytes) {
         Err(error @ RecordError::Parse(..)) => {
             tracing::warn!(error = %Chain(&error), "the agent starts without this damaged file");
             if let Err(error) = std::fs::rename(path, path.with_extension("json.damaged")) {
                 tracing::warn!(path = %path.display(), %error, "the damaged file is not kept");
             }
-            Ok(T::default())
+            Ok(None)
         }
-        parsed => parsed,
+        parsed => Ok(Some((parsed?, bytes))),
     }
 }
 
@@ -192,8 +182,7 @@ fn write_changed<T: Clone + PartialEq + Serialize>(path: &Path, stored: &mut T, 
 
 fn write(path: &Path, value: &impl Serialize) -> Result<(), RecordError> {
     let bytes = serde_json::to_vec_pretty(value).map_err(|cause| RecordError::Write(path.to_owned(), cause.into()))?;
-    files::write_atomic(path, &bytes, 0o600)
-        .map_err(|cause| RecordError::Write(path.to_owned(), io::Error::other(cause)))
+    with_spare::store_bytes(path, &bytes).map_err(|cause| RecordError::Write(path.to_owned(), io::Error::other(cause)))
 }
 
 fn parse<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T, RecordError> {
