@@ -3,11 +3,11 @@
 # die_at POINT: runs the agent of the node a up to this fault point.
 die_at() { ECCFG_FAULT=agent.$1 agent a; wait $! || :; }
 
-# web_with_health: the node a, whose web fails its health once the file `dead` exists, unless its conf is the first one.
+# web_with_health: the node a, whose web fails its health if the file `dead` exists and one of its files says "two".
 web_with_health() {
   server
   for name in web mail; do put default/$name/conf one; done
-  put a/services.toml "$(service web a)\nhealth = ['sh', '-c', 'test ! -e $D/dead || grep one $D/a/web/conf']
+  put a/services.toml "$(service web a)\nhealth = ['sh', '-c', 'test ! -e $D/dead || ! grep -rx two $D/a/web']
 health_interval = '1s'"
   node a --managed
   eventually "eccfg service list --node a | grep ^web | has healthy"
@@ -97,15 +97,28 @@ canary_rolls_back_from_a_spare_journal() {
   has 'uses its spare copy' < a/log
 }
 
-canary_without_journals_claims_no_rollback() {
+canary_without_journals_restores_its_own_file() {
   web_with_health
   canary 1h
-  put default/web/conf two --wait
+  echo mine > a/web/own
+  put default/web/own two --wait
   rm -r a/data/way-back
+  touch dead
+  eventually "eccfg rollout | has 'went back by itself'"
+  has mine < a/web/own
+  is a healthy
+}
+
+node_without_previous_files_claims_no_rollback() {
+  web_with_health
+  eccfg secret set pw --generate --service web --node a
+  put default/web/pw.j2 '{{ secret("pw") }}' --wait
+  canary 1h
+  put default/web/conf two --wait
+  rm a/data/{way-back,secrets}/*
   touch dead
   eventually "eccfg rollout | has 'could not restore its installed files'"
   eventually 'has one < a/web/conf'
-  is a healthy
 }
 
 hold_outlasts_a_lost_way_back() {

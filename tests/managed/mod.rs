@@ -173,7 +173,9 @@ stories! {
     #[ignore = "system tier"]
     canary_rolls_back_from_a_spare_journal,
     #[ignore = "system tier"]
-    canary_without_journals_claims_no_rollback,
+    canary_without_journals_restores_its_own_file,
+    #[ignore = "system tier"]
+    node_without_previous_files_claims_no_rollback,
     #[ignore = "system tier"]
     hold_outlasts_a_lost_way_back,
     #[ignore = "system tier"]

@@ -194,24 +194,37 @@ impl From<Result<Option<Preview>, NotInstallable>> for Answer {
 impl Inquiry {
     /// Blocks.
     fn ask(&self, installer: &mut Installer) -> Result<Answer, UpdaterError> {
-        let Comparison { from, to, plan, withdrawn, desired, .. } = &*self.comparison;
+        let Comparison { plan, withdrawn, desired, .. } = &*self.comparison;
         if !matches!(desired, Desired::Journal) {
             // The end of the installation before may not have been recorded.
             installer.complete()?;
         }
         match desired {
             Desired::Journal => Ok(Answer::Installable(None)),
-            Desired::WayBack { number, has_journal, after, spared } => {
+            Desired::WayBack { number, has_journal, after, spared, fallback } => {
                 let entries = [plan.entries(), withdrawn.clone()].concat();
-                Ok(installer.plan_return(*number, *has_journal, after, &entries, spared)?.into())
+                match (installer.plan_return(*number, *has_journal, after, &entries, spared)?, fallback) {
+                    (Err(lost @ NotInstallable::LostJournal(_)), Some(layers)) => {
+                        tracing::warn!(why = %lost, "the previous files are taken from the repository");
+                        // A return must not wait for a server to send objects or secrets.
+                        Ok(self.plan_layers(installer, layers).unwrap_or_else(|error| {
+                            tracing::warn!(error = %Chain(&error), "the repository does not give the previous files");
+                            Answer::Refused(lost)
+                        }))
+                    }
+                    (planned, _) => Ok(planned.into()),
+                }
             }
             Desired::Layers(layers) if layers.only_lost && installer.lost().is_empty() => Ok(Answer::Installable(None)),
-            Desired::Layers(layers) => {
-                let Self { tree, spec, changed, .. } = self;
-                let planning = Planning { tree, spec, from, to, plan, withdrawn, layers, changed };
-                Ok(planning.with_request(|request| installer.plan(request))?.into())
-            }
+            Desired::Layers(layers) => self.plan_layers(installer, layers),
         }
+    }
+
+    fn plan_layers(&self, installer: &mut Installer, layers: &Layers) -> Result<Answer, UpdaterError> {
+        let Self { tree, spec, changed, .. } = self;
+        let Comparison { from, to, plan, withdrawn, .. } = &*self.comparison;
+        let planning = Planning { tree, spec, from, to, plan, withdrawn, layers, changed };
+        Ok(planning.with_request(|request| installer.plan(request))?.into())
     }
 }
 

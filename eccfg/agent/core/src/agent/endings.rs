@@ -261,8 +261,8 @@ impl Agent {
     fn end_return(&mut self, run: Run, seen: &Observed) -> Action {
         let returning = self.ledger.way_back.returning().expect("a return lasts until here").clone();
         let problems: String = run.problems.iter().map(|problem| format!(", and {problem}")).collect();
-        let has_restored = run.compared.problem.is_none();
-        let outcome = if has_restored { "went back by itself" } else { "could not restore its installed files" };
+        let has_old_files = run.compared.problem.is_none();
+        let outcome = if has_old_files { "went back by itself" } else { "could not restore its installed files" };
         let message = format!("{}; this node {outcome}{problems}", returning.failure.message);
         let mut failure = Failure { message, steps: run.reports, stated: returning.failure.stated.clone() };
         if returning.rejects.is_none() || returning.is_unrecorded() {
@@ -270,7 +270,7 @@ impl Agent {
         }
         // The journal has left the files of later updates, although the record may no longer name their revisions.
         let has_later_files = !returning.entry.after().runs_like(&self.ledger.accepted());
-        self.is_install_due |= returning.rejects.is_none() || has_later_files || !has_restored;
+        self.is_install_due |= returning.rejects.is_none() || has_later_files || !has_old_files;
 
         let record = &mut self.ledger.record;
         record.accept(returning.revisions());

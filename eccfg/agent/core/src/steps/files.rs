@@ -21,12 +21,7 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     let transition = &cx.run.transition;
     let desired = match (transition.course, transition.way_back) {
         (Course::Resume | Course::Rollback, _) => Desired::Journal,
-        (Course::Return, Some(number)) => Desired::WayBack {
-            number,
-            has_journal: cx.ledger.way_back.returning().is_some_and(|returning| returning.entry.has_journal),
-            after: transition.reverted.after.clone(),
-            spared: transition.spared.clone(),
-        },
+        (Course::Return, Some(number)) => way_back(cx, number),
         _ => Desired::Layers(layers(cx)),
     };
     let comparison = Comparison {
@@ -39,6 +34,26 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
         listed: transition.services.iter().chain(&cx.run.difference.redeclared).cloned().collect(),
     };
     vec![Step::of_node(FileWork::Compare(Box::new(comparison))).found(note_changes)]
+}
+
+fn way_back(cx: &Context<'_>, number: u64) -> Desired {
+    let Transition { reverted, services, spared, .. } = &cx.run.transition;
+    let returning = cx.ledger.way_back.returning().expect("a return lasts until the end of its list");
+    let plan = cx.plan();
+    let others = plan.services().iter().filter(|service| !services.contains(&service.name));
+    let fallback = Layers {
+        untouched: others.map(|service| service.name.clone()).collect(),
+        keeps_own_files: cx.memory.settings.keeps_own_files,
+        undone: Undone { is_everything: true, after: reverted.after.clone(), ..Undone::default() },
+        ..Layers::default()
+    };
+    Desired::WayBack {
+        number,
+        has_journal: returning.entry.has_journal,
+        after: reverted.after.clone(),
+        spared: spared.clone(),
+        fallback: (!returning.is_unrecorded()).then_some(fallback),
+    }
 }
 
 pub(super) fn layers(cx: &Context<'_>) -> Layers {

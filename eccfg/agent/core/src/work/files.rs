@@ -147,6 +147,8 @@ pub enum Desired {
         after: Revisions,
         /// The services of that update which keep their files.
         spared: Vec<String>,
+        /// Used if that journal is lost. Absent if the desired revisions still have the update.
+        fallback: Option<Layers>,
     },
 }
 
