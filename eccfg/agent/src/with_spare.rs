@@ -11,6 +11,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use cluster_daemon::os::files::{self, FileError};
+use rustix::fs::StatVfs;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -59,10 +60,10 @@ pub(crate) fn exists(path: &Path) -> bool {
     path.exists() || spare_of(path).exists()
 }
 
-/// Whether a JSON file and its copy are both intact, and differ.
+/// Whether a JSON file is intact, and its copy is missing or differs.
 pub(crate) fn is_ahead_of_spare(path: &Path) -> bool {
     let Some((_, text)) = read::<IgnoredAny>(path) else { return false };
-    read::<IgnoredAny>(&spare_of(path)).is_some_and(|(_, spare)| spare != text)
+    !std::fs::read(spare_of(path)).is_ok_and(|spare| spare == text)
 }
 
 /// Removes both durably. The copy goes first, because it would bring the file back.
@@ -113,12 +114,15 @@ pub(crate) fn write_spare(path: &Path, text: &[u8]) {
 
 fn overwrite(spare: &Path, text: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(spare)?;
-    let disk = rustix::fs::fstatvfs(&file)?;
-    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if text.len() as u64 > free_bytes / FREE_SPACE_FACTOR {
+    if text.len() as u64 > largest_copy(&rustix::fs::fstatvfs(&file)?) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     file.write_all(text)
+}
+
+/// In bytes. The blocks that are reserved for root count as free, because the agent usually runs as root.
+fn largest_copy(disk: &StatVfs) -> u64 {
+    disk.f_bfree.saturating_mul(disk.f_frsize) / FREE_SPACE_FACTOR
 }
 
 #[cfg(test)]
@@ -137,5 +141,23 @@ mod tests {
         std::fs::write(&path, "[").unwrap();
         assert_eq!(load::<Vec<u8>>(&path), [2]);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "[2]");
+    }
+
+    #[test]
+    fn file_is_ahead_of_an_empty_copy() {
+        let data = tempfile::tempdir().unwrap();
+        let path = data.path().join("list.json");
+        store(&path, &[1]).unwrap();
+        assert!(!is_ahead_of_spare(&path));
+
+        // A power failure can leave this.
+        std::fs::write(spare_of(&path), "").unwrap();
+        assert!(is_ahead_of_spare(&path));
+    }
+
+    #[test]
+    fn copy_may_use_the_reserve_of_root() {
+        let disk = StatVfs { f_bavail: 0, f_bfree: 100, f_frsize: 4096, ..rustix::fs::statvfs("/").unwrap() };
+        assert_eq!(largest_copy(&disk), 40_960);
     }
 }
