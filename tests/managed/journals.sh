@@ -112,7 +112,7 @@ canary_without_journals_restores_its_own_file() {
 node_without_previous_files_claims_no_rollback() {
   web_with_health
   eccfg secret set pw --generate --service web --node a
-  put default/web/pw.j2 '{{ secret("pw") }}' --wait
+  put a/web/pw.j2 '{{ secret("pw") }}' --wait
   canary 1h
   put default/web/conf two --wait
   rm a/data/{way-back,secrets}/*
