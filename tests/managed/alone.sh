@@ -743,6 +743,15 @@ reload = ['true']"
   fails grep warning said
 }
 
+revert_warns_of_a_lost_original() {
+  web_and_mail
+  echo mine > a/web/own
+  put default/web/own two --wait
+  rm -r a/data/saved
+  revert "$(revision)" 2>&1 | has "not reverted, because the saved original is missing: $D/a/web/own"
+  has two < a/web/own
+}
+
 broken_canary_excuses_no_bad_commit() {
   mail_needs_a_database 200ms
   touch a/dead

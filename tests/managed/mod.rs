@@ -181,6 +181,8 @@ stories! {
     #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,
     #[ignore = "system tier"]
+    revert_warns_of_a_lost_original,
+    #[ignore = "system tier"]
     ring_borrows_beside_an_outage_from_its_wait,
     #[ignore = "system tier"]
     check_of_broken_canary_reverts_nothing,

@@ -187,10 +187,9 @@ impl<'a> Decision<'a> {
         }
         // The machine needed some file here, so without the saved one the present one stays.
         let Some(data) = self.facts.saved.find(path, &former.state) else {
-            return tracing::warn!(
-                path,
-                "the file from before the first installation is no longer among the saved ones"
-            );
+            tracing::warn!(path, "the file from before the first installation is no longer among the saved ones");
+            self.plan.lost_originals.entry(entry.service.clone()).or_default().insert(MachinePath::new(path));
+            return;
         };
         self.restored.push(data);
         self.change(entry, path, there, Some(former.state.clone()), is_edited);

@@ -48,6 +48,9 @@ pub(crate) struct ChangeSet {
     /// New files that keep the narrower mode of those which they replace.
     #[serde(default)]
     pub(crate) narrowed: BTreeMap<MachinePath, u32>,
+    /// By service: the former files that should come back, and whose saved copies are gone.
+    #[serde(default)]
+    pub(crate) lost_originals: BTreeMap<String, BTreeSet<MachinePath>>,
     /// The number under which the journal is kept after the update, for the way back.
     #[serde(default)]
     pub(crate) kept_as: Option<u64>,

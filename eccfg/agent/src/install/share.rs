@@ -28,7 +28,8 @@ impl Installer {
                 added.entry(service.to_owned()).or_default().push(change.path.clone());
             }
         }
-        Compared { installed, added, emptied: plan.emptied.clone(), shares_paths, ..Compared::default() }
+        let (emptied, lost_originals) = (plan.emptied.clone(), plan.lost_originals.clone());
+        Compared { installed, added, emptied, lost_originals, shares_paths, ..Compared::default() }
     }
 
     /// Takes the restored files of these entries out of the installation. Idempotent.
@@ -84,6 +85,7 @@ impl ChangeSet {
         part.whole.retain(|root| part.roots.contains(root));
         part.services.retain(|service, _| has_service(service));
         part.emptied.retain(|service| has_service(service));
+        part.lost_originals.retain(|service, _| has_service(service));
         part.narrowed.retain(|path, _| has_path(path));
         part.earlier.retain(has_path);
         part.inventory.retain(has_path);

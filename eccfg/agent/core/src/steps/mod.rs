@@ -94,6 +94,7 @@ const UPDATE: &[Phase] = &[
     loading::load,
     package_warnings::report,
     own_files::report,
+    own_files::report_lost,
     edits::warn,
     units::warn_of_given_back,
     files::finish,
@@ -146,6 +147,7 @@ const RESUME: &[Phase] = &[
     loading::load,
     package_warnings::report,
     own_files::report,
+    own_files::report_lost,
     edits::warn,
     files::finish,
 ];
@@ -176,6 +178,7 @@ const RETURN: &[Phase] = &[
     units::stop_leaving,
     files::install_former,
     loading::load,
+    own_files::report_lost,
     files::finish,
 ];
 

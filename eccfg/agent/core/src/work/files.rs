@@ -209,6 +209,8 @@ pub struct Compared {
     pub readers: BTreeSet<String>,
     /// The services that lose their last installed file.
     pub emptied: BTreeSet<String>,
+    /// By service: the machine's own files that should come back, and whose saved copies are gone.
+    pub lost_originals: BTreeMap<String, BTreeSet<MachinePath>>,
     /// By service: the others with which it exchanges paths. One cannot be rolled back without the other.
     pub shares_paths: BTreeMap<String, BTreeSet<String>>,
     pub has_journal: bool,
