@@ -11,6 +11,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use cluster_daemon::os::files::{self, FileError};
+use nix::unistd::{Uid, geteuid};
 use rustix::fs::StatVfs;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -114,15 +115,16 @@ pub(crate) fn write_spare(path: &Path, text: &[u8]) {
 
 fn overwrite(spare: &Path, text: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(spare)?;
-    if text.len() as u64 > largest_copy(&rustix::fs::fstatvfs(&file)?) {
+    if text.len() as u64 > largest_copy(&rustix::fs::fstatvfs(&file)?, geteuid()) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     file.write_all(text)
 }
 
-/// In bytes. The blocks that are reserved for root count as free, because the agent usually runs as root.
-fn largest_copy(disk: &StatVfs) -> u64 {
-    disk.f_bfree.saturating_mul(disk.f_frsize) / FREE_SPACE_FACTOR
+/// In bytes. Only root can use the reserved blocks.
+fn largest_copy(disk: &StatVfs, user: Uid) -> u64 {
+    let free_blocks = if user.is_root() { disk.f_bfree } else { disk.f_bavail };
+    free_blocks.saturating_mul(disk.f_frsize) / FREE_SPACE_FACTOR
 }
 
 #[cfg(test)]
@@ -156,8 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn copy_may_use_the_reserve_of_root() {
+    fn only_root_uses_the_reserve_for_copies() {
         let disk = StatVfs { f_bavail: 0, f_bfree: 100, f_frsize: 4096, ..rustix::fs::statvfs("/").unwrap() };
-        assert_eq!(largest_copy(&disk), 40_960);
+        assert_eq!(largest_copy(&disk, Uid::from_raw(0)), 40_960);
+        assert_eq!(largest_copy(&disk, Uid::from_raw(1000)), 0);
     }
 }
