@@ -748,7 +748,7 @@ revert_warns_of_a_lost_original() {
   echo mine > a/web/own
   put default/web/own two --wait
   rm -r a/data/saved
-  revert "$(revision)" 2>&1 | has "not reverted, because the saved original is missing: $D/a/web/own"
+  revert "$(revision)" 2>&1 | has "not reverted, because no copy of the original is saved: $D/a/web/own"
   has two < a/web/own
 }
 

@@ -121,6 +121,16 @@ node_without_previous_files_claims_no_rollback() {
   eventually 'has one < a/web/conf'
 }
 
+node_without_a_saved_original_claims_no_rollback() {
+  web_with_health
+  canary 1h
+  echo mine > a/web/own
+  put default/web/own two --wait
+  rm -r a/data/saved
+  touch dead
+  eventually "eccfg rollout | has 'could not restore its installed files'"
+}
+
 hold_outlasts_a_lost_way_back() {
   web_with_health
   canary 1h

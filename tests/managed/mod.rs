@@ -177,6 +177,8 @@ stories! {
     #[ignore = "system tier"]
     node_without_previous_files_claims_no_rollback,
     #[ignore = "system tier"]
+    node_without_a_saved_original_claims_no_rollback,
+    #[ignore = "system tier"]
     hold_outlasts_a_lost_way_back,
     #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,

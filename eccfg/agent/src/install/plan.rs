@@ -48,7 +48,7 @@ pub(crate) struct ChangeSet {
     /// New files that keep the narrower mode of those which they replace.
     #[serde(default)]
     pub(crate) narrowed: BTreeMap<MachinePath, u32>,
-    /// By service: the former files that should come back, and whose saved copies are gone.
+    /// By service: the former files that should come back, and have no saved copy.
     #[serde(default)]
     pub(crate) lost_originals: BTreeMap<String, BTreeSet<MachinePath>>,
     /// The number under which the journal is kept after the update, for the way back.

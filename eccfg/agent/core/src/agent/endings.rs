@@ -261,7 +261,7 @@ impl Agent {
     fn end_return(&mut self, run: Run, seen: &Observed) -> Action {
         let returning = self.ledger.way_back.returning().expect("a return lasts until here").clone();
         let problems: String = run.problems.iter().map(|problem| format!(", and {problem}")).collect();
-        let has_old_files = run.compared.problem.is_none();
+        let has_old_files = run.compared.problem.is_none() && run.compared.lost_originals.is_empty();
         let outcome = if has_old_files { "went back by itself" } else { "could not restore its installed files" };
         let message = format!("{}; this node {outcome}{problems}", returning.failure.message);
         let mut failure = Failure { message, steps: run.reports, stated: returning.failure.stated.clone() };

@@ -104,11 +104,11 @@ pub(super) fn report(cx: &mut Context<'_>) -> Vec<Step> {
     })]
 }
 
-/// Warns of the files that a revert or a return has left as they were, because their originals are no longer saved.
+/// Warns of the files that a revert or a return has left as they were, because their originals are not saved.
 pub(super) fn report_lost(cx: &mut Context<'_>) -> Vec<Step> {
     for (service, paths) in &cx.run.compared.lost_originals {
         let paths: Vec<&str> = paths.iter().map(|path| path.as_str()).collect();
-        let warning = |some| format!("not reverted, because the saved original is missing: {}", many_names(some));
+        let warning = |some| format!("not reverted, because no copy of the original is saved: {}", many_names(some));
         let warnings: Vec<String> = paths.chunks(NAMES_PER_WARNING).map(warning).collect();
         cx.run.reports.push(warning_step(service, "files", &warnings));
     }

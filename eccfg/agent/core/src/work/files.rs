@@ -209,7 +209,7 @@ pub struct Compared {
     pub readers: BTreeSet<String>,
     /// The services that lose their last installed file.
     pub emptied: BTreeSet<String>,
-    /// By service: the machine's own files that should come back, and whose saved copies are gone.
+    /// By service: the machine's own files that should come back, and have no saved copy.
     pub lost_originals: BTreeMap<String, BTreeSet<MachinePath>>,
     /// By service: the others with which it exchanges paths. One cannot be rolled back without the other.
     pub shares_paths: BTreeMap<String, BTreeSet<String>>,
