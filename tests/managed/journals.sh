@@ -126,9 +126,31 @@ node_without_a_saved_original_claims_no_rollback() {
   canary 1h
   echo mine > a/web/own
   put default/web/own two --wait
-  rm -r a/data/saved
+  rm -r a/data/{saved,way-back}
   touch dead
   eventually "eccfg rollout | has 'could not restore its installed files'"
+}
+
+revert_in_a_hold_needs_no_saved_original() {
+  web_with_health
+  canary 1h
+  echo mine > a/web/own
+  put default/web/own two --wait
+  rm -r a/data/saved
+  eccfg revert --commit "$(revision)" --repo default
+  eventually 'has mine < a/web/own'
+}
+
+interrupted_revert_of_an_adoption_keeps_the_file() {
+  web_and_mail
+  echo mine > a/web/own
+  put default/web/own mine --wait
+  stop a
+  eccfg revert --commit "$(revision)" --repo default
+  die_at reloaded
+  agent a
+  put default/mail/conf two --wait
+  has mine < a/web/own
 }
 
 hold_outlasts_a_lost_way_back() {

@@ -179,6 +179,11 @@ stories! {
     #[ignore = "system tier"]
     node_without_a_saved_original_claims_no_rollback,
     #[ignore = "system tier"]
+    revert_in_a_hold_needs_no_saved_original,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    interrupted_revert_of_an_adoption_keeps_the_file,
+    #[ignore = "system tier"]
     hold_outlasts_a_lost_way_back,
     #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,

@@ -25,6 +25,7 @@ use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
 use super::former::Former;
 use super::inventory::{InstalledFile, Inventory, above, below};
+use super::kept::KeptContents;
 use super::origins::{Digest, Origins};
 use super::plan::{Change, ChangeSet, NotInstallable};
 use super::saved::Saved;
@@ -50,6 +51,7 @@ pub(super) struct Facts<'a> {
     /// Those of the update.
     pub(super) revisions: &'a Revisions,
     pub(super) saved: &'a Saved,
+    pub(super) kept: &'a KeptContents,
 }
 
 /// A plan while it is made.
@@ -185,8 +187,9 @@ impl<'a> Decision<'a> {
         if there.as_ref() == Some(&former.state) {
             return;
         }
-        // The machine needed some file here, so without the saved one the present one stays.
-        let Some(data) = self.facts.saved.find(path, &former.state) else {
+        let Facts { saved, kept, .. } = self.facts;
+        // The machine needed some file here, so without the original the present one stays.
+        let Some(data) = saved.find(path, &former.state).or_else(|| kept.find(&former.state)) else {
             tracing::warn!(path, "the file from before the first installation is no longer among the saved ones");
             self.plan.lost_originals.entry(entry.service.clone()).or_default().insert(MachinePath::new(path));
             return;

@@ -8,7 +8,7 @@
 //! ```
 //! One file, because each one that has to be durable before the first change delays the service's reload.
 //!
-//! An update that changes no file has no journal, so a lost journal would pass for one with nothing to do. Once its
+//! An update that changes and forgets no file has no journal, so a lost journal would pass for one with nothing to do. Once its
 //! installation has begun, a journal therefore has a [spare copy](with_spare).
 
 use std::cell::Cell;
@@ -129,8 +129,8 @@ impl Journal {
         bytes
     }
 
-    /// Reads the journal of an installation that has not begun; `None` if there is none.
-    pub(super) fn load_planned(path: &Path) -> Result<Option<Journal>, JournalError> {
+    /// Reads one file, without regard to spare copies. Returns `None` if it does not exist.
+    pub(super) fn load_copy(path: &Path) -> Result<Option<Journal>, JournalError> {
         Ok(Self::read(path)?.map(|(journal, _)| journal))
     }
 

@@ -1,19 +1,41 @@
 //! Journals that outlive their update, in `way-back/` of the agent's data directory. They have the earlier files as
 //! finished bytes, so going back renders nothing and fetches nothing.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cluster_daemon::os::files::{self, FileError};
 use eccfg_agent_core::work::files::Undone;
 use eccfg_agent_core::{InstallEntry, Revisions};
 
+use super::access::FileState;
 use super::journal::{Journal, JournalError};
 use super::wanted::{Wanted, WantedFile};
 use super::{BEGUN, InstallError, Installer, NotInstallable, Preview};
 use crate::with_spare;
 
 const DIRECTORY: &str = "way-back";
+
+/// The contents of files in the kept journals and their spare copies, which are read at the first request.
+pub(super) struct KeptContents {
+    directory: PathBuf,
+    journals: OnceCell<Vec<Journal>>,
+}
+
+impl KeptContents {
+    pub(super) fn new(data: &Path) -> Self {
+        Self { directory: data.join(DIRECTORY), journals: OnceCell::new() }
+    }
+
+    pub(super) fn find(&self, state: &FileState) -> Option<Vec<u8>> {
+        let journals = self.journals.get_or_init(|| {
+            let files = self.directory.read_dir().into_iter().flatten().filter_map(Result::ok);
+            files.filter_map(|file| Journal::load_copy(&file.path()).ok()?).collect()
+        });
+        journals.iter().find(|journal| journal.has(state)).map(|journal| journal.content(state).to_vec())
+    }
+}
 
 impl Installer {
     fn kept_journal(&self, number: u64) -> PathBuf {

@@ -63,6 +63,7 @@ use decide::Facts;
 pub(crate) use edits::Returned;
 use inventory::{Inventory, above, below};
 use journal::{Journal, JournalError};
+use kept::KeptContents;
 use origins::Origins;
 use own::Waiting;
 use plan::ChangeSet;
@@ -328,8 +329,9 @@ impl Installer {
     ) -> Result<Result<Option<Preview>, NotInstallable>, InstallError> {
         let (inventory, own, discarded, saved) =
             (&self.inventory, &self.own, &self.replaceable, &Saved::new(&self.data));
-        let origins = &self.origins;
-        let facts = Facts { wanted: &wanted, inventory, origins, entries, own, discarded, undone, revisions, saved };
+        let (origins, kept) = (&self.origins, &KeptContents::new(&self.data));
+        let facts =
+            Facts { wanted: &wanted, inventory, origins, entries, own, discarded, undone, revisions, saved, kept };
         let (mut plan, restored) = match decide::decide(facts) {
             Ok(decided) => decided,
             Err(refusal) => return Ok(Err(refusal)),
@@ -341,9 +343,10 @@ impl Installer {
         if let Some(path) = touched.into_iter().find(|path| access::is_immutable(path)) {
             return Ok(Err(NotInstallable::Immutable(path.to_owned())));
         }
-        // A way back also needs the entries of files that the update only forgets.
+        // A way back needs the entries of files that the update only forgets. So does a restarted agent, which would otherwise
+        // take them for files that the repository has deleted.
         let forgets_files = plan.earlier.files.keys().any(|path| !plan.inventory.files.contains_key(path));
-        if plan.changes.is_empty() && !(kept_as.is_some() && forgets_files) {
+        if plan.changes.is_empty() && !forgets_files {
             self.unrecorded = Some(plan);
             return Ok(Ok(None));
         }

@@ -72,8 +72,7 @@ pub(super) fn mount_scratch(scratch: &Path) -> Result<(), PreviewError> {
 /// Covers the directories in which the journal changes something, unless one of the overlays `covered` has them,
 /// and changes them.
 pub(super) fn install(journal: &Path, scratch: &Path, covered: &[&str]) -> Result<(), PreviewError> {
-    let journal =
-        Journal::load_planned(journal)?.ok_or_else(|| PreviewError::Missing(journal.display().to_string()))?;
+    let journal = Journal::load_copy(journal)?.ok_or_else(|| PreviewError::Missing(journal.display().to_string()))?;
     let mount_points = mounts::all().map_err(AccessError::io("read", mounts::TABLE))?;
     let mut roots = mount_roots(&journal)?;
     roots.extend(changed_mounts_within(&roots, &mount_points, &journal)?);
