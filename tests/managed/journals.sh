@@ -141,6 +141,18 @@ revert_in_a_hold_needs_no_saved_original() {
   eventually 'has mine < a/web/own'
 }
 
+interrupted_adoption_is_recorded() {
+  web_and_mail
+  echo mine > a/web/own
+  stop a
+  put default/web/own mine
+  die_at reloaded
+  remove default/web/own
+  agent a
+  eccfg wait
+  test ! -e a/web/own
+}
+
 interrupted_revert_of_an_adoption_keeps_the_file() {
   web_and_mail
   echo mine > a/web/own

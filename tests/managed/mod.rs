@@ -182,6 +182,9 @@ stories! {
     revert_in_a_hold_needs_no_saved_original,
     #[cfg(debug_assertions)] // a release has no fault points
     #[ignore = "system tier"]
+    interrupted_adoption_is_recorded,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
     interrupted_revert_of_an_adoption_keeps_the_file,
     #[ignore = "system tier"]
     hold_outlasts_a_lost_way_back,

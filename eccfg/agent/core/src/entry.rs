@@ -15,7 +15,7 @@ use crate::{Failure, Heads, NodeRevisions, Now, Progress};
 pub struct Entry {
     /// Also that of its journal.
     pub number: u64,
-    /// False if it changes no installed file, and in the entries of released agents.
+    /// False if it concerns no installed file, and in the entries of released agents.
     #[serde(default)]
     pub(crate) has_journal: bool,
     pub from: Heads,

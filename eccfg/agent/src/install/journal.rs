@@ -8,7 +8,7 @@
 //! ```
 //! One file, because each one that has to be durable before the first change delays the service's reload.
 //!
-//! An update that changes and forgets no file has no journal, so a lost journal would pass for one with nothing to do. Once its
+//! An update that concerns no installed file has no journal, so a lost journal would pass for one with nothing to do. Once its
 //! installation has begun, a journal therefore has a [spare copy](with_spare).
 
 use std::cell::Cell;

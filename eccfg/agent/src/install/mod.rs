@@ -113,7 +113,7 @@ pub(crate) struct Installer {
     begun: Option<Journal>,
     /// The one that is planned, while its services are checked.
     next: Option<Journal>,
-    /// A planned update that changes no file, and so needs no journal.
+    /// A planned installation that needs no journal.
     unrecorded: Option<ChangeSet>,
     /// Paths whose edits the next plan may replace.
     discarded: BTreeSet<MachinePath>,
@@ -239,7 +239,7 @@ impl Installer {
         self.data.join(NEXT).exists()
     }
 
-    /// Plans an installation. Nothing changes yet. There is no preview if no file changes.
+    /// Plans an installation. Nothing changes yet. There is no preview if it needs no journal.
     pub(crate) fn plan(
         &mut self,
         request: &Request<'_>,
@@ -343,10 +343,13 @@ impl Installer {
         if let Some(path) = touched.into_iter().find(|path| access::is_immutable(path)) {
             return Ok(Err(NotInstallable::Immutable(path.to_owned())));
         }
-        // A way back needs the entries of files that the update only forgets. So does a restarted agent, which would otherwise
-        // take them for files that the repository has deleted.
+        // A restarted agent must know which files a service has adopted or given back, even if none changes. A return is
+        // planned again after a restart, and should not wait for a disk.
+        let must_outlast_restart = !plan.services.is_empty() && !undone.is_everything;
+        // A way back also needs the entries of files that the update only forgets.
         let forgets_files = plan.earlier.files.keys().any(|path| !plan.inventory.files.contains_key(path));
-        if plan.changes.is_empty() && !forgets_files {
+        let needs_journal = !plan.changes.is_empty() || must_outlast_restart || (kept_as.is_some() && forgets_files);
+        if !needs_journal {
             self.unrecorded = Some(plan);
             return Ok(Ok(None));
         }
@@ -433,9 +436,11 @@ impl Installer {
     /// installation ends with [`forget`](Self::forget).
     pub(crate) fn restore(&self, share: &Share) -> Result<bool, AccessError> {
         let Some(journal) = &self.begun else { return Ok(false) };
-        let Share::Of(entries) = share else { return self.bring_to(journal, Side::Old).map(|()| true) };
-        let part = journal.with_plan(journal.plan.split(entries).0);
-        self.bring_to(&part, Side::Old).map(|()| !part.plan.changes.is_empty())
+        let undo = |journal: &Journal| self.bring_to(journal, Side::Old).map(|()| !journal.plan.changes.is_empty());
+        match share {
+            Share::All => undo(journal),
+            Share::Of(entries) => undo(&journal.with_plan(journal.plan.split(entries).0)),
+        }
     }
 
     fn bring_to(&self, journal: &Journal, side: Side) -> Result<(), AccessError> {

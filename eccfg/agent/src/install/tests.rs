@@ -623,7 +623,8 @@ fn changed_plan_counts_without_a_write() {
     machine.update(&[("default/app/a", "1")]).unwrap();
     machine.write("a", "2");
     let planned = machine.plan(&tree(&[("default/app/a", "2")])).unwrap();
-    assert_eq!((planned.installed.len(), planned.has_journal), (1, false));
+    assert_eq!(planned.installed.len(), 1);
+    assert_eq!(machine.installer.current().unwrap().changes, []);
 }
 
 #[test]
