@@ -132,7 +132,8 @@ impl<'a> Decision<'a> {
     fn remove(&mut self, path: &str, installed: &InstalledFile) -> Result<(), NotInstallable> {
         self.plan.earlier.files.insert(MachinePath::new(path), installed.clone());
         let is_its = |entry: &&InstallEntry| installed.belongs_to(entry) && entry.install.covers(path);
-        let Some(entry) = self.facts.entries.iter().find(is_its) else {
+        let is_given_back = self.facts.wanted.given_back.contains(path);
+        let Some(entry) = self.facts.entries.iter().find(is_its).filter(|_| !is_given_back) else {
             self.set_former(path, None);
             return Ok(());
         };

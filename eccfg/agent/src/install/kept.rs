@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 
 use cluster_daemon::os::files::{self, FileError};
 use eccfg_agent_core::work::files::Undone;
-use eccfg_agent_core::{InstallEntry, Revisions};
+use eccfg_agent_core::{InstallEntry, MachinePath, Revisions};
 
 use super::access::FileState;
 use super::journal::{Journal, JournalError};
+use super::plan::ChangeSet;
 use super::wanted::{Wanted, WantedFile};
-use super::{BEGUN, InstallError, Installer, NotInstallable, Preview};
+use super::{BEGUN, InstallError, Installer, NotInstallable, Preview, decide};
 use crate::with_spare;
 
 const DIRECTORY: &str = "way-back";
@@ -67,6 +68,20 @@ impl Installer {
         }
     }
 
+    /// Returns the files that an installation has added to the inventory without writing them, unless they have changed since.
+    fn still_adopted(&self, plan: &ChangeSet) -> BTreeSet<MachinePath> {
+        let written: BTreeSet<_> = plan.changes.iter().map(|change| &change.path).collect();
+        let mut adopted = BTreeSet::new();
+        for (path, file) in &plan.inventory.files {
+            let is_adopted = !written.contains(path) && !plan.earlier.files.contains_key(path);
+            let is_current = self.inventory.files.get(path).is_some_and(|present| present.state == file.state);
+            if is_adopted && is_current && !decide::is_edited(path, file) {
+                adopted.insert(path.clone());
+            }
+        }
+        adopted
+    }
+
     /// Plans the return of the files that a kept installation has changed. `from` are the revisions before it. Other
     /// files stay as later installations have left them, and so do those of the `spared` services. `has_journal` says that the
     /// installation is known to have left a journal.
@@ -88,7 +103,7 @@ impl Installer {
         };
         let (earlier, later) = (&journal.plan.earlier.files, &journal.plan.inventory.files);
         let mut scope: BTreeSet<_> = later.keys().filter(|path| !earlier.contains_key(*path)).cloned().collect();
-        let mut wanted = Wanted::default();
+        let mut wanted = Wanted { given_back: self.still_adopted(&journal.plan), ..Wanted::default() };
         for (path, installed) in earlier {
             let Some(entry) = entries.iter().find(|entry| installed.belongs_to(entry) && entry.install.covers(path))
             else {
@@ -129,6 +144,8 @@ impl Installer {
             }
         }
         wanted.scope = Some(scope);
+        wanted.recalled_former.clone_from(&journal.plan.earlier.former);
+        wanted.recalled_former.retain(|path, _| wanted.recalled.contains_key(path));
         let undone = Undone { is_everything: true, after: from.clone(), ..Undone::default() };
         self.plan_wanted(wanted, &undone, entries, from, None)
     }

@@ -337,6 +337,8 @@ impl Installer {
             Err(refusal) => return Ok(Err(refusal)),
         };
         plan.inventory.files.extend(wanted.recalled);
+        plan.inventory.former.extend(wanted.recalled_former);
+        plan.given_back = wanted.given_back;
         let changed =
             plan.changes.iter().map(|change| &change.path).chain(plan.directories.iter().map(|new| &new.path));
         let touched: BTreeSet<&str> = changed.flat_map(|path| [path.as_str(), access::split(path).0]).collect();

@@ -133,7 +133,8 @@ impl Origins {
         let count = self.left.len();
         self.left.retain(|path| !plan.inventory.files.contains_key(path));
         let mut has_changed = self.left.len() != count;
-        for (path, file) in plan.earlier.files.iter().filter(|(path, _)| !plan.inventory.files.contains_key(*path)) {
+        let is_leaving = |path| !plan.inventory.files.contains_key(path) && !plan.given_back.contains(path);
+        for (path, file) in plan.earlier.files.iter().filter(|(path, _)| is_leaving(*path)) {
             let is_forgotten = !plan.services.values().any(|paths| paths.contains(path));
             if is_forgotten {
                 self.generated.insert(path.clone(), Digest::of(&file.state));

@@ -51,6 +51,9 @@ pub(crate) struct ChangeSet {
     /// By service: the former files that should come back, and have no saved copy.
     #[serde(default)]
     pub(crate) lost_originals: BTreeMap<String, BTreeSet<MachinePath>>,
+    /// Adopted files that a return leaves to the machine again.
+    #[serde(default)]
+    pub(crate) given_back: BTreeSet<MachinePath>,
     /// The number under which the journal is kept after the update, for the way back.
     #[serde(default)]
     pub(crate) kept_as: Option<u64>,

@@ -110,6 +110,19 @@ impl Machine {
         Ok(Compared { has_journal: preview.is_some(), ..self.installer.describe(&self.entries, &self.entries) })
     }
 
+    /// Carries out the planned update, and returns from it. Returns the services whose files the return changes.
+    fn go_there_and_back(&mut self) -> BTreeSet<String> {
+        self.installer.next.as_mut().unwrap().plan.kept_as = Some(1);
+        self.installer.begin().unwrap();
+        self.installer.complete().unwrap();
+
+        self.installer.plan_return(1, true, &Revisions::new(), &self.entries, &[]).unwrap().unwrap();
+        let changed = self.installer.changed_paths().into_keys().collect();
+        self.installer.begin().unwrap();
+        self.installer.complete().unwrap();
+        changed
+    }
+
     /// An update that takes the last one back, whose tree was `from`.
     fn revert(&mut self, from: &[(&str, &str)], to: &[(&str, &str)]) {
         self.plan_revert(from, to).unwrap();
@@ -270,6 +283,45 @@ fn journal_deleted_during_its_update_is_kept() {
     machine.installer.begin().unwrap();
     machine.installer.complete().unwrap();
     assert_eq!(machine.files(), texts(&[("a", "one")]));
+}
+
+#[test]
+fn return_from_an_adoption_only_forgets_the_file() {
+    let mut machine = Machine::new(false);
+    machine.write("own", "mine");
+    machine.plan(&tree(&[("default/app/own", "mine")])).unwrap();
+    assert_eq!(machine.go_there_and_back(), BTreeSet::new());
+    assert!(machine.installer.is_empty());
+    assert_eq!(machine.files(), texts(&[("own", "mine")]));
+    // Otherwise a later commit would replace it without consent.
+    let path = machine.path("own");
+    assert!(!machine.installer.origins.is_generated(&path, &origins::Digest::at(&path).unwrap()));
+}
+
+#[test]
+fn return_names_an_adopted_file_that_was_edited() {
+    let mut machine = Machine::new(false);
+    machine.write("own", "mine");
+    machine.plan(&tree(&[("default/app/own", "mine")])).unwrap();
+    machine.write("own", "edited");
+    assert_eq!(machine.go_there_and_back().len(), 1);
+    assert_eq!(machine.files(), texts(&[("own", "edited")]));
+}
+
+#[test]
+fn repeated_revert_of_an_adoption_keeps_the_file() {
+    let (before, after) = ([("default/app/a", "one")], [("default/app/a", "one"), ("default/app/own", "mine")]);
+    let mut machine = Machine::new(false);
+    machine.write("own", "mine");
+    machine.update(&before).unwrap();
+    machine.update(&after).unwrap();
+    let revision = machine.revision;
+    machine.plan_revert(&after, &before).unwrap();
+    machine.go_there_and_back();
+
+    machine.revision = revision;
+    machine.revert(&after, &before);
+    assert_eq!(machine.files(), texts(&[("a", "one"), ("own", "mine")]));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use nix::unistd::{getegid, geteuid};
 
 use super::InstallError;
 use super::access::{FileState, Kind, hash};
+use super::former::Former;
 use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
 use super::plan::NotInstallable;
 use super::secrets;
@@ -30,6 +31,10 @@ pub(crate) struct Wanted {
     pub(crate) keeps_owners: bool,
     /// Entries that return to the inventory, while their files stay as they are.
     pub(crate) recalled: BTreeMap<MachinePath, InstalledFile>,
+    /// What the machine had at the paths of `recalled`.
+    pub(crate) recalled_former: BTreeMap<MachinePath, Former>,
+    /// Adopted files that leave the inventory, and stay as they are.
+    pub(crate) given_back: BTreeSet<MachinePath>,
 }
 
 impl Wanted {
