@@ -84,6 +84,8 @@ eventually prints 'other.service is stopped' eccfg status --node n1
 echo 'port = 7102' > "$other/own.conf"; warns 'is stopped and stays so'
 not pg_isready --port 7102
 systemctl start "postgresql@$version-other"
+# The way back from an adoption changes no file.
+EC_UNDOES=0 EC_CHANGED=/dev/null eccfg recipe-step postgresql reload
 [ "$(sql 'select pg_conf_load_time()')" = "$loaded" ]
 eventually prints 'service postgresql is healthy' eccfg status --node n1
 

@@ -44,6 +44,10 @@ pub(super) fn check(step: &Step) -> Result {
 }
 
 pub(super) fn reload(step: &Step) -> Result {
+    // A way back that changes no file, as after an adoption, has nothing to load.
+    if step.undoes.is_some() && step.changed.as_ref().is_some_and(BTreeSet::is_empty) {
+        return Ok(());
+    }
     let mut result = Ok(());
     // A rollback has to reach the clusters after one that fails.
     for cluster in Cluster::all().iter().filter(|cluster| is_changed(cluster, step)) {
