@@ -36,12 +36,17 @@ impl Installer {
         for changed in self.current().into_iter().flat_map(|plan| plan.services.values()) {
             paths.retain(|path| !changed.contains(*path));
         }
-        paths.retain(|path| !self.inventory.adopted.contains_key(*path) && !is_lost(path));
+        paths.retain(|path| !self.is_edit_committed(path) && !is_lost(path));
 
         let mut files: Vec<_> = paths.into_iter().filter_map(|path| self.inventory.files.get_key_value(path)).collect();
         // Several services can install below one directory.
         files.retain(|(path, file)| entries.iter().any(|entry| file.belongs_to(entry) && entry.install.covers(path)));
         edited_among(files, &mut self.seen, SystemTime::now())
+    }
+
+    /// Whether `eccfg adopt` has committed a file as it is now.
+    fn is_edit_committed(&self, path: &str) -> bool {
+        self.inventory.adopted.get(path).is_some_and(|adopted| access::state(path).is_ok_and(|there| there == *adopted))
     }
 
     /// The installed files that a reboot has removed.

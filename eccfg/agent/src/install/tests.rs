@@ -309,6 +309,19 @@ fn return_names_an_adopted_file_that_was_edited() {
 }
 
 #[test]
+fn edit_after_an_adopted_one_lasts() {
+    let mut machine = Machine::new(false);
+    machine.update(&[("default/app/a", "one")]).unwrap();
+    let paths = [MachinePath::new(machine.path("a"))];
+    machine.write("a", "adopted");
+    machine.installer.mark_adopted(&paths, true).unwrap();
+    assert_eq!(machine.installer.lasting_edits(&machine.entries, &[]), []);
+
+    machine.write("a", "edited again");
+    assert_eq!(machine.installer.lasting_edits(&machine.entries, &[]), paths);
+}
+
+#[test]
 fn repeated_revert_of_an_adoption_keeps_the_file() {
     let (before, after) = ([("default/app/a", "one")], [("default/app/a", "one"), ("default/app/own", "mine")]);
     let mut machine = Machine::new(false);
