@@ -78,7 +78,7 @@ operator_recovers_from_two_damaged_journals() {
   # The steps of the manual.
   rm a/data/install.{,spare.}journal
   agent a
-  fails eccfg wait
+  fails eccfg wait | has "manual edits override the repository's $D/a/web/conf"
   eccfg revert --commit "$(revision)" --repo default
   eccfg node discard a
   eventually 'has one < a/web/conf'
@@ -175,4 +175,98 @@ hold_outlasts_a_lost_way_back() {
   touch dead
   eventually "eccfg rollout | has 'went back by itself'"
   has one < a/web/conf
+}
+
+# reload_logs FILE: the reload of web logs the content of this file.
+reload_logs() {
+  sed "s|echo web >>|cat $1 >>|" a/conf/a/services.toml > declared
+  eccfg put declared a/services.toml -m 'Log a file at each reload' --wait
+}
+
+# return_killed_at POINT: the health of web fails, and the agent of the node a is killed during its return.
+return_killed_at() {
+  stop a
+  touch dead
+  die_at "$1"
+  agent a
+}
+
+interrupted_return_remembers_a_lost_original() {
+  web_with_health
+  canary 1h
+  echo mine > a/web/own
+  put default/web/own two --wait
+  rm -r a/data/{saved,way-back}
+  return_killed_at install-recorded
+  eventually "eccfg rollout | has 'during the hold'"
+  eccfg rollout | has 'could not restore its installed files'
+}
+
+interrupted_return_lists_its_files() {
+  web_with_health
+  reload_logs '$EC_CHANGED'
+  canary 1h
+  put default/web/conf two --wait
+  : > a/steps
+  return_killed_at installed
+  eventually "eccfg rollout | has 'went back by itself'"
+  reloaded a "$D/a/web/conf"
+}
+
+released_entry_without_journal_goes_back() {
+  web_with_health
+  reload_logs "$D/a/web/conf"
+  canary 1h
+  put default/web/conf two --wait
+  stop a
+  # A released agent does not record whether an update has left a journal.
+  sed -i '/"has_journal"/d' a/data/way-back.json
+  rm -r a/data/way-back
+  : > a/steps
+  touch dead
+  agent a
+  eventually "eccfg rollout | has 'went back by itself'"
+  head -n 1 a/steps | has one
+}
+
+update_without_journals_loads_its_files() {
+  web_and_mail
+  reload_logs "$D/a/web/conf"
+  for point in exchanged installed; do
+    stop a
+    put default/web/conf $point
+    die_at $point
+    rm a/data/install.{,spare.}journal
+    : > a/steps
+    agent a
+    eccfg wait
+    reloaded a $point
+  done
+}
+
+node_without_records_keeps_its_services() {
+  web_and_mail
+  eccfg secret set pw --generate --service web --node a
+  put default/web/pw.j2 '{{ secret("pw") }}' --wait
+  stop a
+  rm a/data/state.{,spare.}json
+  put default/web/conf BAD
+  agent a
+  fails eccfg wait | has 'verify of web failed'
+  has one < a/web/conf
+  revert "$(revision)"
+  test -s a/web/pw
+  fails grep 'removed a file with a secret' a/log
+}
+
+node_without_records_loads_an_interrupted_update() {
+  web_and_mail
+  stop a
+  put default/web/conf two
+  die_at installed
+  rm a/data/state.{,spare.}json
+  : > a/steps
+  agent a
+  eccfg wait
+  has web < a/steps
 }

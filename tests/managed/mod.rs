@@ -188,6 +188,22 @@ stories! {
     interrupted_revert_of_an_adoption_keeps_the_file,
     #[ignore = "system tier"]
     hold_outlasts_a_lost_way_back,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    interrupted_return_remembers_a_lost_original,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    interrupted_return_lists_its_files,
+    #[ignore = "system tier"]
+    released_entry_without_journal_goes_back,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    update_without_journals_loads_its_files,
+    #[ignore = "system tier"]
+    node_without_records_keeps_its_services,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    node_without_records_loads_an_interrupted_update,
     #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,
     #[ignore = "system tier"]

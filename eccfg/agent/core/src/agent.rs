@@ -115,6 +115,7 @@ impl Agent {
     /// Begins an attempt to take the node to its newest target.
     pub fn start(&mut self, situation: Situation, seen: &Observed) -> Action {
         self.attempt = Attempt { situation, ..Attempt::default() };
+        self.recover_record(&seen.tree);
         self.chore(Purpose::Chore, Vec::new(), seen)
     }
 
@@ -213,6 +214,17 @@ impl Agent {
         // What is overdue waits for the next attempt, and so causes no busy loop.
         let due = self.pursuit.as_ref().and_then(Pursuit::paused_until).into_iter().chain(clean_up);
         due.filter_map(|due| due.checked_duration_since(now)).chain(self.memory.retry_pause).min()
+    }
+
+    /// Takes the working copy's revisions for the accepted ones, if the record of a managed node is lost. Otherwise the next
+    /// update would be a first installation, whose rollback stops the services and removes their secrets.
+    fn recover_record(&mut self, tree: &Heads) {
+        let is_lost = self.ledger.accepted().is_empty() && self.ledger.is_between_updates();
+        if is_lost && !tree.is_empty() && self.ledger.footprint.may_have_accepted(tree) {
+            tracing::warn!("the agent's state is lost, so it takes the accepted revisions from the working copy");
+            self.ledger.record.accept(NodeRevisions::whole(tree.clone()));
+            self.memory.is_record_guessed = true;
+        }
     }
 
     fn forget_failures(&mut self) {

@@ -15,8 +15,8 @@ use crate::{Failure, Heads, NodeRevisions, Now, Progress};
 pub struct Entry {
     /// Also that of its journal.
     pub number: u64,
-    /// False if it concerns no installed file, and in the entries of released agents.
-    #[serde(default)]
+    /// False if it concerns no installed file. Released agents do not record that, and a missing journal may be a lost one.
+    #[serde(default = "may_have_journal")]
     pub(crate) has_journal: bool,
     pub from: Heads,
     pub to: Heads,
@@ -158,6 +158,10 @@ impl Entry {
     pub(crate) fn shares_service(&self, other: &Self) -> bool {
         self.services.iter().any(|service| other.services.contains(service))
     }
+}
+
+fn may_have_journal() -> bool {
+    true
 }
 
 /// Whether the cluster has yet to commit the revert of a revision whose time is over.

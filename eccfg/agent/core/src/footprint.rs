@@ -183,6 +183,11 @@ impl Footprint {
         self.is_active |= !revisions.is_empty() && self.cleared == *revisions;
     }
 
+    /// Whether the services have accepted some revisions, and these need no further clearance.
+    pub(crate) fn may_have_accepted(&self, revisions: &Heads) -> bool {
+        self.is_active && (self.is_final || self.cleared == *revisions)
+    }
+
     /// Whether the commands of `services.toml` at these revisions may run.
     pub(crate) fn is_cleared(&self, revisions: &Heads) -> bool {
         self.is_active || self.cleared == *revisions

@@ -15,7 +15,11 @@ use serde::{Deserialize, Serialize};
 use crate::refusal::blame;
 use crate::revisions::revision_in;
 use crate::ties::Split;
+use crate::work::files::Compared;
 use crate::{Entry, Failure, Heads, NodeRevisions};
+
+/// What a node says of a return that has restored its files.
+const WENT_BACK: &str = "this node went back by itself";
 
 /// An entry that is being taken back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +38,12 @@ pub(crate) struct Return {
     /// Present if the update is taken back only in part: its services that stay. It keeps its entry for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) spared: Option<Vec<String>>,
+    /// Its files have been compared, so an installation that has begun is its own.
+    #[serde(default)]
+    pub(crate) is_compared: bool,
+    /// Some of the files from before the update are lost. Once its installation has ended, no comparison finds that again.
+    #[serde(default)]
+    pub(crate) lacks_files: bool,
 }
 
 impl Return {
@@ -62,7 +72,17 @@ impl Return {
         } else {
             Some(without_update(accepted, &entry))
         };
-        Self { entry, failure, left: accepted.revisions.clone(), moves_tree, rejects, partial, spared: None }
+        Self {
+            entry,
+            failure,
+            left: accepted.revisions.clone(),
+            moves_tree,
+            rejects,
+            partial,
+            spared: None,
+            is_compared: false,
+            lacks_files: false,
+        }
     }
 
     /// Returns the return to what is left of an update without a failed service.
@@ -86,6 +106,8 @@ impl Return {
             rejects: Some(target),
             partial: Some(rest),
             spared: Some(spared),
+            is_compared: false,
+            lacks_files: false,
         }
     }
 
@@ -95,6 +117,23 @@ impl Return {
             Some(revisions) => revisions.clone(),
             None if self.moves_tree => self.entry.before(),
             None => NodeRevisions::whole(self.left.clone()),
+        }
+    }
+
+    /// Says what it has achieved.
+    pub(crate) fn outcome(&self) -> &'static str {
+        if self.lacks_files { "this node could not restore its installed files" } else { WENT_BACK }
+    }
+
+    /// Takes the result of a comparison of its files.
+    pub(crate) fn note_compared(&mut self, compared: &Compared) {
+        self.is_compared = true;
+        self.lacks_files |= compared.problem.is_some() || !compared.lost_originals.is_empty();
+        let outcome = self.outcome();
+        for (name, held) in self.partial.iter_mut().flat_map(|partial| &mut partial.held) {
+            if self.entry.services.contains(name) && held.reason == WENT_BACK {
+                outcome.clone_into(&mut held.reason);
+            }
         }
     }
 
@@ -135,7 +174,7 @@ fn without_update(accepted: &NodeRevisions, entry: &Entry) -> NodeRevisions {
             runs: before.of(name).clone(),
             behind: None,
             failure: Some(blame(name, FailureCause::WentBack)),
-            reason: "this node went back by itself".to_owned(),
+            reason: WENT_BACK.to_owned(),
         };
         revisions.held.insert(name.clone(), held);
     }

@@ -216,6 +216,10 @@ impl WayBack {
         self.returning.as_ref()
     }
 
+    pub(crate) fn returning_mut(&mut self) -> Option<&mut Return> {
+        self.returning.as_mut()
+    }
+
     pub(crate) fn end_return(&mut self) {
         let whole = self.returning.take().filter(|returning| returning.spared.is_none());
         let number = whole.map(|returning| returning.entry.number);
@@ -260,6 +264,7 @@ mod tests {
 
     use super::*;
     use crate::revisions::heads;
+    use crate::work::files::Compared;
 
     fn whole(revision: u64) -> NodeRevisions {
         NodeRevisions::whole(heads(revision))
@@ -322,6 +327,19 @@ mod tests {
         let entry = WayBack::default().offer(&whole(7), &whole(5), &forked(), &newest, now).unwrap();
         let failure = crate::Failure::default();
         assert_eq!(Return::new(entry, &whole(5), failure, None, false).revisions(), whole(7));
+    }
+
+    #[test]
+    fn held_service_reports_a_failed_return() {
+        let now = now();
+        let newest = unconfirmed(Some(1), now.instant);
+        let mut entry = WayBack::default().offer(&whole(4), &whole(5), &BTreeSet::new(), &newest, now).unwrap();
+        entry.services.push("web".into());
+        // After a later update, only the services go back.
+        let mut returning = Return::new(entry, &whole(6), crate::Failure::default(), None, true);
+        returning.note_compared(&Compared { problem: Some("no journal".into()), ..Compared::default() });
+        returning.note_compared(&Compared::default());
+        assert_eq!(returning.revisions().held["web"].reason, "this node could not restore its installed files");
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Effects {
         let changed = match self.tree.changed_paths(comparison.from.tree(), comparison.to.tree()) {
             Ok(changed) => changed,
             // They are only for the lists of changes, and an update that has begun has to end.
-            Err(_) if matches!(comparison.desired, Desired::Journal) => BTreeSet::new(),
+            Err(_) if matches!(comparison.desired, Desired::Journal { .. }) => BTreeSet::new(),
             Err(error) => return Err(error),
         };
         self.underway.entries = comparison.plan.entries();
@@ -195,13 +195,24 @@ impl Inquiry {
     /// Blocks.
     fn ask(&self, installer: &mut Installer) -> Result<Answer, UpdaterError> {
         let Comparison { plan, withdrawn, desired, .. } = &*self.comparison;
-        if !matches!(desired, Desired::Journal) {
+        if desired.may_have_begun() && installer.is_installing() {
+            // A new plan would lack the files that are in place already, and the services have yet to load them.
+            return Ok(Answer::Installable(None));
+        }
+        if !matches!(desired, Desired::Journal { .. }) {
             // The end of the installation before may not have been recorded.
             installer.complete()?;
         }
         match desired {
-            Desired::Journal => Ok(Answer::Installable(None)),
-            Desired::WayBack { number, has_journal, after, spared, fallback } => {
+            Desired::Journal { fallback: None } => Ok(Answer::Installable(None)),
+            // An update that has begun has to end.
+            Desired::Journal { fallback: Some(layers) } => {
+                Ok(self.plan_layers(installer, layers).unwrap_or_else(|error| {
+                    tracing::warn!(error = %Chain(&error), "the installed files are not compared with the repository");
+                    Answer::Installable(None)
+                }))
+            }
+            Desired::WayBack { number, has_journal, after, spared, fallback, .. } => {
                 let entries = [plan.entries(), withdrawn.clone()].concat();
                 match (installer.plan_return(*number, *has_journal, after, &entries, spared)?, fallback) {
                     (Err(lost @ NotInstallable::LostJournal(_)), Some(layers)) => {

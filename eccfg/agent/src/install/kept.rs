@@ -84,7 +84,7 @@ impl Installer {
 
     /// Plans the return of the files that a kept installation has changed. `from` are the revisions before it. Other
     /// files stay as later installations have left them, and so do those of the `spared` services. `has_journal` says that the
-    /// installation is known to have left a journal.
+    /// installation has left a journal, or may have.
     pub(crate) fn plan_return(
         &mut self,
         number: u64,

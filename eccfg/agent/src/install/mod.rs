@@ -234,6 +234,11 @@ impl Installer {
         paths.filter(is_unit).any(|path| self.inventory.former.contains_key(path))
     }
 
+    /// Whether an installation has begun and not ended. A restart forgets one that needs no journal.
+    pub(crate) fn is_installing(&self) -> bool {
+        self.begun.is_some() || self.unrecorded.is_some()
+    }
+
     /// True if no installation has begun since the last journal was planned, also by an earlier agent.
     pub(crate) fn has_unbegun_plan(&self) -> bool {
         self.data.join(NEXT).exists()
@@ -489,7 +494,7 @@ impl Installer {
         if let Share::Of(entries) = share {
             return self.forget_part(entries);
         }
-        self.unrecorded = None;
+        self.abandon();
         let Some(journal) = &self.begun else { return Ok(()) };
         sync(journal)?;
         // An agent that was killed when the update ended may have recorded the new ones already.

@@ -48,6 +48,7 @@ impl Agent {
         if transition.course == Course::Update {
             self.note_installed(&transition.to);
         }
+        self.memory.is_record_guessed &= transition.to.is_interim();
         self.settle(Settled::Accepted, seen)
     }
 
@@ -261,16 +262,14 @@ impl Agent {
     fn end_return(&mut self, run: Run, seen: &Observed) -> Action {
         let returning = self.ledger.way_back.returning().expect("a return lasts until here").clone();
         let problems: String = run.problems.iter().map(|problem| format!(", and {problem}")).collect();
-        let has_old_files = run.compared.problem.is_none() && run.compared.lost_originals.is_empty();
-        let outcome = if has_old_files { "went back by itself" } else { "could not restore its installed files" };
-        let message = format!("{}; this node {outcome}{problems}", returning.failure.message);
+        let message = format!("{}; {}{problems}", returning.failure.message, returning.outcome());
         let mut failure = Failure { message, steps: run.reports, stated: returning.failure.stated.clone() };
         if returning.rejects.is_none() || returning.is_unrecorded() {
             failure.stated = Some(FailureCause::WentBack.into());
         }
         // The journal has left the files of later updates, although the record may no longer name their revisions.
         let has_later_files = !returning.entry.after().runs_like(&self.ledger.accepted());
-        self.is_install_due |= returning.rejects.is_none() || has_later_files || !has_old_files;
+        self.is_install_due |= returning.rejects.is_none() || has_later_files || returning.lacks_files;
 
         let record = &mut self.ledger.record;
         record.accept(returning.revisions());

@@ -184,8 +184,10 @@ impl Machine {
             |revisions: &NodeRevisions, name: &str| servers.history.part(number(revisions.of(name)), name).planned();
         let mut wanted: BTreeMap<String, Option<Text>> = BTreeMap::new();
         let mut journal = Journal::default();
+        let has_begun = desired.may_have_begun() && self.journal.is_some();
         match desired {
-            Desired::Journal => journal = self.journal.clone().unwrap_or_default(),
+            _ if has_begun => journal = self.journal.clone().unwrap_or_default(),
+            Desired::Journal { .. } => {}
             Desired::WayBack { number, has_journal, spared, .. } => {
                 assert!(!has_journal || self.kept.contains_key(number), "the way back {number} lacks its journal");
                 let changes = self.kept.get(number).into_iter().flat_map(|kept| &kept.changes);
@@ -215,7 +217,7 @@ impl Machine {
         if planned(from, "r") != planned(to, "r") {
             compared.readers.insert("r".to_owned());
         }
-        compared.has_journal = !journal.changes.is_empty() && !matches!(desired, Desired::Journal);
+        compared.has_journal = !journal.changes.is_empty() && !has_begun;
         self.compared = compared.has_journal.then_some(journal);
         self.has_unbegun_plan |= compared.has_journal;
         if servers.broken == Some(Promise::Checked) {

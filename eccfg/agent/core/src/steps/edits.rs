@@ -1,14 +1,24 @@
-//! An update leaves manual edits of a service's other files in place, and its reload activates them. The report says so,
-//! because the service then does not run what was committed.
+//! An update and its rollback leave manual edits of a service's other files in place, and a reload activates them. The report
+//! says so, because the service then does not run what was committed.
 
 use cluster_api::name_lists::many_names;
 
-use super::{Context, Step};
+use super::{Context, Run, Step};
 use crate::MachinePath;
 use crate::refusal::warning_step;
 use crate::work::files::FileWork;
 
 pub(super) fn warn(cx: &mut Context<'_>) -> Vec<Step> {
+    find(cx, |run, service, edits| run.reports.push(warning_step(service, "files", &[edits])))
+}
+
+/// Qualifies what a rollback reports. If the update's journal was lost, its files count as edits, and have stayed.
+pub(super) fn name_in_outcome(cx: &mut Context<'_>) -> Vec<Step> {
+    find(cx, |run, _, edits| run.problems.push(edits))
+}
+
+/// Calls `note` for each affected service that has edits, with its name and their description.
+fn find(cx: &Context<'_>, note: fn(&mut Run, &str, String)) -> Vec<Step> {
     let mut steps = Vec::new();
     for service in cx.run.affected.iter().filter(|service| !service.install.is_empty()) {
         let name = service.name.clone();
@@ -16,8 +26,7 @@ pub(super) fn warn(cx: &mut Context<'_>) -> Vec<Step> {
         steps.push(find.found(move |cx, edited: Vec<MachinePath>| {
             let paths: Vec<&str> = edited.iter().map(|path| path.as_str()).collect();
             if !paths.is_empty() {
-                let warning = format!("manual edits override the repository's {}", many_names(&paths));
-                cx.run.reports.push(warning_step(&name, "files", &[warning]));
+                note(cx.run, &name, format!("manual edits override the repository's {}", many_names(&paths)));
             }
         }));
     }

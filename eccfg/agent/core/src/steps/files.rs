@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cluster_api::ReportState;
 
-use super::{Context, End, Run, Step, units};
+use super::{Context, End, Run, Step, checks, own_files, units};
 use crate::transition::{Course, Transition};
 use crate::work::files::{Compared, Comparison, Desired, FileWork, Layers, Share, Undone};
 use crate::work::node::{NewProbation, NodeWork};
@@ -20,7 +20,8 @@ use crate::{Entry, Event, Heads, PendingUpdate, Service, Work};
 pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     let transition = &cx.run.transition;
     let desired = match (transition.course, transition.way_back) {
-        (Course::Resume | Course::Rollback, _) => Desired::Journal,
+        (Course::Resume, _) => Desired::Journal { fallback: Some(resumed_layers(cx)) },
+        (Course::Rollback, _) => Desired::Journal { fallback: None },
         (Course::Return, Some(number)) => way_back(cx, number),
         _ => Desired::Layers(layers(cx)),
     };
@@ -34,6 +35,17 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
         listed: transition.services.iter().chain(&cx.run.difference.redeclared).cloned().collect(),
     };
     vec![Step::of_node(FileWork::Compare(Box::new(comparison))).found(note_changes)]
+}
+
+/// Leaves the services alone that would have to load their files, and that the update does not load.
+fn resumed_layers(cx: &Context<'_>) -> Layers {
+    let mut layers = layers(cx);
+    for service in cx.plan().services() {
+        if service.loads() && !cx.run.transition.services.contains(&service.name) {
+            layers.untouched.insert(service.name.clone());
+        }
+    }
+    layers
 }
 
 fn way_back(cx: &Context<'_>, number: u64) -> Desired {
@@ -50,6 +62,7 @@ fn way_back(cx: &Context<'_>, number: u64) -> Desired {
     Desired::WayBack {
         number,
         has_journal: returning.entry.has_journal,
+        is_repeated: returning.is_compared,
         after: reverted.after.clone(),
         spared: spared.clone(),
         fallback: (!returning.is_unrecorded()).then_some(fallback),
@@ -96,6 +109,11 @@ fn note_changes(cx: &mut Context<'_>, compared: Compared) {
         }
     };
     cx.run.affected = cx.plan().services().iter().filter(|service| is_affected(&service.name)).cloned().collect();
+    if *course == Course::Return
+        && let Some(returning) = cx.ledger.way_back.returning_mut()
+    {
+        returning.note_compared(&compared);
+    }
     cx.run.problems.extend(compared.problem.clone());
     cx.run.compared = compared;
 }
@@ -150,6 +168,18 @@ pub(super) fn begin(cx: &mut Context<'_>) -> Vec<Step> {
     }
     steps.push(Step::deciding("", record_beginning));
     steps.extend([Step::of_node(Work::Pass("agent.begun")), begin, Step::of_node(Work::Pass("agent.install-begun"))]);
+    steps
+}
+
+/// Begins the rest of an update again, if the comparison has had to replace its lost journal. `agent.toml` may have changed
+/// meanwhile, so the files are guarded and checked like new ones.
+pub(super) fn begin_again(cx: &mut Context<'_>) -> Vec<Step> {
+    if !cx.run.compared.has_journal {
+        return Vec::new();
+    }
+    tracing::warn!("the update has no journal, so its files are taken from the repository");
+    let mut steps = super::list(&[own_files::guard, checks::check]);
+    steps.push(Step::of_node(FileWork::Begin));
     steps
 }
 

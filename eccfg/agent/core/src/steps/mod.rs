@@ -140,6 +140,7 @@ const RESUME: &[Phase] = &[
     plans::compare,
     directories::restore,
     files::compare,
+    files::begin_again,
     units::find_unstopped,
     units::stop_leaving,
     files::install,
@@ -162,6 +163,7 @@ const ROLLBACK: &[Phase] = &[
     files::restore,
     loading::load,
     files::forget,
+    edits::name_in_outcome,
 ];
 
 /// A retirement that is taken back may have cost its service a package or a group. No obstacle ends this list.

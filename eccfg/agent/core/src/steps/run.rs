@@ -54,6 +54,8 @@ pub(crate) struct Memory {
     pub(crate) switched: BTreeMap<String, Instant>,
     /// The services for which packages were installed, and that have not loaded since.
     pub(crate) got_packages: BTreeSet<String>,
+    /// The accepted revisions stand in for a lost record. No service is known to have loaded them, until an update has ended.
+    pub(crate) is_record_guessed: bool,
     /// The services for which the last update has only installed files. Its rollback need not load them.
     pub(crate) unloaded: BTreeSet<String>,
     /// What an operator should know about the prerequisites, until a report has it.

@@ -138,18 +138,30 @@ pub struct OwnFile {
 pub enum Desired {
     Layers(Layers),
     /// The journal of the installation that has begun.
-    Journal,
+    Journal {
+        /// Used if there is none. It may be lost, or the update may need none. Absent in a rollback.
+        fallback: Option<Layers>,
+    },
     /// The former files in the journal of a way back. `after` are the revisions before its update.
     WayBack {
         number: u64,
-        /// That update is known to have left a journal.
+        /// That update has left a journal, or may have.
         has_journal: bool,
+        /// An earlier try of this return may have begun its installation.
+        is_repeated: bool,
         after: Revisions,
         /// The services of that update which keep their files.
         spared: Vec<String>,
         /// Used if that journal is lost. Absent if the desired revisions still have the update.
         fallback: Option<Layers>,
     },
+}
+
+impl Desired {
+    /// Whether an installation that has begun is the one that is asked for, and not an earlier one.
+    pub fn may_have_begun(&self) -> bool {
+        matches!(self, Self::Journal { .. } | Self::WayBack { is_repeated: true, .. })
+    }
 }
 
 #[derive(Debug, Default)]
