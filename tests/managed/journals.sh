@@ -266,7 +266,47 @@ node_without_records_loads_an_interrupted_update() {
   die_at installed
   rm a/data/state.{,spare.}json
   : > a/steps
+  die_at staged
   agent a
   eccfg wait
   has web < a/steps
+}
+
+node_without_records_claims_no_earlier_revision() {
+  web_and_mail
+  stop a
+  put default/web/conf BAD
+  die_at installed
+  rm a/data/state.{,spare.}json
+  agent a
+  fails eccfg wait | has 'there is no earlier revision to roll back to'
+}
+
+rollback_without_a_working_copy_reloads() {
+  web_and_mail
+  reload_logs "$D/a/web/conf"
+  stop a
+  put default/web/conf BAD
+  die_at failed
+  rm -r a/conf
+  : > a/steps
+  agent a
+  fails eccfg wait | has 'the revision before is back'
+  reloaded a one
+}
+
+ended_installation_is_no_lost_journal() {
+  web_and_mail
+  stop a
+  put default/web/conf two
+  die_at install-recorded
+  agent a
+  eccfg wait
+  fails grep 'taken from the repository' a/log
+}
+
+edit_during_a_reload_is_named() {
+  web_and_mail "[service.app]\ninstall = [{ from = 'app', to = '$D/a/app' }]
+reload = ['sed', '-i', 's/two/one/', '$D/a/app/conf']"
+  put default/app/conf two --wait 2>&1 | has "manual edits override the repository's $D/a/app/conf"
 }

@@ -204,6 +204,17 @@ stories! {
     #[cfg(debug_assertions)] // a release has no fault points
     #[ignore = "system tier"]
     node_without_records_loads_an_interrupted_update,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    node_without_records_claims_no_earlier_revision,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    rollback_without_a_working_copy_reloads,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    ended_installation_is_no_lost_journal,
+    #[ignore = "system tier"]
+    edit_during_a_reload_is_named,
     #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,
     #[ignore = "system tier"]

@@ -67,6 +67,7 @@ struct Attempt {
     /// The services that were healthy when the pending update began.
     healthy: Option<BTreeSet<String>>,
     has_recovered: bool,
+    has_fetched_lost_objects: bool,
     /// The commits that the running try leaves out.
     held_commits: Vec<CommitEffect>,
     /// The steps and remarks of the interims so far, for the report about the whole update.
@@ -223,7 +224,7 @@ impl Agent {
         if is_lost && !tree.is_empty() && self.ledger.footprint.may_have_accepted(tree) {
             tracing::warn!("the agent's state is lost, so it takes the accepted revisions from the working copy");
             self.ledger.record.accept(NodeRevisions::whole(tree.clone()));
-            self.memory.is_record_guessed = true;
+            self.ledger.footprint.is_record_guessed = true;
         }
     }
 
@@ -274,6 +275,10 @@ impl Agent {
     }
 
     fn decide(&mut self, seen: &Observed) -> Action {
+        if self.lacks_declarations(seen) && !std::mem::replace(&mut self.attempt.has_fetched_lost_objects, true) {
+            let Some(newest) = &self.attempt.situation.newest else { return self.close(Rest::Ended, seen) };
+            return self.fetch(Purpose::Chore, newest.target.clone(), seen);
+        }
         if let Some(returning) = self.ledger.way_back.returning().cloned() {
             return self.go_back(returning, seen);
         }
@@ -308,6 +313,18 @@ impl Agent {
             return self.begin(list_of(repair), seen);
         }
         self.end_attempt(&target, seen)
+    }
+
+    /// Whether the working copy was lost during an update or a return. Without its objects, the plans would lack the services
+    /// of `services.toml`, and those would not load their former files.
+    fn lacks_declarations(&self, seen: &Observed) -> bool {
+        seen.tree.is_empty() && self.ledger.footprint.is_active && !self.ledger.is_between_updates()
+    }
+
+    fn fetch(&mut self, purpose: Purpose, to: Target, seen: &Observed) -> Action {
+        let applied_serial = self.ledger.record.applied_serial;
+        let ways_back = self.ledger.way_back.entries().to_vec();
+        self.ask(purpose, Query::Fetch { from: self.ledger.accepted(), to, applied_serial, ways_back }.into(), seen)
     }
 
     fn tidy(&mut self, seen: &Observed) -> Action {
@@ -563,12 +580,7 @@ impl Agent {
         let pursuit = self.pursuit.as_ref()?;
         let target = pursuit.target.clone();
         Some(match pursuit.next(&self.ledger, self.followed(), seen) {
-            Next::Fetch => {
-                let applied_serial = self.ledger.record.applied_serial;
-                let ways_back = self.ledger.way_back.entries().to_vec();
-                let fetch = Query::Fetch { from: self.ledger.accepted(), to: target, applied_serial, ways_back };
-                self.ask(Purpose::Fetch, fetch.into(), seen)
-            }
+            Next::Fetch => self.fetch(Purpose::Fetch, target, seen),
             Next::DropEdits(service) => {
                 let entries = self.memory.plan.get(&service).map(|service| service.install.clone()).unwrap_or_default();
                 self.ask(Purpose::DropEdits(service), FileWork::DropEdits(entries).into(), seen)

@@ -18,6 +18,9 @@ pub struct Footprint {
     pub(crate) cleared: Heads,
     /// The servers judge all later commits with this node's services.
     pub(crate) is_final: bool,
+    /// The accepted revisions stand in for a lost record. No service is known to have loaded them, until an update has ended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_record_guessed: bool,
     /// The services of `agent.toml`.
     local: BTreeSet<String>,
     /// The last update that has begun withdraws these services.

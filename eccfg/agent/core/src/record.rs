@@ -1,7 +1,7 @@
 //! What the agent has to know after a crash. The driver keeps it in `state.json`.
 //!
-//! Without it, the next update counts as a first installation. Released agents refuse unknown fields, so the fields of partial
-//! updates are absent unless the node has one.
+//! Without it, the next update reloads all services. Released agents refuse unknown fields, so the fields of partial updates are
+//! absent unless the node has one.
 
 use serde::{Deserialize, Serialize};
 

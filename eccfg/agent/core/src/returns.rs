@@ -38,9 +38,9 @@ pub(crate) struct Return {
     /// Present if the update is taken back only in part: its services that stay. It keeps its entry for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) spared: Option<Vec<String>>,
-    /// Its files have been compared, so an installation that has begun is its own.
+    /// Its files have not been compared yet. Afterwards, an installation that has begun is its own.
     #[serde(default)]
-    pub(crate) is_compared: bool,
+    pub(crate) is_new: bool,
     /// Some of the files from before the update are lost. Once its installation has ended, no comparison finds that again.
     #[serde(default)]
     pub(crate) lacks_files: bool,
@@ -80,7 +80,7 @@ impl Return {
             rejects,
             partial,
             spared: None,
-            is_compared: false,
+            is_new: true,
             lacks_files: false,
         }
     }
@@ -106,7 +106,7 @@ impl Return {
             rejects: Some(target),
             partial: Some(rest),
             spared: Some(spared),
-            is_compared: false,
+            is_new: true,
             lacks_files: false,
         }
     }
@@ -127,11 +127,11 @@ impl Return {
 
     /// Takes the result of a comparison of its files.
     pub(crate) fn note_compared(&mut self, compared: &Compared) {
-        self.is_compared = true;
+        self.is_new = false;
         self.lacks_files |= compared.problem.is_some() || !compared.lost_originals.is_empty();
         let outcome = self.outcome();
         for (name, held) in self.partial.iter_mut().flat_map(|partial| &mut partial.held) {
-            if self.entry.services.contains(name) && held.reason == WENT_BACK {
+            if self.entry.services.contains(name) && held.failure == Some(blame(name, FailureCause::WentBack)) {
                 outcome.clone_into(&mut held.reason);
             }
         }

@@ -195,33 +195,25 @@ impl Inquiry {
     /// Blocks.
     fn ask(&self, installer: &mut Installer) -> Result<Answer, UpdaterError> {
         let Comparison { plan, withdrawn, desired, .. } = &*self.comparison;
-        if desired.may_have_begun() && installer.is_installing() {
+        match desired {
+            Desired::Journal { .. } => {}
             // A new plan would lack the files that are in place already, and the services have yet to load them.
-            return Ok(Answer::Installable(None));
-        }
-        if !matches!(desired, Desired::Journal { .. }) {
+            Desired::WayBack { is_repeated: true, .. } if installer.has_begun() => {
+                return Ok(Answer::Installable(None));
+            }
             // The end of the installation before may not have been recorded.
-            installer.complete()?;
+            _ => installer.complete()?,
         }
         match desired {
-            Desired::Journal { fallback: None } => Ok(Answer::Installable(None)),
-            // An update that has begun has to end.
-            Desired::Journal { fallback: Some(layers) } => {
-                Ok(self.plan_layers(installer, layers).unwrap_or_else(|error| {
-                    tracing::warn!(error = %Chain(&error), "the installed files are not compared with the repository");
-                    Answer::Installable(None)
-                }))
-            }
+            Desired::Journal { fallback } => Ok(match installer.lost_journal().zip(fallback.as_ref()) {
+                Some((path, layers)) => self.plan_without_journal(installer, layers, NotInstallable::LostJournal(path)),
+                None => Answer::Installable(None),
+            }),
             Desired::WayBack { number, has_journal, after, spared, fallback, .. } => {
                 let entries = [plan.entries(), withdrawn.clone()].concat();
                 match (installer.plan_return(*number, *has_journal, after, &entries, spared)?, fallback) {
                     (Err(lost @ NotInstallable::LostJournal(_)), Some(layers)) => {
-                        tracing::warn!(why = %lost, "the previous files are taken from the repository");
-                        // A return must not wait for a server to send objects or secrets.
-                        Ok(self.plan_layers(installer, layers).unwrap_or_else(|error| {
-                            tracing::warn!(error = %Chain(&error), "the repository does not give the previous files");
-                            Answer::Refused(lost)
-                        }))
+                        Ok(self.plan_without_journal(installer, layers, lost))
                     }
                     (planned, _) => Ok(planned.into()),
                 }
@@ -229,6 +221,15 @@ impl Inquiry {
             Desired::Layers(layers) if layers.only_lost && installer.lost().is_empty() => Ok(Answer::Installable(None)),
             Desired::Layers(layers) => self.plan_layers(installer, layers),
         }
+    }
+
+    /// What has begun has to end, so it does not wait for a server to send objects or secrets.
+    fn plan_without_journal(&self, installer: &mut Installer, layers: &Layers, lost: NotInstallable) -> Answer {
+        tracing::warn!(why = %lost, "the files are taken from the repository");
+        self.plan_layers(installer, layers).unwrap_or_else(|error| {
+            tracing::warn!(error = %Chain(&error), "the repository does not give the files");
+            Answer::Refused(lost)
+        })
     }
 
     fn plan_layers(&self, installer: &mut Installer, layers: &Layers) -> Result<Answer, UpdaterError> {

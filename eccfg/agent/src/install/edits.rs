@@ -28,8 +28,8 @@ impl Installer {
         edited_among(&self.inventory.files, &mut self.seen, now)
     }
 
-    /// Returns the edited files of these entries that the present installation leaves as they are. `scanned` is the last
-    /// result of [`edited`](Self::edited).
+    /// Returns the files of these entries that are edited once the present installation has written its own. `scanned` is the
+    /// last result of [`edited`](Self::edited).
     pub(crate) fn lasting_edits(&mut self, entries: &[InstallEntry], scanned: &[MachinePath]) -> Vec<MachinePath> {
         let mut paths: BTreeSet<&MachinePath> = scanned.iter().collect();
         paths.extend(entries.iter().flat_map(|entry| self.inventory.paths_of(entry)).take(CHECKED_IN_UPDATE));
@@ -39,9 +39,18 @@ impl Installer {
         paths.retain(|path| !self.is_edit_committed(path) && !is_lost(path));
 
         let mut files: Vec<_> = paths.into_iter().filter_map(|path| self.inventory.files.get_key_value(path)).collect();
-        // Several services can install below one directory.
-        files.retain(|(path, file)| entries.iter().any(|entry| file.belongs_to(entry) && entry.install.covers(path)));
-        edited_among(files, &mut self.seen, SystemTime::now())
+        files.retain(|(path, file)| is_of_any(path, file, entries));
+        let mut edited = edited_among(files, &mut self.seen, SystemTime::now());
+        edited.extend(self.edited_since_written(entries));
+        edited
+    }
+
+    /// Returns the files of these entries that the present installation has changed, and that were edited afterwards.
+    fn edited_since_written(&self, entries: &[InstallEntry]) -> Vec<MachinePath> {
+        let Some(plan) = self.current() else { return Vec::new() };
+        let changed = plan.services.values().flatten().filter_map(|path| plan.inventory.files.get_key_value(path));
+        let own = changed.filter(|(path, file)| is_of_any(path, file, entries)).take(CHECKED_IN_UPDATE);
+        own.filter(|(path, file)| decide::is_edited(path, file)).map(|(path, _)| path.clone()).collect()
     }
 
     /// Whether `eccfg adopt` has committed a file as it is now.
@@ -92,9 +101,7 @@ impl Installer {
     /// Lets the next plan replace the edits of the files that these entries install. Returns the edited files.
     pub(crate) fn discard_edits_of(&mut self, entries: &[InstallEntry]) -> Vec<MachinePath> {
         let mut edited = self.edited();
-        edited.retain(|path| {
-            entries.iter().any(|entry| self.inventory.files[path].belongs_to(entry) && entry.install.covers(path))
-        });
+        edited.retain(|path| is_of_any(path, &self.inventory.files[path], entries));
         self.discarded.extend(edited.iter().cloned());
         edited
     }
@@ -115,6 +122,11 @@ impl Installer {
         edited.extend(self.discard_own(|_, path, clash| clash == Clash::Replaced && is_named(path)));
         edited
     }
+}
+
+/// Several services can install below one directory.
+fn is_of_any(path: &str, file: &InstalledFile, entries: &[InstallEntry]) -> bool {
+    entries.iter().any(|entry| file.belongs_to(entry) && entry.install.covers(path))
 }
 
 fn is_lost(path: &str) -> bool {

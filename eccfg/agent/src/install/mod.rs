@@ -77,6 +77,8 @@ use wanted::{Permissions, Selected, Wanted, WantedError};
 /// In the data directory: the journal of an installation that is checked, and of one that has begun.
 const NEXT: &str = "install.next";
 const BEGUN: &str = "install.journal";
+/// An empty file beside [`BEGUN`]. Without it, a lost journal would look like that of an installation which has ended.
+const BEGUN_MARK: &str = "installing";
 /// An empty directory on which checks mount what they need.
 const SCRATCH: &str = "scratch";
 
@@ -89,6 +91,8 @@ pub fn is_interrupted(data: &Path) -> bool {
 pub(crate) fn remove_outdated_spare(data: &Path) -> Result<(), FileError> {
     let journal = data.join(BEGUN);
     if is_interrupted(data) && !journal.exists() {
+        // It may be missing.
+        let _ = std::fs::remove_file(data.join(BEGUN_MARK));
         with_spare::remove(&journal)?;
     }
     Ok(())
@@ -234,9 +238,14 @@ impl Installer {
         paths.filter(is_unit).any(|path| self.inventory.former.contains_key(path))
     }
 
-    /// Whether an installation has begun and not ended. A restart forgets one that needs no journal.
-    pub(crate) fn is_installing(&self) -> bool {
-        self.begun.is_some() || self.unrecorded.is_some()
+    /// Whether an installation has begun and not ended.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.begun.is_some()
+    }
+
+    /// Returns the path of the journal, if an installation has begun and its journal is gone.
+    pub(crate) fn lost_journal(&self) -> Option<PathBuf> {
+        (self.begun.is_none() && self.data.join(BEGUN_MARK).exists()).then(|| self.data.join(BEGUN))
     }
 
     /// True if no installation has begun since the last journal was planned, also by an earlier agent.
@@ -430,6 +439,8 @@ impl Installer {
         }
         cluster_daemon::os::files::rename(&self.data.join(NEXT), &self.data.join(BEGUN))?;
         with_spare::write_spare(&self.data.join(BEGUN), &journal.to_bytes());
+        // Like the spare copy, it is not synced, and no update depends on it.
+        let _ = std::fs::File::create(self.data.join(BEGUN_MARK));
         self.begun = self.next.take();
         Ok(())
     }
@@ -494,7 +505,8 @@ impl Installer {
         if let Share::Of(entries) = share {
             return self.forget_part(entries);
         }
-        self.abandon();
+        self.unrecorded = None;
+        self.remove_mark();
         let Some(journal) = &self.begun else { return Ok(()) };
         sync(journal)?;
         // An agent that was killed when the update ended may have recorded the new ones already.
@@ -513,6 +525,7 @@ impl Installer {
 
     /// Ends an installation that the services have accepted.
     pub(crate) fn finish(&mut self) -> Result<(), InstallError> {
+        self.remove_mark();
         let Some(plan) = self.begun.as_ref().map(|journal| &journal.plan).or(self.unrecorded.as_ref()) else {
             return self.store();
         };
@@ -535,6 +548,12 @@ impl Installer {
         }
         self.end();
         self.store()
+    }
+
+    /// The mark goes before the journal, whose removal syncs the directory.
+    fn remove_mark(&self) {
+        // There may be none.
+        let _ = std::fs::remove_file(self.data.join(BEGUN_MARK));
     }
 
     /// Forgets the installation, and what is known about its files.

@@ -48,7 +48,7 @@ impl Agent {
         if transition.course == Course::Update {
             self.note_installed(&transition.to);
         }
-        self.memory.is_record_guessed &= transition.to.is_interim();
+        self.ledger.footprint.is_record_guessed &= transition.to.is_interim();
         self.settle(Settled::Accepted, seen)
     }
 

@@ -184,7 +184,8 @@ impl Machine {
             |revisions: &NodeRevisions, name: &str| servers.history.part(number(revisions.of(name)), name).planned();
         let mut wanted: BTreeMap<String, Option<Text>> = BTreeMap::new();
         let mut journal = Journal::default();
-        let has_begun = desired.may_have_begun() && self.journal.is_some();
+        let has_begun = self.journal.is_some()
+            && matches!(desired, Desired::Journal { .. } | Desired::WayBack { is_repeated: true, .. });
         match desired {
             _ if has_begun => journal = self.journal.clone().unwrap_or_default(),
             Desired::Journal { .. } => {}

@@ -30,7 +30,7 @@ pub(super) fn set_up_and_check(cx: &mut Context<'_>) -> Vec<Step> {
             steps.push(command(cx, service, CommandKind::SetUp(setup.clone())).then(judge));
         }
     }
-    steps.extend(check(cx));
+    steps.extend(checks(cx, false).into_iter().map(|check| check.then(judge)));
     steps.push(Step::of_node(Work::Pass("agent.checked")));
     steps
 }
@@ -66,10 +66,6 @@ pub(super) fn check_again(cx: &mut Context<'_>) -> Vec<Step> {
     if cx.ledger.progress.as_ref().is_none_or(|progress| progress.to == cx.run.transition.to) {
         return Vec::new();
     }
-    check(cx)
-}
-
-pub(super) fn check(cx: &mut Context<'_>) -> Vec<Step> {
     checks(cx, false).into_iter().map(|check| check.then(judge)).collect()
 }
 

@@ -3,13 +3,13 @@
 //! On the way forward the working copy comes first, so that it tells a restarted agent whether anything has changed. On
 //! the way back the installed files come first, because local edits may keep the working copy from moving.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::ReportState;
 
-use super::{Context, End, Run, Step, checks, own_files, units};
+use super::{Context, End, Run, Step, units};
 use crate::transition::{Course, Transition};
 use crate::work::files::{Compared, Comparison, Desired, FileWork, Layers, Share, Undone};
 use crate::work::node::{NewProbation, NodeWork};
@@ -20,7 +20,9 @@ use crate::{Entry, Event, Heads, PendingUpdate, Service, Work};
 pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     let transition = &cx.run.transition;
     let desired = match (transition.course, transition.way_back) {
-        (Course::Resume, _) => Desired::Journal { fallback: Some(resumed_layers(cx)) },
+        (Course::Resume, _) => {
+            Desired::Journal { fallback: Some(Layers { untouched: other_services(cx), ..layers(cx) }) }
+        }
         (Course::Rollback, _) => Desired::Journal { fallback: None },
         (Course::Return, Some(number)) => way_back(cx, number),
         _ => Desired::Layers(layers(cx)),
@@ -37,32 +39,26 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     vec![Step::of_node(FileWork::Compare(Box::new(comparison))).found(note_changes)]
 }
 
-/// Leaves the services alone that would have to load their files, and that the update does not load.
-fn resumed_layers(cx: &Context<'_>) -> Layers {
-    let mut layers = layers(cx);
-    for service in cx.plan().services() {
-        if service.loads() && !cx.run.transition.services.contains(&service.name) {
-            layers.untouched.insert(service.name.clone());
-        }
-    }
-    layers
+/// Returns the services that the list has not been given. The next update compares their files.
+fn other_services(cx: &Context<'_>) -> BTreeSet<String> {
+    let mut names: BTreeSet<String> = cx.plan().services().iter().map(|service| service.name.clone()).collect();
+    names.retain(|name| !cx.run.transition.services.contains(name));
+    names
 }
 
 fn way_back(cx: &Context<'_>, number: u64) -> Desired {
     let Transition { reverted, services, spared, .. } = &cx.run.transition;
     let returning = cx.ledger.way_back.returning().expect("a return lasts until the end of its list");
-    let plan = cx.plan();
-    let others = plan.services().iter().filter(|service| !services.contains(&service.name));
     let fallback = Layers {
-        untouched: others.map(|service| service.name.clone()).collect(),
+        untouched: other_services(cx),
         keeps_own_files: cx.memory.settings.keeps_own_files,
         undone: Undone { is_everything: true, after: reverted.after.clone(), ..Undone::default() },
         ..Layers::default()
     };
     Desired::WayBack {
         number,
-        has_journal: returning.entry.has_journal,
-        is_repeated: returning.is_compared,
+        has_journal: returning.entry.has_journal && !services.is_empty(),
+        is_repeated: !returning.is_new,
         after: reverted.after.clone(),
         spared: spared.clone(),
         fallback: (!returning.is_unrecorded()).then_some(fallback),
@@ -171,16 +167,9 @@ pub(super) fn begin(cx: &mut Context<'_>) -> Vec<Step> {
     steps
 }
 
-/// Begins the rest of an update again, if the comparison has had to replace its lost journal. `agent.toml` may have changed
-/// meanwhile, so the files are guarded and checked like new ones.
+/// Makes the journal durable that the comparison has made in the place of a lost one.
 pub(super) fn begin_again(cx: &mut Context<'_>) -> Vec<Step> {
-    if !cx.run.compared.has_journal {
-        return Vec::new();
-    }
-    tracing::warn!("the update has no journal, so its files are taken from the repository");
-    let mut steps = super::list(&[own_files::guard, checks::check]);
-    steps.push(Step::of_node(FileWork::Begin));
-    steps
+    if cx.run.compared.has_journal { vec![Step::of_node(FileWork::Begin)] } else { Vec::new() }
 }
 
 /// Records the units of a service that the update forgets, if it loses files with secrets.

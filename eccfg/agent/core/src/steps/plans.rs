@@ -66,11 +66,11 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     cx.run.difference = Difference::between(&cx.run.from, &cx.run.to, is_withdrawn);
     if cx.run.course() == Course::Update {
         // The units of new packages have to start, also where no declaration has changed.
-        let mut unloaded = std::mem::take(&mut cx.memory.got_packages);
-        if cx.memory.is_record_guessed {
-            unloaded.extend(cx.run.to.services().iter().map(|service| service.name.clone()));
+        let mut must_load = std::mem::take(&mut cx.memory.got_packages);
+        if cx.ledger.footprint.is_record_guessed {
+            must_load.extend(cx.run.to.services().iter().map(|service| service.name.clone()));
         }
-        for name in unloaded {
+        for name in must_load {
             if cx.run.to.runs(&name) && !cx.run.transition.to.held.contains_key(&name) {
                 cx.run.difference.redeclared.insert(name);
             }

@@ -54,8 +54,6 @@ pub(crate) struct Memory {
     pub(crate) switched: BTreeMap<String, Instant>,
     /// The services for which packages were installed, and that have not loaded since.
     pub(crate) got_packages: BTreeSet<String>,
-    /// The accepted revisions stand in for a lost record. No service is known to have loaded them, until an update has ended.
-    pub(crate) is_record_guessed: bool,
     /// The services for which the last update has only installed files. Its rollback need not load them.
     pub(crate) unloaded: BTreeSet<String>,
     /// What an operator should know about the prerequisites, until a report has it.
@@ -246,7 +244,8 @@ impl Run {
     pub(crate) fn has_earlier_revision(&self) -> bool {
         let Transition { from, to, is_partial, .. } = &self.transition;
         if *is_partial {
-            return to.held.iter().any(|(name, held)| !from.held.contains_key(name) && !held.runs.is_empty());
+            let mut stopped = to.held.iter().filter(|(name, _)| !from.held.contains_key(*name));
+            return stopped.any(|(_, held)| !held.runs.is_empty() && held.runs != from.revisions);
         }
         !to.is_empty() && !to.runs_like(from)
     }

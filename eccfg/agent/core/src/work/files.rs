@@ -18,7 +18,7 @@ pub enum FileWork {
     FindOwn(Box<OwnSearch>),
     /// Records that those have been replaced, except for these held services. Answer: the replaced files.
     NoteReplaced(BTreeSet<String>),
-    /// Answer: the files of these entries that were edited by hand, and that the installation does not change.
+    /// Answer: the files of these entries that were edited by hand, and that the installation has not replaced since.
     FindEdits(Vec<InstallEntry>),
     /// Compares the desired files with the machine, and lists the changes for the commands. Answer: [`Compared`].
     Compare(Box<Comparison>),
@@ -139,7 +139,7 @@ pub enum Desired {
     Layers(Layers),
     /// The journal of the installation that has begun.
     Journal {
-        /// Used if there is none. It may be lost, or the update may need none. Absent in a rollback.
+        /// Used if that journal is lost. Absent in a rollback.
         fallback: Option<Layers>,
     },
     /// The former files in the journal of a way back. `after` are the revisions before its update.
@@ -155,13 +155,6 @@ pub enum Desired {
         /// Used if that journal is lost. Absent if the desired revisions still have the update.
         fallback: Option<Layers>,
     },
-}
-
-impl Desired {
-    /// Whether an installation that has begun is the one that is asked for, and not an earlier one.
-    pub fn may_have_begun(&self) -> bool {
-        matches!(self, Self::Journal { .. } | Self::WayBack { is_repeated: true, .. })
-    }
 }
 
 #[derive(Debug, Default)]
