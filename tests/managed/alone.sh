@@ -743,6 +743,14 @@ reload = ['true']"
   fails grep warning said
 }
 
+revert_warns_of_the_edits_that_it_replaces() {
+  web_and_mail
+  put default/web/conf two --wait
+  chmod 600 a/web/conf
+  revert "$(revision)" 2>&1 | has "the revert has saved and replaced the manual edits of $D/a/web/conf"
+  has one < a/web/conf
+}
+
 revert_warns_of_a_lost_original() {
   web_and_mail
   echo mine > a/web/own

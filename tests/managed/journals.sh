@@ -230,7 +230,7 @@ released_entry_without_journal_goes_back() {
 }
 
 update_without_journals_loads_its_files() {
-  web_and_mail
+  web_and_mail "[service.app]\ninstall = [{ from = 'app', to = '$D/a/app' }]"
   reload_logs "$D/a/web/conf"
   for point in exchanged installed; do
     stop a
@@ -242,6 +242,14 @@ update_without_journals_loads_its_files() {
     eccfg wait
     reloaded a $point
   done
+
+  # A service without a reload gets its files before the update ends, too.
+  stop a
+  put default/app/conf two
+  die_at exchanged
+  rm a/data/install.{,spare.}journal
+  die_at recorded
+  has two < a/app/conf
 }
 
 node_without_records_keeps_its_services() {
@@ -309,4 +317,20 @@ edit_during_a_reload_is_named() {
   web_and_mail "[service.app]\ninstall = [{ from = 'app', to = '$D/a/app' }]
 reload = ['sed', '-i', 's/two/one/', '$D/a/app/conf']"
   put default/app/conf two --wait 2>&1 | has "manual edits override the repository's $D/a/app/conf"
+}
+
+node_without_records_claims_no_failed_revision() {
+  web_and_mail
+  fails put default/web/conf BAD --wait
+  bad=$(revision)
+  put default/mail/conf two --wait
+  stop a
+  rm a/data/state.{,spare.}json
+  : > a/steps
+  agent a
+  eventually 'has mail < a/steps'
+  put default/mail/conf three
+  eventually 'has three < a/mail/conf'
+  eventually "eccfg service list | grep ^mail | has 'default $(revision | tr -d r),'"
+  fails eccfg wait "$bad"
 }

@@ -216,6 +216,10 @@ stories! {
     #[ignore = "system tier"]
     edit_during_a_reload_is_named,
     #[ignore = "system tier"]
+    node_without_records_claims_no_failed_revision,
+    #[ignore = "system tier"]
+    revert_warns_of_the_edits_that_it_replaces,
+    #[ignore = "system tier"]
     reload_warns_of_edits_that_it_activates,
     #[ignore = "system tier"]
     revert_warns_of_a_lost_original,

@@ -157,7 +157,6 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let mut ledger =
         LedgerFiles::open(&data, system_clock(), local).map_err(|error| AgentError::Record(Box::new(error)))?;
     effects::moved::follow(&data, &mut ledger, &subcluster).map_err(|error| AgentError::Record(Box::new(error)))?;
-    let accepted = ledger.record().accepted();
     let installer = Installer::open(&data, &[&options.config, &options.identity, &options.wc])
         .map_err(|error| AgentError::Record(Box::new(error)))?;
     let installer = Arc::new(Mutex::new(installer));
@@ -202,7 +201,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     shutdown.spawn(cluster_daemon::program_trust::follow(PROGRAM.into(), Arc::clone(&identity), stop.clone()));
     if let Some(report) = &ledger.record().report {
         // The last run may have ended before a server received it.
-        reporter.send(report.clone(), accepted.partial());
+        reporter.send(report.clone(), ledger.ledger().reported_partial());
     }
     shutdown.spawn(renewal::run(Arc::clone(&identity), client.clone(), targets.clone(), stop.clone()));
     shutdown.spawn(renewal::share_ca(Arc::clone(&identity), options.wc.clone(), stop.clone()));

@@ -67,7 +67,7 @@ struct Attempt {
     /// The services that were healthy when the pending update began.
     healthy: Option<BTreeSet<String>>,
     has_recovered: bool,
-    has_fetched_lost_objects: bool,
+    has_asked_for_objects: bool,
     /// The commits that the running try leaves out.
     held_commits: Vec<CommitEffect>,
     /// The steps and remarks of the interims so far, for the report about the whole update.
@@ -116,7 +116,7 @@ impl Agent {
     /// Begins an attempt to take the node to its newest target.
     pub fn start(&mut self, situation: Situation, seen: &Observed) -> Action {
         self.attempt = Attempt { situation, ..Attempt::default() };
-        self.recover_record(&seen.tree);
+        self.ledger.guess_lost_record(&seen.tree);
         self.chore(Purpose::Chore, Vec::new(), seen)
     }
 
@@ -217,17 +217,6 @@ impl Agent {
         due.filter_map(|due| due.checked_duration_since(now)).chain(self.memory.retry_pause).min()
     }
 
-    /// Takes the working copy's revisions for the accepted ones, if the record of a managed node is lost. Otherwise the next
-    /// update would be a first installation, whose rollback stops the services and removes their secrets.
-    fn recover_record(&mut self, tree: &Heads) {
-        let is_lost = self.ledger.accepted().is_empty() && self.ledger.is_between_updates();
-        if is_lost && !tree.is_empty() && self.ledger.footprint.may_have_accepted(tree) {
-            tracing::warn!("the agent's state is lost, so it takes the accepted revisions from the working copy");
-            self.ledger.record.accept(NodeRevisions::whole(tree.clone()));
-            self.ledger.footprint.is_record_guessed = true;
-        }
-    }
-
     fn forget_failures(&mut self) {
         self.ledger.record.rejected = None;
         self.pursuit = None;
@@ -275,7 +264,7 @@ impl Agent {
     }
 
     fn decide(&mut self, seen: &Observed) -> Action {
-        if self.lacks_declarations(seen) && !std::mem::replace(&mut self.attempt.has_fetched_lost_objects, true) {
+        if self.has_lost_tree(seen) && !std::mem::replace(&mut self.attempt.has_asked_for_objects, true) {
             let Some(newest) = &self.attempt.situation.newest else { return self.close(Rest::Ended, seen) };
             return self.fetch(Purpose::Chore, newest.target.clone(), seen);
         }
@@ -317,7 +306,7 @@ impl Agent {
 
     /// Whether the working copy was lost during an update or a return. Without its objects, the plans would lack the services
     /// of `services.toml`, and those would not load their former files.
-    fn lacks_declarations(&self, seen: &Observed) -> bool {
+    fn has_lost_tree(&self, seen: &Observed) -> bool {
         seen.tree.is_empty() && self.ledger.footprint.is_active && !self.ledger.is_between_updates()
     }
 
@@ -328,6 +317,7 @@ impl Agent {
     }
 
     fn tidy(&mut self, seen: &Observed) -> Action {
+        self.ledger.accept_guess();
         let accepted = self.ledger.accepted();
         self.ledger.way_back.settle(&accepted);
         if let Some(newest) = &self.attempt.situation.newest {

@@ -18,9 +18,9 @@ pub struct Footprint {
     pub(crate) cleared: Heads,
     /// The servers judge all later commits with this node's services.
     pub(crate) is_final: bool,
-    /// The accepted revisions stand in for a lost record. No service is known to have loaded them, until an update has ended.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_record_guessed: bool,
+    /// The revisions that stand in for a lost record, as long as a service has not loaded these or later ones.
+    #[serde(skip_serializing_if = "Heads::is_empty")]
+    pub(crate) guessed: Heads,
     /// The services of `agent.toml`.
     local: BTreeSet<String>,
     /// The last update that has begun withdraws these services.

@@ -161,7 +161,11 @@ impl Ledger {
             detail,
             steps: Vec::new(),
             failure: None,
-            runs: if state == ReportState::Healthy { Heads::new() } else { self.record.common_revisions() },
+            runs: if state == ReportState::Healthy || self.has_guess() {
+                Heads::new()
+            } else {
+                self.record.common_revisions()
+            },
             went_back: went_back.map(|(repo, revision)| RolledBack { repo, revision }).collect(),
             // The edits of an earlier report are true until the working copy is scanned again.
             edits: self.record.report.as_ref().and_then(|report| report.edits.clone()),

@@ -18,6 +18,7 @@ mod discrepancy;
 mod entry;
 mod failed_plans;
 mod footprint;
+mod guess;
 mod ledger;
 mod paths;
 mod plan;

@@ -198,7 +198,7 @@ impl Inquiry {
         match desired {
             Desired::Journal { .. } => {}
             // A new plan would lack the files that are in place already, and the services have yet to load them.
-            Desired::WayBack { is_repeated: true, .. } if installer.has_begun() => {
+            Desired::WayBack { is_new: false, .. } if installer.has_begun() => {
                 return Ok(Answer::Installable(None));
             }
             // The end of the installation before may not have been recorded.

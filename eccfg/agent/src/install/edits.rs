@@ -50,7 +50,9 @@ impl Installer {
         let Some(plan) = self.current() else { return Vec::new() };
         let changed = plan.services.values().flatten().filter_map(|path| plan.inventory.files.get_key_value(path));
         let own = changed.filter(|(path, file)| is_of_any(path, file, entries)).take(CHECKED_IN_UPDATE);
-        own.filter(|(path, file)| decide::is_edited(path, file)).map(|(path, _)| path.clone()).collect()
+        own.filter(|(path, file)| !is_lost(path) && decide::is_edited(path, file))
+            .map(|(path, _)| path.clone())
+            .collect()
     }
 
     /// Whether `eccfg adopt` has committed a file as it is now.

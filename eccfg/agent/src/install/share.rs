@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eccfg_agent_core::InstallEntry;
 use eccfg_agent_core::work::files::Compared;
+use eccfg_agent_core::{InstallEntry, MachinePath};
 
 use super::change::is_within;
 use super::inventory::{InstalledFile, Inventory, above, below};
-use super::plan::ChangeSet;
+use super::plan::{Change, ChangeSet};
 use super::{BEGUN, InstallError, Installer, sync};
 use crate::with_spare;
 
@@ -29,7 +29,8 @@ impl Installer {
             }
         }
         let (emptied, lost_originals) = (plan.emptied.clone(), plan.lost_originals.clone());
-        Compared { installed, added, emptied, lost_originals, shares_paths, ..Compared::default() }
+        let replaced_edits = plan.replaced_edits(former);
+        Compared { installed, added, emptied, replaced_edits, lost_originals, shares_paths, ..Compared::default() }
     }
 
     /// Takes the restored files of these entries out of the installation. Idempotent.
@@ -93,6 +94,18 @@ impl ChangeSet {
         part.inventory.directories.retain(|path| has_path(path));
         part.inventory.directories.extend(self.earlier.directories.iter().filter(|path| !has_path(path)).cloned());
         part
+    }
+
+    /// Returns the edited files that it changes, by the service that has them in these entries.
+    fn replaced_edits(&self, former: &[InstallEntry]) -> BTreeMap<String, BTreeSet<MachinePath>> {
+        let mut replaced: BTreeMap<String, BTreeSet<MachinePath>> = BTreeMap::new();
+        for Change { path, before, .. } in self.changes.iter().filter(|change| change.is_foreign) {
+            let Some((file, there)) = self.earlier.files.get(path).zip(before.as_ref()) else { continue };
+            if let Some(service) = service_of(path, file, former).filter(|_| !there.is_same(&file.state, path)) {
+                replaced.entry(service.to_owned()).or_default().insert(path.clone());
+            }
+        }
+        replaced
     }
 
     /// Returns pairs of services of which one takes a place of the other, or that change one `whole` directory.

@@ -198,7 +198,7 @@ fn start(
     let files = LedgerFiles::open(&data, now, Vec::new()).unwrap();
     let (reporter, outbox) = Reporter::without_delivery(&data);
     if let Some(report) = &files.record().report {
-        reporter.send(report.clone(), files.record().accepted().partial());
+        reporter.send(report.clone(), files.ledger().reported_partial());
     }
     set_health(&reporter, ServiceHealth::Healthy);
     let shared = Shared {

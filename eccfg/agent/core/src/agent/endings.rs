@@ -48,7 +48,7 @@ impl Agent {
         if transition.course == Course::Update {
             self.note_installed(&transition.to);
         }
-        self.ledger.footprint.is_record_guessed &= transition.to.is_interim();
+        self.ledger.review_guess();
         self.settle(Settled::Accepted, seen)
     }
 

@@ -185,7 +185,7 @@ impl Machine {
         let mut wanted: BTreeMap<String, Option<Text>> = BTreeMap::new();
         let mut journal = Journal::default();
         let has_begun = self.journal.is_some()
-            && matches!(desired, Desired::Journal { .. } | Desired::WayBack { is_repeated: true, .. });
+            && matches!(desired, Desired::Journal { .. } | Desired::WayBack { is_new: false, .. });
         match desired {
             _ if has_begun => journal = self.journal.clone().unwrap_or_default(),
             Desired::Journal { .. } => {}

@@ -12,6 +12,18 @@ pub(super) fn warn(cx: &mut Context<'_>) -> Vec<Step> {
     find(cx, |run, service, edits| run.reports.push(warning_step(service, "files", &[edits])))
 }
 
+/// No edit blocks a revert. Any other update replaces one only at an operator's request.
+pub(super) fn warn_of_replaced(cx: &mut Context<'_>) -> Vec<Step> {
+    for (service, paths) in &cx.run.compared.replaced_edits {
+        if cx.run.transition.reverted.services.contains_key(service) {
+            let paths: Vec<&str> = paths.iter().map(|path| path.as_str()).collect();
+            let warning = format!("the revert has saved and replaced the manual edits of {}", many_names(&paths));
+            cx.run.reports.push(warning_step(service, "files", &[warning]));
+        }
+    }
+    Vec::new()
+}
+
 /// Qualifies what a rollback reports. If the update's journal was lost, its files count as edits, and have stayed.
 pub(super) fn name_in_outcome(cx: &mut Context<'_>) -> Vec<Step> {
     find(cx, |run, _, edits| run.problems.push(edits))

@@ -3,7 +3,7 @@
 //! On the way forward the working copy comes first, so that it tells a restarted agent whether anything has changed. On
 //! the way back the installed files come first, because local edits may keep the working copy from moving.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +20,7 @@ use crate::{Entry, Event, Heads, PendingUpdate, Service, Work};
 pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     let transition = &cx.run.transition;
     let desired = match (transition.course, transition.way_back) {
-        (Course::Resume, _) => {
-            Desired::Journal { fallback: Some(Layers { untouched: other_services(cx), ..layers(cx) }) }
-        }
+        (Course::Resume, _) => Desired::Journal { fallback: Some(resumed_layers(cx)) },
         (Course::Rollback, _) => Desired::Journal { fallback: None },
         (Course::Return, Some(number)) => way_back(cx, number),
         _ => Desired::Layers(layers(cx)),
@@ -39,18 +37,24 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     vec![Step::of_node(FileWork::Compare(Box::new(comparison))).found(note_changes)]
 }
 
-/// Returns the services that the list has not been given. The next update compares their files.
-fn other_services(cx: &Context<'_>) -> BTreeSet<String> {
-    let mut names: BTreeSet<String> = cx.plan().services().iter().map(|service| service.name.clone()).collect();
-    names.retain(|name| !cx.run.transition.services.contains(name));
-    names
+/// Leaves the services alone that would have to load their files, and that the update does not load.
+fn resumed_layers(cx: &Context<'_>) -> Layers {
+    let mut layers = layers(cx);
+    for service in cx.plan().services() {
+        if service.loads() && !cx.run.transition.services.contains(&service.name) {
+            layers.untouched.insert(service.name.clone());
+        }
+    }
+    layers
 }
 
 fn way_back(cx: &Context<'_>, number: u64) -> Desired {
     let Transition { reverted, services, spared, .. } = &cx.run.transition;
     let returning = cx.ledger.way_back.returning().expect("a return lasts until the end of its list");
+    let plan = cx.plan();
+    let others = plan.services().iter().filter(|service| !services.contains(&service.name));
     let fallback = Layers {
-        untouched: other_services(cx),
+        untouched: others.map(|service| service.name.clone()).collect(),
         keeps_own_files: cx.memory.settings.keeps_own_files,
         undone: Undone { is_everything: true, after: reverted.after.clone(), ..Undone::default() },
         ..Layers::default()
@@ -58,7 +62,7 @@ fn way_back(cx: &Context<'_>, number: u64) -> Desired {
     Desired::WayBack {
         number,
         has_journal: returning.entry.has_journal && !services.is_empty(),
-        is_repeated: !returning.is_new,
+        is_new: returning.is_new,
         after: reverted.after.clone(),
         spared: spared.clone(),
         fallback: (!returning.is_unrecorded()).then_some(fallback),

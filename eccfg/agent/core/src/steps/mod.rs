@@ -95,6 +95,7 @@ const UPDATE: &[Phase] = &[
     package_warnings::report,
     own_files::report,
     own_files::report_lost,
+    edits::warn_of_replaced,
     edits::warn,
     units::warn_of_given_back,
     files::finish,

@@ -67,8 +67,8 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     if cx.run.course() == Course::Update {
         // The units of new packages have to start, also where no declaration has changed.
         let mut must_load = std::mem::take(&mut cx.memory.got_packages);
-        if cx.ledger.footprint.is_record_guessed {
-            must_load.extend(cx.run.to.services().iter().map(|service| service.name.clone()));
+        for service in cx.run.to.services().iter().filter(|service| cx.ledger.is_guessed(&service.name)) {
+            must_load.insert(service.name.clone());
         }
         for name in must_load {
             if cx.run.to.runs(&name) && !cx.run.transition.to.held.contains_key(&name) {

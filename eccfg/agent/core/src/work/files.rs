@@ -147,8 +147,8 @@ pub enum Desired {
         number: u64,
         /// That update has left a journal, or may have.
         has_journal: bool,
-        /// An earlier try of this return may have begun its installation.
-        is_repeated: bool,
+        /// False if an earlier try of this return may have begun its installation.
+        is_new: bool,
         after: Revisions,
         /// The services of that update which keep their files.
         spared: Vec<String>,
@@ -214,6 +214,8 @@ pub struct Compared {
     pub readers: BTreeSet<String>,
     /// The services that lose their last installed file.
     pub emptied: BTreeSet<String>,
+    /// By service: the installed files whose manual edits are replaced.
+    pub replaced_edits: BTreeMap<String, BTreeSet<MachinePath>>,
     /// By service: the machine's own files that should come back, and have no saved copy.
     pub lost_originals: BTreeMap<String, BTreeSet<MachinePath>>,
     /// By service: the others with which it exchanges paths. One cannot be rolled back without the other.
