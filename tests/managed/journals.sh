@@ -334,3 +334,17 @@ node_without_records_claims_no_failed_revision() {
   eventually "eccfg service list | grep ^mail | has 'default $(revision | tr -d r),'"
   fails eccfg wait "$bad"
 }
+
+node_without_records_loads_beside_a_refusal() {
+  web_and_mail
+  stop a
+  put default/mail/conf two
+  die_at installed
+  rm a/data/state.{,spare.}json
+  echo edited > a/web/conf
+  put default/web/conf two
+  : > a/steps
+  agent a
+  fails eccfg wait | has 'edited by hand'
+  reloaded a mail
+}

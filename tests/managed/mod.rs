@@ -215,6 +215,9 @@ stories! {
     ended_installation_is_no_lost_journal,
     #[ignore = "system tier"]
     edit_during_a_reload_is_named,
+    #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
+    node_without_records_loads_beside_a_refusal,
     #[ignore = "system tier"]
     node_without_records_claims_no_failed_revision,
     #[ignore = "system tier"]

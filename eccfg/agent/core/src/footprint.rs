@@ -164,7 +164,8 @@ impl Footprint {
 
     /// Prepares for another subcluster, if `rename` finds revisions of a former one. The new one has neither judged its
     /// commits with this node's services, nor has it the node's facts.
-    pub fn follow_move(&mut self, rename: impl FnOnce(&mut Heads) -> bool) {
+    pub fn follow_move(&mut self, rename: impl Fn(&mut Heads) -> bool) {
+        rename(&mut self.guessed);
         if rename(&mut self.cleared) {
             self.is_final = false;
             self.has_sent_facts = false;

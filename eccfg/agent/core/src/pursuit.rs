@@ -114,7 +114,8 @@ impl Pursuit {
             overtaken.retain(|entry| keeps_revert_out(&revisions, entry, reverted));
             return match overtaken.pop() {
                 Some(entry) => go_back(entry, first),
-                None if has_gain => Next::Try(revisions, held_commits),
+                // After a lost record, the other services have to load their files even if none changes.
+                None if has_gain || ledger.has_guess() => Next::Try(revisions, held_commits),
                 None => Next::Accept(revisions),
             };
         }

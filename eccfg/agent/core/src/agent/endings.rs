@@ -147,6 +147,7 @@ impl Agent {
             self.record_revisions(&accepted);
             self.ledger.acknowledge(&target);
         }
+        self.ledger.review_guess();
         self.settle(Settled::Unchanged, seen)
     }
 
