@@ -16,7 +16,7 @@ use std::sync::OnceLock;
 /// The version of a cluster that has never raised it.
 pub const FIRST: u32 = 1;
 /// The newest version that this source knows.
-pub const NEWEST: u32 = 5;
+pub const NEWEST: u32 = 6;
 
 /// Something that the programs of an older version do not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -205,7 +205,7 @@ pub fn known() -> u32 {
 
 const MARK: &str = "+cluster.";
 
-/// This program's version as others get it, such as `0.5.0+cluster.5`: that of the package, then the cluster
+/// This program's version as others get it, such as `0.6.0+cluster.6`: that of the package, then the cluster
 /// version that it knows.
 pub fn of_program() -> String {
     text_of(known())
