@@ -14,7 +14,7 @@ fn links(text: &str) -> Vec<String> {
 }
 
 /// The anchor that GitHub gives a heading.
-fn anchor(heading: &str) -> String {
+pub fn anchor(heading: &str) -> String {
     let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
     title.chars().filter(|letter| letter.is_alphanumeric() || "-_".contains(*letter)).collect()
 }

@@ -3,10 +3,10 @@
 //! Blocks that begin with `# on NAME` run as they stand. A command within a sentence or a table, such as
 //! `eccfg node retry NAME`, needs a situation first: the pages in `situations/` make it, run the command, and
 //! compare the result with the manual. [`every_command_is_played`] finds what neither of them runs.
-//! `manual.toml` lists the pages and the exceptions.
+//! The files in `plays/` list the pages and the exceptions.
 
-use std::path::Path;
-
+use super::links::anchor;
+use super::plays::{Plays, Story};
 use super::transcript;
 
 /// Text in code style is a command if it begins with one of these and has arguments.
@@ -39,17 +39,38 @@ pub struct Block {
     pub commands: String,
 }
 
+/// The text of a file, or of one of its [`sections`].
 pub fn page(name: &str) -> String {
-    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap()
+    let (path, _) = name.split_once('#').unwrap_or((name, ""));
+    let text = std::fs::read_to_string(tiers::checkout().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
+    if path == name {
+        return text;
+    }
+    let section = sections(path, &text).into_iter().find(|section| section.name == name);
+    section.unwrap_or_else(|| panic!("there is no section {name}")).text
 }
 
-/// A list of pages in `manual.toml`.
+/// The pages of a story in `plays/`.
 pub fn list(name: &str) -> Vec<String> {
-    register()[name].clone().try_into().unwrap()
+    Story::named(name).pages
 }
 
-fn register() -> toml::Table {
-    page("tests/first_steps/manual.toml").parse().unwrap()
+/// The text from one heading of the second level to the next.
+struct Section {
+    /// `PATH#ANCHOR`. The text before the first heading has an empty anchor.
+    name: String,
+    text: String,
+}
+
+fn sections(path: &str, page: &str) -> Vec<Section> {
+    let mut sections = vec![Section { name: format!("{path}#"), text: String::new() }];
+    for line in page.lines() {
+        if line.starts_with("## ") {
+            sections.push(Section { name: format!("{path}#{}", anchor(line)), text: String::new() });
+        }
+        sections.last_mut().unwrap().text.push_str(&format!("{line}\n"));
+    }
+    sections
 }
 
 /// The paths of all pages, from the root of the repository.
@@ -224,14 +245,13 @@ fn is_variable(word: &str) -> bool {
 
 #[test]
 fn every_command_is_played() {
-    let lists: Vec<String> = register().keys().filter(|key| *key != "not_played").flat_map(|key| list(key)).collect();
-    let elsewhere = list("elsewhere");
-    let not_played: Vec<String> = register()["not_played"].as_table().unwrap().keys().cloned().collect();
+    let Plays { story, scripts, elsewhere, not_played } = Plays::read();
+    let lists: Vec<String> = story.into_values().flat_map(|story| story.pages).chain(scripts).collect();
     let (mut played, mut sampled) = (Vec::new(), Vec::new());
     for name in &lists {
         let text = page(name);
         let text =
-            if name.ends_with(".md") { blocks(&text).into_iter().map(|block| block.commands).collect() } else { text };
+            if name.contains(".md") { blocks(&text).into_iter().map(|block| block.commands).collect() } else { text };
         sampled.extend(samples(&text));
         let commands = text.lines().filter(|line| !line.starts_with(transcript::OUTPUT));
         played.extend(commands.map(words).filter(|words| !words.is_empty()));
@@ -242,22 +262,27 @@ fn every_command_is_played() {
         })
     };
     let (mut missing, mut exceptions) = (Vec::new(), Vec::new());
-    for name in all_pages().iter().filter(|name| !elsewhere.contains(name)) {
-        let text = page(name);
-        if !blocks(&text).is_empty() && !lists.contains(name) {
-            missing.push(format!("{name}: its blocks that name a machine"));
-        }
-        for command in expected(name, &text) {
-            let fitting = not_played.iter().filter(|begin| command.starts_with(begin.as_str()));
-            match fitting.max_by_key(|begin| begin.len()) {
-                Some(begin) => exceptions.push(begin.clone()),
-                None if sampled.iter().any(|sample| command.starts_with(sample)) => {}
-                None if is_played(&words(&command)) => {}
-                None => missing.push(format!("{name}: {command}")),
+    for path in all_pages() {
+        for Section { name, text } in sections(&path, &page(&path)) {
+            let is_in = |list: &[String]| list.contains(&path) || list.contains(&name);
+            if is_in(&elsewhere) {
+                continue;
+            }
+            if !blocks(&text).is_empty() && !is_in(&lists) {
+                missing.push(format!("{name}: its blocks that name a machine"));
+            }
+            for command in expected(&path, &text) {
+                let fitting = not_played.keys().filter(|begin| command.starts_with(begin.as_str()));
+                match fitting.max_by_key(|begin| begin.len()) {
+                    Some(begin) => exceptions.push(begin),
+                    None if sampled.iter().any(|sample| command.starts_with(sample)) => {}
+                    None if is_played(&words(&command)) => {}
+                    None => missing.push(format!("{name}: {command}")),
+                }
             }
         }
     }
+    let stale = not_played.keys().filter(|begin| !exceptions.contains(begin));
+    missing.extend(stale.map(|begin| format!("plays/ names a command that the manual does not have: {begin}")));
     assert!(missing.is_empty(), "the manual has commands that no test plays:\n{}", missing.join("\n"));
-    let stale: Vec<&String> = not_played.iter().filter(|begin| !exceptions.contains(begin)).collect();
-    assert!(stale.is_empty(), "manual.toml names commands that the manual does not have: {stale:?}");
 }

@@ -11,7 +11,9 @@ mod leaving;
 mod links;
 pub mod manual;
 mod packages;
+mod plays;
 mod portable;
+mod stories;
 mod transcript;
 
 use lab::machines::{Debian, Image, Machines, PACKAGES};
@@ -53,6 +55,7 @@ fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
         } else {
             machines.run(&block.machine, &format!("{}{commands}", preamble(&block.machine)))
         };
+        println!("# on {}\n{printed}", block.machine);
     }
     printed
 }
@@ -75,19 +78,13 @@ fn place_package(machines: &Machines, names: &[&str]) {
     }
 }
 
-fn without_nginx() -> Image {
-    let (offered, installed): (Vec<&str>, Vec<&str>) = PACKAGES.iter().partition(|name| name.starts_with("nginx"));
-    Image::new(Debian::Bookworm, &installed).offering(&offered)
+fn nginx_and_others() -> (Vec<&'static str>, Vec<&'static str>) {
+    PACKAGES.iter().partition(|name| name.starts_with("nginx"))
 }
 
-#[test]
-#[ignore = "system tier"]
-fn managed_machines_get_packages_units_and_addresses() {
-    let (names, image) = (["web1", "web2"], without_nginx());
-    let machines = Machines::boot_images(&names.map(|name| (name, &image)));
-    place_package(&machines, &names);
-    on_all(&names, |name| machines.run(name, "dpkg --install eccluster/*.deb"));
-    run(&machines, &names, &manual::list("managed"));
+fn without_nginx() -> Image {
+    let (nginx, others) = nginx_and_others();
+    Image::new(Debian::Bookworm, &others).offering(&nginx)
 }
 
 #[test]
@@ -108,16 +105,16 @@ fn quickstart_leads_to_own_pages() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn documented_commands_work_in_their_order() {
     let names = ["n1", "n2", "web1", "laptop"];
     let mut machines = Machines::boot(&names, PACKAGES);
     place_package(&machines, &names);
-    run(&machines, &names, &manual::list("cluster"));
+    run(&machines, &names, &manual::list("commands_of_cluster"));
     // "On every node". A count lacks those that take longer than a second.
     on_all(&packages::NODES, |name| machines.run(name, "systemctl enable --now logd cidr"));
     machines.wait("n1", "cidr add first 10.0.0.1; cidr count 10.0.0.1 in first last 30m");
-    run(&machines, &names, &manual::list("daemons"));
+    run(&machines, &names, &manual::list("commands_of_daemons"));
 
     // What the commands were for: every node follows the configuration, also that of the restored cluster.
     machines.wait("web1", "test \"$(cat /etc/eccluster/conf/default/motd/text)\" = 'Good night'");
@@ -138,16 +135,7 @@ fn documented_commands_work_in_their_order() {
     packages::live_through_crashes_reboots_and_removal(&mut machines);
     let members = ["n2", "web1", "laptop"];
     on_all(&members, |name| machines.run(name, "dpkg --purge eccluster"));
-    run(&machines, &members, &manual::list("members"));
-}
-
-#[test]
-#[ignore = "system tier"]
-fn guides_print_what_they_show() {
-    let names = ["n1", "n2", "web1", "laptop", "n3"];
-    let machines = Machines::boot(&names, PACKAGES);
-    place_package(&machines, &names);
-    run(&machines, &names, &manual::list("tasks"));
+    run(&machines, &members, &manual::list("commands_of_members"));
 }
 
 #[test]
@@ -163,33 +151,8 @@ fn containers_are_updated_rolled_back_and_retired() {
     machines.run("web1", &format!("apt-get update\n{}", page("tests/recipes/scripts/registry.sh")));
     place_package(&machines, &names);
     for name in manual::list("containers") {
-        println!("{}", run(&machines, &names, &[name]));
+        run(&machines, &names, &[name]);
         machines.follow_reboots();
-    }
-}
-
-#[test]
-#[ignore = "release tier"]
-fn clients_are_blocked_behind_a_proxy() {
-    let proxy = Image::new(Debian::Bookworm, &["ca-certificates", "nftables"]).offering(&["haproxy"]);
-    let other = without_nginx();
-    let machines = Machines::boot_images(&[("web1", &proxy), ("web2", &other), ("client", &other)]);
-    let nodes = ["web1", "web2"];
-    place_package(&machines, &nodes);
-    for name in manual::list("proxy") {
-        println!("{}", run(&machines, &nodes, &[name]));
-    }
-}
-
-#[test]
-#[ignore = "release tier"]
-fn machines_join_and_restart_without_dns() {
-    let names = ["n1", "n2", "web1", "n3", "web2"];
-    let image = without_nginx();
-    let machines = Machines::boot_images(&names.map(|name| (name, &image)));
-    place_package(&machines, &names);
-    for name in manual::list("joining") {
-        println!("{}", run(&machines, &names, &[name]));
     }
 }
 
