@@ -18,7 +18,7 @@ fn mapped_packs_kib(pid: u32) -> u64 {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn agent_releases_packs_after_an_update() {
     let server = Server::start();
     let mut agent = Agent::new(&server, "");

@@ -244,13 +244,13 @@ fn gate_names_file_and_line(client: &Client<'_>, work: &Path) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn all_operations_work_in_protocol_0() {
     all_operations(0);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn all_operations_work_in_protocol_1() {
     all_operations(1);
 }

@@ -68,7 +68,7 @@ fn documented_service() -> String {
 
 /// After `systemctl reload nginx` the old workers answer for a moment, and then for a moment no worker may.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn documented_nginx_example_judges_every_change() {
     // A plain `nginx -t` also sees the files that only this machine has.
     let prepare = "echo 'map $host $page { default page; }' > /etc/nginx/conf.d/machine.conf";
@@ -113,7 +113,7 @@ chmod +x /usr/local/bin/service; mkdir /etc/ends /etc/restarts; echo good | tee 
 
 /// `systemctl` has reported success by then, and `verify` alone would, too.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn service_that_ends_after_its_reload_fails() {
     let service = |name: &str| {
         format!(

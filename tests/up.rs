@@ -504,13 +504,13 @@ fn three_nodes_run_with_current_privileges() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn one_node_runs_with_current_privileges() {
     session(Privileges::Current, &["--nodes", "1"]);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn cluster_can_grow_but_not_shrink() {
     let user = User::new(Privileges::Current);
     let (up, summary) = user.first_up(&["--nodes", "2"]);
@@ -540,21 +540,21 @@ fn unprivileged_user_can_run_a_cluster() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn cluster_runs_without_cap_sys_admin() {
     needs(&[Root]);
     session(Privileges::NoSysAdmin, &[]);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn cluster_runs_without_any_namespaces() {
     needs(&[Root]);
     session(Privileges::NoNamespaces, &["--nodes", "1"]);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn virtual_address_leaves_a_killed_owner() {
     needs(&[Root]);
     let user = User::new(Privileges::Current);

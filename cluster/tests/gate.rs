@@ -361,7 +361,7 @@ fn number_of_findings_is_bounded() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn nodes_with_equal_layers_are_validated_once() {
     let nodes: Vec<String> = (0..300).map(|n| format!("node{n}")).collect();
     let registered: Vec<(&str, &str)> = nodes.iter().map(|node| (node.as_str(), "default")).collect();

@@ -456,7 +456,7 @@ async fn cached_configuration_is_used_while_server_is_down() {
 
 /// A daemon waits three seconds for a server that does not answer, but not for one that refuses.
 #[tokio::test]
-#[ignore = "system tier, alone"]
+#[ignore = "release tier, alone"]
 async fn refused_connection_ends_the_wait_at_once() {
     let took = start_from_cache().await;
     assert!(took < Duration::from_secs(3), "{took:?}");

@@ -316,7 +316,7 @@ async fn short_lived(server: &TestServer, node: &str, life: Duration) -> Arc<Rel
 }
 
 #[tokio::test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn connection_closes_when_its_certificate_expires() {
     let server = TestServer::start().await;
     // Long enough for a busy machine to open the streams, so both protocols expire concurrently.

@@ -298,7 +298,7 @@ async fn large_push_and_clone_are_streamed() {
 
 /// The packs of so many pushes are merged several times meanwhile.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn clone_after_500_pushes_is_sound() {
     let server = TestServer::start().await;
     let git = Git::new(&server);
@@ -347,7 +347,7 @@ async fn git_uses_http1_and_own_programs_http2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn browser_uses_http2() {
     needs(&[Tool("chromium")]);
     let server = TestServer::start().await;
@@ -372,7 +372,7 @@ async fn browser_uses_http2() {
 /// Over HTTP/2, between one and nine of these 60 pushes hang with libcurl 7.88. This test may miss a return
 /// to HTTP/2, which `git_uses_http1_and_own_programs_http2` detects.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn sixty_pushes_of_a_megabyte_end() {
     let server = TestServer::start().await;
     let git = Git::new(&server);
@@ -397,7 +397,7 @@ async fn sixty_pushes_of_a_megabyte_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn git_works_behind_an_http1_proxy() {
     needs(&[Tool("nginx")]);
     let server = TestServer::start().await;

@@ -147,7 +147,7 @@ async fn certificate_of_the_future_is_replaced() {
 
 /// Many containers have no IPv6.
 #[tokio::test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn both_wildcards_are_served_together() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
@@ -174,7 +174,7 @@ async fn inherited_sockets_are_served() {
 }
 
 #[tokio::test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn inherited_sockets_of_both_families_are_served() {
     assert_serves_inherited(["127.0.0.1:0", "[::1]:0"]).await;
 }

@@ -166,7 +166,7 @@ async fn learner_forwards_certificate_requests_to_a_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn ten_learners_replicate_and_accept_writes() {
     let first = TestServer::start().await;
     let dirs: Vec<_> = (0..10).map(|_| tempfile::tempdir().unwrap()).collect();

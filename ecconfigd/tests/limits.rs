@@ -267,7 +267,7 @@ async fn stopped_server_closes_its_port() {
 /// A client that is refused while it is sending must get the response, not a reset of its connection or
 /// stream.
 #[tokio::test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn refused_client_gets_the_response_while_sending() {
     needs(&[Tool("curl")]);
     let server = TestServer::start().await;

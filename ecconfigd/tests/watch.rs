@@ -281,7 +281,7 @@ async fn long_poll_keeps_its_http1_connection_open() {
 }
 
 #[tokio::test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn watchers_with_pipelined_requests_end_with_their_clients() {
     let server = TestServer::start().await;
     let wait_for_watchers = async |count: usize| {

@@ -76,7 +76,7 @@ fn failing_service_degrades_its_node_quietly() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn hanging_probe_ends_before_a_reload() {
     let health = "echo $$ >> probes; exec sleep 600";
     let reload = "for pid in $(cat probes); do ! grep -qs sleep /proc/$pid/cmdline || exit 1; done";
@@ -181,7 +181,7 @@ fn edit_is_the_cause_of_a_refusal() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn missing_program_of_a_check_is_named() {
     tiers::needs(&[Root]);
     let mut service = Service::new("0644");
@@ -197,7 +197,7 @@ fn missing_program_of_a_check_is_named() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn unwritable_places_are_named() {
     tiers::needs(&[Tool("chattr"), Tool("mount")]);
     let mut service = Service::new("0644").with_check();
@@ -238,7 +238,7 @@ fn refused_settings_are_a_symptom() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn stream_of_commits_hides_no_hanging_service() {
     let mut node = node_with(&[("health", "test ! -e hung || sleep 600"), ("reload", "true")]);
     let file = node.agent.config.join("agent.toml");

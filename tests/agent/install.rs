@@ -209,7 +209,7 @@ fn edits_of_installed_files_are_reverted_or_adopted() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn edit_is_reverted_while_a_check_refuses() {
     let mut service = Service::new("0644").with_check();
     service.commit(&[("default/app/a.conf", "one\n")]);

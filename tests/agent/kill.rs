@@ -119,7 +119,7 @@ fn agent_killed_during_update_reaches_the_target() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn agent_killed_during_rollback_completes_it() {
     let mut node = node_with_local_edits();
     let mut applied = node.server.head("default").revision;
@@ -171,7 +171,7 @@ fn agent_killed_during_rollback_completes_it() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn agent_killed_at_first_start_completes_the_checkout() {
     let mut node = Node::new(&["web"]);
     commit(&node, "0");
@@ -260,7 +260,7 @@ fn agent_killed_during_installation_ends_it() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn spare_journal_leaves_scarce_space_free() {
     let mut node = Node::new(&["web"]);
     let data = node.agent.dir().join("agent");

@@ -359,7 +359,7 @@ fn hanging_check_is_killed_with_its_children() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn only_the_check_sees_the_staged_tree() {
     let mut node = Node::new(&["web"]).with_checks();
     let first = node.start().repos["default"].revision;
@@ -491,7 +491,7 @@ fn stop_and_resume(node: &mut Node, step: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn stopped_check_is_resumed_by_next_agent() {
     let mut node = Node::new(&["web"]).with_checks();
     node.start();
@@ -555,7 +555,7 @@ fn commit_on_the_node_reloads_its_services() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn commit_on_the_node_is_checked() {
     let mut node = Node::new(&["web"]).with_checks();
     let first = node.start().repos["default"].revision;
@@ -713,7 +713,7 @@ fn boot_toml_is_reloaded_on_change() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn debounce_combines_changes_into_one_reload() {
     // Long enough for three commits on a machine that stalls.
     let mut node = Node::with_options(&["web"], "debounce = \"20s\"");

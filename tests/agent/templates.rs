@@ -82,7 +82,7 @@ fn endless_template_is_refused_and_ended() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn workers_are_reused_and_replaced() {
     let service = started("");
     let (server, agent) = (service.node.server.pid(), service.node.agent.pid());
@@ -110,7 +110,7 @@ fn no_worker_outlives_its_agent() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn agent_tries_again_after_running_out_of_time() {
     let service = started("");
     append(&service.node.agent.config.join("boot.toml"), "template_time = \"2s\"\n");
@@ -124,7 +124,7 @@ fn agent_tries_again_after_running_out_of_time() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn node_refuses_more_text_than_its_limit() {
     let service = started("");
     append(&service.node.agent.config.join("boot.toml"), "template_memory = \"32MiB\"\n");
@@ -137,7 +137,7 @@ fn node_refuses_more_text_than_its_limit() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn includes_nest_forty_levels() {
     let service = started("");
     let part = |level: usize| (format!("default/parts/{level}.j2"), format!("{{% include '{}.j2' %}}", level + 1));
@@ -149,7 +149,7 @@ fn includes_nest_forty_levels() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn inputs_over_the_limit_are_refused() {
     let service = started("");
     let large = "# a comment that fills the file\n".repeat(300_000);
@@ -165,7 +165,7 @@ fn inputs_over_the_limit_are_refused() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn recursion_is_refused_with_its_limit() {
     let refusal = refusal(&started(""), &[(TEMPLATE, "{% include 'main.conf.j2' %}")]);
     assert!(refusal.contains("40 includes"), "{refusal}");

@@ -58,7 +58,7 @@ fn revert_brings_back_what_the_machine_had() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn revert_of_all_files_is_not_checked() {
     let mut service = Service::new("0644").with_check();
     fs::write(service.etc.join("main.conf"), "packaged\n").unwrap();
@@ -111,7 +111,7 @@ fn files_and_directories_replace_each_other() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn no_edit_keeps_a_revert_out() {
     let mut service = Service::new("0644").with_check();
     service.commit(&[("default/app/a.conf", "one\n"), ("default/app/b.conf", "one\n")]);
@@ -157,7 +157,7 @@ fn edits_are_discarded_from_afar() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn edit_that_fails_a_check_is_discarded() {
     let mut service = Service::new("0644").with_check();
     service.commit(&[("default/app/a.conf", "two\n")]);
@@ -272,7 +272,7 @@ fn revert_counts_among_other_pushed_commits() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn refused_commit_keeps_no_unconfirmed_one_alive() {
     let service = start_with_two_files(Service::new("0644").with_check());
     service.node.write("default/app/a.conf", "unconfirmed\n");

@@ -23,7 +23,7 @@ fn play(story: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn chat_shows_a_reverted_commit_as_text() {
     play("chat_shows_a_reverted_commit_as_text");
 }
@@ -43,7 +43,7 @@ fn restarted_alertmanager_gets_lasting_findings_again() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn listed_names_get_the_operators_certificate() {
     play("listed_names_get_the_operators_certificate");
 }

@@ -240,7 +240,7 @@ fn compare_with_ansible(seeds: std::ops::Range<u32>) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn generated_projects_match_ansible_core() {
     compare_with_ansible(0..3);
 }

@@ -115,7 +115,7 @@ fn own_table_drops_only_new_connections_of_offenders() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn open_and_forwarded_connections_are_dropped_on_request() {
     needs(&[Root, Tool("nft")]);
     in_own_network(|| {
@@ -155,7 +155,7 @@ fn open_and_forwarded_connections_are_dropped_on_request() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn users_sets_are_filled_however_declared() {
     needs(&[Root, Tool("nft")]);
     in_own_network(|| {

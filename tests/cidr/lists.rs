@@ -32,7 +32,7 @@ fn lists_are_looked_up_and_survive_bad_downloads() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn other_users_than_root_add_and_ask() {
     needs(&[Root]);
     let top = tempfile::tempdir().unwrap();

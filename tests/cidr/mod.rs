@@ -243,7 +243,7 @@ fn events_of_all_inputs_are_stored_and_queried() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn metrics_pass_promtool() {
     play_all_inputs(check_metrics);
 }

@@ -26,7 +26,7 @@ fn plain_response(address: &str) -> Option<String> {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn live_counts_add_up_without_listen_options() {
     in_own_network(&["198.18.7.1/32", "198.18.7.2/32", "198.18.7.3/32"], || {
         let top = tempfile::tempdir().unwrap();

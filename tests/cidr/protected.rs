@@ -36,7 +36,7 @@ fn private_networks_and_lists_are_protected() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn later_addresses_of_other_nodes_are_protected() {
     needs(&[Root, Tool("nft")]);
     in_own_network(|| {

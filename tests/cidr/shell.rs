@@ -109,7 +109,7 @@ fn failed_queries(node: &Node) -> u64 {
 const LONG_QUERY: &str = "show count for 0.0.0.0/0 in big cidrsize 0 to 32 order by count";
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn shell_completes_pages_and_cancels_queries() {
     let top = tempfile::tempdir().unwrap();
     let mut node = node_with_addresses(&top, 200_000);

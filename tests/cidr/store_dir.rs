@@ -71,7 +71,7 @@ fn daemon_that_starts_on_a_full_disk_blocks() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn query_names_windows_that_a_full_store_refuses() {
     let top = tempfile::tempdir().unwrap();
     let disk = lab::Tmpfs::mount(&top.path().join("san"), 16 << 20);
@@ -90,7 +90,7 @@ fn query_names_windows_that_a_full_store_refuses() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn unmounted_store_is_awaited_not_replaced() {
     let top = tempfile::tempdir().unwrap();
     let (san, elsewhere) = (top.path().join("san"), top.path().join("elsewhere"));

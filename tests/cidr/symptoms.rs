@@ -23,7 +23,7 @@ fn symptoms_of_limits_end_when_raised() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn missing_daemons_are_symptoms_until_started() {
     let top = tempfile::tempdir().unwrap();
     std::fs::write(top.path().join("key"), "5a".repeat(32)).unwrap();

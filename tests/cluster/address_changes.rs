@@ -32,7 +32,7 @@ fn members_announce_their_new_address() {
 
 /// No member finds another one at its known address, until one of them gets addresses with `--peer`.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn one_node_with_peers_reconnects_all_moved_members() {
     let mut lab = Lab::cluster(3);
     let head = commit(&lab, &["n1"], "before the move");

@@ -12,7 +12,7 @@ use lab::servers::{Lab, is_temporary, retry};
 use crate::cluster::commits::{COMMITS, commit_request, send_commit};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn repeated_requests_with_one_key_commit_once() {
     let mut lab = Lab::cluster(3);
     let names = ["n1", "n2", "n3"];
@@ -62,7 +62,7 @@ fn repeated_requests_with_one_key_commit_once() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn watches_continue_at_another_server_without_gaps() {
     let mut lab = Lab::cluster(3);
     let first = lab.head_at("n3", "default").unwrap().revision;
@@ -193,7 +193,7 @@ fn clients_of_a_partitioned_server_use_another() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn clients_outlive_the_only_configured_server() {
     let mut lab = Lab::cluster(3);
     retry("a first command", || lab.eccfg_command(&["n1"], &["node", "list"]));
@@ -205,7 +205,7 @@ fn clients_outlive_the_only_configured_server() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn clients_keep_the_last_remaining_server() {
     let mut lab = Lab::cluster(2);
     retry("a first command", || lab.eccfg_command(&["n1"], &["node", "list"]));

@@ -37,7 +37,7 @@ fn cluster() -> Lab {
 
 /// Another program fills the disk, and has freed it before the server asks why its write failed.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_briefly_full_disk_ends_no_server() {
     let mut lab = cluster();
     let (log, others) = (|lab: &Lab| lab.machine("n3").log(), ["n1", "n2"]);

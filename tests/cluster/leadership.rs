@@ -38,7 +38,7 @@ fn commit_until(
 /// A leader that is stopped or upgraded transfers the leadership first. Clients of the other servers only wait a
 /// little, also with requests that are not idempotent.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn stopping_leader_fails_no_request() {
     let mut lab = Lab::cluster(3);
     let repo = lab.path("pusher");
@@ -71,7 +71,7 @@ fn stopping_leader_fails_no_request() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn leadership_returns_to_the_pinned_node() {
     let mut lab = Lab::cluster(3);
     let leader = lab.leader();

@@ -81,7 +81,7 @@ fn a_cluster_grows_shrinks_and_replaces_members() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_join_token_admits_only_one_node() {
     let mut lab = Lab::cluster(1);
     let token = lab.join_token();
@@ -106,7 +106,7 @@ fn a_join_token_admits_only_one_node() {
 /// While another voter is down, the group needs the vote of a removed node until that voter returns. `eccfg
 /// node remove` must not report success before the node can be switched off.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_removal_waits_until_the_vote_is_dispensable() {
     let mut lab = Lab::cluster(3);
     let leader = lab.leader();
@@ -133,7 +133,7 @@ fn a_removal_waits_until_the_vote_is_dispensable() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn the_last_voter_cannot_be_demoted() {
     let lab = Lab::cluster(3);
     for name in ["n2", "n3"] {

@@ -19,7 +19,7 @@ fn fetch(lab: &Lab, name: &str, commit: &str) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn writes_survive_the_loss_of_a_minority() {
     let mut lab = Lab::cluster(3);
     let names = ["n1", "n2", "n3"];
@@ -77,7 +77,7 @@ fn writes_survive_the_loss_of_a_minority() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn every_server_has_a_copy_with_history() {
     let mut lab = Lab::cluster(3);
     for number in 0..5 {

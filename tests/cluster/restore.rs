@@ -212,7 +212,7 @@ fn lost_cluster_returns_from_a_backup() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn restore_keeps_settings_and_pauses_confirmations() {
     let mut lab = Lab::cluster(2);
     let path = |name: &str| lab.path(name).to_str().unwrap().to_owned();
@@ -249,7 +249,7 @@ fn restore_keeps_settings_and_pauses_confirmations() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn only_a_stored_backup_is_on_record() {
     let lab = Lab::cluster(1);
     let key = lab.path("key");

@@ -125,7 +125,7 @@ fn restored_server_is_rebuilt_and_clone_refused() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn server_of_forgotten_history_quarantines_it() {
     let mut lab = Lab::cluster(3);
     commit_to(&lab, &ALL, "before");
@@ -143,7 +143,7 @@ fn server_of_forgotten_history_quarantines_it() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn indispensable_voter_catches_up_without_rebuild() {
     let mut lab = Lab::cluster(2);
     commit_to(&lab, &["n1", "n2"], "before");
@@ -156,7 +156,7 @@ fn indispensable_voter_catches_up_without_rebuild() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn node_waits_for_a_new_epoch() {
     let mut lab = Lab::cluster(1);
     let mut web = Node::enroll(&lab, "web1");
@@ -202,7 +202,7 @@ fn node_waits_for_a_new_epoch() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn forgotten_confirmation_is_paused_before_the_epoch() {
     let mut lab = Lab::cluster(1);
     let mut web = Node::enroll(&lab, "web1");
@@ -228,7 +228,7 @@ fn forgotten_confirmation_is_paused_before_the_epoch() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn epoch_overtakes_forgotten_ones_of_its_minute() {
     let mut lab = Lab::cluster(1);
     let mut web = Node::enroll(&lab, "web1");

@@ -28,7 +28,7 @@ fn tokens_end_at_their_date_and_survive_jumps() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn records_of_the_future_hide_nothing() {
     play("future");
 }
@@ -40,7 +40,7 @@ fn wrong_clock_is_named_on_every_node() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn wrong_clocks_do_not_affect_keys_and_tokens() {
     // One clock is correct, one a month ahead, and one twenty hours behind: certificates are still valid.
     // The server that is ahead joins last, because it would refuse a join token for its date.
@@ -92,7 +92,7 @@ fn wrong_clocks_do_not_affect_keys_and_tokens() {
 /// Its clock was ahead when it renewed its certificate. The others refuse that, so it cannot ask them for
 /// another.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn voter_returns_with_certificate_of_the_future() {
     let mut lab = Lab::cluster(3);
     lab.terminate("n3");

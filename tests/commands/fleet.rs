@@ -42,7 +42,7 @@ fn router(number: usize, updates: &Arc<AtomicU32>, gate: &Arc<Semaphore>) -> Rou
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn answers_arrive_from_all_living_nodes() {
     let mut cluster = Ecconfigd::start().await;
     let leader = cluster.leader().await;

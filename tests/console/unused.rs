@@ -8,7 +8,7 @@ use super::tour::{check_accessibility, check_width};
 use crate::eccfg::session::{Server, Session};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn shown_lines_enable_the_daemons() {
     in_own_network(|| {
         let server = Server::start();

@@ -26,7 +26,7 @@ const NO_BACKUP: Fault = Fault {
 
 /// The groups mostly wait for timers, so each has a cluster of its own.
 #[test]
-#[ignore = "system tier, alone"]
+#[ignore = "release tier, alone"]
 fn faults_are_named_everywhere_and_remedies_work() {
     let groups = [
         (3, false, faults::OF_SERVERS),
@@ -159,7 +159,7 @@ fn a_commit_that_darkens_is_not_healthy() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn address_without_a_member_is_a_finding() {
     in_own_network(|| {
         let mut fleet = Fleet::start(1);
@@ -209,7 +209,7 @@ fn address_without_a_member_is_a_finding() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn silence_mutes_and_limited_account_sees_codes() {
     in_own_network(|| {
         let mut fleet = Fleet::start(1);

@@ -41,7 +41,7 @@ fn inspect_arp(lab: &Lab, address: &str, ports: &[&str]) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn addresses_go_where_clients_get_an_answer() {
     let segment = |interface: &str| {
         format!(
@@ -115,7 +115,7 @@ fn addresses_go_where_clients_get_an_answer() {
 
 /// The machine of a dead owner still has the address, and ignores questions from it.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_dead_owner_makes_no_address_unreachable() {
     let address = "10.77.1.1";
     let mut lab = Lab::new(3, &format!("{SETTINGS}[vip.\"{address}\"]\npreference = \"n1\"\n"));
@@ -137,7 +137,7 @@ fn a_dead_owner_makes_no_address_unreachable() {
 
 /// All nodes lose the same gateway, one after the other. None of them can do better than the owners.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_gateway_outage_moves_no_address() {
     let addresses = ["10.78.1.1", "10.78.1.2", "10.78.1.3"];
     let vips: String = addresses.iter().map(|address| format!("[vip.\"{address}\"]\n")).collect();
@@ -206,7 +206,7 @@ fn take_from_outside(lab: &Lab, address: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn states_explain_conflicts_majorities_and_configurations() {
     let (taken, free) = ("10.77.1.1", "10.77.1.2");
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(2, 0)));

@@ -25,7 +25,7 @@ fn wait_for_file(lab: &Lab, file: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn new_and_edited_checks_release_nothing() {
     let mut lab = Lab::new(3, &format!("{PATIENT}{WWW}"));
     lab.start_all();
@@ -52,7 +52,7 @@ fn new_and_edited_checks_release_nothing() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn move_says_what_has_moved_where() {
     let mut lab = Lab::new(3, &format!("{PATIENT}{WWW}[vip.'10.77.1.2']\nfollow = 'www'\n"));
     lab.start_all();
@@ -73,7 +73,7 @@ fn move_says_what_has_moved_where() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_deleted_member_says_that_it_is_needed() {
     let mut lab = Lab::new(3, &format!("no_quorum = 'stop'\n{PATIENT}{WWW}"));
     lab.start_all();
@@ -87,7 +87,7 @@ fn a_deleted_member_says_that_it_is_needed() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_deleted_leader_hands_everything_over() {
     let mut lab = Lab::new(2, &format!("{SETTINGS}no_quorum = 'stop'\n[vip.'10.77.1.1']\n[vip.'10.77.1.2']\n"));
     lab.start_all();
@@ -100,7 +100,7 @@ fn a_deleted_leader_hands_everything_over() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn the_last_member_recovers_on_command() {
     let fences = "[hook]\nacquired = ['sh', '-c', 'echo $EC_VIP_FENCE > $ECCLUSTER_RUN/fence']\n";
     let mut lab = Lab::new(3, &format!("{SETTINGS}{WWW}{fences}"));
@@ -153,7 +153,7 @@ fn the_last_member_recovers_on_command() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn an_outage_ends_at_the_last_success() {
     let hook = "[hook]\nrequired = true\nbackoff = '20ms'\nacquired = ['sh', '-c', '! test -e $ECCLUSTER_RUN/down']\n";
     let mut lab = Lab::new(3, &format!("{PATIENT}{WWW}{hook}"));
@@ -172,7 +172,7 @@ fn an_outage_ends_at_the_last_success() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn commands_fail_during_an_outage() {
     let hook = "[hook]\nrequired = true\nbackoff = '20ms'\nacquired = ['sh', '-c', '! test -e $ECCLUSTER_RUN/down']\n";
     let mut lab = Lab::new(3, &format!("{PATIENT}{WWW}{hook}"));
@@ -196,7 +196,7 @@ fn commands_fail_during_an_outage() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn reverting_plumb_restores_the_address() {
     let routed = "[topology.'203.0.113.0/24']\ninterface = 'lo'\n[vip.'203.0.113.10']\n";
     let mut lab = Lab::new(1, &format!("{SETTINGS}{routed}"));
@@ -213,7 +213,7 @@ fn reverting_plumb_restores_the_address() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn correcting_reach_releases_nothing() {
     let document = format!("{PATIENT}{}", vips(3, 0));
     let mut lab = Lab::new(3, &document);
@@ -235,7 +235,7 @@ fn correcting_reach_releases_nothing() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn an_orphaned_address_leaves_the_loopback() {
     let mut lab =
         Lab::new(1, &format!("{SETTINGS}[topology.'203.0.113.0/24']\ninterface = 'lo'\n[vip.'203.0.113.10']\n"));

@@ -19,7 +19,7 @@ fn all_have_some(after: &Owners) -> bool {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn external_changes_are_detected_and_repaired() {
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(4, 2)));
     lab.start_all();
@@ -76,7 +76,7 @@ fn external_changes_are_detected_and_repaired() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_blocked_log_does_not_delay_failover() {
     let mut lab = Lab::new(3, &format!("{PATIENT}{}", vips(4, 2)));
     let (_unread, log) = std::io::pipe().unwrap();

@@ -7,7 +7,7 @@ use lab::addresses::Lab;
 use crate::duravip::{SETTINGS, owned_by, vips};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_flapping_member_gets_addresses_back_later() {
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(4, 0)));
     lab.start_all();

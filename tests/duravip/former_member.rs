@@ -7,7 +7,7 @@ use crate::duravip::prober::Prober;
 use crate::duravip::{NONE, PATIENT, owned_by, unnecessary_moves, vips};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_removed_member_hands_over_its_addresses() {
     let mut lab = Lab::new(4, &format!("{PATIENT}rebalance = \"manual\"\n{}", vips(6, 2)));
     lab.start_all_with(1);

@@ -58,7 +58,7 @@ fn wait_for_end(pid: u32) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_stop_waits_for_required_hooks() {
     let mut lab = cluster(PATIENT, "required = true\ntimeout = '2m'", "");
     lab.run_command("n1", "drain n3");
@@ -92,7 +92,7 @@ fn a_crash_ends_hooks_and_released_follows() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn hooks_of_a_hanging_daemon_time_out() {
     let lab = cluster(SETTINGS, "timeout = '4s'", HANGS);
     let child = hanging_child(&lab);
@@ -101,7 +101,7 @@ fn hooks_of_a_hanging_daemon_time_out() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn an_unmarked_hooks_failure_is_only_shown() {
     let lab = cluster(PATIENT, "", "exit 7");
     for (name, command) in [("n3", "show"), ("n2", "explain db"), ("n1", "history")] {
@@ -113,7 +113,7 @@ fn an_unmarked_hooks_failure_is_only_shown() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_hook_that_fails_everywhere_is_diagnosed() {
     let lab = cluster(PATIENT, "required = true\nbackoff = '20ms'", "");
     wait_for_text(&lab, "n1", "history", "hook.acquired succeeded");

@@ -7,7 +7,7 @@ use crate::duravip::prober::Prober;
 use crate::duravip::{SETTINGS, owned_by, vips};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn members_reject_certificates_of_another_cluster() {
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(4, 2)));
     lab.issue_identities(&["n1", "n2", "n3"]);

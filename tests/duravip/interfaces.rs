@@ -7,7 +7,7 @@ use lab::{eventually, ok};
 use crate::duravip::{PATIENT, is_pinged, shell, vips, wait_for_state, wait_for_symptom, wait_for_text};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn an_alternative_name_works_once_it_exists() {
     let name = "longer-than-a-primary-name";
     let mut lab = Lab::new(1, &format!("{PATIENT}[topology.'10.77.1.0/24']\ninterface = '{name}'\n{}", vips(1, 0)));
@@ -19,7 +19,7 @@ fn an_alternative_name_works_once_it_exists() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn ipv6_announcements_continue_and_follow_forwarding() {
     let mut lab = Lab::new(1, &format!("{PATIENT}{}", vips(0, 2)));
     lab.start_all();
@@ -38,7 +38,7 @@ fn ipv6_announcements_continue_and_follow_forwarding() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_missing_priority_is_reported() {
     let mut lab = Lab::new(1, &format!("{PATIENT}{}", vips(1, 0)));
     lab.wrap("n1", "prlimit --rtprio=0 setpriv --bounding-set -sys_nice --inh-caps -sys_nice");

@@ -6,7 +6,7 @@ use crate::duravip::prober::Prober;
 use crate::duravip::{SETTINGS, owned_by, v4_address, vips};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn partly_configured_addresses_are_owned_by_configured_members() {
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(2, 1)));
     let (some, one) = (v4_address(10), v4_address(11));

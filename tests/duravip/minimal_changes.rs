@@ -82,7 +82,7 @@ impl Drop for Monitor {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn changes_and_failovers_touch_only_affected_addresses() {
     const ALL: usize = 1_000;
     const CHANGED: usize = 100;

@@ -49,7 +49,7 @@ fn an_isolated_member_stops_answering_until_healed() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_witness_provides_the_quorum_for_two_members() {
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(3, 1)));
     lab.witness("n3");

@@ -23,7 +23,7 @@ fn restart_all(lab: &mut Lab) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn changed_check_counts_once_it_has_passed() {
     let mut lab = Lab::new(3, &checked("! -e broken"));
     lab.start_all();
@@ -51,7 +51,7 @@ fn changed_check_counts_once_it_has_passed() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn failed_move_leaves_the_pin_as_it_was() {
     let hook =
         "[hook]\nrequired = true\nattempts = 1\ntimeout = '2s'\nacquired = ['sh', '-c', 'test $EC_VIP_NODE != n2']\n";

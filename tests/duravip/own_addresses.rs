@@ -40,7 +40,7 @@ fn reload(lab: &mut Lab, duravip: &str, count: usize) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn own_addresses_survive_network_restarts_and_moves() {
     let mut lab = Lab::new(3, "");
     lab.add_segment();
@@ -84,7 +84,7 @@ fn own_addresses_survive_network_restarts_and_moves() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_reload_relocates_addresses_without_a_gap() {
     let mut lab = Lab::new(3, "");
     lab.add_segment();
@@ -142,7 +142,7 @@ fn answering(lab: &Lab, target: Ipv4Addr) -> BTreeSet<[u8; 6]> {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn the_fence_covers_a_second_interface() {
     let address = Ipv4Addr::new(10, 77, 1, 1);
     let mut lab = Lab::new(3, &format!("{SETTINGS}[vip.\"{address}\"]\npreference = \"n1\"\n"));

@@ -19,7 +19,7 @@ fn break_service(lab: &Lab, name: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_soft_check_leaves_an_owner() {
     let mut lab = Lab::new(
         3,
@@ -35,7 +35,7 @@ fn a_soft_check_leaves_an_owner() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_service_may_start_with_its_address() {
     let rest = "owner_only = true\ngrace = '1m'\nexec = ['sh', '-c', 'cd $ECCLUSTER_RUN; test -e up -a ! -e broken && touch passed']\n\
                 [hook]\nacquired = ['sh', '-c', 'sleep 1; touch $ECCLUSTER_RUN/up']\nreleased = ['sh', '-c', 'rm -f $ECCLUSTER_RUN/up']\n";
@@ -54,7 +54,7 @@ fn a_service_may_start_with_its_address() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_check_that_cannot_run_says_why() {
     let mut lab = Lab::new(1, &format!("{SETTINGS}{CHECKED}exec = ['/nonexistent']\n"));
     lab.start("n1");
@@ -64,7 +64,7 @@ fn a_check_that_cannot_run_says_why() {
 
 /// The test answers at the agent's socket, to give each verdict at a chosen moment.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn the_agents_last_verdict_stands() {
     let mut lab = Lab::new(1, &format!("{PATIENT}{CHECKED}service = 'web'\nfall = 1\n"));
     let (runtime, verdict) = (tokio::runtime::Runtime::new().unwrap(), Arc::new(Mutex::new("failing")));
@@ -87,7 +87,7 @@ fn the_agents_last_verdict_stands() {
 
 /// One commit may stop a service on all nodes at once.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn members_that_give_way_leave_an_owner() {
     let mut lab = Lab::new(3, &format!("{PATIENT}[vip.'10.77.1.1']\npreference = 'n1'\n"));
     lab.witness("n3");

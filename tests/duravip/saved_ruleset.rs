@@ -7,7 +7,7 @@ use lab::{Need, eventually, needs, ok};
 use crate::duravip::{SETTINGS, is_pinged, shell, vips, wait_for_text};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_saved_ruleset_loads_and_blocks_nothing() {
     needs(&[Need::Tool("nft")]);
     let mut lab = Lab::new(1, &format!("{SETTINGS}{}", vips(1, 1)));

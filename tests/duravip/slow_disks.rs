@@ -7,7 +7,7 @@ use lab::addresses::Lab;
 use crate::duravip::{owned_by, vips, wait_for_text};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn elections_and_leases_survive_slow_disks() {
     // The default lease and 300 ms per sync, both times twenty: a busy test machine has to keep the lease.
     let mut lab = Lab::new(3, &format!("{}{}", super::PATIENT, vips(3, 0)));

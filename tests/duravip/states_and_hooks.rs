@@ -17,7 +17,7 @@ fn states(lab: &Lab, name: &str) -> Option<BTreeMap<String, String>> {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn differing_configurations_are_reported_to_hooks_and_history() {
     let [services, name, preference, agreed] = [0, 1, 2, 3].map(|number| v4_address(number).to_string());
     let mut lab = Lab::new(3, SETTINGS);

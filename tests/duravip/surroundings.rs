@@ -70,7 +70,7 @@ fn full_disks_end_no_daemon_and_no_service() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn late_names_are_waited_for_and_remembered() {
     let mut lab = Lab::new(3, "");
     lab.by_name = true;
@@ -124,7 +124,7 @@ fn late_names_are_waited_for_and_remembered() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_narrow_link_and_a_wrong_key_harm_one_member() {
     let mut lab = Lab::new(4, &format!("{SETTINGS}{}", vips(400, 0)));
     // The way to n3 carries 1200 bytes, as with a VPN in between.
@@ -179,7 +179,7 @@ fn a_narrow_link_and_a_wrong_key_harm_one_member() {
 /// Only n3 can serve an address, and on the way to it no datagram passes that is much longer than a
 /// heartbeat.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn the_only_candidate_keeps_its_address_without_long_datagrams() {
     let only = "10.78.1.1";
     let segment = "[topology.\"10.78.0.0/16\"]\ninterface = \"eth1\"\n";
@@ -205,7 +205,7 @@ fn the_only_candidate_keeps_its_address_without_long_datagrams() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn an_old_kernel_and_a_missing_privilege_are_bridged() {
     let mut lab =
         Lab::new(3, &format!("{SETTINGS}[vip.\"{V4}\"]\npreference = \"n1\"\n[vip.\"{V6}\"]\nfollow = \"{V4}\"\n"));

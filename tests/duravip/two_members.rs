@@ -25,7 +25,7 @@ fn wait_without_quorum(lab: &Lab, name: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn with_probe_the_survivor_acquires_only_unanswered_addresses() {
     let mut lab = two_nodes("probe");
     let both = |lab: &Lab| {
@@ -71,7 +71,7 @@ fn with_probe_the_survivor_acquires_only_unanswered_addresses() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn with_serve_both_partitions_serve_until_healed() {
     let lab = two_nodes("serve");
     let many = lab.wait_settled().len();

@@ -7,7 +7,7 @@ use crate::duravip::prober::Prober;
 use crate::duravip::{NONE, PATIENT, owned_by, unnecessary_moves, v4_address, vips};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn failover_and_restart_work_without_ecconfigd() {
     let mut lab = Lab::new(3, &format!("{PATIENT}{}", vips(4, 2)));
     lab.start_ecconfigd();

@@ -28,7 +28,7 @@ fn block_fence(lab: &Lab, name: &str) -> Socket {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn without_a_fence_addresses_expire_with_their_lifetime() {
     // On a machine that stands still for longer, the guard removes the addresses too early.
     let settings = "dead_after = \"3500ms\"\nmature = \"500ms\"\nrebalance = \"manual\"\n";

@@ -67,7 +67,7 @@ fn failed_node_is_named_until_a_retry_succeeds() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn unfinished_node_is_named_at_the_timeout() {
     let server = Server::start();
     let session = Session::new(&server);
@@ -204,7 +204,7 @@ fn node_updated_by_hand_is_not_waited_for() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn many_nodes_report_in_few_log_entries() {
     let server = Server::start();
     let session = Session::new(&server);

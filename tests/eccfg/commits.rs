@@ -127,7 +127,7 @@ fn pull_repairs_a_copy_that_lost_its_commit() {
 
 /// The next pull finds the commit, and moves the base to it.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn refused_pull_syncs_what_it_has_fetched() {
     lab::needs(&[lab::Need::Tool("strace")]);
     let server = Server::start();
@@ -308,7 +308,7 @@ fn large_file_is_committed_and_pulled() {
 
 /// Commands that need no server still work, and the others name the one that they cannot reach.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn unreachable_server_is_named_in_errors() {
     let server = Server::start();
     let mut session = two_working_copies(&server);

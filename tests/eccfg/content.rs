@@ -154,7 +154,7 @@ fn existing_repositories_become_subclusters() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn commit_may_be_as_large_as_a_push() {
     let server = Server::start();
     let mut session = Session::new(&server);

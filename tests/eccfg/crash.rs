@@ -132,7 +132,7 @@ fn killed_commit_is_committed_once() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn killed_bootstrap_can_be_completed() {
     let server = Server::start();
     let session = Session::new(&server);

@@ -65,7 +65,7 @@ fn token_enrolls_one_node() {
 /// `status` and `node list` show the agent's report, with the output of failed commands. On the node they do
 /// so without a server, too.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn status_shows_the_report_of_the_node() {
     let server = Server::start();
     let mut session = Session::new(&server);

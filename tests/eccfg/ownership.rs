@@ -21,7 +21,7 @@ fn bootstrap_sets_the_umask() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn bootstrap_sets_owner_and_umask() {
     needs(&[Root]);
     insta::assert_snapshot!(bootstrap(true));
@@ -64,7 +64,7 @@ fn agent_uses_umask_of_boot_toml() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn agent_uses_owner_and_umask_of_boot_toml() {
     needs(&[Root]);
     start_agent(true);

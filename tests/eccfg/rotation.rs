@@ -88,7 +88,7 @@ fn programs_that_hold_a_rotation_back_are_named() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn both_steps_fail_while_a_program_is_behind() {
     let server = start();
     let (_agent, web) = start_client(&server);

@@ -13,7 +13,7 @@ fn filter(verdict: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn filtered_enrolment_names_port_and_profiles() {
     needs(&[Tool("nft")]);
     in_own_network(|| {

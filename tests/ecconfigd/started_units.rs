@@ -32,7 +32,7 @@ fn assert_has_lines(output: &str, lines: &[&str]) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn failed_units_are_not_reported_as_started() {
     let machines = boot(&["n1", "n2"]);
 

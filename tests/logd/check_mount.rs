@@ -41,7 +41,7 @@ fn compile_shim(dir: &Path, source: &str) -> PathBuf {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn mounts_without_working_locks_are_rejected() {
     let mut lab = Lab::new(&["n1"], "[log.a]\n");
     let check = |dir: &Path, shim: Option<&Path>| {

@@ -20,7 +20,7 @@ fn sent_lines_are_stored_and_read_back() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn metrics_pass_promtool() {
     play_commands(check_metrics);
 }

@@ -41,7 +41,7 @@ fn podman_lines_are_joined_within_their_stream() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn unfinished_line_arrives_after_max_quiet() {
     let mut lab = Lab::new(&["n1"], &conf("container = \"docker\"\nmax_quiet = \"5s\""));
     append(&lab.path("c-json.log"), &docker("stdout", "last"));
@@ -63,7 +63,7 @@ fn parts_are_joined_across_crash() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn long_line_survives_crash_and_rotations() {
     let mut lab = Lab::new(&["n1"], &conf("container = \"docker\""));
     let file = lab.path("c-json.log");
@@ -140,7 +140,7 @@ fn trickle(lab: &Lab, text: &str) -> Vec<usize> {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn endless_entry_and_line_arrive_in_pieces() {
     for (line_break, step_bytes) in [("\n", 6), ("", 2)] {
         let mut lab = Lab::new(&["n1"], &conf("container = \"docker\"\nmultiline = \"auto\""));
@@ -153,7 +153,7 @@ fn endless_entry_and_line_arrive_in_pieces() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn other_stream_does_not_copy_waiting_line() {
     let mut lab = Lab::new(&["n1"], &conf("container = \"docker\""));
     lab.start("n1");

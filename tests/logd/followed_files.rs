@@ -103,7 +103,7 @@ const ROTATIONS: [Case; 11] = [
 ];
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn rotation_while_stopped_loses_no_line() {
     let pattern = |name: &str| if name == "dateext" { "*.log" } else { "app.log" };
     let mut logs: Vec<_> = ROTATIONS.iter().map(|(name, _)| (*name, pattern(name), "")).collect();
@@ -382,7 +382,7 @@ fn a_copy_that_is_being_made_is_no_missed_file() {
 
 /// A service that begins a file every day.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn dates_in_patterns_follow_the_day() {
     let mut lab = Lab::new(&["n1"], &conf(&[("days", "app-%Y-%m-%d.log", "")]));
     fs::create_dir(lab.path("days")).unwrap();
@@ -434,7 +434,7 @@ fn wait_for_quiet(lab: &Lab) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn writers_may_pause_for_long() {
     let logs = [("clock", ""), ("worker", ""), ("open", ""), ("blocks", ""), ("brief", "max_quiet = \"5s\"")];
     let mut lab = Lab::new(&["n1"], &conf(&logs.map(|(name, keys)| (name, "app.log", keys))));

@@ -82,7 +82,7 @@ fn free_bytes(lab: &Lab, dir: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn programs_are_refused_or_wait_at_the_reserve() {
     let conf = "[log.mail]\n[log.audit]\nat_limit = \"block\"\n[managers.m1]\nlogfile = \"{out}/%{l}\"\n";
     let mut lab = Lab::new(&["n1", "m1"], conf);
@@ -104,7 +104,7 @@ fn programs_are_refused_or_wait_at_the_reserve() {
 
 /// A sender of logd takes a plain end for a confirmation.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn refused_syslog_ends_with_a_reset() {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let conf = format!("[log.mail]\ninput = \"syslog:tcp://{address}\"\n[managers.m1]\nlogfile = \"{{out}}/%{{l}}\"\n");
@@ -123,7 +123,7 @@ fn refused_syslog_ends_with_a_reset() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn flooded_log_does_not_stop_the_others() {
     let mut lab = Lab::new(&["n1", "m1"], "[log.flood]\n[log.mail]\n[managers.m1]\nlogfile = \"{out}/%{l}\"\n");
     let _disk = Tmpfs::mount(&lab.path("out"), DISK_BYTES);

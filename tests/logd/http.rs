@@ -31,7 +31,7 @@ fn texts(page: &Value) -> Vec<&str> {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn only_managers_can_page_and_follow_logs() {
     let conf = "[log.mainlog]\nsubscribers = [\"m1\"]\n[managers.m1]\nlogfile = \"{out}/%{l}/%{s}/%{n}\"\n";
     let mut lab = Lab::new(&["n1", "n2", "m1"], conf);
@@ -108,7 +108,7 @@ fn only_managers_can_page_and_follow_logs() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn manager_that_cannot_start_says_why() {
     let conf = "[log.mail]\n[managers.m1]\nlogfile = \"{out}/%{l}\"\n";
     let mut lab = Lab::new(&["m1", "m2"], conf);

@@ -132,7 +132,7 @@ fn refused_requests_are_saved_and_never_repeated() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn failing_sink_is_a_symptom_until_mended() {
     static IS_UP: AtomicBool = AtomicBool::new(false);
     let setup = Setup::start("otlp", "", |_, _| if IS_UP.load(Ordering::Relaxed) { OK } else { (503, "", b"") });

@@ -81,7 +81,7 @@ fn journald_entries_are_read_exactly_once() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn parts_of_containers_are_joined_across_crash() {
     let conf = "[log.a]\ninput = \"journald\"\ncontainer = \"docker\"\norigin = true\nmultiline = \"auto\"\n\
                 [managers.n1]\nlogfile = \"{out}/%{l}\"\n";
@@ -165,7 +165,7 @@ fn numbered(from: u64, to: u64) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn entries_removed_unread_are_a_finding() {
     let conf = "[log.system]\ninput = \"journald\"\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";
     let mut lab = Lab::new(&["n1"], conf);
@@ -195,7 +195,7 @@ fn entries_removed_unread_are_a_finding() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn new_journals_are_read_from_their_first_entry() {
     needs(&[File(JOURNAL_REMOTE)]);
     let conf = "[log.system]\ninput = \"journald\"\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";

@@ -22,7 +22,7 @@ fn mount_listed(lab: &Lab, dir: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn lines_wait_for_a_mount_below_the_archive() {
     in_own_network(|| {
         let mut lab = Lab::new(&["n1", "m1"], "[log.mail]\n[log.web]\n[managers.m1]\nlogfile = \"{out}/%{l}/%{n}\"\n");
@@ -51,7 +51,7 @@ fn lines_wait_for_a_mount_below_the_archive() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn followed_file_on_late_mount_is_no_loss() {
     in_own_network(|| {
         let conf = "[log.app]\ninput = \"file:{dir}/in/app.log\"\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";
@@ -73,7 +73,7 @@ fn followed_file_on_late_mount_is_no_loss() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn manager_without_journals_starts_despite_outdated_fstab() {
     in_own_network(|| {
         let mut lab = Lab::new(&["m1"], "[managers.m1]\nlogfile = \"{out}/%{l}\"\n");

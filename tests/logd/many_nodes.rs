@@ -87,7 +87,7 @@ impl ManyNodes {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn many_nodes_with_many_logs_share_one_manager() {
     let (nodes, logs) = (lab::setting("EC_LOGD_NODES").unwrap_or(6), lab::setting("EC_LOGD_LOGS").unwrap_or(8));
     eprintln!("EC_LOGD_NODES={nodes} EC_LOGD_LOGS={logs}");

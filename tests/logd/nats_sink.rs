@@ -128,7 +128,7 @@ fn jetstream_receives_every_line_despite_kills() {
 /// Oversized lines are stored in a file on the node, and later lines continue. With `too_large = "wait"` the
 /// sink waits until its limit is raised.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn oversized_lines_are_stored_or_wait() {
     let mut bus = Bus::new("nats", "logd:secret\n");
     // The server has a limit, and the stream a smaller one.
@@ -175,7 +175,7 @@ fn oversized_lines_are_stored_or_wait() {
 
 /// The server requires the node's certificate and a password. The node requires a server with TLS.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn jetstream_over_tls_authenticates_both_sides() {
     let mut bus = Bus::new("nats+tls", "logd:secret\n");
     let ca = Ca::create("lab").unwrap();
@@ -213,7 +213,7 @@ fn jetstream_over_tls_authenticates_both_sides() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn jetstream_accepts_nkeys_and_signed_tokens() {
     let user = Nkey::new('U', 1);
     let mut bus = Bus::new("nats", &user.seed());

@@ -61,7 +61,7 @@ impl Store {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn objects_have_every_line_once_despite_kills() {
     let mut lab = Lab::new(&["n1", "s3"], "");
     let (store, _server) = Store::start(&lab);

@@ -54,7 +54,7 @@ ThreadingHTTPServer((host, int(port)), Receiver).serve_forever()
 "#;
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn opentelemetry_receives_lines_and_refused_ones_are_kept() {
     let python = lab::python();
     let mut lab = Lab::new(&["n1"], "");

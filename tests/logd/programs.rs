@@ -31,7 +31,7 @@ impl Reader {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn unacknowledged_lines_are_given_again() {
     let mut lab = Lab::new(&["n1"], "[log.a]\nsubscribers = [\"billing\"]\n");
     lab.start("n1");

@@ -321,7 +321,7 @@ impl Faults {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn random_faults_lose_and_repeat_no_line() {
     play(0x57_0E1, 12);
 }

@@ -154,7 +154,7 @@ fn steps() -> u64 {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn random_rotations_and_kills_lose_no_line() {
     let seeds = lab::setting("EC_LOGD_SEED").map_or_else(|| (1..=4).collect(), |seed| vec![seed]);
     // They mostly wait.

@@ -10,14 +10,14 @@ use lab::logs::{Client, Lab, check_at_least_once, free_port, text};
 use lab::{Program, eventually};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn rsyslog_with_openssl_receives_every_line() {
     receives_every_line("ossl");
 }
 
 /// It ends connections without ending TLS.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn rsyslog_with_gnutls_receives_every_line() {
     receives_every_line("gtls");
 }

@@ -10,7 +10,7 @@ use lab::logs::{Lab, check_exactly_once, free_port};
 use lab::{Program, eventually};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn rsyslog_messages_with_numbers_arrive_whole() {
     let ip = format!("127.98.{}.1", std::process::id() % 250);
     let (lines, counted) = (free_port(&ip), free_port(&ip));

@@ -74,7 +74,7 @@ fn managers_search_their_files() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn other_machines_search_with_a_login() {
     let (server, mut lab) = (Server::start(), Lab::new(&["n1"], ""));
     let conf = format!("{LOGS}[managers.n1]\nlogfile = \"{}/%{{l}}/%{{n}}\"\n", lab.path("out").display());

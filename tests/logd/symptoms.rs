@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use lab::logs::{Client, Lab};
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn stopped_node_and_taken_port_are_symptoms() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let manager = "[managers.m1]\nlogfile = \"{out}/%{l}\"\n";

@@ -9,7 +9,7 @@ const CONF: &str = "[managers.m1]\nlogfile = \"{out}/%{l}\"\n[log.a]\nmax_backlo
 
 /// A log that names its subscribers for the first time keeps `master`, and stops at `max_backlog`.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn left_subscriber_is_said_with_its_end() {
     let mut lab = Lab::new(&["n1", "m1"], CONF);
     ["n1", "m1"].iter().for_each(|node| lab.start(node));

@@ -86,7 +86,7 @@ fn logins_work_behind_haproxy() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn login_works_through_a_proxy() {
     lab::needs(&[lab::Need::Tool("tinyproxy")]);
     let site = Site::start("");

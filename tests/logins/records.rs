@@ -98,7 +98,7 @@ fn wait_ready(address: SocketAddr, ca: &Path) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn records_survive_backup_and_restore() {
     let mut site = Site::start("");
     site.admin("provider map --claim /ops --admin");
@@ -161,7 +161,7 @@ fn records_reach_a_server_by_snapshot() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn records_wait_for_cluster_version_5() {
     let laptop = Laptop::new();
     let home = laptop.home.path();

@@ -24,25 +24,25 @@ fn packages_bring_only_what_boots() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn units_and_rules_of_the_machine_stay() {
     play("units_and_rules_of_the_machine_stay", PACKAGES);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn cut_installation_is_completed() {
     play("cut_installation_is_completed", PACKAGES);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn idle_or_failed_service_touches_nothing() {
     play("idle_or_failed_service_touches_nothing", PACKAGES);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn services_of_one_unit_fail_together() {
     play("services_of_one_unit_fail_together", PACKAGES);
 }
@@ -130,7 +130,7 @@ fn postgresql_restarts_for_no_unloaded_edit() {
 
 fn play_patch_day(story: &str) {
     let machines = Machines::boot(&["n1"], &["needrestart"]);
-    machines.copy("n1", &tiers::checkout().join("docs/guides/maintenance.md"), "/run/maintenance.md");
+    machines.copy("n1", &tiers::checkout().join("docs/run/upgrades.md"), "/run/upgrades.md");
     play_on(&machines, story);
 }
 
@@ -147,13 +147,13 @@ fn patch_day_fails_without_its_mirror() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn maintenance_spares_itself_and_other_tables() {
     play("maintenance_spares_itself_and_other_tables", PACKAGES);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn firewall_spares_the_tables_of_others() {
     play("firewall_spares_the_tables_of_others", PACKAGES);
 }

@@ -30,7 +30,7 @@ fn unmanaged_node_gets_what_previews_show() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn basic_templates_give_what_previews_show() {
     Site::new(3, true, false).walk();
 }

@@ -34,15 +34,15 @@ stories! {
     commit_passes_the_entries_of_a_pool,
     #[cfg(debug_assertions)] // a release cannot act as an older one
     pools_wait_for_their_version,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     secrets_need_the_administrators_word,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     refused_entry_names_the_template,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     others_see_only_addresses_among_facts,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     cidr_refuses_a_departed_member,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     entries_pass_a_hold_and_a_pause,
     #[ignore = "release tier"]
     entries_wait_behind_a_commit_to_global,
@@ -50,7 +50,7 @@ stories! {
     ring_replaces_a_member_that_has_left,
     #[ignore = "release tier"]
     ring_borrows_a_member_that_has_arrived,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     hold_goes_on_watching_after_an_entry,
     #[ignore = "release tier"]
     service_that_stays_gets_entries,
@@ -64,7 +64,7 @@ stories! {
     silent_canary_stays_as_evidence,
     #[ignore = "release tier"]
     silence_is_not_counted_in_an_outage,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     rotation_of_the_ca_ends_the_token,
     #[ignore = "release tier"]
     deployments_leave_the_members_alone,

@@ -30,51 +30,51 @@ fn rights_grants_and_approvals_hold() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn rotation_follows_rings_and_reverts() {
     play("rotation");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn voters_and_backups_have_the_key() {
     play("servers");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn restore_loses_no_value() {
     play("rescue");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn values_leave_with_their_grant() {
     play("leaving");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn bytes_and_variables_follow_all_rules() {
     play("forms");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 #[cfg(debug_assertions)] // a release cannot act as an older one
 fn older_cluster_rescues_and_refuses_new_forms() {
     play_at("older", Some(3));
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn imported_vaults_reach_only_their_hosts() {
     tiers::python();
     play("import");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn guide_works_as_written() {
     play("guide");
 }

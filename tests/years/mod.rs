@@ -18,13 +18,13 @@ fn play(story: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn addresses_do_not_depend_on_the_calendar() {
     play("addresses_do_not_depend_on_the_calendar");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn daemons_refuse_a_removed_node() {
     play("daemons_refuse_a_removed_node");
 }

@@ -328,7 +328,7 @@ fn import_into_a_damaged_day_is_stored() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn interrupted_maintenance_preserves_all_sums() {
     let mut random = Random(2);
     let dir = tempfile::tempdir().unwrap();

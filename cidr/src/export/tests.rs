@@ -70,7 +70,7 @@ for *key, address, count, ip in rows:
 ";
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn duckdb_reads_every_exported_count() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample_store(&dir.path().join("store"));

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     fn a_full_disk_takes_the_next_state() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join("disk");

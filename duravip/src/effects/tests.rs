@@ -93,7 +93,7 @@ fn addresses_are_installed_and_removed_in_every_mode() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn addresses_answer_where_the_kernel_ignores_routes() {
     with_veth_pair(|manager| {
         let requested = [attachment(V4, Mode::Route), attachment(V6, Mode::Route)];
@@ -115,7 +115,7 @@ fn addresses_answer_where_the_kernel_ignores_routes() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_relocated_ipv6_address_always_accepts_packets() {
     with_veth_pair(|manager| {
         ip("link set lo up");
@@ -133,7 +133,7 @@ fn a_relocated_ipv6_address_always_accepts_packets() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn addresses_of_other_programs_are_not_touched() {
     with_veth_pair(|manager| {
         // Added after the interfaces were listed, so this program does not know them.
@@ -152,7 +152,7 @@ fn addresses_of_other_programs_are_not_touched() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_busy_segment_does_not_block_the_listener() {
     with_veth_pair(|manager| {
         let mut listener = ClaimListener::open_for_arp(&interface(manager, "far")).unwrap();
@@ -226,7 +226,7 @@ fn a_fence_without_a_lease_drops_everything() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn changes_by_other_programs_are_reported() {
     with_veth_pair(|manager| {
         let mut events = Events::open().unwrap();

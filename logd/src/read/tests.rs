@@ -312,7 +312,7 @@ fn long_lines(blocks: u64) -> Vec<(u64, String)> {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn searches_begin_and_end_within_large_files() {
     let mut archive = Archive::new();
     for (number, fate) in FATES.into_iter().enumerate() {

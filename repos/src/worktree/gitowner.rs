@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     fn git_of_another_user_owns_no_lock_of_ours() {
         tiers::needs(&[tiers::Need::Root]);
         let mut git = Command::new("git");

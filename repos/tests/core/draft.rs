@@ -88,7 +88,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     fn edits_match_a_map_of_paths(rounds in prop::collection::vec(prop::collection::vec(any_change(), 1..6), 1..6)) {
         let repo = Repo::new();
         let mut draft = Draft::new(&repo.store).unwrap();

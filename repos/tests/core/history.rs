@@ -29,7 +29,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     fn ancestry_matches_git(history in any_history()) {
         let repo = Repo::new();
         let commits = build(&repo, &history);

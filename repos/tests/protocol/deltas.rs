@@ -44,7 +44,7 @@ fn collected_bytes(repo: &Repo) -> u64 {
 
 /// Pushes bring deltas. A clone has them, whether or not the packs were merged.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn clone_is_as_small_as_gits() {
     for (number, program) in programs().into_iter().enumerate() {
         let sandbox = Sandbox::with_git(&program);
@@ -213,7 +213,7 @@ fn merged_commits_become_deltas() {
 
 /// Each fetch brings a delta on the version before, so the chain grows with every update of a node.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn long_history_has_short_delta_chains() {
     let sandbox = Sandbox::new();
     let own = own_commits(&sandbox, 1_000, 180);

@@ -288,7 +288,7 @@ fn shallow_clone_and_deepening() {
 /// Git defines where a shallow history ends, so a clone from this server and one from a local repository go
 /// through the same steps and must have the same commits and the same shallow boundaries.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn shallow_boundaries_match_git() {
     crate::needs_recent_git();
     let sandbox = Sandbox::new();
@@ -475,7 +475,7 @@ fn exceeded_limits_are_reported() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn a_large_repository() {
     let sandbox = Sandbox::new();
     let source = large(&sandbox, 200, 4000);

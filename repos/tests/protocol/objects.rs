@@ -152,7 +152,7 @@ fn every_fetch_is_complete() {
 
 /// The same without parents: with `depth`, the wanted commit must be complete by itself.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn every_shallow_fetch_is_complete() {
     let sandbox = Sandbox::new();
     let source = varied_history(&sandbox);

@@ -160,7 +160,7 @@ fn pushes_from_shallow_clones() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn large_pushes_are_chunked() {
     each_version(|sandbox, server, repo| {
         // Incompressible, and more than git's http.postBuffer of 1 MiB: git probes with a lone flush first

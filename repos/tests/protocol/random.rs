@@ -131,7 +131,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     fn fetch_completes_existing_history(
         steps in prop::collection::vec(step(), 1..14),
         want in any::<prop::sample::Index>(),
@@ -151,7 +151,7 @@ proptest! {
     }
 
     #[test]
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     fn shallow_fetch_completes_existing_tree(
         steps in prop::collection::vec(step(), 1..14),
         chain in prop::collection::vec(any::<prop::sample::Index>(), 1..4),

@@ -71,7 +71,7 @@ fn concurrent_readers_find_whole_files() {
 /// The shell edits a file that the update changes too, and creates another one.
 #[cfg(debug_assertions)]
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn edits_of_a_shell_survive_every_step() {
     for pass in 0.. {
         let mut fixture = Fixture::filled();

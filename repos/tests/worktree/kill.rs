@@ -213,7 +213,7 @@ const REINSTATING: [&str; 14] = [
 ];
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn kill_during_reinstating_is_recovered() {
     let (_, new) = expected(true, false);
     for point in REINSTATING {

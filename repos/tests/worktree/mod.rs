@@ -756,7 +756,7 @@ fn create_on_mount_point() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn mount_point_is_refused() {
     needs(&[Root]);
     let temp = tempfile::tempdir().unwrap();
@@ -794,7 +794,7 @@ fn read_status() {
 
 /// A user who does not own the working copy can read its status.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn status_works_for_another_user() {
     needs(&[Root]);
     let fixture = Fixture::filled();

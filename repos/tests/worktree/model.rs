@@ -332,7 +332,7 @@ proptest! {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn added_file_stays_deleted() {
     let mut model = Model::new();
     let steps =
@@ -346,7 +346,7 @@ fn added_file_stays_deleted() {
 /// Editors write, rename and append while updates run. The last text that an editor wrote to each file is in
 /// the live tree or among the saved edits at the end.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn concurrent_editors_lose_nothing() {
     let mut fixture = Fixture::new();
     let files: Vec<String> = (0..8).map(|i| format!("default/f{i}")).collect();

@@ -337,7 +337,7 @@ fn late_writes_through_old_handles_are_reported() {
 /// Edits that happen exactly when an update passes a fault point; for each pass of each point.
 #[cfg(debug_assertions)]
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn edits_at_every_fault_point_survive() {
     for pass in 0.. {
         let mut fixture = fixture();
@@ -445,7 +445,7 @@ fn too_many_directories_cause_full_scans() {
 
 /// The kernel's own limit, in a user namespace.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn kernel_watch_limit_is_handled() {
     tiers::needs(&[tiers::Need::Root]);
     let script = "echo 10 > /proc/sys/user/max_inotify_watches && exec \"$0\" \"$@\"";

@@ -244,7 +244,7 @@ mod tests {
 
     proptest! {
         #[test]
-        #[ignore = "system tier"]
+        #[ignore = "release tier"]
         fn counts_match_a_map(
             events in proptest::collection::vec((0_u128..300, amount(), 0_u8..20), 0..2_000),
             seed in any::<u64>(),

@@ -218,13 +218,13 @@ fn edits_never_disturb_the_best_owner() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn further_edits_never_disturb_the_best_owner() {
     run_seeds(1_000, 1_000 + seeds(150), run);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn seeds_detect_needless_releases() {
     let rules = [
         Rule::KeepUntilTested,

@@ -537,7 +537,7 @@ fn second_seed_range_keeps_invariants() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn faults_of_the_surroundings_keep_invariants() {
     run_seeds(0, seeds(400), |seed, log| run_mix(Mix::Surroundings, seed, 0, log));
 }

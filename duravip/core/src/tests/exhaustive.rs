@@ -256,7 +256,7 @@ fn one_stop_and_one_lost_packet_keep_one_owner() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn one_stop_and_one_late_packet_keep_one_owner() {
     explore_both_owners(0, 1, 1, 110);
 }

@@ -178,13 +178,13 @@ fn owners_follow_within_the_bound() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn further_owners_follow_within_the_bound() {
     run_seeds(24, 24 + seeds(300), run);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn changes_on_slow_disks_keep_invariants() {
     run_seeds(0, seeds(120), super::chaos::run_on_slow_disks);
 }

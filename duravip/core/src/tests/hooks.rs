@@ -84,7 +84,7 @@ fn further_seeds_end_up_at_the_owner() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn seeds_detect_broken_rules() {
     for rule in [Rule::RecordTenures, Rule::ReportLateHooks] {
         assert!(broken::with(Some(rule), || (0..100).any(|seed| run(seed, false).1.is_err())), "{rule:?}");

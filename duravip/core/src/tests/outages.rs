@@ -132,7 +132,7 @@ fn addresses_rest_where_the_provider_points() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn further_outages_end_where_the_provider_points() {
     run_seeds(1_000, 1_000 + seeds(100), run);
 }

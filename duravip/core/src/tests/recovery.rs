@@ -117,7 +117,7 @@ fn survivors_recover_and_former_members_yield() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn further_survivors_recover() {
     run_seeds(1_000, 1_000 + seeds(200), run);
 }

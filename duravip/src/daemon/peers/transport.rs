@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     fn long_messages_are_reassembled() {
         // For socket buffers that hold all fragments.
         tiers::needs(&[tiers::Need::Root]);

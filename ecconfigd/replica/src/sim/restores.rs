@@ -312,7 +312,7 @@ fn restored_minority_is_rebuilt_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn more_seeds_with_restores_pass() {
     seeds_pass(3..15, Plan::new);
 }

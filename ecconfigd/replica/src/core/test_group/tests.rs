@@ -378,7 +378,7 @@ async fn start_all(group: &mut Group) {
 /// openraft keeps reporting the last known leader. Clients and watchers must learn about the isolation all
 /// the same.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn an_isolated_member_disconnects_its_watchers() {
     let mut group = Group::start(3).await;
     group.commit("default/a", "1").await;
@@ -540,7 +540,7 @@ async fn retries_under_a_key_create_and_copy_once() {
 
 /// Its pending writes will never be committed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 async fn a_leader_without_quorum_can_be_stopped() {
     let mut group = Group::start(3).await;
     group.converge().await;

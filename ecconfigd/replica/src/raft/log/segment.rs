@@ -262,7 +262,7 @@ mod tests {
     proptest! {
         /// Skipping holes loses no data.
         #[test]
-        #[ignore = "system tier"]
+        #[ignore = "release tier"]
         fn contents_equal_the_file(
             pieces in proptest::collection::vec((0_u64..1_000_000, 1_usize..200_000, any::<u8>()), 0..8),
         ) {
