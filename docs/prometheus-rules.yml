@@ -1,5 +1,5 @@
 # Alerts for Prometheus: copy this file to the Prometheus server and name it in `rule_files`.
-# The jobs are those of docs/reference/alerts.md. `promtool check rules prometheus-rules.yml` checks your own changes.
+# The jobs are those of docs/run/monitoring.md. `promtool check rules prometheus-rules.yml` checks your own changes.
 groups:
   - name: eccluster-configuration
     rules:

@@ -1,4 +1,4 @@
-//! Servers with default settings at the limits of `docs/reference/sizing.md`.
+//! Servers with default settings at the limits of `docs/run/limits.md`.
 
 use std::io::Read as _;
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ fn push(lab: &Lab, server: &str, bytes: usize) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn slow_disks_elect_a_leader() {
     let (mut lab, [leader, follower, _]) = cluster();
     lab.machines.iter().for_each(|machine| machine.disk().set(Duration::from_secs(1)));
@@ -64,7 +64,7 @@ fn slow_disks_elect_a_leader() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn far_voters_keep_and_replace_their_leader() {
     let (mut lab, [leader, follower, _]) = cluster();
     let far = Line { round_trip: Duration::from_millis(400), bits_per_s: None };
@@ -79,7 +79,7 @@ fn far_voters_keep_and_replace_their_leader() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn large_push_passes_thin_lines_without_election() {
     let (lab, [leader, followers @ ..]) = cluster();
     followers.iter().for_each(|name| lab.machine(name).wire().set(THIN));
@@ -91,7 +91,7 @@ fn large_push_passes_thin_lines_without_election() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn hung_disk_sends_agents_to_other_servers() {
     let (mut lab, [leader, hung, _]) = cluster();
     lab.add("web1");
@@ -118,7 +118,7 @@ fn hung_disk_sends_agents_to_other_servers() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn agent_leaves_a_server_that_stands_still() {
     let mut lab = Lab::cluster(1);
     let mut web = Node::enroll(&lab, "web1");
@@ -156,7 +156,7 @@ fn server_far_behind_is_not_ready() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn wait_takes_no_revision_from_a_stale_server() {
     let (lab, [leader, stale, other]) = cluster();
     let wait = ["wait", "--json"];
@@ -173,7 +173,7 @@ fn wait_takes_no_revision_from_a_stale_server() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn operator_sets_the_election_timeout() {
     let (mut lab, names) = cluster();
     for name in &names {

@@ -260,7 +260,7 @@ fn upgrade_from_first_release_loses_nothing() {
         machines.copy(name, &files, "/root/files.deb");
         machines.run(name, "dpkg-deb --extract files.deb /");
     }
-    let page = super::manual::page("docs/guides/upgrading.md");
+    let page = super::manual::page("CHANGELOG.md");
     let removals: Vec<&str> = page.lines().filter(|line| line.starts_with("    rm -f ")).collect();
     upgrade_under_load(&machines, &removals.join("\n"));
 }
@@ -291,12 +291,33 @@ fn upgrade_from_fourth_release_loses_nothing() {
 
 #[test]
 #[ignore = "release tier"]
-fn upgrade_guide_leads_forth_and_back() {
+fn upgrade_from_fifth_release_loses_nothing() {
     let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
-    install(&machines, &SERVERS, &former_package(released::SECOND, "usr", "usr/lib/systemd/system", dir.path()));
+    install(&machines, &SERVERS, &former_package(released::FIFTH, "usr", "usr/lib/systemd/system", dir.path()));
+    upgrade_under_load(&machines, "");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgrade_guide_leads_forth_and_back() {
+    play_upgrade(released::FIFTH, "upgrade");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgrade_of_second_release_leads_forth_and_back() {
+    play_upgrade(released::SECOND, "upgrade_from_second_release");
+}
+
+/// Plays a story on three servers that run a release.
+fn play_upgrade(release: Release, story: &str) {
+    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
+    install(&machines, &SERVERS, &former_package(release, "usr", "usr/lib/systemd/system", dir.path()));
     configure_former(&machines);
+    let reached = format!("eccfg cluster version | grep 'at version {}'", release.cluster_version);
+    machines.wait("n1", &reached);
     super::place_package(&machines, &SERVERS);
-    super::run(&machines, &SERVERS, &super::manual::list("upgrade"));
+    super::run(&machines, &SERVERS, &super::manual::list(story));
 }
 
 /// Commits, log lines and the virtual address survive. Each machine runs the script `before` its upgrade.

@@ -427,7 +427,7 @@ named_versions_are_held_during_a_maintenance() {
 # The maintenance of the guide, which booted.rs has copied to the machine.
 declare_patch_day() {
   start
-  sed -n '/^\[maintenance\]/,/^timeout/p' /run/maintenance.md > ~/conf/default/services.toml
+  sed -n '/^    \[maintenance\]/,/^    """\]/s/^    //p' /run/upgrades.md > ~/conf/default/services.toml
   commit
 }
 
