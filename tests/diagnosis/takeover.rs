@@ -1,18 +1,19 @@
-//! Plays `docs/guides/take-over.md`.
+//! Plays the section of the manual that delivers a dead node's logs and counts.
 
 use lab::Program;
 use lab::network::in_own_network;
 use nix::sys::signal::Signal;
 
 use super::fleet::{Fleet, wait};
+use crate::first_steps::manual::page;
 
-const GUIDE: &str = include_str!("../../docs/guides/take-over.md");
+const GUIDE: &str = "docs/daemons/logs.md#a-dead-nodes-undelivered-lines";
 const HUB: &str = "[node.n1]\nduravip = false\n[node.hub]\naddress = '192.0.2.2'\n";
 const COUNTS: &str = "[servers]\nnodes = ['hub']\n[as_logger]\nlog_interval = '1s'\n";
 
 /// The guide's text with the names of the fleet, whose `hub` is the manager and the CIDR server.
 fn guide(fleet: &Fleet) -> String {
-    let text = GUIDE.replace("https://n1.example", "https://127.0.0.1").replace("n1.example", "127.0.0.1");
+    let text = page(GUIDE).replace("https://n1.example", "https://127.0.0.1").replace("n1.example", "127.0.0.1");
     let text = text.replace("web1", "web").replace("n1", "hub");
     let text = text.replace("/san/", &format!("{}/", fleet.dir.path().display()));
     text.replace("/etc/eccluster/conf", &fleet.path("hub/conf").display().to_string())

@@ -30,7 +30,7 @@ fn ten_thousand_spread_addresses_fail_over_without_lease_expiry() {
 #[test]
 #[ignore = "release tier"]
 fn thousands_of_ipv6_addresses_fail_over_without_lease_expiry() {
-    // All have the same last 24 bits, as docs/reference/duravip.md recommends: one multicast group to join.
+    // All have the same last 24 bits, as docs/daemons/addresses.md recommends: one multicast group to join.
     fails_over(PATIENT, "auto", MAX_IPV6_ADDRESSES, |number| IpAddr::from([0xFD77, 0, 0, 0, 1, number as u16, 1, 1]));
 }
 

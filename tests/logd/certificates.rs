@@ -51,7 +51,7 @@ fn only_managers_with_cluster_certificates_read_logs() {
     check(&lab, "m1", 600);
     check(&lab, "m2", 600);
 
-    // m2 is decommissioned with the steps of docs/reference/logs.md.
+    // m2 is decommissioned with the steps of docs/daemons/logs.md.
     let without_subscriber = TWO_MANAGERS.replace("[\"m1\", \"m2\"]", "[\"m1\"]");
     lab.configure(&without_subscriber);
     client.send_until(700);

@@ -387,17 +387,13 @@ pub(super) mod tests {
 
     #[test]
     fn the_documented_example_is_valid() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/duravip.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/daemons/addresses.md");
         let page = std::fs::read_to_string(page).unwrap();
-        let document = |path: &str| {
-            let (_, rest) = page.split_once(&format!("    # /etc/eccluster/conf/{path}\n")).unwrap();
-            rest.lines()
-                .take_while(|line| !line.is_empty())
-                .map(|line| format!("{}\n", line.trim()))
-                .collect::<String>()
-        };
-        let texts = ["global/cluster.toml", "default/duravip.toml"].map(|path| (path, document(path)));
-        let files = MemoryFiles::from_texts(texts.iter().map(|(path, text)| (*path, text.as_str())));
+        let (_, rest) = page.split_once("cat > default/duravip.toml <<'END'\n").unwrap();
+        let (duravip, _) = rest.split_once("    END\n").unwrap();
+        let cluster = "[node.n1]\naddress = '10.78.0.1'\nwitness = true\n\
+                       [node.lb1]\naddress = '10.78.0.2'\n[node.lb2]\naddress = '10.78.0.3'\n";
+        let files = MemoryFiles::from_texts([("global/cluster.toml", cluster), ("default/duravip.toml", duravip)]);
         let conf = NodeConf::read(&files, "lb2", None).unwrap();
         let config = read(&conf, &Version::of_directory("ab".repeat(20)), None).unwrap();
         assert_eq!((config.names.len(), config.attachments.len(), config.checks.len()), (3, 1, 1));

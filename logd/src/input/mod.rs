@@ -2,7 +2,7 @@
 //!
 //! Every log has a unix socket of its own, for `logd send` and for services that want acknowledgements.
 //! `input` in `logd.toml` adds another source. What each source guarantees until a line is in the journal is
-//! in docs/reference/logs.md; from the journal on, every line is delivered exactly once.
+//! in docs/daemons/logs.md; from the journal on, every line is delivered exactly once.
 
 mod container;
 mod drops;

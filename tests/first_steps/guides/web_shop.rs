@@ -23,7 +23,7 @@ fn web_shop_rebuilds_a_machine_and_fails_no_request() {
         prepare(&machines, name);
     }
 
-    let mut guide = Guide::open("docs/guides/web-shop.md");
+    let mut guide = Guide::open("docs/more/web-shop.md");
     guide.play_through(&machines, "Start the first server");
     for file in ["admin-password", "ca.pem"] {
         let from = machines.root("web1").join("var/lib/eccluster/ecconfigd").join(file);
