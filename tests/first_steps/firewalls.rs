@@ -20,7 +20,7 @@ fn listening_machine(firewall: &str) -> Machines {
 /// Runs the commands of the manual that begin so, for the network of the test.
 fn follow_manual(machines: &Machines, beginning: &str) {
     let helpers = super::page("tests/first_steps/helpers.sh");
-    let commands = format!("sample packages.md '{beginning}' | sed s/192.0.2/10.78.0/ | bash -e");
+    let commands = format!("sample install.md '{beginning}' | sed s/192.0.2/10.78.0/ | bash -e");
     machines.run("n1", &format!("{helpers}{commands}"));
 }
 

@@ -46,7 +46,7 @@ fn quickstart_works_on_debian_11() {
         machines.run(name, "grep VERSION_ID=.11 /etc/os-release; mkdir /root/eccluster");
         machines.copy(name, &package, "/root/eccluster/eccluster_1.deb");
     }
-    super::run(&machines, &names, &["docs/learn/quickstart.md".to_owned()]);
+    super::run(&machines, &names, &["docs/start/quickstart.md".to_owned()]);
     for (name, address) in [("web1", "10.78.0.1"), ("web2", "10.78.0.2")] {
         let page = machines.outside(&format!("curl --silent http://{address}/"));
         assert!(page.contains(&format!("This is {name}")), "{page}");

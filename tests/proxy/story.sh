@@ -42,7 +42,8 @@ failures_name_cause_and_remedy() {
   fails dmz https_proxy=$PROXY "${ask[@]}" n1 | has 'add --proxy URL'
   fails dmz https_proxy=$PROXY eccluster join "$token" --node dmz --server n1 | has 'add --proxy URL'
   fails dmz "${ask[@]}" n1 | has 'hint: is ecconfigd running there?'
-  fails dmz "${ask[@]}" n1 --proxy proxy.example:8888 | same http-proxy.md 'error: proxy: '
+  fails dmz "${ask[@]}" n1 --proxy proxy.example:8888 |
+    has 'error: proxy: cannot connect to https://n1:2027 through http://proxy.example:8888: the proxy has answered 407 Proxy Authentication Required; '
   fails dmz "${enroll[@]}" n1 --proxy "http://dmz:wrong-$PASSWORD@proxy.example:8888" > refusal
   has 'it needs a valid user' < refusal
   has 'in the process list' < refusal
@@ -61,7 +62,7 @@ machine_joins() {
   # No systemd starts the agent here.
   fails dmz eccluster join "$token" --proxy http://dmz@proxy.example:8888 --proxy-password-file password.txt \
     --node dmz --server 'config.internal#n1' | has 'dmz is a node now'
-  same http-proxy.md 'proxy = ' < dmz/etc/boot.toml
+  same machines.md 'proxy = ' < dmz/etc/boot.toml
   stat -c %a dmz/etc/proxy-password | has 600
   "${in_dmz[@]}" "$E" eccfg agent --data "$D/dmz/data" >> dmz/log 2>&1 &
   echo $! > dmz/pid

@@ -27,7 +27,7 @@ start_balancer() {
   printf '%s\n' "$(address a9) config.example" '127.0.0.1 localhost' >> hosts
   mount --bind hosts /etc/hosts
   sed -n "/^    listen eccluster/,/^$/ { s|/etc/haproxy/eccluster-ca.pem|$D/desk/ca.pem|; p }" \
-    "$0/../docs/guides/load-balancer.md" > a9/haproxy.cfg
+    "$0/../docs/run/machines.md" > a9/haproxy.cfg
   PATH=$PATH:/usr/sbin nsenter --net=/run/netns/a9 haproxy -f a9/haproxy.cfg >> a9/haproxy.log 2>&1 &
 }
 
