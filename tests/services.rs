@@ -59,10 +59,10 @@ fn units(units: &[(&str, &str)]) -> String {
     units.iter().map(unit).collect()
 }
 
-/// The first service in the example of docs/reference/agent.md.
+/// The service in the example of docs/run/local-services.md.
 fn documented_service() -> String {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/agent.md")).unwrap();
-    let example = page.lines().skip_while(|line| *line != "    [[service]]").take_while(|line| !line.is_empty());
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/run/local-services.md")).unwrap();
+    let example = page.lines().skip_while(|line| *line != "    [[service]]").take_while(|line| *line != "    END");
     example.map(|line| format!("{}\n", line.trim_start())).collect()
 }
 

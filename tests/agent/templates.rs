@@ -243,10 +243,11 @@ fn imported_inventory_renders_without_a_server() {
 
 #[test]
 fn examples_of_the_manual_render() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/templates.md")).unwrap();
-    let first: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("    $ ")).collect();
-    let rules = page.lines().skip_while(|line| !line.contains("# default/nginx/.files.toml"));
-    let rules: Vec<&str> = rules.take_while(|line| !line.starts_with('|')).collect();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/change/templates.md")).unwrap();
+    let (_, offline) = page.split_once("without a server:").unwrap();
+    let first: Vec<&str> = offline.lines().filter_map(|line| line.strip_prefix("    $ ")).collect();
+    let rules = page.lines().skip_while(|line| !line.contains("> default/nginx/.files.toml")).skip(1);
+    let rules: Vec<&str> = rules.take_while(|line| *line != "    END").collect();
     let script = format!(
         "eccfg() {{ \"$0\" eccfg \"$@\"; }}
         {}

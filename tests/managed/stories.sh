@@ -213,7 +213,7 @@ only_facts_that_change_a_plan_are_outdated() {
   node a --managed
   node b --managed
   eventually 'test -e a/conf/b/facts.toml'
-  put a/wireguard/wg0.conf.j2 "$(sed -n '/^{% for peer in/,/^{% endfor/p' "$0/../docs/reference/templates.md")"
+  put a/wireguard/wg0.conf.j2 "$(sed -n '/^{% for peer in/,/^{% endfor/p' "$0/../docs/change/templates.md")"
   put b/motd/name.j2 '{{ facts.hostname }}'
   put b/services.toml "[service.motd]\n$(keys motd b motd)"
   put a/services.toml "[service.wireguard]\n$(keys wireguard a wireguard)" --wait

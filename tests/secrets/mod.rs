@@ -75,6 +75,6 @@ fn imported_vaults_reach_only_their_hosts() {
 
 #[test]
 #[ignore = "release tier"]
-fn guide_works_as_written() {
-    play("guide");
+fn relay_gets_keys_passwords_and_a_keytab() {
+    play("relay");
 }
