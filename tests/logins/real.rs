@@ -1,5 +1,5 @@
-//! Two real providers, with Chromium, in a network without a way out. The guide "Log in through your identity provider"
-//! is played as it stands, with the addresses of this network.
+//! Two real providers, with Chromium, in a network without a way out. The manual's sections on single sign-on
+//! are played as they stand, with the addresses of this network.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::site::{CLIENT_SECRET, Laptop, Settings, provider_certificate};
 use crate::console::browser::{Browser, PHONE};
 use crate::console::tour::{check_accessibility, check_width};
-use crate::first_steps::manual::{Block, blocks, page};
+use crate::first_steps::manual::{Block, blocks, list, page};
 
 /// The network is the test's own.
 const PORT: u16 = 3000;
@@ -113,7 +113,7 @@ impl Team {
             .commands
             .replace("/var/lib/eccluster/ecconfigd", &self.server.data().to_string_lossy())
             .replace("/etc/ssl/company-ca.pem", &self.provider_files.path().join("ca.pem").to_string_lossy())
-            .replace("https://n1.example:2027", &self.server.url())
+            .replace("https://web1:2027", &self.server.url())
             .replace("https://id.example.com", ISSUER)
             .replace("id.example.com", "localhost")
             .replace("10.0.0.0/8", "127.0.0.1/32");
@@ -151,27 +151,21 @@ impl Team {
         std::fs::remove_file(output).unwrap();
     }
 
-    fn play_section(&self, title: &str) {
-        let guide = page("docs/guides/single-sign-on.md");
-        let section = guide.split("\n## ").find(|section| section.starts_with(title)).unwrap();
-        blocks(section).iter().for_each(|block| self.play(block));
+    fn play_section(&self, name: &str) {
+        blocks(&page(name)).iter().for_each(|block| self.play(block));
+    }
+
+    fn play_story(&self, name: &str) {
+        list(name).iter().for_each(|section| self.play_section(section));
     }
 }
-
-/// The sections of the guide that have commands.
-const SETTING_UP: [&str; 4] = ["Name the provider", "Give people rights", "Log in", "Use git"];
-const OPERATING: [&str; 4] = ["Log out", "Limit passwords", "Review who has access", "When a person leaves"];
 
 #[test]
 #[ignore = "system tier"]
 fn guide_works_with_oidc_provider() {
-    let guide = page("docs/guides/single-sign-on.md");
-    let with_commands = guide.split("\n## ").filter(|section| !blocks(section).is_empty());
-    let titles: Vec<&str> = with_commands.map(|section| section.lines().next().unwrap()).collect();
-    assert_eq!(titles, [SETTING_UP, OPERATING].concat());
     in_own_network(|| {
         let mut team = Team::start();
-        SETTING_UP.iter().for_each(|title| team.play_section(title));
+        team.play_story("single_sign_on_begins");
         team.log_in("group web (committer)");
         team.check_page();
 
@@ -199,13 +193,14 @@ fn guide_works_with_oidc_provider() {
         assert!(rights.contains("administer") && !rights.contains("group web"), "{rights}");
 
         team.create_account("reports");
-        OPERATING.iter().for_each(|title| team.play_section(title));
+        team.play_story("single_sign_on_ends");
         team.browser.open(&format!("{}/accounts", team.server.url()));
         team.browser.wait_for("Log in with localhost");
 
         // A leaver who tries to log in loses the logins from before.
         team.set_groups(&["web-team"]);
-        team.play_section("Log in");
+        team.play_section("docs/run/access.md#log-in-through-the-provider");
+        team.play_section("tests/first_steps/situations/single-sign-on.md#permissions");
         team.set_groups(&["alumni"]);
         team.log_in("no mapping admits you. The provider has sent sub: alice; groups: alumni");
         assert!(fails(&mut team.laptop.eccfg("user show")).contains("wrong user, password or token"));

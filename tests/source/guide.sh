@@ -1,4 +1,4 @@
-# What docs/guides/git-host.md leaves to its reader. hosts.sh has the git hosts, of which $HOST names one.
+# What docs/change/git-hosts.md leaves to its reader. hosts.sh has the git hosts, of which $HOST names one.
 
 PROJECT=https://git.example.com/ops/config.git
 

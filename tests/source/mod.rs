@@ -1,11 +1,11 @@
 //! Deployments from a source, with real servers and agents on the loopback address. Each story is a function of
-//! `stories.sh` or `team.sh`. The guide "Deploy from a git host" is played as it stands, on the site of `guide.sh`.
+//! `stories.sh` or `team.sh`. The page "Deploy from a git host" is played as it stands, on the site of `guide.sh`.
 
 use std::process::Command;
 
 use tiers::Need::{Root, Tool};
 
-use crate::first_steps::manual::{blocks, page};
+use crate::first_steps::manual::{blocks, list, page};
 
 const SCRIPTS: &str = "first_steps/helpers managed/{site,alone,machine} source/{stories,team,guide,hosts}";
 
@@ -24,11 +24,13 @@ fn play(script: &str) {
 fn play_guide(host: &str) {
     let mut script = format!("HOST={host} HOST_PORT={}\n", lab::reserve_port([127, 0, 0, 1]).port());
     script.push_str("before_guide\n");
-    for section in page("docs/guides/git-host.md").split("\n## ").skip(1) {
-        for block in blocks(section) {
+    for name in list("git_host") {
+        let section = page(&name);
+        for block in blocks(&section) {
             script.push_str(&format!("(\non '{}'\n{})\nnothing_is_hidden\n", block.machine, block.commands));
         }
-        script.push_str(&format!("after_section '{}'\n", section.lines().next().unwrap()));
+        let title = section.lines().next().unwrap().trim_start_matches("## ");
+        script.push_str(&format!("after_section '{title}'\n"));
     }
     script.push_str("after_guide\n");
     play(&script);
@@ -64,7 +66,7 @@ stories! {
     #[ignore = "release tier"]
     tree_larger_than_a_request_is_deployed,
     source_has_one_writer,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     deployment_names_a_node_that_differs,
     withdrawn_commit_needs_force_to_return,
     commit_reverted_by_hand_is_not_promoted,
@@ -83,7 +85,7 @@ stories! {
     copy_keeps_secrets_and_lists_removals,
     auditor_reads_the_ids_of_deployments,
     late_commit_needs_force,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     absent_node_gives_only_a_note,
     #[ignore = "release tier"]
     absent_canary_does_not_stop_the_rings,
@@ -95,7 +97,7 @@ stories! {
     unread_layer_counts_only_after_service,
     used_token_shows_its_day_and_end,
     join_token_follows_its_node,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     team_features_wait_for_their_version,
 }
 

@@ -10,7 +10,7 @@ use super::script;
 use crate::first_steps::manual::{blocks, page};
 use crate::first_steps::place_package;
 
-const PAGE: &str = "docs/guides/pools.md";
+const PAGE: &str = "docs/run/pools.md";
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
 /// They have the addresses 10.78.0.5 to 10.78.0.9.
 const POOL: [&str; 5] = ["image", "second", "third", "fourth", "slow"];
@@ -61,7 +61,7 @@ fn pool_grows_and_shrinks_and_fails_no_request() {
     call(&machines, "n1", "backends_are 5");
     call(&machines, "admin", "have_left 2");
 
-    guide.play_through(&machines, "When machines go");
+    guide.play_through(&machines, "Replace the token");
     guide.assert_finished();
     call(&machines, "admin", "no_request_failed");
 }
