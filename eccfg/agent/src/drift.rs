@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::install::Installer;
 use super::os::packages::{self, Database, Manager};
-use super::recipe_steps::{is_down, run_program};
+use super::recipe_steps::{is_down, run_program, spool_shortage};
 
 /// Each look may start a few programs.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -72,7 +72,14 @@ impl Watched {
             let message = format!("{service} was retired and may still run, because it had no `units`");
             found.push(Symptom::new("retirement-unconfirmed", service, message));
         }
+        found.extend(self.of_spool());
         found
+    }
+
+    /// A Postfix whose settings cannot be read has no symptom here. Its probes report that.
+    fn of_spool(&self) -> Option<Symptom> {
+        let service = self.expected.postfix.as_ref()?;
+        Some(Symptom::new("spool-full", service, spool_shortage().ok()??))
     }
 
     fn of_packages(&self) -> Vec<Symptom> {

@@ -49,6 +49,23 @@ echo 'smtp_tls_CApath = /etc/postfix/trusted' >> main.cf
 ls /var/spool/postfix/etc/postfix/trusted/*.0
 [ "$(master)" = "$first" ]
 
+# A full spool is a finding, and fails only its own step.
+spool_is_full() { prints 'Postfix refuses mail, because /var/spool/postfix has at most 15MiB' eccfg doctor; }
+systemctl stop 'postfix*'
+mount -t tmpfs -o size=40m,mode=755 spool /mnt; cp -a /var/spool/postfix/. /mnt; mount --bind /mnt /var/spool/postfix
+systemctl start postfix
+eventually health
+eccfg recipe-step postfix spool
+fallocate --length 30M /var/spool/postfix/filler
+not eccfg recipe-step postfix spool
+# An edited file makes a dialogue due.
+touch /etc/postfix/main.cf; eventually prints '452 4.3.1' eccfg recipe-step postfix verify
+touch /etc/postfix/main.cf; health
+eventually spool_is_full
+rm /var/spool/postfix/filler
+eccfg recipe-step postfix spool
+eventually not spool_is_full
+
 # A stopped Postfix finds its tables at its next start.
 systemctl stop postfix
 echo 'c@n1 root' >> virtual; accept

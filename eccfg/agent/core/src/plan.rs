@@ -226,6 +226,13 @@ impl Service {
         self.reloading_recipe.as_deref() == Some("quadlet")
     }
 
+    /// Whether it is watched, and the recipe `postfix` reloads or probes it.
+    pub(crate) fn watches_postfix(&self) -> bool {
+        let is_probed =
+            matches!(self.health(), Some([_, step, recipe, ..]) if step == "recipe-step" && recipe == "postfix");
+        is_probed || (self.watch.is_some() && self.reloading_recipe.as_deref() == Some("postfix"))
+    }
+
     /// Whether `reload` is a plain `systemctl reload UNIT…`, which starts no running unit anew.
     pub(crate) fn only_signals(&self) -> bool {
         matches!(self.reload.as_slice(), [_, verb, units @ ..] if verb == "reload" && units == self.reloaded_units)

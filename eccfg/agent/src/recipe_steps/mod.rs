@@ -44,6 +44,7 @@ pub(crate) use machine::processes::from_ticks;
 use machine::program::print;
 pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};
 pub(crate) use nftables::{AddedRules, Rules};
+pub(crate) use postfix::spool_shortage;
 pub(crate) use postgresql::files_awaiting_restart;
 pub(crate) use proof::has_proof;
 pub(crate) use quadlet::{CRASHED, may_take_over_container, unloaded_by_containers};
@@ -77,7 +78,7 @@ pub fn run(args: &[OsString]) -> u8 {
 }
 
 fn dispatch(step: &Step) -> Result {
-    use Kind::{Build, Check, Fetch, Health, Prove, Reload, Restart, Verify};
+    use Kind::{Build, Check, Fetch, Health, Prove, Reload, Restart, Spool, Verify};
     match (step.recipe.as_str(), step.kind) {
         ("apache", Reload) => web::reload_apache(step),
         ("apache", Verify | Health) => web::probe_apache(step),
@@ -103,6 +104,7 @@ fn dispatch(step: &Step) -> Result {
         ("postfix", Check) => postfix::check(step),
         ("postfix", Reload | Restart | Build) => postfix::reload(step),
         ("postfix", Verify | Health) => postfix::probe(step),
+        ("postfix", Spool) => postfix::check_spool(),
         ("postgresql", Check) => postgresql::check(step),
         ("postgresql", Reload) => postgresql::reload(step),
         ("postgresql", Verify | Health) => postgresql::probe(step),

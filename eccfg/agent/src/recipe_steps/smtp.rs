@@ -6,10 +6,14 @@ use std::net::{SocketAddr, TcpStream};
 use super::error::{Error, Result, fail};
 use super::probe::connect;
 
-/// `host` is the server's own name. With `tries_tls`, a server that offers TLS must be ready to begin it.
-pub(super) fn talk(address: SocketAddr, host: &str, tries_tls: bool) -> Result {
+/// The reply of a server whose spool is full. That has a finding of its own, and must not fail `health`.
+const NO_SPACE: &str = "452 4.3.1";
+
+/// `host` is the server's own name. With `is_strict`, the server must have space for a mail, and must be ready to begin
+/// TLS if it offers that.
+pub(super) fn talk(address: SocketAddr, host: &str, is_strict: bool) -> Result {
     let stream = connect(address).map_err(|error| Error::silent(address, error))?;
-    let mut session = Session { address, stream: BufReader::new(stream) };
+    let mut session = Session { address, stream: BufReader::new(stream), is_strict };
     let mut offers_tls = false;
     for command in
         [String::new(), format!("EHLO {host}"), "MAIL FROM:<>".into(), format!("RCPT TO:<postmaster@{host}>")]
@@ -24,7 +28,7 @@ pub(super) fn talk(address: SocketAddr, host: &str, tries_tls: bool) -> Result {
             break;
         }
     }
-    if tries_tls && offers_tls {
+    if is_strict && offers_tls {
         session.ask("RSET")?;
         return session.ask("STARTTLS").map(drop);
     }
@@ -34,7 +38,7 @@ pub(super) fn talk(address: SocketAddr, host: &str, tries_tls: bool) -> Result {
 
 /// Returns the reply if a server offers TLS, and cannot begin it.
 pub(super) fn tls_refusal(address: SocketAddr) -> io::Result<Option<String>> {
-    let mut session = Session { address, stream: BufReader::new(connect(address)?) };
+    let mut session = Session { address, stream: BufReader::new(connect(address)?), is_strict: false };
     if !session.exchange("")?.starts_with('2') || !session.exchange("EHLO localhost")?.contains("STARTTLS") {
         let _ = session.exchange("QUIT");
         return Ok(None);
@@ -46,13 +50,14 @@ pub(super) fn tls_refusal(address: SocketAddr) -> io::Result<Option<String>> {
 struct Session {
     address: SocketAddr,
     stream: BufReader<TcpStream>,
+    is_strict: bool,
 }
 
 impl Session {
     /// The reply to a command, or the greeting for an empty one.
     fn ask(&mut self, command: &str) -> Result<String> {
         let reply = self.exchange(command).map_err(|error| Error::silent(self.address, error))?;
-        if is_fault(command, &reply) {
+        if is_fault(command, &reply) && (self.is_strict || !reply.starts_with(NO_SPACE)) {
             let asked = if command.is_empty() { "a connection" } else { command };
             return fail(format!("{} fails {asked} with: {}", self.address, reply.trim_end()));
         }

@@ -23,6 +23,8 @@ pub(super) enum Kind {
     Verify,
     Health,
     Prove,
+    /// The agent never runs it. It fails while a mail server refuses mail for lack of space.
+    Spool,
 }
 
 #[derive(Debug)]
@@ -55,6 +57,7 @@ impl Step {
             "verify" => Kind::Verify,
             "health" => Kind::Health,
             "prove" => Kind::Prove,
+            "spool" => Kind::Spool,
             _ => return Err(Error::Usage),
         };
         let variable = |name: &str| std::env::var(name).ok();

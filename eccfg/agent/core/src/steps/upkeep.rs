@@ -43,7 +43,8 @@ pub(super) fn serve_metrics(cx: &mut Context<'_>) -> Vec<Step> {
 pub(super) fn expect(cx: &mut Context<'_>) -> Vec<Step> {
     cx.ledger.footprint.unstopped.retain(|service| !cx.run.to.runs(service));
     let expected = if cx.memory.settings.is_managed { expected(cx) } else { Expected::default() };
-    vec![Step::of_node(NodeWork::Expect(Expected { proofs: proofs::of_accepted(cx), ..expected }))]
+    let postfix = cx.run.to.running().find(|service| service.watches_postfix()).map(|service| service.name.clone());
+    vec![Step::of_node(NodeWork::Expect(Expected { proofs: proofs::of_accepted(cx), postfix, ..expected }))]
 }
 
 fn expected(cx: &Context<'_>) -> Expected {
@@ -68,5 +69,6 @@ fn expected(cx: &Context<'_>) -> Expected {
         unstopped: footprint.unstopped.clone(),
         given_back: footprint.given_back.clone(),
         proofs: Vec::new(),
+        postfix: None,
     }
 }

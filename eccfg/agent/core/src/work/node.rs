@@ -74,4 +74,6 @@ pub struct Expected {
     /// The units that ran before a first installation which was taken back.
     pub given_back: BTreeSet<String>,
     pub proofs: Vec<Proof>,
+    /// The service that runs Postfix, whose spool must have space.
+    pub postfix: Option<String>,
 }

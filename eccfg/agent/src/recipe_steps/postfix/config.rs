@@ -25,6 +25,11 @@ impl Config {
         self.0.get(name).map_or("", String::as_str)
     }
 
+    /// The value for a service with a TCP port, which `master.cf` may override.
+    pub(super) fn of_service(&self, service: &str, name: &str) -> &str {
+        self.0.get(&format!("{service}/inet/{name}")).map_or(self.get(name), String::as_str)
+    }
+
     /// Names and values, also those for single services.
     pub(super) fn settings(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.0.iter().map(|(key, value)| (key.rsplit('/').next().unwrap_or_default(), value.as_str()));
@@ -43,7 +48,7 @@ impl Config {
 
     /// True if the service begins with an SMTP greeting, and waits neither for TLS nor for a proxy's header.
     pub(super) fn greets(&self, service: &str) -> bool {
-        let get = |name: &str| self.0.get(&format!("{service}/inet/{name}")).map_or(self.get(name), String::as_str);
+        let get = |name: &str| self.of_service(service, name);
         let program = words(get("command")).next().unwrap_or_default();
         matches!(program, "smtpd" | "postscreen")
             && get(&format!("{program}_upstream_proxy_protocol")).is_empty()

@@ -2,6 +2,7 @@
 
 mod config;
 mod listeners;
+mod spool;
 mod tables;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,8 @@ use super::probe::{DIALOGUE, Daemon};
 use super::smtp;
 use super::step::{Kind, Step};
 use config::Config;
+pub(super) use spool::check_spool;
+pub(crate) use spool::spool_shortage;
 
 const CONFIG_FILES: [&str; 2] = ["main.cf", "master.cf"];
 /// A note that the last `verify` got no answer. After one of its daemons has died at its start, Postfix does not start

@@ -122,6 +122,11 @@ kinds! {
     SERVICE_FAILING = bad("service-failing", topic::SERVICES,
         "A service fails its health check",
         "Read the log of {SUBJECT} on {NODE}, and start or fix the service. The agent does not restart it.");
+    SPOOL_FULL = bad("spool-full", topic::SERVICES,
+        "Postfix refuses mail, because the file system of its spool is nearly full",
+        "Free space on {NODE}. If the queue has filled the spool, `postqueue -p` there says why its mail is not \
+         delivered.")
+        .reported();
     SERVICE_ABANDONED = bad("service-abandoned", topic::SERVICES,
         "A removed service is still enabled, but its files that contained secrets are gone",
         "It will fail at its next start. Disable its units on {NODE}. Or declare {SUBJECT} again with `on_removal = \
