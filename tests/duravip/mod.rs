@@ -16,6 +16,7 @@ mod hooks;
 mod identities;
 mod interfaces;
 mod layers;
+mod mail_relay;
 mod maintenance;
 mod many_addresses;
 mod minimal_changes;

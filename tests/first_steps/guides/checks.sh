@@ -1,10 +1,11 @@
-# What surrounds the guides on the machine admin, and what has to hold between their sections.
+# What surrounds the guide on the machine admin, and what has to hold between its sections.
 #
-# mail.py keeps three lists in the current directory:
+# mail.py keeps four lists in the current directory:
 #   accepted   SUBJECT ADDRESS RELAY CERTIFICATE QUEUE-ID
 #   failed     TIME ADDRESS REASON
 #   received   SUBJECT signed|unsigned RECIPIENT
-A=10.78.0.101 B=10.78.0.102 RELAYS='mx1 mx2 mx3'
+#   sources    SUBJECT SOURCE-ADDRESS
+A=10.78.0.101 B=10.78.0.102 NEW=10.78.0.103 RELAYS='mx1 mx2 mx3'
 
 # certify FILE NAME: FILE.key, and a FILE.crt of the test's CA.
 certify() {
@@ -190,4 +191,62 @@ tokens_are_limited() {
     fails eccfg --token-file "$token" put /root/other.txt relays/postfix/virtual | tee /dev/stderr | grep 'may not change'
     fails eccfg --token-file "$token" secret set app-password=/root/other.txt | tee /dev/stderr | grep 'secret app-password'
   done
+}
+
+# The provider stands for the recipients' servers.
+deliver_to_port_25() {
+  cd ~/conf
+  eccfg pull
+  sed -i 's/]:587/]:25/' relays/vars.toml
+  eccfg commit -m 'Deliver to port 25'
+  eccfg wait --all-rings
+}
+
+# source_of RELAY: sends a mail, and prints the address from which it arrives. Postfix caches the transport of a recipient.
+source_of() {
+  local subject
+  subject=$(python3 mail.py send "$1" "carol$RANDOM@example.net")
+  eventually "grep $subject sources"
+  grep "$subject" sources | cut -d' ' -f2
+}
+
+# sends_from RELAY ADDRESS
+sends_from() { test "$(source_of "$1" | tee /dev/stderr)" = "$2"; }
+
+owners_send_from_their_addresses() {
+  eventually "sends_from mx2 $A"
+  eventually "sends_from mx3 $B"
+  sends_from mx1 10.78.0.1
+}
+
+# The relay that lacks the new address sends that share from its own virtual address.
+new_address_sends_a_share() {
+  owns $NEW mx2
+  eventually "sends_from mx2 $NEW"
+  eventually "sends_from mx2 $A"
+  eventually "sends_from mx3 $B && logd grep --node mx3 'postfix/warm.* status=sent' system"
+  fails grep -vE " (10.78.0.[123]|$A|$B|$NEW)$" sources
+  logd grep --node mx3 'postfix/warm.* status=sent' system | grep -oP '\w+(?=: to=)' > warm
+  grep -wFf warm accepted | grep ' mx3 ' | cut -d' ' -f1 > subjects
+  eventually 'grep -Ff subjects sources'
+  test "$(grep -Ff subjects sources | cut -d' ' -f2 | sort -u)" = $B
+}
+
+# is_full RELAY: its Postfix stays healthy, although it has a finding.
+is_full() {
+  eventually "{ eccfg doctor || true; } | grep 'spool-full/$1/postfix'"
+  eventually "eccfg service list --node $1 | grep '^postfix .* healthy'"
+}
+
+full_relay_has_no_address() {
+  is_full mx2
+  owns $A mx1
+  arrives $A carol@example.net carol@example.net
+  fails python3 mail.py send mx2 carol@example.net | grep 452
+}
+
+full_relays_keep_the_addresses() {
+  for relay in $RELAYS; do is_full $relay; done
+  owns $A mx2
+  owns $B mx3
 }

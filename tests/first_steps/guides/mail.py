@@ -66,7 +66,8 @@ def stream(address):
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     while not signal.sigpending():
         try:
-            send(address, "carol@example.net", pause_s=0.4)
+            # For mails to one recipient, Postfix would keep its choice of a transport.
+            send(address, f"{uuid.uuid4().hex}@example.net", pause_s=0.4)
         except OSError as error:
             record("failed", time.strftime("%T"), address, repr(error))
             time.sleep(0.4)
@@ -79,6 +80,7 @@ class Provider:
         is_signed = dkim.verify(envelope.content, dnsfunc=lambda name, timeout: records.get(name))
         subject = message_from_bytes(envelope.content)["Subject"]
         record("received", subject, "signed" if is_signed else "unsigned", *envelope.rcpt_tos)
+        record("sources", subject, session.peer[0])
         return "250 Ok"
 
 
@@ -92,16 +94,17 @@ def provide():
     logging.basicConfig(level=logging.ERROR)
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     tls.load_cert_chain("provider.crt", "provider.key")
-    Controller(
-        Provider(),
-        hostname="10.78.0.4",
-        port=587,
-        ready_timeout=PATIENCE_S,
-        tls_context=tls,
-        require_starttls=True,
-        authenticator=authenticate,
-        auth_required=True,
-    ).start()
+    for port in (25, 587):
+        Controller(
+            Provider(),
+            hostname="10.78.0.4",
+            port=port,
+            ready_timeout=PATIENCE_S,
+            tls_context=tls,
+            require_starttls=True,
+            authenticator=authenticate,
+            auth_required=True,
+        ).start()
     signal.pause()
 
 

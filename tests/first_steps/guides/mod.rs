@@ -1,10 +1,11 @@
-//! The guides that build a mail relay from blank machines, played while mail flows.
+//! The guide that builds a mail relay from blank machines, played while mail flows.
 //!
 //! The machine `admin` is also the applications, the mail provider and the CA. `checks.sh` runs there, and sees
 //! the relays only as a client and through the cluster.
 
 mod player;
 mod pool;
+mod pool_boot;
 mod web_shop;
 
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ use tiers::needs;
 use super::place_package;
 use player::{Guide, session};
 
+const PAGE: &str = "docs/more/mail-relay.md";
 const RELAYS: [&str; 3] = ["mx1", "mx2", "mx3"];
 
 /// The files in `~/secrets` on `admin` that nobody else may learn.
@@ -33,6 +35,10 @@ const INSTALLED: [&str; 6] = [
     "/etc/sasldb2 600",
     "/etc/smtp-users/app@example.com 600",
 ];
+
+/// Puts the spool on a file system with less free space than a mail may need.
+const FILL_SPOOL: &str = "systemctl stop postfix postfix@-; mount -t tmpfs -o size=12m,mode=755 spool /mnt
+    cp -a /var/spool/postfix/. /mnt; mount --bind /mnt /var/spool/postfix; systemctl start postfix";
 
 #[test]
 #[ignore = "release tier"]
@@ -55,7 +61,6 @@ fn mail_relay_loses_no_mail_and_no_secret() {
     site.machines.boot_anew("mx3");
     site.prepare_blank("mx3");
     guide.play_through(&site.machines, "Replace the machine");
-    guide.assert_finished();
     site.check("replacement_serves");
     site.check("all_mail_has_arrived");
 
@@ -69,17 +74,38 @@ fn mail_relay_loses_no_mail_and_no_secret() {
 #[test]
 #[ignore = "release tier"]
 fn acme_client_certifies_the_virtual_addresses() {
-    let (site, _) = Site::with_relays();
-    let mut guide = Guide::open("docs/guides/acme.md");
-    guide.play_through(&site.machines, "Install the client");
+    let (site, mut guide) = Site::with_relays();
+    guide.skip_through("Replace the machine");
+    guide.play_through(&site.machines, "Install the ACME client");
     site.check("tokens_are_limited");
     site.check("start_pebble");
     guide.play_through(&site.machines, "Get the certificate");
     site.check("issued 1");
-    guide.play_through(&site.machines, "Renew it");
-    guide.assert_finished();
+    guide.play_through(&site.machines, "Renew the certificate");
     site.check("issued 2");
     site.check("all_mail_has_arrived");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn relays_choose_sources_and_avoid_full_spools() {
+    let (site, mut guide) = Site::with_relays();
+    guide.skip_through("Renew the certificate");
+    site.check("deliver_to_port_25");
+    guide.play_through(&site.machines, "Send from the virtual addresses");
+    site.check("owners_send_from_their_addresses");
+    guide.play_through(&site.machines, "Warm up a new address");
+    site.check("new_address_sends_a_share");
+    site.check("all_mail_has_arrived");
+
+    site.machines.run("mx2", FILL_SPOOL);
+    guide.play_through(&site.machines, "When a spool fills");
+    guide.assert_finished();
+    site.check("full_relay_has_no_address");
+    for relay in ["mx1", "mx3"] {
+        site.machines.run(relay, FILL_SPOOL);
+    }
+    site.check("full_relays_keep_the_addresses");
 }
 
 struct Site {
@@ -109,8 +135,8 @@ impl Site {
             site.prepare_blank(relay);
         }
 
-        let mut guide = Guide::open("docs/guides/mail-relay.md");
-        guide.play_through(&site.machines, "Enrol the relays");
+        let mut guide = Guide::open(PAGE);
+        guide.play_through(&site.machines, "Add the relays");
         site.check("addresses_have_owners");
         (site, guide)
     }

@@ -30,6 +30,12 @@ impl Guide {
         }
     }
 
+    /// Drops the next sections, up to and including the one with this title. Another test plays them.
+    pub fn skip_through(&mut self, title: &str) {
+        let found = self.sections.iter().position(|section| section.lines().next() == Some(title));
+        self.sections.drain(..=found.unwrap_or_else(|| panic!("no further section \"{title}\"")));
+    }
+
     pub fn assert_finished(&self) {
         assert!(self.sections.is_empty(), "not played: {:?}", self.sections);
     }
@@ -49,7 +55,8 @@ fn play(machines: &Machines, section: &str) {
     for block in blocks(section) {
         let is_enrolled = machines.root(&block.machine).join("etc/eccluster/boot.toml").exists();
         assert!(block.machine == "admin" || !is_enrolled, "a command on {} after its enrolment", block.machine);
-        let commands = block.commands.replace("TOKEN", printed.lines().last().unwrap_or_default());
+        let token = printed.split_whitespace().rfind(|word| word.starts_with("ecjoin_"));
+        let commands = block.commands.replace("TOKEN", token.unwrap_or_default());
         printed = session(machines, &block.machine, &format!("cd /root/eccluster\n{commands}"));
     }
     println!("## {} ({} s)\n{printed}", section.lines().next().unwrap(), begun.elapsed().as_secs());
