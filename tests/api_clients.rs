@@ -37,7 +37,7 @@ fn generated_client_commits_and_resumes_a_watch() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn isomorphic_git_pushes_and_fetches() {
     needs(&[Tool("node")]);
     let modules = lab::node_modules();
@@ -51,7 +51,7 @@ fn isomorphic_git_pushes_and_fetches() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn dulwich_and_libgit2_push_and_fetch() {
     let python = lab::python();
     let server = Server::start();
@@ -65,7 +65,7 @@ fn dulwich_and_libgit2_push_and_fetch() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn jgit_pushes_and_fetches() {
     let jars = ["org.eclipse.jgit", "jsch", "slf4j-api", "javaewah"].map(|name| format!("/usr/share/java/{name}.jar"));
     // Its package brings the others.
@@ -117,7 +117,7 @@ fn gix_clones_and_fetches() {
 
 /// Without `Accept`, as `curl` and the textfile collector; by name, as Prometheus.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn metrics_of_server_and_agent_pass_promtool() {
     needs(&[Tool("curl")]);
     let server = Server::start();
@@ -176,30 +176,6 @@ fn prometheus_rules_fire_on_our_metrics() {
         let is_sent = [name, plain].iter().any(|name| sources.contains(&format!("\"{name}\"")));
         assert!(is_sent, "no program sends {metric}");
     }
-}
-
-/// Operators find every metric in one table.
-#[test]
-fn manual_lists_every_metric() {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let read = |path: &str| std::fs::read_to_string(here.join(path)).unwrap();
-    let (page, mut found) = (read("docs/reference/metrics.md"), 0);
-    for (source, program) in [
-        ("ecconfigd/api/src/app/metrics.rs", "ecconfigd_"),
-        ("ecconfigd/replica/src/core/metrics.rs", "ecconfigd_"),
-        ("eccfg/agent/src/control/metrics.rs", "eccfg_agent_"),
-        ("duravip/src/daemon/status/metrics.rs", "duravip_"),
-        ("logd/src/control/metrics.rs", "logd_"),
-        ("cidr/src/metrics.rs", "cidr_"),
-    ] {
-        for name in read(source).split('"').filter(|text| text.starts_with(program)) {
-            // Counters get their ending when they are sent.
-            let is_listed = [format!("`{name}`"), format!("`{name}_total`")].iter().any(|name| page.contains(name));
-            assert!(is_listed, "the table in docs/reference/metrics.md lacks {name} of {source}");
-            found += 1;
-        }
-    }
-    assert!(found > 70, "the sources have only {found} metrics");
 }
 
 fn read_sources(dir: &Path, text: &mut String) {

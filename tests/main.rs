@@ -30,6 +30,7 @@ mod plan;
 mod pools;
 mod proxy;
 mod recipes;
+mod reference;
 mod release_checks;
 mod released_options;
 mod schemas;

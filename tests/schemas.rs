@@ -1,10 +1,11 @@
-//! The JSON Schemas for editors have the keys and types that the gate knows.
+//! The JSON Schemas for editors have the keys, types and defaults that the gate knows.
 
 use std::collections::BTreeSet;
 
 use cluster_documents::recipes::Recipes;
 use cluster_documents::schema::rollout_policy::RolloutPolicy;
-use cluster_documents::{Findings, services};
+use cluster_documents::services::NodeServices;
+use cluster_documents::{Findings, MemoryFiles, SearchPath, services};
 use serde_json::{Value, json};
 
 const SERVICES: &str = include_str!("../packaging/schemas/services.schema.json");
@@ -90,6 +91,74 @@ fn rollout_schema_agrees_with_the_gate() {
         gate: |data| RolloutPolicy::parse(data).map(drop),
     };
     assert_eq!(comparison.compare(&comparison.schema, "", ""), 2);
+}
+
+/// Writing a schema's default into a document must not change what the document means.
+struct Defaults {
+    /// Has one of each table, and only the keys that are required.
+    document: Value,
+    meaning: fn(&str) -> String,
+}
+
+impl Defaults {
+    /// Compares the defaults of the table at this JSON pointer and of those below it, and returns their number.
+    fn compare(&self, table: &Value, pointer: &str) -> usize {
+        if table["additionalProperties"].is_object() {
+            return self.compare(&table["additionalProperties"], &format!("{pointer}/web"));
+        }
+        let mut defaults = 0;
+        for (key, value) in table["properties"].as_object().unwrap() {
+            if value["type"] == "object" {
+                defaults += self.compare(value, &format!("{pointer}/{key}"));
+            } else if value["items"]["type"] == "object" {
+                defaults += self.compare(&value["items"], &format!("{pointer}/{key}/0"));
+            } else if let Some(default) = value.get("default") {
+                let mut explicit = self.document.clone();
+                explicit.pointer_mut(pointer).unwrap()[key] = default.clone();
+                assert_eq!(self.meaning_of(&explicit), self.meaning_of(&self.document), "{pointer}/{key}");
+                defaults += 1;
+            } else if value["type"] != "string" && value["type"] != "array" {
+                let description = value["description"].as_str().unwrap();
+                assert!(description.contains(" Default: "), "{pointer}/{key} has no default");
+            }
+        }
+        defaults
+    }
+
+    fn meaning_of(&self, document: &Value) -> String {
+        (self.meaning)(&toml::to_string(document).unwrap())
+    }
+}
+
+#[test]
+fn services_schema_has_the_defaults_of_the_code() {
+    let defaults = Defaults {
+        document: json!({
+            "service": { "web": {
+                "install": [{ "from": "web", "to": "/etc/web" }],
+                "users": [{ "name": "web" }],
+                "directories": [{ "path": "/srv/web" }],
+                "setup": [{ "run": ["true"], "creates": "/srv/web/key" }],
+            } },
+            "metrics": {},
+            "maintenance": { "run": ["true"] },
+        }),
+        meaning: |text| {
+            let files = MemoryFiles::from_texts([("default/services.toml", text)]);
+            let services = NodeServices::load(&files, &SearchPath::of_node("n1", &[]), &[]).unwrap();
+            format!("{:?} {:?} {:?}", services.entries["web"].service, services.metrics, services.maintenance)
+        },
+    };
+    assert_eq!(defaults.compare(&serde_json::from_str(SERVICES).unwrap(), ""), 22);
+}
+
+#[test]
+fn rollout_schema_has_the_defaults_of_the_code() {
+    let defaults = Defaults {
+        document: json!({ "ring": [{}] }),
+        meaning: |text| format!("{:?}", RolloutPolicy::parse(text.as_bytes()).unwrap()),
+    };
+    assert_eq!(defaults.compare(&serde_json::from_str(ROLLOUT).unwrap(), ""), 6);
 }
 
 #[test]

@@ -590,10 +590,14 @@ fn known_keys(kind: DocumentKind, table: &str) -> Vec<String> {
     names.split(", ").map(str::to_owned).collect()
 }
 
+/// The page of the reference for a document, such as `logd.toml`.
+fn reference_page(file_name: &str) -> String {
+    let name = format!("../docs/reference/{}.md", file_name.replace('.', "-"));
+    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap()
+}
+
 #[test]
 fn every_key_is_documented_and_in_sample() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/documents.md");
-    let page = std::fs::read_to_string(page).unwrap();
     let tables = [
         (DocumentKind::Cluster, vec!["", "[node.a]", "[node.a.ports]"]),
         (
@@ -621,6 +625,11 @@ fn every_key_is_documented_and_in_sample() {
     ];
     for (kind, tables) in tables {
         let sample = sample(kind);
+        let mut page = reference_page(kind.file_name());
+        if kind == DocumentKind::Agent {
+            // Its page has only what differs.
+            page += &reference_page("services.toml");
+        }
         for key in tables.iter().flat_map(|table| known_keys(kind, table)) {
             let shapes =
                 [format!("`{key}`"), format!(".{key}`"), format!("`{key}."), format!(".{key}."), format!("[{key}]")];
@@ -631,6 +640,7 @@ fn every_key_is_documented_and_in_sample() {
     }
     // The hint does not list the limits, because they are too many; the sample has all of them.
     let limits = sample(DocumentKind::Ecconfigd);
+    let page = reference_page("ecconfigd.toml");
     for key in limits.lines().skip_while(|line| !line.starts_with("[limits]")).filter_map(|line| line.split_once(" = "))
     {
         assert!(page.contains(&format!("`{}`", key.0)), "ecconfigd.toml: limits.{} is not on the page", key.0);

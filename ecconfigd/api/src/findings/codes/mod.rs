@@ -1,7 +1,7 @@
 //! Every kind of finding, with its code, severity and remedy. A released code is never renamed.
 //!
 //! The tables in `docs/reference/findings.md` are made from these:
-//! `UPDATE_FINDINGS=1 tests/run manual_lists_all_codes`.
+//! `UPDATE_REFERENCE=1 tests/run reference`.
 
 mod addresses;
 mod blocks;
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn manual_lists_all_codes() {
+    fn reference_lists_all_codes() {
         let mut tables = String::new();
         for (section, kinds) in SECTIONS {
             tables +=
@@ -205,9 +205,9 @@ mod tests {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/findings.md");
         let page = std::fs::read_to_string(file).unwrap();
         let (introduction, listed) = page.split_at(page.find("\n## ").unwrap());
-        if std::env::var_os("UPDATE_FINDINGS").is_some() {
+        if std::env::var_os("UPDATE_REFERENCE").is_some() {
             return std::fs::write(file, format!("{introduction}{tables}")).unwrap();
         }
-        assert!(listed == tables, "docs/reference/findings.md is outdated: run this test with UPDATE_FINDINGS=1");
+        assert!(listed == tables, "docs/reference/findings.md is stale: run `UPDATE_REFERENCE=1 tests/run reference`");
     }
 }
