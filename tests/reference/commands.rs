@@ -66,6 +66,8 @@ impl Help {
         let home = tempfile::tempdir().unwrap();
         let words = command.split(' ').filter(|word| *word != "eccluster");
         let text = lab::ok(lab::eccluster(home.path()).args(words).arg("--help").env("COLUMNS", "10000"));
+        // Some defaults follow `ECCLUSTER_CONFIG`, which the lab sets.
+        let text = text.replace(home.path().join("etc").to_str().unwrap(), "/etc/eccluster");
         let (description, rest) = text.split_once("Usage: ").expect(command);
         let (usage, lists) = rest.split_once("\n\n").expect(command);
         let mut help = Help {
