@@ -1,5 +1,5 @@
 //! The files that the manual and its guides show, with the lab's names and addresses: real BIRD with BFD, the stand-in
-//! for a provider, the source address of mail, and the reset of connections.
+//! for a provider, and the reset of connections.
 
 use std::fs;
 use std::io::{ErrorKind, Read as _};
@@ -11,14 +11,14 @@ use lab::{DEADLINE, Need, Program, eventually, needs, ok};
 
 use crate::duravip::ports::Service;
 use crate::duravip::{PATIENT, SETTINGS, is_pinged, shell, wait_for_state, wait_for_text};
+use crate::first_steps::manual;
 
-const CLOUD: &str = "docs/guides/cloud-address.md";
-const MAIL: &str = "docs/guides/mail-source-address.md";
-const ROUTED: &str = "docs/guides/routed-addresses.md";
+const CLOUD: &str = "docs/daemons/addresses.md#in-a-cloud";
+const ROUTED: &str = "docs/daemons/addresses.md#in-a-routed-network";
 
 /// The block of a page that begins with this text.
 fn block(lab: &Lab, page: &str, begin: &str) -> String {
-    let page = fs::read_to_string(tiers::checkout().join(page)).unwrap();
+    let page = manual::page(page);
     let lines = page[page.find(&format!("    {begin}")).unwrap()..].lines().map_while(|line| line.strip_prefix("    "));
     let text: String = lines.map(|line| format!("{line}\n")).collect();
     let text = text.replace("192.0.2.1", "10.77.0.1").replace("192.0.2.", "10.77.1.").replace("lb", "n");
@@ -56,14 +56,16 @@ fn wait_for_route(lab: &Lab, via: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn the_provider_follows_the_owner() {
     needs(&[Need::Tool("python3"), Need::Tool("curl")]);
     let mut lab = Lab::new(3, PATIENT);
-    fs::write(lab.file("n1", "provider.py"), block(&lab, CLOUD, "# provider.py")).unwrap();
+    fs::write(lab.file("n1", "provider.py"), include_str!("provider.py")).unwrap();
     let _provider = Program::start(shell(&lab.outside(), "exec python3 provider.py").current_dir(lab.file("n1", "")));
     eventually("the provider", || within(&lab.outside(), || TcpStream::connect("10.77.0.1:8080").ok()));
-    ok(&mut shell(&lab.outside(), &block(&lab, CLOUD, "sysctl")));
+    // A cached redirect would keep pointing at the previous owner.
+    let forward = "sysctl net.ipv4.ip_forward=1 net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.eth0.send_redirects=0";
+    ok(&mut shell(&lab.outside(), forward));
     let _services = ["n1", "n2", "n3"].map(|name| Service::start(&lab, name));
     start_with_script(&mut lab, CLOUD, "assign-address");
     wait_for_route(&lab, "10.77.0.11");
@@ -83,27 +85,10 @@ fn the_provider_follows_the_owner() {
 }
 
 #[test]
-#[ignore = "system tier"]
-fn only_the_owner_sends_from_the_address() {
-    let mut lab = Lab::new(3, PATIENT);
-    start_with_script(&mut lab, MAIL, "mail-source");
-    let receiver = within(&lab.outside(), || TcpListener::bind("10.77.0.1:25").unwrap());
-    let source_of = |name: &str| {
-        let _sender = lab.on(name, || TcpStream::connect_timeout(&receiver.local_addr().unwrap(), DEADLINE).unwrap());
-        receiver.accept().unwrap().1.ip().to_string()
-    };
-    for (owner, sources) in [("n1", ["10.77.1.25", "10.77.0.12"]), ("n2", ["10.77.0.11", "10.77.1.25"])] {
-        move_to(&lab, "mail", owner);
-        wait_for_state(&lab, owner, "safe");
-        assert_eq!(["n1", "n2"].map(source_of), sources);
-    }
-}
-
-#[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn waiting_clients_are_reset_before_a_move() {
     let mut lab = Lab::new(3, PATIENT);
-    let hook = block(&lab, "docs/reference/duravip.md", "# default/duravip.toml: resets");
+    let hook = block(&lab, "docs/daemons/addresses.md#hooks", "# default/duravip.toml: resets");
     lab.configure(&format!(
         "{PATIENT}[vip.'10.77.1.1']\npreference = 'n1'\n[vip.'fd77::1:1']\nfollow = '10.77.1.1'\n{hook}"
     ));
@@ -136,7 +121,7 @@ fn divide_into_subnets(lab: &Lab) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn bird_moves_hundreds_of_addresses_between_subnets() {
     needs(&[Need::Tool("bird")]);
     let mut lab = Lab::new(3, SETTINGS);
@@ -153,7 +138,7 @@ fn bird_moves_hundreds_of_addresses_between_subnets() {
         fs::write(dir.join("bird.conf"), conf.replace("100 ms", "500 ms")).unwrap();
         Program::start(shell(namespace, "exec bird -f -c bird.conf -s bird.ctl").current_dir(dir))
     };
-    let _router = bird(&lab.outside(), lab.file("n1", ""), widened(&lab, "# /etc/bird/bird.conf on the router"));
+    let _router = bird(&lab.outside(), lab.file("n1", ""), include_str!("router.conf").to_owned());
     let [_first, _second, third] = [1, 2, 3].map(|number| {
         let conf = widened(&lab, "# /etc/bird/bird.conf on lb1").replace("10.0.1.", &format!("10.0.{number}."));
         let name = format!("n{number}");
