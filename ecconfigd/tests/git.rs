@@ -441,6 +441,32 @@ async fn too_large_file_is_refused_by_its_path() {
     assert!(refused.contains("a file in the push has 9MiB") && refused.contains("git ls-tree"), "{refused}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn too_large_message_is_refused_if_new() {
+    let server = TestServer::with(Limits { message_size: HumanSize::from_mib(3), ..Limits::default() }).await;
+    let git = Git::new(&server);
+    let dir = git.clone("work", &[]).await;
+    std::fs::write(git.dir("message"), "a line of words\n".repeat(1 << 17)).unwrap();
+    let commit = ["commit", "-q", "--allow-empty", "--file", "../message"];
+    git.run_ok(&dir, &commit).await;
+    git.run_ok(&dir, &["push", "-q", "origin", "main"]).await;
+
+    let server = TestServer::run(server.stop().await, Limits::default()).await;
+    let url = format!("{}/default.git", Git::new(&server).url);
+    git.commit(&dir, "default/a", "a").await;
+    git.run_ok(&dir, &["push", "-q", &url, "main"]).await;
+    let head = server.head("default").await;
+    git.run_ok(&dir, &commit).await;
+    let id = git.run_ok(&dir, &["rev-parse", "--short=7", "HEAD"]).await;
+    git.commit(&dir, "default/a", "b").await;
+    for target in ["main", "main:other"] {
+        let refused = git.run(&dir, &["push", "-q", &url, target]).await;
+        let words = [id.trim(), "with its message; at most 1MiB are allowed", "raise message_size under [limits]"];
+        assert!(!refused.ok && words.iter().all(|word| refused.text.contains(word)), "{}", refused.text);
+    }
+    assert_eq!(server.head("default").await, head);
+}
+
 /// A reverse proxy with nginx's defaults: HTTP/1 to the server, without ALPN.
 struct Nginx {
     child: Child,

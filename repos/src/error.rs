@@ -85,6 +85,14 @@ pub enum PackError {
         size_bytes: u64,
         limit_bytes: u64,
     },
+    /// A new commit or tag is too large, most likely for its message.
+    #[error("a commit or tag has {size_bytes} bytes; at most {limit_bytes} are allowed")]
+    LargeMessage {
+        /// `None` if it is so large that it was not read.
+        id: Option<Oid>,
+        size_bytes: u64,
+        limit_bytes: u64,
+    },
     /// The base of a delta is neither in the pack nor in the store.
     #[error("the pack needs object {base}, which is missing")]
     MissingBase { base: Oid },

@@ -27,6 +27,8 @@ pub struct PackLimits {
     pub max_objects: u32,
     /// The unpacked size of a single object. Four such objects are in memory while deltas are resolved.
     pub max_object_bytes: u64,
+    /// The size of a commit or tag that the store does not have yet. Nothing parses a larger one.
+    pub max_message_bytes: u64,
     /// The unpacked size of all objects: bounds the time for resolving deltas.
     pub max_unpacked_bytes: u64,
     /// The length of the longest delta chain. A few objects of the largest size may be in memory for it, and
@@ -44,6 +46,8 @@ impl Default for PackLimits {
             // About 50 MB of memory for the scanned entries.
             max_objects: 1_000_000,
             max_object_bytes: 64 << 20,
+            // A client must be able to fetch whatever a server has accepted.
+            max_message_bytes: u64::MAX,
             // Some 20 seconds of one core.
             max_unpacked_bytes: 8 << 30,
             // git packs with chains of 50 and accepts 4095.
@@ -60,6 +64,7 @@ impl PackLimits {
             max_bytes: u64::MAX,
             max_objects: u32::MAX,
             max_object_bytes: u64::MAX,
+            max_message_bytes: u64::MAX,
             max_unpacked_bytes: u64::MAX,
             max_delta_depth: u32::MAX,
             is_self_contained: false,
@@ -227,6 +232,7 @@ impl Quarantine {
         }
         let staged = self.store.stage(pack, &packs.join("incoming"), limits, bases)?;
         let (oversized, sent) = (staged.oversized, staged.sent);
+        let large = staged.over_message_limit;
         let Some(staged) = staged.pack else {
             return Ok((Received { objects: 0, sent: 0, pack_path: None, bytes: 0 }, oversized));
         };
@@ -237,8 +243,25 @@ impl Quarantine {
         self.odb = Some(Arc::new(open_odb(&self.directory, ONE_PACK).map_err(storing)?));
         (self.pack, self.bytes, self.id) = (Some(pack_path.clone()), staged.bytes, Some(staged.id));
         self.store.set_received(staged.id, Some(&pack_path));
+        if let Some((id, size_bytes)) = self.first_new_message(&large, &stored).map_err(store_failed)? {
+            return Err(PackError::LargeMessage { id: Some(id), size_bytes, limit_bytes: limits.max_message_bytes });
+        }
         let received = Received { objects: staged.objects, sent, pack_path: Some(pack_path), bytes: staged.bytes };
         Ok((received, oversized))
+    }
+
+    /// Returns the first commit or tag among received objects that is not `stored`, with its size. Reads only headers.
+    fn first_new_message(&self, ids: &[Oid], stored: &Reader) -> Result<Option<(Oid, u64)>> {
+        if ids.is_empty() {
+            return Ok(None);
+        }
+        let reader = self.reader()?;
+        for id in ids.iter().copied().filter(|id| !stored.contains(*id)) {
+            if let Some((ObjectKind::Commit | ObjectKind::Tag, size_bytes)) = reader.header(id)? {
+                return Ok(Some((id, size_bytes)));
+            }
+        }
+        Ok(None)
     }
 
     /// A reader that sees the store and the received pack.

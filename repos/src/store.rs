@@ -28,7 +28,7 @@ use crate::reader::Reader;
 use crate::serving::Serving;
 use crate::staging::{Staging, remove_stale};
 use crate::sync::locked;
-use crate::{Error, RefMap, RefName, Result};
+use crate::{Error, Oid, RefMap, RefName, Result};
 
 /// The maximum number of packs. gix fails beyond it ("too few index slots"); repacking keeps the number far
 /// below.
@@ -348,6 +348,8 @@ pub(crate) struct StagedPack {
     pub(crate) sent: u32,
     /// See `Scanned`.
     pub(crate) oversized: Vec<Oversized>,
+    /// The objects of any kind that are larger than a commit or tag may be.
+    pub(crate) over_message_limit: Vec<Oid>,
 }
 
 /// Removes what was written for a pack that could not be published. Best effort: the whole directory is

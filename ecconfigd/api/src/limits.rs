@@ -43,6 +43,8 @@ pub struct Limits {
     pub push_bytes: u64,
     /// Bytes of one object in a pushed pack.
     pub object_bytes: u64,
+    /// Bytes of a new commit or tag in a pushed pack.
+    pub message_bytes: u64,
     /// Objects in a pushed pack.
     pub push_objects: u32,
     /// Bytes of a file that the API returns in one response.
@@ -126,6 +128,7 @@ impl From<&Settings> for Limits {
             commit_bytes: set.body_size.bytes() as usize,
             push_bytes: set.push_size.bytes(),
             object_bytes: set.file_size.bytes(),
+            message_bytes: set.message_size.bytes(),
             push_objects: set.push_objects,
             file_bytes: set.file_size.bytes(),
             connections: set.connections as usize,

@@ -25,13 +25,14 @@ pub(crate) struct Staged {
 }
 
 /// Writes the index of the scanned file `pack` next to it. With `bases`, deltas may refer to objects that only
-/// that reader has (a thin pack). These are added to the file.
+/// that reader has (a thin pack). These are added to the file. Also returns the sent objects of any kind that are
+/// larger than a message may be.
 pub(crate) fn index_pack(
     pack: &Path,
     scanned: &Scanned,
     limits: &PackLimits,
     bases: Option<&Reader>,
-) -> Result<Staged, PackError> {
+) -> Result<(Staged, Vec<Oid>), PackError> {
     let (mut id, mut bytes) = (scanned.id, scanned.bytes);
     let mut entries: Vec<IndexEntry> = Vec::new();
     let (mut shift, mut ids) = (0, None);
@@ -46,15 +47,20 @@ pub(crate) fn index_pack(
         }
         ids = Some(resolved.ids);
     }
-    entries.extend(scanned.entries.iter().enumerate().filter_map(|(at, entry)| {
-        let id = ids.as_ref().map_or_else(|| entry.object_id(), |ids| Some(ids[at]))?;
-        Some(IndexEntry { id, offset: entry.offset + shift, crc32: entry.crc32 })
-    }));
+    let mut over_message_limit = Vec::new();
+    entries.reserve(scanned.entries.len());
+    for (at, entry) in scanned.entries.iter().enumerate() {
+        let Some(id) = ids.as_ref().map_or_else(|| entry.object_id(), |ids| Some(ids[at])) else { continue };
+        entries.push(IndexEntry { id, offset: entry.offset + shift, crc32: entry.crc32 });
+        if u64::from(entry.size_hint) > limits.max_message_bytes {
+            over_message_limit.push(id);
+        }
+    }
     let index = pack.with_extension("idx");
     let objects = entries.len() as u32;
     let mut file = create_pack_file(&index).map_err(storing)?;
     write_index(&mut file, &mut entries, id).map_err(storing)?;
-    Ok(Staged { id, pack: pack.to_owned(), index, objects, bytes })
+    Ok((Staged { id, pack: pack.to_owned(), index, objects, bytes }, over_message_limit))
 }
 
 /// Replaces a thin pack by one that begins with the bases that it lacks. All other entries are moved as they

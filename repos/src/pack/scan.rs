@@ -165,6 +165,10 @@ impl Scanner<'_> {
         let is_oversized = size > self.limits.max_object_bytes;
         match kind_of_number(type_number) {
             Some(ObjectKind::Blob) => self.check_size(size)?,
+            Some(ObjectKind::Commit | ObjectKind::Tag) if is_oversized && size > self.limits.max_message_bytes => {
+                let limit_bytes = self.limits.max_message_bytes;
+                return Err(PackError::LargeMessage { id: None, size_bytes: size, limit_bytes });
+            }
             _ => check_limit(PackMeasure::ObjectSize, size, self.limits.max_object_bytes)?,
         }
         let (entry_type, size) = match type_number {

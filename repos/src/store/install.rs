@@ -169,10 +169,10 @@ impl Store {
             let sent = scanned.entries.len() as u32;
             if sent == 0 {
                 fs::remove_file(&path).map_err(storing)?;
-                return Ok(StagedPack { id, pack: None, sent, oversized });
+                return Ok(StagedPack { id, pack: None, sent, oversized, over_message_limit: Vec::new() });
             }
-            let staged = pack::index_pack(&path, &scanned, limits, bases)?;
-            Ok(StagedPack { id: staged.id, pack: Some(staged), sent, oversized })
+            let (staged, over_message_limit) = pack::index_pack(&path, &scanned, limits, bases)?;
+            Ok(StagedPack { id: staged.id, pack: Some(staged), sent, oversized, over_message_limit })
         })();
         if result.is_err() {
             discard_staged(stem);

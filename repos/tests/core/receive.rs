@@ -343,6 +343,38 @@ fn bases_may_follow_their_deltas() {
 
 /// The path of a file that is too large is searched before its trees are checked.
 #[test]
+fn only_new_commits_and_tags_have_a_message_limit() {
+    let commit = |message: &str| {
+        format!("tree {}\nauthor A <a> 1 +0000\ncommitter A <a> 1 +0000\n\n{message}", Oid::EMPTY_TREE).into_bytes()
+    };
+    let long = commit(&"x".repeat(200));
+    let tag = format!("object {}\ntype tree\ntag t\ntagger A <a> 1 +0000\n\n{}", Oid::EMPTY_TREE, "x".repeat(200));
+    let whole = |type_number: u8, data: &[u8]| raw_pack(&[(type_number, Vec::new(), data.to_vec())]);
+    // A delta that repeats its base of 120 bytes.
+    let base = commit(&"x".repeat(120 - commit("").len()));
+    let mut as_delta = RawPack::default();
+    let offset = as_delta.add(1, &[], &base);
+    as_delta.add_delta(offset, &[120, 0xf0, 1, 0x90, 120, 0x90, 120]);
+    let to = Repo::new();
+    let limits = PackLimits { max_message_bytes: 200, max_object_bytes: 1000, ..PackLimits::default() };
+    let refused_size = |pack: &[u8]| match to.store.quarantine().unwrap().receive(&mut &*pack, &limits) {
+        Ok(_) => None,
+        Err(PackError::LargeMessage { size_bytes, limit_bytes: 200, .. }) => Some(size_bytes as usize),
+        Err(error) => panic!("{error}"),
+    };
+
+    assert_eq!(refused_size(&whole(1, &base)), None);
+    assert_eq!(refused_size(&whole(3, &long)), None, "a file is no message");
+    assert_eq!(refused_size(&whole(1, &[b'x'; 1001])), Some(1001));
+    for (pack, size) in [(whole(1, &long), long.len()), (whole(4, tag.as_bytes()), tag.len()), (as_delta.finish(), 240)]
+    {
+        assert_eq!(refused_size(&pack), Some(size));
+        to.store.install_pack(&pack).unwrap();
+        assert_eq!(refused_size(&pack), None, "the store has it");
+    }
+}
+
+#[test]
 fn deep_trees_cannot_exhaust_the_stack() {
     let id = |kind: &str, data: &[u8]| sha1(&[format!("{kind} {}\0", data.len()).as_bytes(), data].concat());
     let large = vec![b'x'; 5_000];

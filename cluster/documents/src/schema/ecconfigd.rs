@@ -210,6 +210,8 @@ limits! {
     push_size: HumanSize = HumanSize::from_gib(1), at least HumanSize::from_kib(64);
     /// Objects in a pushed pack.
     push_objects: u32 = 2_000_000, at least 16;
+    /// The size of a pushed commit or tag: its message with its header.
+    message_size: HumanSize = HumanSize::from_mib(1), at least HumanSize::from_kib(64);
     /// The size of a file in a commit.
     file_size: HumanSize = HumanSize::from_mib(64), at least HumanSize::from_kib(1);
     /// The total size of the files that a commit adds or modifies.

@@ -423,6 +423,7 @@ impl App {
         limits.pack.max_bytes = set.push_bytes;
         limits.pack.max_objects = set.push_objects;
         limits.pack.max_object_bytes = set.object_bytes;
+        limits.pack.max_message_bytes = set.message_bytes;
         limits
     }
 }
@@ -436,6 +437,17 @@ fn pack_refusal(repo: &RepoName, error: &PackError) -> (String, Option<String>) 
             let finding = gate::oversized(path, *size_bytes, &limits);
             let finding = finding.map(|finding| gate::Finding { repo: repo.to_string(), ..finding }.to_string());
             ("a file is too large".into(), finding)
+        }
+        PackError::LargeMessage { id, size_bytes, limit_bytes } => {
+            let object =
+                id.map_or_else(|| "a commit or tag".to_owned(), |id| format!("the commit or tag {}", id.short()));
+            let message = format!(
+                "{object} has {} with its message; at most {} are allowed; shorten the message, or {}",
+                HumanSize::approximate(*size_bytes),
+                HumanSize::approximate(*limit_bytes),
+                raise("message_size")
+            );
+            ("a message is too large".into(), Some(message))
         }
         PackError::Limit { what: PackMeasure::Size, limit, .. } => {
             let message = format!(
