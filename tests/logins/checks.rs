@@ -43,7 +43,7 @@ fn each_check_of_a_token_refuses_alone() {
         (correct().claim("nbf", now_s() + 500), "not valid yet"),
         (correct().claim("nbf", "later"), "no valid claim nbf"),
         (correct().claim("sub", ""), "no valid claim sub"),
-        (correct().userinfo("sub", "id-of-bob"), "about another subject"),
+        (correct().claim("groups", Value::Null).userinfo("sub", "id-of-bob"), "about another subject"),
     ];
     for (answer, reason) in cases {
         let (mut visitor, page) = site.try_login(answer);

@@ -6,11 +6,11 @@ use nix::sys::signal::Signal;
 use super::scripted::Answer;
 use super::site::Site;
 
-fn doctor(site: &Site) -> String {
+pub fn doctor(site: &Site) -> String {
     String::from_utf8(site.admin_command("doctor --json").output().unwrap().stdout).unwrap()
 }
 
-fn reload(site: &Site, settings: &str) {
+pub fn reload(site: &Site, settings: &str) {
     std::fs::write(site.server.data().join("ecconfigd.toml"), settings).unwrap();
     signal(site.server.pid(), Signal::SIGHUP);
 }

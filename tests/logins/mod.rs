@@ -6,6 +6,7 @@
 mod checks;
 mod codes;
 mod findings;
+mod hosted;
 mod real;
 mod records;
 mod rights;

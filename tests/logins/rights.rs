@@ -34,7 +34,7 @@ fn as_local(site: &Site, name: &str, words: &str) -> Command {
 #[test]
 fn only_mappings_give_rights() {
     let site = Site::start("");
-    let (_, refusal) = site.try_login(Answer::about("eve", &["web", "admin"]).userinfo("email", "eve@example.com"));
+    let (_, refusal) = site.try_login(Answer::about("eve", &["web", "admin"]).claim("email", "eve@example.com"));
     let sent = "sub: id-of-eve; groups: web, admin; email: eve@example.com (not verified); all claims: aud, email, exp";
     assert!(refusal.status == 403 && refusal.text.contains(sent), "{}", refusal.text);
     eventually("the refusal is audited", || site.admin("audit list --denied").contains(sent).then_some(()));

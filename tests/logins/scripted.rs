@@ -81,6 +81,8 @@ struct State {
     key: EcdsaKeyPair,
     /// The query of the latest link, and its answer.
     login: Mutex<Option<(BTreeMap<String, String>, Answer)>>,
+    /// They replace those of the discovery document.
+    endpoints: Mutex<serde_json::Map<String, Value>>,
 }
 
 impl Scripted {
@@ -92,7 +94,7 @@ impl Scripted {
         let config = Arc::new(config);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let issuer = format!("https://localhost:{}", listener.local_addr().unwrap().port());
-        let state = Arc::new(State { issuer, key: new_key(), login: Mutex::default() });
+        let state = Arc::new(State { issuer, key: new_key(), login: Mutex::default(), endpoints: Mutex::default() });
         let served = state.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -111,6 +113,11 @@ impl Scripted {
             client_id: CLIENT_ID.to_owned(),
             secret: CLIENT_SECRET.to_owned(),
         }
+    }
+
+    /// Names another URL for an endpoint in the discovery document.
+    pub fn announce(&self, endpoint: &str, url: &str) {
+        self.state.endpoints.lock().unwrap().insert(endpoint.to_owned(), url.into());
     }
 
     /// Plays the person's visit of a link. Returns the path to which the browser is sent back.
@@ -149,16 +156,9 @@ impl State {
     }
 
     fn answer(&self, head: &str, body: &str) -> Option<Value> {
-        let issuer = &self.issuer;
         let login = self.login.lock().unwrap().clone();
         match head.split(' ').nth(1)? {
-            "/.well-known/openid-configuration" => Some(json!({
-                "issuer": issuer,
-                "authorization_endpoint": format!("{issuer}/authorize"),
-                "token_endpoint": format!("{issuer}/token"),
-                "jwks_uri": format!("{issuer}/keys"),
-                "userinfo_endpoint": format!("{issuer}/userinfo"),
-            })),
+            "/.well-known/openid-configuration" => Some(self.discovery()),
             "/keys" => Some(self.keys()),
             "/userinfo" if head.contains("authorization: Bearer acce55\r\n") => {
                 Some(login?.1.userinfo).filter(Value::is_object)
@@ -173,6 +173,19 @@ impl State {
             }
             _ => None,
         }
+    }
+
+    fn discovery(&self) -> Value {
+        let issuer = &self.issuer;
+        let mut document = json!({
+            "issuer": issuer,
+            "authorization_endpoint": format!("{issuer}/authorize"),
+            "token_endpoint": format!("{issuer}/token"),
+            "jwks_uri": format!("{issuer}/keys"),
+            "userinfo_endpoint": format!("{issuer}/userinfo"),
+        });
+        document.as_object_mut().unwrap().extend(self.endpoints.lock().unwrap().clone());
+        document
     }
 
     fn keys(&self) -> Value {

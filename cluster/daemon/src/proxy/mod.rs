@@ -161,7 +161,7 @@ impl Proxy {
         &self.authority
     }
 
-    pub(crate) fn for_reqwest(&self) -> reqwest::Result<reqwest::Proxy> {
+    pub fn for_reqwest(&self) -> reqwest::Result<reqwest::Proxy> {
         let proxy = reqwest::Proxy::https(format!("http://{}", self.authority))?;
         let Some(authorization) = self.authorization() else { return Ok(proxy) };
         let mut header = HeaderValue::from_str(&authorization).expect("base64 is valid in a header");

@@ -21,6 +21,9 @@ pub struct RawOutbound {
     pub hosts: Option<Vec<Host>>,
     pub networks: Option<Vec<Network>>,
     pub ca: Option<PathBuf>,
+    pub extra_ca: Option<PathBuf>,
+    pub proxy: Option<ProxyUrl>,
+    pub proxy_password_file: Option<PathBuf>,
     pub timeout: Option<HumanDuration>,
     pub answer_size: Option<HumanSize>,
 }
@@ -34,6 +37,12 @@ pub struct Outbound {
     pub networks: Vec<Network>,
     /// The file with the authorities that are trusted instead of the machine's.
     pub ca: Option<PathBuf>,
+    /// The file with authorities that are trusted in addition.
+    pub extra_ca: Option<PathBuf>,
+    /// The HTTP proxy for all requests.
+    pub proxy: Option<ProxyUrl>,
+    /// Its first line replaces the password in the proxy's URL.
+    pub proxy_password_file: Option<PathBuf>,
     /// For a whole request, the answer included.
     pub timeout: HumanDuration,
     /// What is read of an answer.
@@ -46,9 +55,22 @@ impl Default for Outbound {
             hosts: BTreeSet::new(),
             networks: Vec::new(),
             ca: None,
+            extra_ca: None,
+            proxy: None,
+            proxy_password_file: None,
             timeout: HumanDuration::from_secs(10),
             answer_size: HumanSize::from_mib(1),
         }
+    }
+}
+
+/// The URL of a proxy. It may have a password, so `Debug` leaves it out.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProxyUrl(pub String);
+
+impl std::fmt::Debug for ProxyUrl {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ProxyUrl").finish_non_exhaustive()
     }
 }
 
@@ -131,16 +153,39 @@ impl AlertEvent {
     }
 }
 
+impl RawOutbound {
+    fn proxy_mistake(&self) -> Option<String> {
+        let has_password_file = self.proxy_password_file.is_some();
+        let Some(ProxyUrl(text)) = &self.proxy else {
+            return has_password_file.then(|| "proxy_password_file needs a proxy".to_owned());
+        };
+        match cluster_api::proxy::parse_url(text) {
+            Err(error) => Some(error.to_string()),
+            Ok(url) if url.username().is_empty() && (has_password_file || url.password().is_some()) => {
+                Some("the proxy has a password but no user; write it like http://USER@proxy.example:3128".to_owned())
+            }
+            Ok(_) => None,
+        }
+    }
+}
+
 impl Outbound {
     pub(super) fn resolve(raw: RawOutbound, check: &mut Checker<'_>) -> Self {
         let default = Self::default();
         if raw.timeout.is_some_and(|timeout| timeout < HumanDuration::from_millis(100)) {
             check.refuse(&KeyPath::keys(["outbound", "timeout"]), "timeout must be at least 100ms");
         }
+        if let Some(mistake) = raw.proxy_mistake() {
+            let key = if raw.proxy.is_some() { "proxy" } else { "proxy_password_file" };
+            check.refuse(&KeyPath::keys(["outbound", key]), mistake);
+        }
         Self {
             hosts: raw.hosts.into_iter().flatten().collect(),
             networks: raw.networks.unwrap_or_default(),
             ca: raw.ca,
+            extra_ca: raw.extra_ca,
+            proxy: raw.proxy,
+            proxy_password_file: raw.proxy_password_file,
             timeout: raw.timeout.unwrap_or(default.timeout),
             answer_size: raw.answer_size.unwrap_or(default.answer_size),
         }
@@ -218,6 +263,26 @@ mod tests {
             assert_eq!(outbound.refusal(url).is_none(), allowed, "{url}: {:?}", outbound.refusal(url));
         }
         assert!(Outbound::default().refusal("https://hooks.example.com/").is_some(), "nothing is allowed by default");
+    }
+
+    #[test]
+    fn wrong_proxy_is_refused_without_its_password() {
+        for (keys, reason) in [
+            ("proxy = 'socks5://ann:hush@proxy.example'", "must begin with http://"),
+            ("proxy = 'http://ann:hush@proxy.example:port'", "a proxy is written like"),
+            ("proxy = 'http://:hush@proxy.example'", "a password but no user"),
+            ("proxy = 'proxy.example:3128'\nproxy_password_file = 'file'", "a password but no user"),
+            ("proxy_password_file = 'file'", "needs a proxy"),
+        ] {
+            let text = format!("[outbound]\n{keys}\n");
+            let parsed =
+                crate::local::parse_local::<crate::schema::ecconfigd::Ecconfigd>("ecconfigd.toml", text.as_bytes());
+            let error = parsed.expect_err(keys).to_string();
+            assert!(
+                error.contains("ecconfigd.toml:2:") && error.contains(reason) && !error.contains("hush"),
+                "{error}"
+            );
+        }
     }
 
     #[test]

@@ -215,5 +215,10 @@ impl App {
 
 /// File names are relative to the file that has them.
 fn below(data: &Path, outbound: OutboundSettings) -> OutboundSettings {
-    OutboundSettings { ca: outbound.ca.map(|file| data.join(file)), ..outbound }
+    OutboundSettings {
+        ca: outbound.ca.map(|file| data.join(file)),
+        extra_ca: outbound.extra_ca.map(|file| data.join(file)),
+        proxy_password_file: outbound.proxy_password_file.map(|file| data.join(file)),
+        ..outbound
+    }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use cluster_api::LOGIN_TOKEN_PREFIX;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::WaitingLogin;
-use ecconfigd_replica::entry::{PersonRecord, ProviderLogin, TokenRecord};
+use ecconfigd_replica::entry::{Claim, PersonRecord, ProviderLogin, TokenRecord};
 use ecconfigd_replica::environment::now_ms;
 use http::request::Parts;
 use http::uri::Authority;
@@ -174,11 +174,18 @@ impl App {
         }
         // Any client can make up a cookie with its state, and so cause a request to the provider.
         check_throttle(&self.code_throttles.refused, *address)?;
-        let identified = provider.identify(&self.outbound, attempt, way_back, &reply.code).await;
+        // Another server may have stored a mapping a moment ago.
+        self.accounts.catch_up().await?;
+        let identified =
+            provider.identify(&self.outbound, attempt, way_back, &reply.code, &self.mapped_claims()?).await;
         if matches!(identified, Err(ProviderError::Refused(_))) {
             self.code_throttles.refused.record_failure(*address, Instant::now());
         }
         Ok(identified?)
+    }
+
+    fn mapped_claims(&self) -> Result<Vec<Claim>, ApiError> {
+        Ok(self.core.people().mappings()?.into_iter().map(|mapping| mapping.claim).collect())
     }
 
     /// Returns the person with the claims that a mapping admits. A known person without any loses all logins.
@@ -207,7 +214,12 @@ impl App {
             ApiError::new(Code::Forbidden, message)
                 .hint("if the address is yours now, ask an administrator to unmap it, and to map it again")
         } else {
-            ApiError::new(Code::Forbidden, format!("no mapping admits you. The provider has sent {sent}"))
+            let mut message = format!("no mapping admits you. The provider has sent {sent}");
+            let missing = identity.missing_claims(&self.mapped_claims()?, &provider.settings.groups_claim);
+            if !missing.is_empty() {
+                message.push_str(&format!(". A mapping needs what is missing: {}", missing.join(" and ")));
+            }
+            ApiError::new(Code::Forbidden, message)
                 .hint("ask an administrator for a mapping; if your groups are missing, they should check scopes and groups_claim of [oidc]")
         };
         Err(self.refuse_login(address, if known.is_some() { &account } else { NO_ACCOUNT }, error))

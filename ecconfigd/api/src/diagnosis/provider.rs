@@ -18,7 +18,10 @@ pub(super) async fn repeat_checks(app: &App) {
 
 pub(super) fn symptom(app: &App) -> Option<Symptom> {
     if let Some(provider) = app.provider.load_full() {
-        return Some(Symptom::new(codes::PROVIDER_UNUSABLE.code, "", provider.failure()?));
+        let people = app.core.people().all().unwrap_or_default();
+        let has_person_logged_in = people.iter().any(|person| person.issuer == provider.settings.issuer);
+        let failure = provider.failure(&app.outbound, has_person_logged_in)?;
+        return Some(Symptom::new(codes::PROVIDER_UNUSABLE.code, "", failure));
     }
     if app.core.people().mappings().ok()?.is_empty() {
         return None;

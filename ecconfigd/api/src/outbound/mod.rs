@@ -5,26 +5,33 @@
 //!   choose what a server connects to.
 //! * A name may lead anywhere, and to another address each time. So addresses are checked when they are resolved for
 //!   a connection, and only those that passed are connected to: public ones, and those in listed networks.
-//! * No redirect is followed, no proxy is used, and nothing of the cluster's identity is presented.
+//! * A proxy resolves names itself. Its addresses can be checked only as far as this machine resolves them too.
+//! * No redirect is followed, no proxy but that of `ecconfigd.toml` is used, and nothing of the cluster's identity is
+//!   presented.
 //! * A request has a deadline, and of an answer only a bounded part is read.
 //! * No URL is in an error or a log line. Those of some services are a login.
 
 mod address;
+mod authorities;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
 use cluster_api::error::{Chain, root_cause};
-use cluster_documents::schema::outbound::Outbound as Settings;
+use cluster_daemon::proxy::{Proxy, ProxyError, ProxySetting};
+use cluster_documents::schema::outbound::{Outbound as Settings, ProxyUrl};
 use cluster_documents::schema::values::Network;
 use http::{HeaderMap, Method, StatusCode};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use rustls_platform_verifier::Verifier;
 
 use address::is_allowed;
+
+/// How long a request through a proxy waits for this machine's resolver.
+const LOOKUP_TIME: Duration = Duration::from_secs(1);
 
 /// Makes requests to the outside. The settings can be replaced while it is used.
 pub struct Outbound {
@@ -33,8 +40,15 @@ pub struct Outbound {
 
 struct Current {
     settings: Settings,
-    /// An error if the authorities cannot be read.
-    client: Result<reqwest::Client, Arc<SetupError>>,
+    /// An error if the authorities or the proxy's password cannot be read.
+    client: Result<Client, Arc<SetupError>>,
+}
+
+struct Client {
+    http: reqwest::Client,
+    proxy: Option<Proxy>,
+    /// Why the authorities of `extra_ca` are not trusted.
+    extra_ca_error: Option<SetupError>,
 }
 
 /// What a host answered.
@@ -66,6 +80,8 @@ pub enum SetupError {
     /// The machine's own.
     #[error(transparent)]
     MachineAuthorities(#[from] rustls::Error),
+    #[error("{}", Chain(.0))]
+    Proxy(#[from] ProxyError),
     #[error("{}", root_cause(.0))]
     Client(#[from] reqwest::Error),
 }
@@ -79,6 +95,11 @@ impl Outbound {
     /// Requests in progress end under the former ones.
     pub fn set(&self, settings: Settings) {
         self.current.store(Arc::new(Current::new(settings)));
+    }
+
+    /// Whether `ecconfigd.toml` lists the host of an HTTPS URL.
+    pub(crate) fn lists(&self, url: &str) -> bool {
+        self.current.load().settings.refusal(url).is_none()
     }
 
     /// Sends a body to a URL.
@@ -111,11 +132,11 @@ impl Outbound {
             return Err(OutboundError::Refused(refused_address(address)));
         }
         let client = current.client.as_ref().map_err(|why| OutboundError::Setup(why.clone()))?;
-        let failed = |error: reqwest::Error| {
-            let why = if error.is_timeout() { "it took too long".into() } else { cause_of(error.without_url()) };
-            OutboundError::Failed { host: host.clone(), why }
-        };
-        let mut request = client.request(method, url).headers(headers);
+        if client.proxy.is_some() {
+            check_name_for_proxy(&host, &current.settings.networks).await?;
+        }
+        let failed = |error| client.failure(&host, error);
+        let mut request = client.http.request(method, url).headers(headers);
         if let Some(body) = body {
             request = request.body(body);
         }
@@ -146,7 +167,7 @@ fn refused_address(address: IpAddr) -> String {
 
 impl Current {
     fn new(settings: Settings) -> Self {
-        let client = client(&settings).map_err(Arc::new);
+        let client = Client::new(&settings).map_err(Arc::new);
         if let Err(why) = &client
             && !settings.hosts.is_empty()
         {
@@ -156,37 +177,64 @@ impl Current {
     }
 }
 
-fn client(settings: &Settings) -> Result<reqwest::Client, SetupError> {
-    let tls = match &settings.ca {
-        Some(file) => {
-            let file = file.to_owned();
-            match cluster_daemon::os::files::read_text(&file) {
-                Ok(pem) => cluster_daemon::identity::tls::client_config(&pem, None)
-                    .map_err(|error| SetupError::Authorities { file, error })?,
-                Err(error) => return Err(SetupError::File { file, error }),
+impl Client {
+    fn new(settings: &Settings) -> Result<Self, SetupError> {
+        // A mistake in this file must not stop the requests that do not need it.
+        let (extra, extra_ca_error) = match settings.extra_ca.as_deref().map(authorities::read).transpose() {
+            Ok(extra) => (extra.unwrap_or_default(), None),
+            Err(error) => {
+                tracing::error!("extra_ca of [outbound] is left out: {error}");
+                (String::new(), Some(error))
             }
+        };
+        let builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(authorities::tls_config(settings.ca.as_deref(), &extra)?)
+            .https_only(true)
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy()
+            .timeout(settings.timeout.get())
+            .user_agent(format!("eccluster/{}", env!("CARGO_PKG_VERSION")));
+        let proxy = load_proxy(settings)?;
+        let builder = match &proxy {
+            Some(proxy) => builder.proxy(proxy.for_reqwest()?),
+            None => builder.dns_resolver(Arc::new(CheckedNames { networks: settings.networks.clone() })),
+        };
+        Ok(Self { http: builder.build()?, proxy, extra_ca_error })
+    }
+
+    fn failure(&self, host: &str, error: reqwest::Error) -> OutboundError {
+        let mut why = if error.is_timeout() { "it took too long".into() } else { cause_of(error.without_url()) };
+        if let Some(proxy) = &self.proxy {
+            why = format!("{why} (through the proxy {})", proxy.authority());
         }
-        None => with_machine_authorities()?,
-    };
-    let client = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .https_only(true)
-        .redirect(reqwest::redirect::Policy::none())
-        .no_proxy()
-        .dns_resolver(Arc::new(CheckedNames { networks: settings.networks.clone() }))
-        .timeout(settings.timeout.get())
-        .user_agent(format!("eccluster/{}", env!("CARGO_PKG_VERSION")))
-        .build()?;
-    Ok(client)
+        if let Some(error) = &self.extra_ca_error {
+            why = format!("{why}; extra_ca of [outbound] is left out: {error}");
+        }
+        OutboundError::Failed { host: host.to_owned(), why }
+    }
 }
 
-fn with_machine_authorities() -> Result<rustls::ClientConfig, rustls::Error> {
-    let verifier = Verifier::new(cluster_daemon::identity::tls::provider())?;
-    let builder = rustls::ClientConfig::builder_with_provider(cluster_daemon::identity::tls::provider());
-    let builder = builder.with_protocol_versions(rustls::ALL_VERSIONS)?;
-    let mut config = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(config)
+fn load_proxy(settings: &Settings) -> Result<Option<Proxy>, SetupError> {
+    let Some(ProxyUrl(url)) = &settings.proxy else { return Ok(None) };
+    Ok(ProxySetting { url: url.clone(), password_file: settings.proxy_password_file.clone() }.load()?)
+}
+
+/// Refuses a name that this machine resolves to no allowed address.
+async fn check_name_for_proxy(host: &str, networks: &[Network]) -> Result<(), OutboundError> {
+    // Behind a proxy, a machine often cannot resolve public names.
+    let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIME, tokio::net::lookup_host((host, 0))).await else {
+        return Ok(());
+    };
+    allowed_addresses(found, networks).map(drop).map_err(OutboundError::Refused)
+}
+
+/// Returns the addresses of a name that may be connected to, or why there are none.
+fn allowed_addresses(found: impl Iterator<Item = SocketAddr>, networks: &[Network]) -> Result<Vec<SocketAddr>, String> {
+    let (allowed, refused): (Vec<_>, Vec<_>) = found.partition(|address| is_allowed(address.ip(), networks));
+    match refused.first() {
+        Some(address) if allowed.is_empty() => Err(refused_address(address.ip())),
+        _ => Ok(allowed),
+    }
 }
 
 /// Resolves names to addresses that may be connected to.
@@ -198,13 +246,8 @@ impl Resolve for CheckedNames {
     fn resolve(&self, name: Name) -> Resolving {
         let networks = self.networks.clone();
         Box::pin(async move {
-            let found: Vec<_> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
-            let (allowed, refused): (Vec<_>, Vec<_>) =
-                found.into_iter().partition(|address| is_allowed(address.ip(), &networks));
-            match refused.first() {
-                Some(address) if allowed.is_empty() => Err(refused_address(address.ip()).into()),
-                _ => Ok(Box::new(allowed.into_iter()) as Addrs),
-            }
+            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
+            Ok(Box::new(allowed_addresses(found, &networks)?.into_iter()) as Addrs)
         })
     }
 }

@@ -12,11 +12,14 @@ use super::{Claims, excerpt};
 const MAX_STEM_CHARS: usize = 48;
 /// A refusal lists so many groups, and so many names of claims.
 const MAX_LISTED: usize = 50;
+/// The claims that say whether `email` is verified. The first one that is present counts. Entra ID sends only the second.
+const MAIL_VERDICTS: [&str; 2] = ["email_verified", "xms_edov"];
 
 /// A person whom the provider has identified.
 pub(crate) struct Identity {
     pub(crate) subject: String,
-    groups: Vec<String>,
+    /// `None` if the claim is missing.
+    groups: Option<Vec<String>>,
     mail: Option<Mail>,
     user_name: Option<String>,
     full_name: Option<String>,
@@ -26,24 +29,20 @@ pub(crate) struct Identity {
 
 struct Mail {
     address: String,
-    is_verified: bool,
-}
-
-/// Whether userinfo may have something for a mapping that the ID token lacks.
-pub(super) fn needs_userinfo(id_token: &Claims, groups_claim: &str) -> bool {
-    [groups_claim, "email", "email_verified"].into_iter().any(|name| id_token.get(name).is_none_or(Value::is_null))
+    /// `None` if the provider does not say.
+    is_verified: Option<bool>,
 }
 
 impl Identity {
     /// Each claim comes from the first of the `sources` that has it.
     pub(super) fn new(subject: String, sources: &[Claims], groups_claim: &str) -> Self {
-        let groups = match first(sources, groups_claim) {
-            Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
-            Some(Value::String(value)) => vec![value.clone()],
+        let groups = first(sources, groups_claim).map(|claim| match claim {
+            Value::Array(values) => values.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            Value::String(value) => vec![value.clone()],
             _ => Vec::new(),
-        };
-        // `email_verified` is about the address beside it, so both come from one source.
-        let with_verdict = sources.iter().filter(|claims| claims.contains_key("email_verified"));
+        });
+        // A verdict is about the address beside it, so both come from one source.
+        let with_verdict = sources.iter().filter(|claims| mail_verdict(claims).is_some());
         Self {
             subject,
             groups,
@@ -56,9 +55,27 @@ impl Identity {
 
     /// What a mapping can name.
     pub(crate) fn claims(&self) -> Vec<Claim> {
-        let mut claims: Vec<Claim> = self.groups.iter().cloned().map(Claim::Group).collect();
+        let mut claims: Vec<Claim> = self.groups.iter().flatten().cloned().map(Claim::Group).collect();
         claims.extend(self.verified_address().map(|address| Claim::Mail(address.to_ascii_lowercase())));
         claims
+    }
+
+    /// Names the claims that the provider has not sent, and without which one of the `mapped` ones cannot be compared.
+    pub(crate) fn missing_claims(&self, mapped: &[Claim], groups_claim: &str) -> Vec<String> {
+        let mut missing = Vec::new();
+        if self.groups.is_none() && mapped.iter().any(|claim| matches!(claim, Claim::Group(_))) {
+            missing.push(groups_claim.to_owned());
+        }
+        match &self.mail {
+            None if mapped.iter().any(|claim| matches!(claim, Claim::Mail(_))) => missing.push("email".to_owned()),
+            Some(Mail { address, is_verified: None })
+                if mapped.contains(&Claim::Mail(address.to_ascii_lowercase())) =>
+            {
+                missing.push(MAIL_VERDICTS.join(" or "));
+            }
+            _ => {}
+        }
+        missing
     }
 
     /// Chooses the name of a new account, which none of the `people` has.
@@ -89,9 +106,9 @@ impl Identity {
 
     /// What the provider has sent, for an administrator who has to find the right mapping.
     pub(crate) fn describe(&self, groups_claim: &str) -> String {
-        let groups = if self.groups.is_empty() { "none".to_owned() } else { listed(&self.groups) };
+        let groups = self.groups.as_ref().filter(|groups| !groups.is_empty()).map_or_else(|| "none".to_owned(), listed);
         let mail = match &self.mail {
-            Some(mail) if mail.is_verified => format!("{} (verified)", excerpt(&mail.address)),
+            Some(mail) if mail.is_verified == Some(true) => format!("{} (verified)", excerpt(&mail.address)),
             Some(mail) => format!("{} (not verified)", excerpt(&mail.address)),
             None => "none".to_owned(),
         };
@@ -99,15 +116,20 @@ impl Identity {
     }
 
     fn verified_address(&self) -> Option<&str> {
-        self.mail.as_ref().filter(|mail| mail.is_verified).map(|mail| mail.address.as_str())
+        self.mail.as_ref().filter(|mail| mail.is_verified == Some(true)).map(|mail| mail.address.as_str())
     }
 }
 
 impl Mail {
     fn of(claims: &Claims) -> Option<Self> {
         let address = claims.get("email")?.as_str()?.to_owned();
-        Some(Self { address, is_verified: claims.get("email_verified") == Some(&Value::Bool(true)) })
+        Some(Self { address, is_verified: mail_verdict(claims) })
     }
+}
+
+fn mail_verdict(claims: &Claims) -> Option<bool> {
+    let verdict = MAIL_VERDICTS.iter().filter_map(|name| claims.get(*name)).find(|value| !value.is_null())?;
+    Some(*verdict == Value::Bool(true))
 }
 
 fn first<'a>(sources: &'a [Claims], name: &str) -> Option<&'a Value> {

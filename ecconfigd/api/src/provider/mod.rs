@@ -12,6 +12,7 @@ mod attempt;
 mod id_token;
 mod identity;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cluster_api::sync::{blocking, locked};
 use cluster_documents::schema::oidc::Oidc;
+use ecconfigd_replica::entry::Claim;
 use ecconfigd_replica::environment::now_ms;
 use http::{HeaderMap, HeaderValue, header};
 use reqwest::Url;
@@ -51,11 +53,13 @@ pub(crate) struct Provider {
     endpoints: Mutex<Option<(Instant, Arc<Endpoints>)>>,
     permits: Semaphore,
     last_check: Mutex<Option<Check>>,
+    has_needed_userinfo: AtomicBool,
 }
 
 struct Check {
     time: Instant,
-    failure: Option<String>,
+    /// The discovery document, or why a login would fail.
+    result: Result<Endpoints, String>,
 }
 
 /// The provider's discovery document.
@@ -94,8 +98,8 @@ pub(crate) enum ProviderError {
     Token(#[from] TokenError),
     #[error("the provider's userinfo is about another subject than its ID token")]
     OtherSubject,
-    #[error("this login needs userinfo, because the ID token lacks the groups, email or email_verified: {0}")]
-    NoUserinfo(Box<ProviderError>),
+    #[error("this login needs userinfo, because the ID token lacks {missing}: {why}")]
+    NoUserinfo { missing: String, why: Box<ProviderError> },
 }
 
 impl From<ProviderError> for ApiError {
@@ -109,7 +113,7 @@ impl From<ProviderError> for ApiError {
             ProviderError::Unreachable(_)
             | ProviderError::Answer { .. }
             | ProviderError::OtherIssuer(_)
-            | ProviderError::NoUserinfo(_)
+            | ProviderError::NoUserinfo { .. }
             | ProviderError::Secret(_) => {
                 Self::new(Code::Unavailable, message).hint("existing logins, tokens and local accounts still work")
             }
@@ -124,6 +128,7 @@ impl Provider {
             endpoints: Mutex::default(),
             permits: Semaphore::new(MAX_CONCURRENT),
             last_check: Mutex::default(),
+            has_needed_userinfo: AtomicBool::new(false),
         }
     }
 
@@ -133,13 +138,20 @@ impl Provider {
             return;
         }
         let tried = tokio::try_join!(self.client_secret(), self.discover(outbound));
-        let failure = tried.err().map(|error| error.to_string());
-        *locked(&self.last_check) = Some(Check { time: Instant::now(), failure });
+        let result = tried.map(|(_, endpoints)| endpoints).map_err(|error| error.to_string());
+        *locked(&self.last_check) = Some(Check { time: Instant::now(), result });
     }
 
-    /// Why the last check has failed.
-    pub(crate) fn failure(&self) -> Option<String> {
-        locked(&self.last_check).as_ref()?.failure.clone()
+    /// Why logins fail, by the last check.
+    ///
+    /// Only a login shows whether the ID token suffices. So the host of userinfo is not missed once a person has logged
+    /// in, until a login needs it.
+    pub(crate) fn failure(&self, outbound: &Outbound, has_person_logged_in: bool) -> Option<String> {
+        let may_need_userinfo = !has_person_logged_in || self.has_needed_userinfo.load(Ordering::Relaxed);
+        match &locked(&self.last_check).as_ref()?.result {
+            Ok(endpoints) => endpoints.unlisted_hosts(outbound, may_need_userinfo),
+            Err(failure) => Some(failure.clone()),
+        }
     }
 
     /// The host name by which people know the provider.
@@ -171,13 +183,15 @@ impl Provider {
         Ok(url.into())
     }
 
-    /// Exchanges the code that the browser has brought back for the identity of the person.
+    /// Exchanges the code that the browser has brought back for the identity of the person. `mapped` are the claims that
+    /// mappings name.
     pub(crate) async fn identify(
         &self,
         outbound: &Outbound,
         attempt: &Attempt,
         way_back: &str,
         code: &str,
+        mapped: &[Claim],
     ) -> Result<Identity, ProviderError> {
         let _permit = self.permit()?;
         let endpoints = self.endpoints(outbound).await?;
@@ -191,12 +205,20 @@ impl Provider {
         };
         let token = id_token::verify(&tokens.id_token, &keys, &expected)?;
         let groups_claim = &self.settings.groups_claim;
-        let userinfo = match &endpoints.userinfo_endpoint {
-            Some(url) if identity::needs_userinfo(&token.claims, groups_claim) => {
-                userinfo(outbound, url, &tokens.access_token, &token.subject).await?
-            }
-            _ => Claims::new(),
+        let of_token = Identity::new(token.subject.clone(), std::slice::from_ref(&token.claims), groups_claim);
+        let missing = of_token.missing_claims(mapped, groups_claim);
+        let Some(url) = endpoints.userinfo_endpoint.as_ref().filter(|_| !missing.is_empty()) else {
+            return Ok(of_token);
         };
+
+        // Going on without these claims would take the rights that depend on them from the person's other logins.
+        self.has_needed_userinfo.store(true, Ordering::Relaxed);
+        let userinfo = userinfo(outbound, url, &tokens.access_token).await;
+        let userinfo =
+            userinfo.map_err(|why| ProviderError::NoUserinfo { missing: missing.join(" and "), why: why.into() })?;
+        if userinfo.get("sub").and_then(Value::as_str) != Some(&token.subject) {
+            return Err(ProviderError::OtherSubject);
+        }
         Ok(Identity::new(token.subject, &[token.claims, userinfo], groups_claim))
     }
 
@@ -269,6 +291,24 @@ impl Provider {
 }
 
 impl Endpoints {
+    /// Names the hosts that a login needs and `[outbound]` lacks. Only browsers visit the authorization endpoint.
+    fn unlisted_hosts(&self, outbound: &Outbound, with_userinfo: bool) -> Option<String> {
+        let mut needed = vec![("token endpoint", &self.token_endpoint), ("signing keys", &self.jwks_uri)];
+        if let Some(url) = self.userinfo_endpoint.as_ref().filter(|_| with_userinfo) {
+            needed.push(("userinfo, for claims that the ID token lacks", url));
+        }
+        let mut unlisted = Vec::new();
+        for (name, url) in needed.into_iter().filter(|(_, url)| !outbound.lists(url)) {
+            let parsed = Url::parse(url).ok().filter(|url| url.scheme() == "https");
+            let Some(host) = parsed.as_ref().and_then(Url::host_str) else {
+                return Some(format!("the provider has no https:// URL for its {name}"));
+            };
+            unlisted.push(format!("{} ({name})", excerpt(host.trim_matches(['[', ']']))));
+        }
+        let hosts = unlisted.join(", ");
+        (!hosts.is_empty()).then(|| format!("logins need hosts that [outbound] in ecconfigd.toml lacks: {hosts}"))
+    }
+
     fn takes_basic_login(&self) -> bool {
         let methods = self.token_endpoint_auth_methods_supported.as_ref();
         methods.is_none_or(|methods| methods.iter().any(|method| method == "client_secret_basic"))
@@ -280,20 +320,13 @@ pub(crate) fn excerpt(text: &str) -> String {
     text.chars().filter(|character| !character.is_control()).take(200).collect()
 }
 
-async fn userinfo(outbound: &Outbound, url: &str, access_token: &str, subject: &str) -> Result<Claims, ProviderError> {
+async fn userinfo(outbound: &Outbound, url: &str, access_token: &str) -> Result<Claims, ProviderError> {
     let bearer = HeaderValue::try_from(format!("Bearer {access_token}"));
     let mut bearer = bearer.map_err(|_| unusable("token endpoint", "its access token is not printable"))?;
     bearer.set_sensitive(true);
     let mut headers = json_headers();
     headers.insert(header::AUTHORIZATION, bearer);
-    // Going on without these claims would take the rights that depend on them from the person's other logins.
-    let answer = outbound.get(url, headers).await.map_err(ProviderError::from);
-    let claims = answer.and_then(|answer| parse::<Claims>("userinfo", &answer));
-    let claims = claims.map_err(|error| ProviderError::NoUserinfo(Box::new(error)))?;
-    if claims.get("sub").and_then(Value::as_str) != Some(subject) {
-        return Err(ProviderError::OtherSubject);
-    }
-    Ok(claims)
+    parse("userinfo", &outbound.get(url, headers).await?)
 }
 
 fn json_headers() -> HeaderMap {

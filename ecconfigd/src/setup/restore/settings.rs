@@ -1,7 +1,7 @@
 //! Brings back the settings of a backup's servers, as far as they apply on this machine.
 //!
 //! Invariants: the restored `ecconfigd.toml` is valid. Whatever is left out is named, and no value is printed, since
-//! the URL of a webhook may be a secret.
+//! the URL of a webhook or a proxy may be a secret.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +20,8 @@ const ADDRESSES: [&str; 2] = ["listen", "advertise"];
 /// The work that any server does for the whole cluster, each with the tables that it needs.
 const DUTIES: [&[&str]; 3] = [&["backup"], &["webhook", "outbound"], &["oidc", "outbound"]];
 /// The keys that name a file which no backup has.
-const FILES: [&str; 5] = ["passphrase_file", "secret_file", "ca", "certificate_file", "key_file"];
+const FILES: [&str; 7] =
+    ["passphrase_file", "secret_file", "ca", "extra_ca", "proxy_password_file", "certificate_file", "key_file"];
 
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
@@ -66,7 +67,8 @@ pub(super) fn restore(
     if !chosen.is_empty() {
         let path = data.join(CONFIG_FILE);
         let addresses = files::read_text(&path).map_err(|source| RestoreError::Io { path: path.clone(), source })?;
-        let mode = if chosen.contains_key("webhook") { 0o600 } else { 0o644 };
+        let has_proxy = chosen.get("outbound").is_some_and(|outbound| outbound.get("proxy").is_some());
+        let mode = if chosen.contains_key("webhook") || has_proxy { 0o600 } else { 0o644 };
         files::write_atomic(&path, format!("{addresses}\n{chosen}").as_bytes(), mode)?;
     }
     Ok(outcome)
