@@ -57,8 +57,31 @@ async fn login_is_no_parent() {
     let login = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on laptop", "ttl": "1h"})).await;
     let program = created(with(&server, &login, Method::POST, TOKENS), json!({"name": "ci"})).await;
     assert!(program["expires"].as_str() > login["expires"].as_str());
-    revoke(&server, &login).await;
+    let own = format!("{TOKENS}/{}", login["id"].as_str().unwrap());
+    assert_eq!(with(&server, &login, Method::DELETE, &own).send().await.unwrap().status(), 204);
+    assert_eq!(server.request(Method::DELETE, &own).send().await.unwrap().status(), 404);
+    revoke(&server, &created(server.request(Method::POST, TOKENS), json!({"name": "other"})).await).await;
     assert_eq!(status(&server, &program, "whoami").await, 200);
+}
+
+#[tokio::test]
+async fn revoked_login_ends_its_tokens() {
+    let server = TestServer::start().await;
+    let by = |token, path| with(&server, token, Method::POST, path);
+    let login = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on ci"})).await;
+    let other = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on laptop"})).await;
+    let cousin = created(by(&other, TOKENS), json!({"name": "cousin"})).await;
+    let child = created(by(&login, TOKENS), json!({"name": "eccfg on nothing", "ttl": "1h"})).await;
+    let grandchild = created(by(&child, TOKENS), json!({"name": "grandchild"})).await;
+    let join = created(by(&login, "/api/v1/node-tokens"), json!({})).await;
+    assert_eq!(grandchild["expires"], child["expires"], "what a login creates is no login");
+
+    revoke(&server, &login).await;
+    for (token, expected) in [(&child, 401), (&grandchild, 401), (&cousin, 200)] {
+        assert_eq!(status(&server, token, "whoami").await, expected, "{}", token["name"]);
+    }
+    let join: cluster_daemon::identity::JoinToken = join["token"].as_str().unwrap().parse().unwrap();
+    assert!(server.server.app().core.nodes().token(&join.id()).unwrap().is_none());
 }
 
 #[tokio::test]

@@ -130,6 +130,8 @@ pub enum Feature {
     TeamDeployments,
     /// Pools, their tokens and their members.
     Pools,
+    /// The record of which login has created a token.
+    TokenCreators,
 }
 
 impl Feature {
@@ -187,6 +189,7 @@ impl Feature {
             | Self::TeamDeployments
             | Self::Pools
             | Self::ContainerLogs => 5,
+            Self::TokenCreators => 6,
         }
     }
 }

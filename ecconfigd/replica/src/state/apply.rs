@@ -312,7 +312,7 @@ impl Applying<'_, '_> {
             Op::PutUser(user) => self.put_user(user),
             Op::DeleteUser { name } => self.delete_user(name),
             Op::PutToken(token) => self.put_token(token),
-            Op::DeleteToken { id } => self.delete_token(id),
+            Op::DeleteToken { id } => self.revoke_token(id),
             Op::PutNodeToken(token) => self.put_node_token(token),
             Op::JoinToken(change) => self.change_join_token(change),
             Op::Pool(change) => self.change_pool(change),
@@ -392,6 +392,9 @@ impl Applying<'_, '_> {
         }
         if version == cluster_api::version::Feature::Sources.version() {
             self.mark_old_audit_entries()?;
+        }
+        if version == cluster_api::version::Feature::TokenCreators.version() {
+            self.record_earlier_creators()?;
         }
         Ok(Outcome::Done)
     }
@@ -684,6 +687,7 @@ impl Applying<'_, '_> {
             }
         }
         self.end_orphans()?;
+        self.forget_creators_of_ended_tokens()?;
         self.remove_unused_terms()?;
         self.forget_uses_of_ended_tokens()?;
         for (key, upload) in self.table.scan::<Upload>(keys::UPLOADS)? {

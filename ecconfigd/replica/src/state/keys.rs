@@ -30,6 +30,7 @@
 //! tokenuse/<id>                    the day of an API token's last use
 //! ntokenterms/<id>                 the date and the scope of a one-time token
 //! parent/<id>                      the id of the API token that created this API token or one-time token
+//! creator/<id>                     the same for a token without a parent: the token of `eccfg login` that created it
 //! enrolment/<node>                 how a node was admitted, and the names that it gave
 //! pool/<name>                      the terms and tokens of a pool
 //! poolmember/<node>                its pool and address, and whether it has been healthy
@@ -149,6 +150,7 @@ pub(super) const PASSWORD_ACCOUNTS: &[u8] = b"m/passwordaccounts";
 pub(super) const TOKEN_LIMITS: &[u8] = b"tokenlimit/";
 pub(super) const TOKEN_USES: &[u8] = b"tokenuse/";
 pub(super) const TOKEN_PARENTS: &[u8] = b"parent/";
+pub(super) const TOKEN_CREATORS: &[u8] = b"creator/";
 /// The older parts of the audit log, which are files.
 pub(super) const AUDIT_PARTS: &[u8] = b"auditpart/";
 
@@ -299,6 +301,10 @@ pub(super) fn token_use(id: &str) -> Vec<u8> {
 
 pub(super) fn token_parent(id: &str) -> Vec<u8> {
     join(&[TOKEN_PARENTS, id.as_bytes()])
+}
+
+pub(super) fn token_creator(id: &str) -> Vec<u8> {
+    join(&[TOKEN_CREATORS, id.as_bytes()])
 }
 
 pub(super) fn enrolment(node: &NodeName) -> Vec<u8> {

@@ -4,6 +4,8 @@ mod audit;
 
 mod restored;
 
+mod tokens;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 

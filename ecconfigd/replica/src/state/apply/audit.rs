@@ -150,6 +150,17 @@ impl Applying<'_, '_> {
         }
     }
 
+    /// The entries that are not moved to files yet, without damaged ones. They are the same on all replicas.
+    pub(super) fn recent_audit_entries(&self) -> Result<Vec<AuditEntry>, StateError> {
+        let state: AuditState = self.table.get(keys::AUDIT)?.unwrap_or_default();
+        let mut entries = Vec::new();
+        for number in state.moved.number + 1..=state.newest.number {
+            let line = self.table.inner.get(keys::audit(number).as_slice())?;
+            entries.extend(line.and_then(|line| serde_json::from_slice::<AuditEntry>(line.value()).ok()));
+        }
+        Ok(entries)
+    }
+
     /// The actor and description of a revert: the only commit that the cluster makes on no client's behalf.
     fn own_revert(&self, op: &Op) -> Option<(ActorRecord, Description)> {
         let Op::Change(change) = op else { return None };

@@ -4,11 +4,15 @@
 //! for the one-time tokens of nodes. A token of `eccfg login` is no parent: it stands for a person, whose next login
 //! must not end the tokens of programs. A login through the provider is a parent, also as a session: what it creates
 //! must not outlast the provider's word.
+//!
+//! Only its name marks a token of `eccfg login`, and any client can choose that name. So such a token is recorded as the
+//! *creator* of its tokens. They outlast its expiry and its logout, in which it revokes itself, but no other revocation.
 
 use std::collections::BTreeMap;
 
-use cluster_api::LOGIN_TOKEN_PREFIX;
 use cluster_api::logins::is_provider_account;
+use cluster_api::version::Feature;
+use cluster_api::{AuditResult, LOGIN_TOKEN_PREFIX};
 
 use super::Applying;
 use crate::entry::{NodeTokenRecord, Outcome, TokenRecord};
@@ -23,13 +27,44 @@ impl Applying<'_, '_> {
         let Some(creator) = self.table.get::<TokenRecord>(&keys::token(creator))? else {
             return Ok(Err(Outcome::Refused("the token of this request has ended".into())));
         };
-        // A token with a parent never counts as a login, whatever its name is.
-        let is_child = self.table.get::<String>(&keys::token_parent(&creator.id))?.is_some();
-        if !is_child && creator.name.starts_with(LOGIN_TOKEN_PREFIX) && !is_provider_account(&creator.user) {
+        if self.is_password_login(&creator)? {
+            if self.view.version >= Feature::TokenCreators.version() {
+                self.table.put_record(&keys::token_creator(id), &creator.id)?;
+            }
             return Ok(Ok(None));
         }
         self.table.put_record(&keys::token_parent(id), &creator.id)?;
         Ok(Ok(Some(creator)))
+    }
+
+    /// Ends a token. Unless that is a logout, all tokens that it has created end too.
+    pub(super) fn revoke_token(&mut self, id: &str) -> Result<Outcome, StateError> {
+        let is_logout = self.origin.and_then(|origin| origin.token.as_deref()) == Some(id);
+        if !is_logout && self.has_token(id)? {
+            self.make_parent_of_created(id)?;
+        }
+        self.delete_token(id)
+    }
+
+    /// Records the creators of the API tokens that exist, as far as the recent audit log names them.
+    pub(super) fn record_earlier_creators(&mut self) -> Result<(), StateError> {
+        for entry in self.recent_audit_entries()? {
+            let is_creation = entry.action == "token.create" && entry.result == AuditResult::Done;
+            let Some(creator) = entry.token.filter(|_| is_creation) else { continue };
+            if self.has_token(&entry.on)? && self.table.get::<String>(&keys::token_parent(&entry.on))?.is_none() {
+                self.table.put_record(&keys::token_creator(&entry.on), &creator)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget_creators_of_ended_tokens(&mut self) -> Result<(), StateError> {
+        for key in self.table.keys(keys::TOKEN_CREATORS)? {
+            if !self.has_token(&String::from_utf8_lossy(&key[keys::TOKEN_CREATORS.len()..]))? {
+                self.table.remove(&key)?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes all descendants of the tokens that have ended. Writes nothing in a cluster without parents.
@@ -55,6 +90,28 @@ impl Applying<'_, '_> {
                     self.table.remove(&key(&child))?;
                 }
                 ended.push(child);
+            }
+        }
+        Ok(())
+    }
+
+    /// A token that a token has created never counts as a login, whatever its name is.
+    fn is_password_login(&self, token: &TokenRecord) -> Result<bool, StateError> {
+        Ok(token.name.starts_with(LOGIN_TOKEN_PREFIX)
+            && !is_provider_account(&token.user)
+            && self.table.get::<String>(&keys::token_parent(&token.id))?.is_none()
+            && self.table.get::<String>(&keys::token_creator(&token.id))?.is_none())
+    }
+
+    /// Makes a token the parent of those that it has created. Tokens from before that record may be creators themselves.
+    fn make_parent_of_created(&mut self, id: &str) -> Result<(), StateError> {
+        let mut created = self.table.scan::<String>(keys::TOKEN_CREATORS)?;
+        let mut parents = vec![id.to_owned()];
+        while let Some(parent) = parents.pop() {
+            for (key, _) in created.extract_if(.., |(_, creator)| *creator == parent) {
+                let child = String::from_utf8_lossy(&key[keys::TOKEN_CREATORS.len()..]).into_owned();
+                self.table.put_record(&keys::token_parent(&child), &parent)?;
+                parents.push(child);
             }
         }
         Ok(())

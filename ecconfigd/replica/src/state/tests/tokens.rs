@@ -1,0 +1,64 @@
+//! Tokens that were created before the cluster recorded their creators.
+
+use cluster_api::version::Feature;
+
+use super::*;
+use crate::entry::{ActorRecord, TokenRecord};
+
+fn token(id: &str, name: &str) -> Op {
+    Op::PutToken(TokenRecord {
+        id: id.into(),
+        secret_sha256: [0; 32],
+        user: "ada".into(),
+        name: name.into(),
+        created_time_ms: 1,
+        expires_time_ms: u64::MAX,
+        expires_clock_ms: u64::MAX,
+    })
+}
+
+#[test]
+fn stored_tokens_end_with_their_revoked_creator() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = open(dir.path());
+    let mut index = 0;
+    let mut next = |creator: Option<&str>, op: Op| {
+        index += 1;
+        let by = creator.map(|id| ActorRecord { user: "ada".into(), token: Some(id.into()), address: String::new() });
+        let outcomes = apply(&state, entry(index, by.map(Op::By).into_iter().chain([op]).collect(), vec![]));
+        assert_eq!(outcomes.last(), Some(&Outcome::Done));
+    };
+    let raise = |version| Op::RaiseVersion { version, members: Default::default(), global: 0 };
+    let left = || state.tokens().unwrap().into_iter().map(|token| token.id).collect::<Vec<_>>();
+    let user = UserRecord {
+        name: "ada".into(),
+        password_hash: "h".into(),
+        role: Role::Admin,
+        full_name: String::new(),
+        email: String::new(),
+        created_time_ms: 1,
+        generation: 0,
+    };
+    for op in [Op::InitCluster { cluster: "c".into() }, create("default"), create("global"), Op::PutUser(user)] {
+        next(None, op);
+    }
+    let version = Feature::TokenCreators.version();
+    for earlier in 2..version {
+        next(None, raise(earlier));
+    }
+
+    // Released servers apply these entries too, and keep the child.
+    next(None, token("a", "eccfg on laptop"));
+    next(Some("a"), token("a1", "job"));
+    next(None, Op::DeleteToken { id: "a".into() });
+    assert_eq!(left(), ["a1"]);
+
+    next(None, token("b", "eccfg on ci"));
+    next(Some("b"), token("b1", "eccfg on nothing"));
+    next(Some("b1"), token("b2", "job"));
+    next(None, raise(version));
+    next(Some("b"), token("b3", "job"));
+    assert_eq!(left(), ["a1", "b", "b1", "b2", "b3"]);
+    next(None, Op::DeleteToken { id: "b".into() });
+    assert_eq!(left(), ["a1"]);
+}
