@@ -1,6 +1,7 @@
 //! Rights by effect: `control` for what nodes get, and reading for what templates read.
 
 mod random;
+mod reverts;
 
 use std::collections::BTreeSet;
 

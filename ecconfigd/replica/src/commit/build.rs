@@ -178,6 +178,15 @@ impl BatchBuilder {
         if let Purpose::Deployment(deployment) = &request.purpose {
             return self.deploy(request, deployment, key, verdict);
         }
+        // Commits may have overtaken a revert since the leader judged it. After a conflict, the leader decides again.
+        if request.author.is_cluster() && rollout::is_revert(&request.message) {
+            if self.pending.values().any(|pending| !pending.tips.is_empty()) {
+                return Ok(Decision::Deferred);
+            }
+            if rollout::activates(&self.state, &self.view, &request.message)? {
+                return Err(Error::Conflict { paths: Vec::new() });
+            }
+        }
         // Build the commits to all repositories before accepting any: the request is atomic. Conflicts are
         // collected, so that the client gets all of them at once.
         let mut candidates = BTreeMap::new();

@@ -91,8 +91,9 @@ fn copy(draft: &mut Draft, reader: &Reader, tree: Oid, changes: &[Change]) -> Re
 
 /// The sets of revisions whose reverts are judged. `None` if too many revisions are unconfirmed.
 ///
-/// Of many revisions, the sets are each one alone, those of the running rollout, those that wait for it, and all. Nothing
-/// is judged again when a confirmation expires, so these groups are combined with every set of unconfirmed revisions.
+/// Of many revisions, the sets are each one alone, those of the running rollout, those that wait for it, and all. These
+/// groups are combined with every set of unconfirmed revisions. The leader judges any other set when it reverts that set
+/// (`rollout/activation.rs`).
 pub(super) fn combinations(repos: &[Scratch]) -> Option<BTreeSet<Revisions>> {
     let those = |counts: fn(&Scratch, u64) -> bool| -> Revisions {
         let all = repos.iter().flat_map(|scratch| scratch.open.keys().map(move |revision| (scratch, *revision)));

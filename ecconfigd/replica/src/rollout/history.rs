@@ -4,7 +4,7 @@
 //! which revisions it reverts, so that every leader knows what is done, also after a crash between the commit
 //! and the record.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use cluster_api::released_texts::RevertReason;
@@ -69,6 +69,16 @@ pub(super) fn counts_at(
 /// What a commit of the cluster reverts in its own repository, if anything.
 pub(super) fn reverted_by(record: &RevisionRecord) -> Option<Reverted> {
     record.message.lines().filter_map(Reverted::parse).find(|reverted| reverted.repo == record.repo)
+}
+
+/// Whether the cluster's commit with this message is a revert.
+pub(crate) fn is_revert(message: &str) -> bool {
+    !reverted_ranges(message).is_empty()
+}
+
+/// What the cluster's commit with this message reverts, by repository.
+pub(super) fn reverted_ranges(message: &str) -> BTreeMap<RepoName, (u64, u64)> {
+    message.lines().filter_map(Reverted::parse).map(|range| (range.repo, (range.after, range.upto))).collect()
 }
 
 /// The revision after which a commit of the cluster reverts changes, if it is a revert.

@@ -16,6 +16,7 @@
 //! * A first installation in the last ring counts against no change ([`arrivals`]).
 //! * A failed change is never tried again as it was. Either a revert of it or a correction is on `main`, or an
 //!   operator has decided. The other commits of its rollout begin again ([`verdict`]).
+//! * No revert activates a change that lacks `control` ([`activation`]).
 //! * Deployments from a source are reverted together ([`deployments`]).
 //! * A ring passes only when, for each changed service and each commit, a node that it changes has accepted it
 //!   ([`witnesses`]).
@@ -26,6 +27,7 @@
 //!
 //! Non-goals: rings across subclusters, and going back further than to the last revisions that all nodes had.
 
+mod activation;
 mod arrivals;
 mod assessment;
 mod carried;
@@ -59,6 +61,7 @@ mod undoing;
 mod verdict;
 mod witnesses;
 
+pub(crate) use activation::activates;
 pub(crate) use carried::staying as staying_services;
 pub(crate) use changes::{changed_services, commit_effects, is_known, node_changes};
 pub(crate) use confirm::{
@@ -68,7 +71,7 @@ pub(crate) use confirm::{
 pub(crate) use corrections::corrected_on;
 pub(crate) use deployments::{changes_after, is_taken_back};
 pub use history::was_unconfirmed;
-pub(crate) use history::{is_by_cluster, stops};
+pub(crate) use history::{is_by_cluster, is_revert, stops};
 pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
 pub(crate) use outages::{Baseline, Outages};

@@ -18,7 +18,7 @@ use crate::state::{State, View};
 use crate::tree_files::in_working_copy;
 
 /// The largest file that a revert restores; what is in a repository has passed the gate's limit.
-const MAX_FILE_BYTES: u64 = 1 << 30;
+pub(super) const MAX_FILE_BYTES: u64 = 1 << 30;
 
 #[derive(Debug)]
 pub(super) enum Prepared {

@@ -8,6 +8,7 @@ use cluster_api::version::Feature;
 use cluster_documents::schema::rollout_policy;
 use repos::{Change, Mode};
 
+use super::activation::{self, Way};
 use super::assessment::{Observation, Verdict, assess, discount_earlier_failures};
 use super::history::open_changes;
 use super::outages::{Baseline, Outages};
@@ -112,7 +113,11 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
             return Ok(Some(Work::Propose(vec![op])));
         }
         return Ok(Some(match revert::prepare(state, view, revert)? {
-            Prepared::Commit(request) => Work::Commit(request),
+            Prepared::Commit(request) => match activation::way_of(state, view, revert)? {
+                Way::Clear => Work::Commit(request),
+                Way::After(op) => Work::Propose(vec![op]),
+                Way::Blocked(why) => Work::Propose(blocked(state, view, revert, why)?),
+            },
             Prepared::Done => Work::Propose(vec![without(view, |other| other == revert)]),
             Prepared::Blocked(why) => Work::Propose(blocked(state, view, revert, why)?),
         }));
@@ -137,10 +142,14 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
 
 /// The first revert that the leader has not tried on the present revisions.
 pub(crate) fn untried(view: &View) -> Option<&RevertRecord> {
-    view.reverts.reverts.iter().find(|revert| {
-        let is_tried = revert.obstacle.as_ref().is_some_and(|obstacle| obstacle.heads == heads_of(view, revert));
-        !is_tried && !revert.ranges.keys().any(|repo| view.frozen(repo).contains(repo))
-    })
+    view.reverts
+        .reverts
+        .iter()
+        .find(|revert| !is_tried(view, revert) && !revert.ranges.keys().any(|repo| view.frozen(repo).contains(repo)))
+}
+
+pub(super) fn is_tried(view: &View, revert: &RevertRecord) -> bool {
+    revert.obstacle.as_ref().is_some_and(|obstacle| obstacle.heads == heads_of(view, revert))
 }
 
 pub(super) fn running(record: &RolloutRecord) -> Option<&Rollout> {
