@@ -88,3 +88,16 @@ prints page5 banner
 # The socket decides the port now.
 echo 'Port 2222' >> ssh/sshd_config.d/page.conf; refuse 'does not listen on port 2222'
 echo 'ListenAddress 127.0.0.1' >> ssh/sshd_config.d/page.conf; refuse 'against its files, because ssh.socket'
+
+# As after a boot of Ubuntu 24.04, sshd waits for its first client. It is started, so that the proof can judge the files.
+for lockout in 'AllowUsers bob' 'DenyUsers alice'; do
+  systemctl stop ssh; test ! -e /run/sshd
+  echo "$lockout" > $own; refuse 'no listed person with sudo can log in'
+done
+systemctl stop ssh
+echo 'VersionAddendum page6' > ssh/sshd_config.d/page.conf; accept
+systemctl is-active --quiet ssh
+# An operator who stops the socket too has stopped the service.
+systemctl stop ssh.socket ssh
+echo 'VersionAddendum page7' > ssh/sshd_config.d/page.conf; accept
+not systemctl is-active --quiet ssh

@@ -2,7 +2,8 @@
 //!
 //! `systemctl reload` fails for a unit that does not run, and `systemctl restart` starts one that an operator
 //! has stopped. An update shall do neither: a unit that was stopped, disabled or masked stays so, and one that
-//! has failed is started, because the update may be its repair. So the state of the units is read first, and
+//! has failed is started, because the update may be its repair. A unit that waits for its socket is started too:
+//! otherwise its next client would be the first to try the new files. So the state of the units is read first, and
 //! the command is adapted to it. The same holds for the [reload of a recipe](crate::recipe_steps) that names units.
 //!
 //! Every other command runs as it is written: one that does not begin with `systemctl`, one with options that
@@ -26,6 +27,8 @@ use crate::unit::Unit;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// An answer after this time is slow.
 const PROMPT: Duration = Duration::from_secs(3);
+/// Added to the properties of a unit that does not run while one of its sockets listens.
+const WAITS_FOR_SOCKET: &str = "WaitsForSocket";
 
 /// What to run instead of a `reload` for the present state of its units.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -45,7 +48,12 @@ pub(crate) struct Adapted {
 pub(crate) async fn adapt(reload: &[String], past: Past) -> Adapted {
     let as_written = || Adapted { commands: vec![reload.to_vec()], ..Adapted::default() };
     let Some(command) = UnitCommand::parse(reload) else { return as_written() };
-    let Some(units) = command.show().await else { return as_written() };
+    let Some(mut units) = command.show().await else { return as_written() };
+    for unit in &mut units {
+        if command.waits_for_socket(unit).await {
+            unit.0.insert(WAITS_FOR_SOCKET.to_owned(), String::new());
+        }
+    }
     command.adapt(&units, past)
 }
 
@@ -124,6 +132,12 @@ impl UnitCommand {
         states.min_by_key(|found| (!found.unit_down, found.state == ServiceHealth::Healthy))
     }
 
+    async fn waits_for_socket(&self, unit: &Unit) -> bool {
+        let triggers = unit.get("TriggeredBy").split_whitespace();
+        let sockets: Vec<&str> = triggers.filter(|name| name.ends_with(".socket")).collect();
+        unit.get("ActiveState") != "active" && self.is_any_active(&sockets.join(" ")).await
+    }
+
     /// Whether one of these sockets or timers can start its service.
     async fn is_any_active(&self, names: &str) -> bool {
         let triggers = UnitCommand { units: names.split_whitespace().map(str::to_owned).collect(), ..self.clone() };
@@ -178,7 +192,7 @@ impl UnitCommand {
                 Action::AsWritten => as_written.push(name.clone()),
                 Action::Start => started.push(name.clone()),
                 Action::LeaveAlone(state) => {
-                    // A socket or timer of the unit is not the agent's business either.
+                    // A timer or a stopped socket of the unit is not the agent's business either.
                     let future = match unit.get("TriggeredBy") {
                         trigger if !trigger.is_empty() && state == ChosenState::Stopped => {
                             format!(", and {trigger} may start it")
@@ -294,6 +308,10 @@ impl Unit {
         if self.get("UnitFileState").starts_with("masked") {
             return Action::LeaveAlone(ChosenState::Masked);
         }
+        // Such a unit is usually disabled, because its socket is enabled instead.
+        if self.0.contains_key(WAITS_FOR_SOCKET) {
+            return Action::Start;
+        }
         let is_disabled = self.is_disabled_on_purpose();
         if past.was_reloaded || (!is_disabled && (has_failed || past.is_new)) {
             Action::Start
@@ -406,6 +424,7 @@ mod tests {
             (unit("inactive", "UnitFileState=disabled\nUnitFilePreset=disabled"), new, Action::Start),
             (unit("inactive", "Type=oneshot"), known, Action::AsWritten),
             (unit("inactive", "Type=oneshot\nRemainAfterExit=yes"), known, Action::LeaveAlone(ChosenState::Stopped)),
+            (unit("inactive", &format!("{disabled}\n{WAITS_FOR_SOCKET}=")), known, Action::Start),
             (unit("inactive", "Job=123"), known, Action::AsWritten),
             (unit("failed", ""), known, Action::Start),
             (unit("failed", disabled), known, Action::LeaveAlone(ChosenState::Disabled)),

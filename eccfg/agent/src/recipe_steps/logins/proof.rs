@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use cluster_daemon::os::files::create_dirs;
 use eccfg_agent_core::{Cause, Discrepancy};
 
 use super::account::Account;
@@ -55,7 +54,8 @@ pub(super) fn new_refusals(people: &People) -> Vec<String> {
     let Ok(former) = list::read(&files::before_update(Path::new(list::DIRECTORY))) else {
         return Vec::new();
     };
-    let sshd = ask_in_check();
+    // If sshd does not answer, the proof warns of that after the reload.
+    let sshd = Sshd::ask_if_installed().unwrap_or_default();
     if !admits_an_admin(sshd.as_ref(), people) && admits_an_admin(sshd.as_ref(), &former) {
         let mut refusals = vec!["the lists leave no person with a usable key and sudo".to_owned()];
         for (name, person) in people.iter().filter(|(_, person)| person.is_admin()) {
@@ -79,15 +79,6 @@ pub(crate) fn shut_out_by(sshd: &Sshd) -> Vec<Discrepancy> {
         return vec![discrepancy(Cause::Refused, "logins".to_owned(), message, barrier.remedy)];
     }
     people.iter().filter_map(|(name, person)| Some(overridden(name, any_barrier(sshd, name, person)?))).collect()
-}
-
-/// If sshd does not answer, the proof warns of that after the reload.
-fn ask_in_check() -> Option<Sshd> {
-    Sshd::ask_if_installed().unwrap_or_else(|_| {
-        // `sshd -T` needs this directory, which is there only while sshd runs.
-        create_dirs(Path::new("/run/sshd"), 0o755).ok()?;
-        Sshd::ask().ok()
-    })
 }
 
 fn unknown_admission(error: &Error) -> Discrepancy {

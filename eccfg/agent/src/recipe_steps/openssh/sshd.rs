@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use cluster_daemon::os::files::create_dirs;
+
 use super::config::{Config, Line, MAIN};
 use crate::recipe_steps::error::{Error, Result};
 use crate::recipe_steps::machine::files;
@@ -25,6 +27,10 @@ pub(crate) struct Settings(String);
 impl Sshd {
     pub(crate) fn ask() -> Result<Sshd> {
         let listener = listeners().into_iter().find(is_of_main_unit);
+        if listener.is_none() && Path::new(MAIN).exists() {
+            // `sshd -T` needs this directory, which systemd keeps only while sshd runs. Without it, sshd says so itself.
+            let _ = create_dirs(Path::new("/run/sshd"), 0o755);
+        }
         let title = listener.map(|process| process.arguments().join(" ")).unwrap_or_default();
         let (main, options) = options_in(&title);
         let mut arguments = vec![format!("-f{main}")];
