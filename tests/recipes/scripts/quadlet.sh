@@ -184,3 +184,29 @@ echo edit > $INSTALLED/uploads/file; cp $INSTALLED/own.container .
 not commit; grep -q 'uploads/file for the first time' ~/printed
 eccfg node discard n1 "$RECIPE"
 eventually eccfg wait
+
+# The generator of Podman 4.9 reads no drop-ins, and writes no SourcePath for networks and volumes.
+generator=/usr/local/lib/systemd/system-generators/podman-system-generator
+mkdir -p ${generator%/*}
+cat > $generator <<'END'
+#!/bin/sh
+hide='for dir in /etc/containers/systemd/*.d; do mount -t tmpfs none "$dir"; done'
+without_source='/^SourcePath=.*\.(network|volume)$/d'
+unshare --mount sh -c "$hide"'; exec /usr/lib/systemd/system-generators/podman-system-generator "$@"' sh "$@" |
+  sed -E "$without_source"
+[ "$1" = -dryrun ] || sed -i -E "$without_source" "$1"/*-network.service "$1"/*-volume.service
+END
+chmod +x $generator
+printf '[Volume]\nLabel=a=1\n' > old.volume; echo '[Network]' > old.network
+container 1 PublishPort=7011:8080 Network=old.network Volume=old.volume:/data > old.container
+accept; not grep 'old\.' <(grep warning: ~/printed)
+serves 7011 'Notes 1'
+[ -z "$(systemctl show --value --property=SourcePath old-volume)" ]
+printf '[Volume]\nLabel=a=2\n' > old.volume; warns 'volume systemd-old keeps its previous Label'
+mkdir old.container.d; printf '[Container]\nImage=%s\n' $IMAGE:2 > old.container.d/release.conf
+refuse 'this Podman does not read the drop-in .*release.conf; move its settings'
+# A drop-in that was committed earlier is a finding.
+find $INSTALLED/own.* -type f > ~/installed
+EC_INSTALLED=~/installed prints 'does not read the drop-in .*own.container.d/a.conf' eccfg recipe-step quadlet prove
+rm old.*; accept
+not runs old; not runs old-network

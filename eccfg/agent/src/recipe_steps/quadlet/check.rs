@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::definition::{DIRECTORY, Quadlet, defines, drop_in_target, values};
-use super::generator::{Generated, mentions};
+use super::generator::{Generated, UNREAD_DROP_IN_REMEDY, mentions};
 use crate::recipe_steps::error::{Error, Result, fail_on};
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::program::{attempt, print};
@@ -13,9 +13,10 @@ use crate::recipe_steps::step::Step;
 pub(in crate::recipe_steps) fn check(step: &Step) -> Result {
     let generated = Generated::read()?;
     let mut mistakes = generator_errors(&generated, step);
+    mistakes.extend(unread_drop_ins(&generated, step));
     for quadlet in generated.of_service(step) {
         let changed: Vec<&Path> = step.listed().filter(|path| defines(path, &quadlet.source)).collect();
-        if changed.iter().any(|path| files::text(path) != files::text(files::before_update(path))) {
+        if changed.iter().any(|path| is_altered(path)) {
             mistakes.extend(ignored_lines(quadlet)?);
         }
         for path in changed {
@@ -47,6 +48,17 @@ fn generator_errors(generated: &Generated, step: &Step) -> BTreeSet<String> {
         errors.extend(generated.errors.iter().filter(|error| mentions(error, drop_in)).cloned());
     }
     errors
+}
+
+/// Leaves out a removed drop-in, a link to `/dev/null`, and an adopted drop-in, which changes nothing on the machine.
+fn unread_drop_ins(generated: &Generated, step: &Step) -> Vec<String> {
+    let written = step.listed().filter(|path| path.is_file() && is_altered(path));
+    let reasons = written.filter_map(|path| generated.unread_drop_in(path));
+    reasons.map(|reason| format!("{reason}; {UNREAD_DROP_IN_REMEDY}")).collect()
+}
+
+fn is_altered(path: &Path) -> bool {
+    files::text(path) != files::text(files::before_update(path))
 }
 
 /// The generator copies sections such as `[Service]` without checking them.

@@ -25,6 +25,15 @@ impl Quadlet {
         Quadlet { unit: unit.to_owned(), source, text }
     }
 
+    /// Podman 4 writes no `SourcePath` for networks and volumes. Their units are always named after their sources.
+    pub(super) fn with_source_among(mut self, sources: &[PathBuf]) -> Quadlet {
+        if self.source.as_os_str().is_empty() {
+            let source = sources.iter().find(|source| default_unit(source) == self.unit);
+            self.source = source.cloned().unwrap_or_default();
+        }
+        self
+    }
+
     /// The extension of its file, such as `container`.
     pub(super) fn kind(&self) -> &str {
         type_of(files::name(&self.source))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::definition::{Quadlet, belongs_to, is_literal, is_source};
+use super::definition::{Quadlet, belongs_to, defines, drop_in_target, is_literal, is_source};
 use crate::recipe_steps::error::{Result, fail};
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::program::attempt;
@@ -11,11 +11,14 @@ use crate::recipe_steps::step::Step;
 
 const GENERATOR: &str = "lib/systemd/system-generators/podman-system-generator";
 const SOURCES_NOTE: &str = "quadlets";
+pub(super) const UNREAD_DROP_IN_REMEDY: &str = "move its settings into the quadlet, or upgrade Podman";
 
 /// What the generator makes of all quadlets of the machine.
 pub(super) struct Generated {
     pub(super) quadlets: Vec<Quadlet>,
     pub(super) errors: Vec<String>,
+    /// The drop-ins that the generator has read. Podman 4 reads none.
+    drop_ins: Vec<PathBuf>,
 }
 
 impl Generated {
@@ -26,14 +29,21 @@ impl Generated {
         };
         // Its exit status also covers the quadlets of other services.
         let output = attempt(&[program, "-dryrun"])?;
-        let text = format!("\n{}", output.stdout);
+        Ok(Generated::parse(&output.stdout, &output.stderr))
+    }
+
+    fn parse(stdout: &str, stderr: &str) -> Generated {
+        let log: Vec<&str> = stderr.lines().map(without_program).collect();
+        let sources = paths_after("Loading source unit file ", &log);
+        let text = format!("\n{stdout}");
         let units = text.split("\n---").filter_map(|part| part.split_once("---\n"));
         let is_error =
             |line: &&str| !["Loading ", "Warning: ", "No files "].iter().any(|start| line.starts_with(start));
-        Ok(Generated {
-            quadlets: units.map(|(unit, text)| Quadlet::new(unit, text)).collect(),
-            errors: output.stderr.lines().map(without_program).filter(is_error).map(str::to_owned).collect(),
-        })
+        Generated {
+            quadlets: units.map(|(unit, text)| Quadlet::new(unit, text).with_source_among(&sources)).collect(),
+            drop_ins: paths_after("Loading source drop-in file ", &log),
+            errors: log.into_iter().filter(is_error).map(str::to_owned).collect(),
+        }
     }
 
     /// Of several sources with one file name, the generator reads only the first.
@@ -50,6 +60,18 @@ impl Generated {
         // One file that cannot be parsed makes the generator skip its whole directory.
         let reason = own.or(self.errors.first()).map_or("", String::as_str);
         Some(format!("Podman makes no unit of {}: {reason}", source.display()))
+    }
+
+    /// Returns the reason if a file is a drop-in of a quadlet, and the generator has not read it.
+    pub(super) fn unread_drop_in(&self, path: &Path) -> Option<String> {
+        drop_in_target(path)?;
+        let quadlet = self.quadlets.iter().find(|quadlet| defines(path, &quadlet.source))?;
+        // Of several drop-ins with one file name, the generator reads only the most specific.
+        let has_its_place = |read: &PathBuf| read.file_name() == path.file_name() && defines(read, &quadlet.source);
+        if self.drop_ins.iter().any(has_its_place) {
+            return None;
+        }
+        Some(format!("this Podman does not read the drop-in {}", path.display()))
     }
 
     /// The quadlets of which the service has the source, or a drop-in with their name.
@@ -120,4 +142,45 @@ pub(super) fn mentions(message: &str, path: &Path) -> bool {
 
 fn without_program(line: &str) -> &str {
     line.strip_prefix("quadlet-generator[").and_then(|rest| rest.split_once("]: ")).map_or(line, |(_, message)| message)
+}
+
+fn paths_after(prefix: &str, log: &[&str]) -> Vec<PathBuf> {
+    log.iter().filter_map(|line| line.strip_prefix(prefix)).map(PathBuf::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNITS: &str = "---app-volume.service---\n[X-Volume]\n\n\
+        ---app.service---\n[Unit]\nSourcePath=/etc/containers/systemd/app.container\n";
+    const LOG: &str = "quadlet-generator[7]: Loading source unit file /etc/containers/systemd/app.container\n\
+        quadlet-generator[7]: Loading source unit file /etc/containers/systemd/data/app.volume\n";
+
+    #[test]
+    fn unit_without_source_path_gets_its_source() {
+        let generated = Generated::parse(UNITS, LOG);
+        let volume = generated.named("app.volume").unwrap();
+        assert_eq!(volume.unit, "app-volume.service");
+        assert_eq!(volume.source, Path::new("/etc/containers/systemd/data/app.volume"));
+    }
+
+    #[test]
+    fn drop_in_is_unread_unless_the_generator_names_it() {
+        let own = "/etc/containers/systemd/app.container.d/a.conf";
+        let unread = Generated::parse(UNITS, LOG).unread_drop_in(Path::new(own));
+        assert_eq!(unread, Some(format!("this Podman does not read the drop-in {own}")));
+
+        let generated = Generated::parse(UNITS, &format!("{LOG}Loading source drop-in file {own}\n"));
+        for (file, is_unread) in [
+            ("app.container.d/a.conf", false),
+            ("container.d/a.conf", false),
+            ("container.d/b.conf", true),
+            ("absent.container.d/b.conf", false),
+            ("app.container", false),
+        ] {
+            let path = Path::new("/etc/containers/systemd").join(file);
+            assert_eq!(generated.unread_drop_in(&path).is_some(), is_unread, "{file}");
+        }
+    }
 }

@@ -7,7 +7,7 @@ use eccfg_agent_core::{Cause, Discrepancy};
 use serde_json::Value;
 
 use super::definition::{DIRECTORIES, Quadlet, defines, drop_in_target, is_literal, is_searched, is_source, values};
-use super::generator::Generated;
+use super::generator::{Generated, UNREAD_DROP_IN_REMEDY};
 use super::podman::{Container, Containers, inspect};
 use super::units::{Instance, State, has_changed_since, is_command_of, started};
 use crate::recipe_steps::error::Result;
@@ -52,6 +52,11 @@ fn unread_file(path: &Path, generated: &Generated, step: &Step) -> Option<Discre
     if let Some(message) = generated.refusal(path) {
         let remedy = "correct the file that Podman names, and run `systemctl daemon-reload`".to_owned();
         return Some(discrepancy(Cause::Refused, path, step, message, remedy));
+    }
+    if let Some(message) = generated.unread_drop_in(path).filter(|_| path.is_file()) {
+        let found = discrepancy(Cause::NotLoaded, path, step, message, UNREAD_DROP_IN_REMEDY.to_owned());
+        // Without files, it is also a warning of an update that changes only the quadlet.
+        return Some(Discrepancy { files: BTreeSet::new(), ..found });
     }
     if is_source(path) {
         let other = generated.named(files::name(path)).filter(|other| other.source != path)?;

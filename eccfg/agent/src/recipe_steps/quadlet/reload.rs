@@ -143,7 +143,8 @@ fn removed_units(generated: &Generated, step: &Step) -> Result<Vec<Unit>> {
     removed.retain(|unit| {
         let id = unit.get("Id");
         let is_generated = generated.quadlets.iter().any(|quadlet| quadlet.unit == id);
-        let is_of_quadlet = unit.get("LoadState") == "not-found" || is_source(Path::new(unit.get("SourcePath")));
+        let has_source = is_source(Path::new(unit.get("SourcePath"))) || units::lacks_source_path(unit);
+        let is_of_quadlet = unit.get("LoadState") == "not-found" || has_source;
         is_of_quadlet && !is_generated && unit.get("ActiveState") != "inactive"
     });
     Ok(removed)

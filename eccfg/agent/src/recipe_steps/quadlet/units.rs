@@ -77,8 +77,14 @@ impl Instance {
 
     /// True if systemd has another file for the unit, or a mask.
     pub(super) fn is_overridden(&self) -> bool {
-        self.unit.get("LoadState") != "not-found" && Path::new(self.unit.get("SourcePath")) != self.quadlet.source
+        let is_own = Path::new(self.unit.get("SourcePath")) == self.quadlet.source || lacks_source_path(&self.unit);
+        self.unit.get("LoadState") != "not-found" && !is_own
     }
+}
+
+/// True for a generated unit that does not name its source, as the networks and volumes of Podman 4.
+pub(super) fn lacks_source_path(unit: &Unit) -> bool {
+    unit.get("SourcePath").is_empty() && Path::new(unit.get("FragmentPath")).starts_with("/run/systemd/generator")
 }
 
 /// The name of a template stands for its instances.
