@@ -99,3 +99,8 @@ fn options_of_third_release_keep_their_meaning() {
 fn options_of_fourth_release_keep_their_meaning() {
     check(released::FOURTH);
 }
+
+#[test]
+fn options_of_fifth_release_keep_their_meaning() {
+    check(released::FIFTH);
+}

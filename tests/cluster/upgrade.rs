@@ -49,9 +49,15 @@ fn servers_are_upgraded_from_version_3_and_back() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn servers_are_upgraded_from_version_4_and_back() {
     upgrade(&Former::Simulated(4), 4);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn servers_are_upgraded_from_version_5_and_back() {
+    upgrade(&Former::Simulated(5), 5);
 }
 
 #[test]
@@ -78,6 +84,12 @@ fn servers_are_upgraded_from_fourth_release_and_back() {
     upgrade(&Former::Program(released::FOURTH.program()), released::FOURTH.cluster_version);
 }
 
+#[test]
+#[ignore = "release tier"]
+fn servers_are_upgraded_from_fifth_release_and_back() {
+    upgrade(&Former::Program(released::FIFTH.program()), released::FIFTH.cluster_version);
+}
+
 /// This build changes one voter in a single step, and the releases do it by a joint consensus.
 #[test]
 #[ignore = "release tier"]
@@ -99,7 +111,7 @@ fn voters_change_under_leaders_of_both_releases() {
 
 /// Version 2 has no records of enrolments and addresses.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn certificates_follow_what_happened_before_version_3() {
     let mut lab = Lab::former_cluster(1, &Former::Simulated(2));
     let url = lab.machine("n1").url();

@@ -2,7 +2,7 @@
 //! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh` or
 //! `journals.sh`.
 //!
-//! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services.md`.
+//! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services/managed.md`.
 
 mod booted;
 
@@ -39,38 +39,38 @@ stories! {
     replaced_or_cut_off_machine_leaves_alone,
     only_managed_nodes_follow_the_layers,
     gate_names_mistakes_of_declarations,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     wait_names_a_log_input_in_use,
     own_file_waits_until_it_is_adopted,
     discarded_own_file_is_saved_and_named,
     #[ignore = "system tier"]
     revert_replaces_only_a_repair_by_hand,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     reverted_retirement_needs_no_second_consent,
     replacing_node_names_its_own_files,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     own_file_in_a_ring_is_discarded_afterwards,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     generated_and_forgotten_files_are_not_own,
     edits_are_adopted_from_another_machine,
     own_files_are_shown_only_with_control,
     failures_and_reverts_restore_declarations,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     trial_checks_new_services_and_installs_nothing,
     declarations_and_their_inputs_need_control,
     planted_files_wait_for_acceptance,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     acceptance_covers_later_rings,
     ring_gets_a_witness_for_a_declaration,
     enrolment_commits_only_harmless_facts,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     only_facts_that_change_a_plan_are_outdated,
     replaced_node_holds_until_it_has_its_services,
     #[cfg(debug_assertions)] // a release cannot act as an older one
     declarations_from_older_versions_wait,
     #[cfg(debug_assertions)] // a release has no fault points
     killed_agent_finishes_with_the_new_declaration,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     node_without_servers_takes_a_declaration_back,
     failed_service_holds_back_only_its_ties,
     each_service_shows_its_own_revision,
@@ -79,37 +79,37 @@ stories! {
     #[cfg(debug_assertions)] // a release has no fault points
     #[ignore = "system tier"]
     killed_agent_rolls_back_only_the_failed_service,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     service_that_needs_the_undone_files_goes_back_too,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     hung_check_delays_no_later_commit,
     service_without_a_file_on_the_node_is_idle,
     returning_node_keeps_a_last_file,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     renamed_service_loads_once,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     first_rule_for_an_absent_file_is_reverted,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     directory_of_the_machine_gets_its_mode_back,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     revert_of_a_correction_keeps_a_last_file,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     first_files_are_reverted_in_any_order,
     #[cfg(debug_assertions)] // a release cannot act as an older one
     existing_repository_keeps_its_services_together,
     revert_changes_only_its_own_service,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     killed_agent_finishes_a_partial_update,
     stopped_rollout_reverts_only_the_failed_service,
     waiting_correction_gets_its_own_try,
     #[ignore = "system tier"]
     blocked_canary_is_replaced_as_a_witness,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     canary_that_had_failed_is_no_witness,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     unproven_service_loses_only_its_commits,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     canary_keeps_its_dependants_healthy,
     reverted_revision_is_never_healthy,
     corrected_revision_fails_without_rings_too,
@@ -119,203 +119,203 @@ stories! {
     one_failed_probe_excuses_no_update,
     mostly_failing_service_stops_its_ring,
     failure_before_an_update_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     canary_that_just_broke_reverts_nothing,
     broken_node_of_the_last_ring_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     broken_canary_excuses_no_bad_commit,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     repair_during_a_hold_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     pending_probe_is_not_called_a_failure,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     outage_of_the_later_nodes_pauses_a_rollout,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     recovery_of_the_later_nodes_needs_no_resume,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     shared_outage_spreads_no_untested_commit,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     commit_for_one_blocked_node_is_kept,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     earlier_rollout_names_the_nodes_that_lack_it,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     doctor_names_all_commits_that_waited,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     retry_shows_why_a_service_fails_now,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     last_node_that_just_broke_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     two_nodes_that_just_broke_revert_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     canary_that_breaks_a_later_node_is_reverted,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     outage_during_a_rollout_counts,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     restart_excuses_no_failed_rollback,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     damaged_record_hides_no_failed_rollback,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     lost_inventory_leaves_no_deleted_file,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     lost_record_makes_no_first_installation,
     #[cfg(debug_assertions)] // a release has no fault points
     #[ignore = "system tier"]
     update_outlasts_a_lost_journal,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     rollback_outlasts_a_lost_journal,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     outdated_spare_journal_is_not_installed,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     operator_recovers_from_two_damaged_journals,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     canary_rolls_back_from_a_spare_journal,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     canary_without_journals_restores_its_own_file,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     node_without_previous_files_claims_no_rollback,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     node_without_a_saved_original_claims_no_rollback,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     revert_in_a_hold_needs_no_saved_original,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     interrupted_adoption_is_recorded,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     interrupted_revert_of_an_adoption_keeps_the_file,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     hold_outlasts_a_lost_way_back,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     interrupted_return_remembers_a_lost_original,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     interrupted_return_lists_its_files,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     released_entry_without_journal_goes_back,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     update_without_journals_loads_its_files,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     node_without_records_keeps_its_services,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     node_without_records_loads_an_interrupted_update,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     node_without_records_claims_no_earlier_revision,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     rollback_without_a_working_copy_reloads,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     ended_installation_is_no_lost_journal,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     edit_during_a_reload_is_named,
     #[cfg(debug_assertions)] // a release has no fault points
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     node_without_records_loads_beside_a_refusal,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     node_without_records_claims_no_failed_revision,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     revert_warns_of_the_edits_that_it_replaces,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     reload_warns_of_edits_that_it_activates,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     revert_warns_of_a_lost_original,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     ring_borrows_beside_an_outage_from_its_wait,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     check_of_broken_canary_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     check_of_broken_last_node_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     check_of_broken_canary_excuses_no_commit,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     repair_after_a_failed_check_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     replacement_without_its_services_is_a_finding,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     slow_failures_before_an_update_revert_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     hanging_canary_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     hanging_last_node_reverts_nothing,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     late_answer_excuses_no_bad_commit,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     unrecorded_failed_rollback_survives_a_restart,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     ended_outage_excuses_no_failed_check,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     retry_waits_for_health,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     ring_of_broken_nodes_keeps_a_tested_commit,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     borrowed_node_that_fails_is_not_replaced,
     promote_names_the_awaited_confirmation,
     abort_takes_only_its_own_service_back,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     pause_outlasts_its_rollout,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     commands_name_a_reverted_commit_to_global,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     pause_goes_on_watching_and_is_shown,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     ring_without_a_hold_awaits_health,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     canary_that_is_off_is_replaced,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     later_override_does_not_test_a_commit,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     bad_override_spares_the_shared_commit,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     change_undone_by_hand_stays_undone,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     pinned_node_is_spared_the_shared_change,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     queued_fix_of_the_overridden_file_counts,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     queued_fix_may_restore_the_former_lines,
     #[ignore = "system tier"]
     queued_fix_keeps_the_good_lines,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     fix_after_the_revert_warns_of_lost_lines,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     queued_change_of_other_lines_is_no_fix,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     corrected_commit_stops_in_all_subclusters,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     failed_node_counts_only_in_its_subcluster,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     doctor_blames_the_bad_override,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     copy_of_a_bad_file_shifts_no_blame,
     #[ignore = "release tier"]
     arriving_nodes_are_not_silent,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     failed_first_installation_reverts_nothing,
     console_preview_names_what_a_correction_lets_in,
     bare_wait_names_a_reverted_commit,
     wait_lasts_until_the_rollout_ends,
     confirm_needs_a_node_that_runs_it,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     cut_off_node_takes_back_a_removal_too,
     #[ignore = "system tier"]
     prerequisites_come_once_and_outlive_a_revert,
     failed_setup_is_named_and_changes_nothing,
     rollback_runs_the_former_setup,
     refused_update_runs_the_former_setup,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     first_installation_waits_for_earlier_services,
     retired_service_loses_its_files_and_returns,
     renamed_service_is_not_retired,
     wait_outlasts_a_warm_up,
     wait_awaits_a_changed_health,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     changed_health_that_fails_is_blamed,
     #[ignore = "release tier"]
     commit_that_breaks_health_fails,
@@ -325,11 +325,11 @@ stories! {
     maintenance_stops_at_a_failure_and_resumes,
     #[ignore = "system tier"]
     maintenance_runs_once_although_its_drivers_die,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     moved_node_follows_and_retires_nothing,
     #[ignore = "release tier"]
     failed_move_keeps_the_former_files,
-    #[ignore = "system tier"]
+    #[ignore = "release tier"]
     moved_node_keeps_its_secret_in_use,
     node_enrolled_elsewhere_keeps_its_working_copy,
     several_nodes_are_removed_or_none,
@@ -401,7 +401,7 @@ fn released_agents_take_a_stopped_rollout_back_whole() {
 
 /// Earlier releases have no managed nodes.
 fn play_from_each_release(story: &str) {
-    for release in [released::THIRD, released::FOURTH] {
+    for release in [released::THIRD, released::FOURTH, released::FIFTH] {
         play_from_release(release, story);
     }
 }
@@ -412,21 +412,21 @@ fn play_from_release(release: Release, story: &str) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn console_agrees_with_the_commands() {
     tiers::needs(&[tiers::Need::Tool("curl")]);
     play("console_agrees_with_the_commands");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn lost_files_return_without_a_server() {
     tiers::needs(&[tiers::Need::Root]);
     play("lost_files_return_without_a_server");
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn checks_change_no_separate_mount() {
     tiers::needs(&[tiers::Need::Root, tiers::Need::Tool("unshare"), tiers::Need::Tool("mount")]);
     play("checks_change_no_separate_mount");

@@ -72,7 +72,7 @@ fn readers_on_a_node_get_every_update() {
 #[test]
 #[ignore = "release tier"]
 fn released_daemon_gets_every_update() {
-    for release in [lab::released::THIRD, lab::released::FOURTH] {
+    for release in [lab::released::THIRD, lab::released::FOURTH, lab::released::FIFTH] {
         play(&format!("readers_on_a_node_get_every_update '{}'", release.program().display()));
     }
 }

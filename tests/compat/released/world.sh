@@ -13,6 +13,7 @@ world() {
   binary=$(realpath "$1") dir=$(realpath "$2")
   mkdir -p "$dir/etc" "$dir/run" "$dir/home" "$dir/logs"
   env -i PATH="$PATH:/usr/sbin:/sbin" BINARY="$binary" LAST="${LAST:-}" DIR="$dir" CLOCK="${CLOCK:-$((RELEASED + 3600))}" \
+    CHECKOUT="$here/../../.." \
     ${ECCLUSTER_PANIC_LOG:+ECCLUSTER_PANIC_LOG="$ECCLUSTER_PANIC_LOG"} \
     unshare --mount --propagation private --net --uts --pid --fork --kill-child --mount-proc \
     bash -euo pipefail -c "$(declare -f; declare -p FIRST_COMMIT); _enter; $3"

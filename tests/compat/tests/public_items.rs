@@ -42,6 +42,12 @@ fn items_of_fourth_release_are_unchanged() {
     check_items(released::FOURTH);
 }
 
+#[test]
+#[ignore = "release tier"]
+fn items_of_fifth_release_are_unchanged() {
+    check_items(released::FIFTH);
+}
+
 fn check_items(release: Release) {
     needs(&[Tool("python3")]);
     let dir = tempfile::tempdir().unwrap();

@@ -126,13 +126,13 @@ fn data_of_first_release_give_same_answers() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn data_of_second_release_give_same_answers() {
     check_answers(released::SECOND, &[binary().as_ref()]);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn data_of_third_release_give_same_answers() {
     check_answers(released::THIRD, &[binary().as_ref()]);
 }
@@ -140,10 +140,18 @@ fn data_of_third_release_give_same_answers() {
 /// Also continues what the data have in progress: prerequisites, deployments from a source, a partial update, a
 /// rotation of the CA, and a stopped maintenance.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn data_of_fourth_release_give_same_answers() {
     needs(&[Tool("apt-get"), Tool("useradd")]);
     check_answers(released::FOURTH, &[binary().as_ref()]);
+}
+
+/// Also continues a pool, a login through a provider, a paused rollout, and a node that waits with a file of its own.
+#[test]
+#[ignore = "system tier"]
+fn data_of_fifth_release_give_same_answers() {
+    needs(&[Tool("apt-get"), Tool("useradd")]);
+    check_answers(released::FIFTH, &[binary().as_ref()]);
 }
 
 /// The scripts mount over `/tmp`, where a checkout with its programs may be.
@@ -180,6 +188,13 @@ fn third_release_opens_its_data_again() {
 fn fourth_release_opens_its_data_again() {
     needs(&[Tool("apt-get"), Tool("useradd")]);
     check_answers(released::FOURTH, &[binary().as_ref(), &released::FOURTH.program()]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn fifth_release_opens_its_data_again() {
+    needs(&[Tool("apt-get"), Tool("useradd")]);
+    check_answers(released::FIFTH, &[binary().as_ref(), &released::FIFTH.program()]);
 }
 
 #[test]
