@@ -1,4 +1,5 @@
 //! The parts of the release tier, each of which should take at most an hour on two cores.
+//! `tests/README.md` says which part a change touches.
 //!
 //! Invariant: a test is in exactly one part. The first rule that matches decides, and `rest` takes all other tests.
 
@@ -8,10 +9,18 @@ pub enum Part {
     Packages,
     Kernels,
     Recipes,
+    Manual,
     Machines,
     Simulations,
     Interfaces,
-    Daemons,
+    Agent,
+    Rollouts,
+    Servers,
+    Git,
+    Access,
+    Duravip,
+    Logd,
+    Cidr,
     Rest,
 }
 
@@ -34,10 +43,18 @@ const RULES: &[(Part, &[&str])] = &[
     (Part::Packages, &["first_steps::portable::"]),
     (Part::Kernels, &["kernels::"]),
     (Part::Recipes, &["recipes::"]),
-    (Part::Machines, &["first_steps::", "managed::booted::"]),
+    (Part::Manual, &["first_steps::"]),
+    (Part::Machines, &["managed::booted::"]),
     (Part::Simulations, &["duravip/core ", "eccfg/agent", "ecconfigd/replica "]),
-    (Part::Interfaces, &["ansible_import::", "console::", "release_checks::", "tests/compat "]),
-    (Part::Daemons, &["cidr::", "diagnosis::", "duravip::", "logd::"]),
+    (Part::Interfaces, &["ansible_import::", "api_clients::", "console::", "release_checks::", "tests/compat "]),
+    (Part::Agent, &["ageing::", "agent::", "plan::", "services::", "steps::"]),
+    (Part::Rollouts, &["managed::", "pools::", "source::", "undo::"]),
+    (Part::Servers, &["cluster::", "crash::", "ecconfigd ", "ecconfigd::", "years::"]),
+    (Part::Git, &["git::", "repos "]),
+    (Part::Access, &["logins::", "secrets::"]),
+    (Part::Duravip, &["duravip ", "duravip::"]),
+    (Part::Logd, &["logd"]),
+    (Part::Cidr, &["cidr"]),
 ];
 
 impl Part {
@@ -58,7 +75,9 @@ mod tests {
     #[test]
     fn first_matching_rule_decides_the_part() {
         assert_eq!(Part::of("first_steps::packages::upgrade"), Part::Upgrades);
-        assert_eq!(Part::of("first_steps::guides::shop"), Part::Machines);
+        assert_eq!(Part::of("first_steps::guides::shop"), Part::Manual);
+        assert_eq!(Part::of("managed::booted::maintenance"), Part::Machines);
+        assert_eq!(Part::of("managed::hanging_canary"), Part::Rollouts);
         assert_eq!(Part::of("new_module::recipes::case"), Part::Rest);
     }
 }
