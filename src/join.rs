@@ -28,7 +28,7 @@ const NEW_TOKEN_HINT: &str = "`eccfg node token --client` on a terminal of a ser
 ///
 /// Starts the agent, shows its first update, and lists the services that run and those that wait. The repository
 /// decides which packages and services this machine has. A service waits if it would change one of the machine's own
-/// files. The exit status is 0 then, and 1 if a service has failed.
+/// files. The exit status is 0 then, 1 if a service has failed, and 3 if the machine is a node already.
 ///
 /// With the token of a pool, the servers choose the name, and the machine's own files are replaced. The command tries
 /// again until --timeout while no server answers or the pool is full. It exits with 0 only when all services are healthy.

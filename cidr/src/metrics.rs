@@ -96,11 +96,11 @@ impl Metrics {
             registry.register("cidr_events", "Events counted", metrics.events.clone());
             registry.register("cidr_refused", "Lines and batches not counted", metrics.refused.clone());
             let mut counter = |name, help, counter: &Counter| registry.register(name, help, counter.clone());
-            counter("cidr_windows", "Series of windows handed in", &metrics.windows);
+            counter("cidr_windows", "Windows queued for delivery, once for each series", &metrics.windows);
             counter("cidr_windows_lost", "Windows that could not be queued for delivery", &metrics.windows_lost);
             counter("cidr_merged", "Records merged into the store", &metrics.merged);
             counter("cidr_repeated", "Records that had been merged before", &metrics.repeated);
-            counter("cidr_malformed", "Records that make no sense", &metrics.malformed);
+            counter("cidr_malformed", "Received records that were malformed", &metrics.malformed);
             counter("cidr_queries", "Queries answered", &metrics.queries);
             counter("cidr_queries_failed", "Queries that ended with an error", &metrics.queries_failed);
             counter("cidr_blocks_displaced", "Blocks that ended early at max_blocks", &metrics.displaced);

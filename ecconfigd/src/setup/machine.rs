@@ -75,7 +75,7 @@ pub(crate) fn write_config(
         several => format!("[{}]", several.iter().map(quoted).collect::<Vec<_>>().join(", ")),
     };
     let mut text = format!(
-        "# Settings of ecconfigd on this machine. Limits and their defaults: docs/reference/documents.md.\n\n\
+        "# Settings of ecconfigd on this machine. Limits and their defaults: docs/reference/ecconfigd-toml.md.\n\n\
          listen = {listen}\n"
     );
     if let Some(advertise) = advertise {

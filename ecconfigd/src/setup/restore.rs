@@ -194,7 +194,7 @@ pub async fn restore_with(
 }
 
 fn notes_about(ca: RestoredCa) -> Vec<String> {
-    let servers = "other servers of the old cluster must not run any more; each joins this one with `ecconfigd join`, \
+    let servers = "other servers of the old cluster must not run any more; each joins this one with `eccluster join --as-server`, \
                    a token of `eccfg node token` and an empty data directory";
     let notes: &[&str] = match ca {
         RestoredCa::OfBackup => &["users log in with the passwords and tokens that they had then", servers],

@@ -96,7 +96,7 @@ fn journals(scrape: &mut Scrape, status: &[LogStatus], logs: &[Arc<Log>]) {
         status.iter().map(|log| (label(&log.log), value(log))).collect()
     };
     scrape.add(Gauge, "logd_journal_bytes", "Size of the journal on disk", of_logs(&|log| log.bytes));
-    scrape.add(Gauge, "logd_max_backlog_bytes", "What is kept at most", of_logs(&|log| log.max_backlog));
+    scrape.add(Gauge, "logd_max_backlog_bytes", "Limit of the backlog", of_logs(&|log| log.max_backlog));
     scrape.add(Counter, "logd_cut_lines", "Lines longer than max_line", of_logs(&|log| log.cut_lines));
     scrape.add(Gauge, "logd_disk_full", "1 while the disk is full", of_logs(&|log| log.full.into()));
     scrape.add(Gauge, "logd_blocked", "1 while writers wait at max_backlog", of_logs(&|log| log.blocked.into()));
@@ -127,8 +127,8 @@ fn journals(scrape: &mut Scrape, status: &[LogStatus], logs: &[Arc<Log>]) {
         }
     }
     scrape.add(Gauge, "logd_subscriber_lag_records", "Records not read yet", lag.0);
-    scrape.add(Gauge, "logd_subscriber_lag_bytes", "Their size on disk", lag.1);
-    scrape.add(Gauge, "logd_subscriber_lag_seconds", "Age of the oldest of them", lag.2);
+    scrape.add(Gauge, "logd_subscriber_lag_bytes", "Size of the unread records on disk", lag.1);
+    scrape.add(Gauge, "logd_subscriber_lag_seconds", "Age of the oldest unread record", lag.2);
     scrape.add(Counter, "logd_subscriber_dropped_records", "Records dropped unread at max_backlog", lag.3);
 }
 
@@ -136,8 +136,8 @@ fn manager(scrape: &mut Scrape, metrics: &ManagerMetrics) {
     let one = |value: u64| vec![(Vec::new(), value)];
     let counters = [
         ("logd_manager_lines", "Lines written to aggregated files", &metrics.lines),
-        ("logd_manager_bytes", "Their bytes", &metrics.bytes),
-        ("logd_manager_commits", "Commits", &metrics.commits),
+        ("logd_manager_bytes", "Bytes written to aggregated files", &metrics.bytes),
+        ("logd_manager_commits", "Batches of lines made durable", &metrics.commits),
         ("logd_manager_late_lines", "Lines that went to a .late file", &metrics.late_lines),
         ("logd_manager_missing_records", "Records that nodes reported as missing", &metrics.missing_records),
     ];

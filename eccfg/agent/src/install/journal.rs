@@ -55,7 +55,7 @@ pub enum JournalError {
     #[error("{path} is damaged", path = .0.display())]
     Damaged(PathBuf),
     #[error(
-        "{path} and its spare copy are both damaged or missing; see \"Lost or damaged data\" in the manual's reference/agent.md",
+        "{path} and its spare copy are both damaged or missing; see \"Lost or damaged data\" in the manual's run/troubleshooting.md",
         path = .0.display()
     )]
     Lost(PathBuf),

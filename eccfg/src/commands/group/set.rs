@@ -15,6 +15,7 @@ pub struct Args {
     /// The group
     #[arg(value_name = "GROUP")]
     name: String,
+    /// The role that the members get
     #[arg(long, value_enum)]
     role: Role,
     #[command(flatten)]

@@ -6,8 +6,9 @@ use crate::error::CommandError;
 
 /// Let a new machine replace a dead one
 ///
-/// Prints a one-time token and nothing else. `ecconfigd join --node NODE --token TOKEN` on the new machine
-/// takes over the name, and the old machine is no longer a member.
+/// Prints a one-time token and nothing else. `eccluster join TOKEN --as-server --node NODE --server HOST` on the new
+/// machine takes over the name, and the old machine is no longer a member. For a node without a server, use
+/// `eccfg node token --client --node NODE`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node replace n3 > token.txt")]

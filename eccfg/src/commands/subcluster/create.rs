@@ -18,7 +18,8 @@ pub struct Args {
     /// The new subcluster: a single lower-case word
     #[arg(value_name = "NAME")]
     name: String,
-    /// A directory with a git repository, or a URL that `git clone` accepts. It is read with this machine's git
+    /// A directory with a git repository, or a URL that `git clone` accepts. It is read with this machine's git.
+    /// The repository must not be shallow or use SHA-256 ids, and its newest commit must have no submodule
     #[arg(long, value_name = "DIR|URL")]
     from: Option<String>,
 }

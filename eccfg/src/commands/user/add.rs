@@ -24,6 +24,7 @@ pub struct Args {
     /// The login name
     #[arg(value_name = "NAME")]
     name: String,
+    /// What the account may do
     #[arg(long, value_enum)]
     role: Role,
     #[command(flatten)]

@@ -95,7 +95,7 @@ impl Metrics {
             registry.register("ecconfigd_findings", "Findings of the whole cluster", this.findings.clone());
             registry.register(
                 "ecconfigd_findings_since_seconds",
-                "When the oldest of them began",
+                "When the oldest finding with these labels began",
                 this.findings_since.clone(),
             );
             registry.register("ecconfigd_http_requests", "Requests answered", this.requests.clone());

@@ -10,7 +10,7 @@ use crate::findings::{Found, Verdicts, codes};
 
 /// From here on, people notice that commits wait for the disk.
 const SLOW_SYNC: Duration = Duration::from_millis(150);
-/// The limits of `docs/reference/sizing.md`, and a quarter more for the noise of a measurement.
+/// The limits of `docs/run/limits.md`, and a quarter more for the noise of a measurement.
 const MAX_SYNC: Duration = Duration::from_millis(1250);
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 
