@@ -20,7 +20,27 @@ macro_rules! stories {
 }
 
 stories! {
+    access: "release tier",
+    addresses: "release tier",
+    backup: "release tier",
+    blocking: "release tier",
+    blocking_behind_proxy: "release tier",
+    changes: "release tier",
+    everyday_jobs: "system tier",
+    joining: "release tier",
+    local_services: "release tier",
+    logs: "release tier",
     managed: "release tier",
+    migration: "release tier",
+    operating: "release tier",
+    production: "release tier",
+    recipes: "release tier",
+    rollouts: "release tier",
+    security: "release tier",
+    services: "release tier",
+    snapshot: "release tier",
+    templates_and_secrets: "release tier",
+    troubleshooting: "release tier",
 }
 
 #[test]
