@@ -36,6 +36,7 @@ fn idle_session_delays_a_drain_only_briefly() {
 
     let begun = Instant::now();
     lab.run_command("n1", "drain n1");
+    wait_for_state(&lab, "n2", "safe");
     let client = connect();
     // The hook waits for three seconds. The rest is for a busy test machine.
     assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());

@@ -193,13 +193,18 @@ tokens_are_limited() {
   done
 }
 
-# The provider stands for the recipients' servers.
+# The provider stands for the recipients' servers. No mail flows meanwhile, because the provider's password is listed
+# under its port, and Postfix does not get that table and main.cf at the same instant.
 deliver_to_port_25() {
+  all_mail_has_arrived
   cd ~/conf
   eccfg pull
   sed -i 's/]:587/]:25/' relays/vars.toml
   eccfg commit -m 'Deliver to port 25'
   eccfg wait --all-rings
+  cd "$OLDPWD"
+  start_stream $A
+  start_stream $B
 }
 
 # source_of RELAY: sends a mail, and prints the address from which it arrives. Postfix caches the transport of a recipient.
