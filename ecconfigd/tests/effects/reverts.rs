@@ -120,3 +120,37 @@ async fn change_in_global_is_not_activated_either() {
     queue.abort(queue.masks[1]).await;
     assert_eq!(queue.file("global", "vars.toml").await.as_deref(), Some("a = 1\n"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revert_uncovers_no_planted_value() {
+    let queue = Queue::start().await;
+    queue.commit("dev", "default", &[put(VARIABLES, &USUAL.replace("c = 1", "c = 'planted'"))]).await;
+    let cover = queue.commit("dev", "default", &[put(VARIABLES, &USUAL.replace("c = 1", "c = 3"))]).await;
+    queue.commit("admin", "default", &[put("default/jobs/second.j2", "{{ vars.c }}")]).await;
+
+    let server = &queue.site.0;
+    assert_eq!(server.post("/api/v1/repos/default/abort", &json!({"revision": cover})).await.status(), 200);
+    let reason = format!("a later commit depends on r{cover} of default, which lacks the permission control");
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        let rollout = server.get(&format!("/api/v1/repos/default/rollouts/{cover}")).await.text().await.unwrap();
+        if rollout.contains(&reason) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the revert is not blocked: {rollout}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert_eq!(queue.file("default", VARIABLES).await, Some(USUAL.replace("c = 1", "c = 3")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unused_change_is_reverted_below_later_commits() {
+    let queue = Queue::start().await;
+    let changed = USUAL.replace("b = 1", "b = 2");
+    let unused = queue.commit("dev", "default", &[put(VARIABLES, &changed)]).await;
+    let job = put("default/jobs/second.j2", "{{ vars.c }}");
+    queue.commit("admin", "default", &[job, put(VARIABLES, &changed.replace("c = 1", "c = 2"))]).await;
+
+    assert_eq!(queue.abort(unused).await.len(), 1);
+    assert_eq!(queue.file("default", VARIABLES).await, Some(USUAL.replace("c = 1", "c = 2")));
+}

@@ -7,6 +7,10 @@
 //! Invariants:
 //! * A change that fails this test is reverted first, after the later commits that are in the way of that.
 //! * A commit with `control` answers for what it activates itself. That is no reason to revert anything.
+//! * Undoing a change without `control` needs the permission too, if a later commit has made a service depend on that
+//!   change. Its author may have planted the earlier value. Such a revert waits for an operator.
+//!
+//! [`verdict`](super::verdict) has a coarser test, with which it only chooses between a partial and a whole revert.
 //!
 //! All of it blocks.
 
@@ -45,6 +49,9 @@ pub(super) enum Way {
 }
 
 pub(super) fn way_of(state: &State, view: &View, revert: &RevertRecord) -> Result<Way> {
+    if let Some(needed) = first_needed(state, view, &revert.ranges)? {
+        return Ok(Way::Blocked(format!("a later commit depends on {needed}")));
+    }
     let Some(mut activated) = first_activated(state, view, &revert.ranges)? else { return Ok(Way::Clear) };
     let reason = activated.to_string();
     // The revert that comes first may activate a further change.
@@ -56,7 +63,7 @@ pub(super) fn way_of(state: &State, view: &View, revert: &RevertRecord) -> Resul
         }
         match first_activated(state, view, &ranges)? {
             Some(further) => activated = further,
-            None => return Ok(Way::After(revert_first(view, ranges, &reason))),
+            None => return Ok(Way::After(owe_first(view, ranges, &reason))),
         }
         seen.push(ranges);
     }
@@ -65,7 +72,8 @@ pub(super) fn way_of(state: &State, view: &View, revert: &RevertRecord) -> Resul
 
 /// Whether the cluster's commit with this message is a revert that would activate a change.
 pub(crate) fn activates(state: &State, view: &View, message: &str) -> Result<bool> {
-    Ok(first_activated(state, view, &reverted_ranges(message))?.is_some())
+    let ranges = reverted_ranges(message);
+    Ok(first_needed(state, view, &ranges)?.is_some() || first_activated(state, view, &ranges)?.is_some())
 }
 
 /// A change without `control` that needs it after a revert.
@@ -90,8 +98,7 @@ fn first_activated(state: &State, view: &View, ranges: &Ranges) -> Result<Option
         reverted.extend(open_changes(state, view, repo, *range)?);
     }
     let Some(since_ms) = reverted.iter().map(|record| record.time_ms).min() else { return Ok(None) };
-    let reaches_all = ranges.contains_key(&RepoName::global());
-    for subcluster in view.targets.keys().filter(|name| reaches_all || ranges.contains_key(*name)) {
+    for subcluster in reached(view, ranges) {
         let mut from = Heads::new();
         for (repo, head) in view.target_heads(subcluster) {
             let after = ranges.get(&repo).map_or(u64::MAX, |(after, _)| *after);
@@ -104,6 +111,23 @@ fn first_activated(state: &State, view: &View, ranges: &Ranges) -> Result<Option
         }
     }
     Ok(None)
+}
+
+/// Finds a reverted change without `control` on which a service has come to depend.
+fn first_needed(state: &State, view: &View, ranges: &Ranges) -> Result<Option<Activated>> {
+    for subcluster in reached(view, ranges) {
+        let newest = view.target_heads(subcluster);
+        if let Some(needed) = Replay::new(state, view, subcluster, &newest, ranges)?.first_needed(&newest)? {
+            return Ok(Some(needed));
+        }
+    }
+    Ok(None)
+}
+
+/// The subclusters whose files a revert changes.
+fn reached<'a>(view: &'a View, ranges: &'a Ranges) -> impl Iterator<Item = &'a RepoName> {
+    let reaches_all = ranges.contains_key(&RepoName::global());
+    view.targets.keys().filter(move |name| reaches_all || ranges.contains_key(*name))
 }
 
 /// Returns the newest revision that is at most `revision` and older than `time_ms`, or else the oldest on record.
@@ -150,7 +174,7 @@ fn is_revertible_on(state: &State, view: &View, record: &RevisionRecord, head: H
     Ok(reverted.is_ok_and(|change| !change.changes.is_empty()))
 }
 
-fn revert_first(view: &View, ranges: Ranges, reason: &str) -> Op {
+fn owe_first(view: &View, ranges: Ranges, reason: &str) -> Op {
     let mut record = view.reverts.as_ref().clone();
     let revert = match record.reverts.iter().position(|owed| owed.ranges == ranges) {
         Some(at) => record.reverts.remove(at),
@@ -241,6 +265,52 @@ impl<'a> Replay<'a> {
         Ok(None)
     }
 
+    /// Compares the reverted trees with those in which the changes without `control` stay. The replay begins at `newest`.
+    fn first_needed(mut self, newest: &Heads) -> Result<Option<Activated>> {
+        let mut step = Step::default();
+        let mut lacking = Vec::new();
+        for (repo, replayed) in &self.repos {
+            for revision in replayed.reverted_by.keys() {
+                let Some(record) = self.state.revision(repo, *revision)? else { continue };
+                let vetting = self.state.vetting(repo, record.commit)?.unwrap_or_default();
+                let paths = trees::paths_of(self.state, self.view, &record)?;
+                if paths.iter().any(|path| lacks_control(&vetting, path)) {
+                    step.add(self.view, &record, &vetting, paths);
+                    lacking.push(record);
+                }
+            }
+        }
+        let Some(change) = step.suspect.take() else { return Ok(None) };
+        // Without a later commit, the revert leads back to trees that the nodes have had.
+        if !self.keeps_commit_after(change.time_ms, newest)? {
+            return Ok(None);
+        }
+        let Some(after) = self.replayed(newest)? else { return Ok(None) };
+
+        for record in &lacking {
+            if let Some(replayed) = self.repos.get_mut(&record.repo) {
+                replayed.reverted_by.remove(&record.revision);
+            }
+        }
+        let before = match self.replayed(newest)? {
+            Some(trees) => trees,
+            None => self.committed(newest)?,
+        };
+        Ok(self.effect(&step, &before, &after, newest)?.map(|effect| Activated { change, effect }))
+    }
+
+    /// Whether an account's commit from this time on outlasts the revert.
+    fn keeps_commit_after(&self, time_ms: u64, newest: &Heads) -> Result<bool> {
+        for (repo, head) in newest {
+            let start = head_before(self.state, repo, *head, u64::MAX, time_ms)?;
+            let later = open_changes(self.state, self.view, repo, (start.revision, u64::MAX))?;
+            if later.iter().any(|record| !self.repos[repo].reverted_by.contains_key(&record.revision)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Adds the revisions between two heads that are not reverted.
     fn add_to(&self, step: &mut Step, from: &Heads, to: &Heads) -> Result<()> {
         for (repo, head) in to.iter().filter(|(repo, head)| from[*repo].revision < head.revision) {
@@ -317,7 +387,7 @@ impl<'a> Replay<'a> {
 impl Step {
     fn add(&mut self, view: &View, record: &RevisionRecord, vetting: &VettingRecord, paths: Vec<String>) {
         for path in paths {
-            if vetting.services.is_empty() || vetting.controlled.contains(&path) {
+            if !lacks_control(vetting, &path) {
                 self.controlled.insert(in_working_copy(&record.repo, &path));
                 continue;
             }
@@ -330,6 +400,11 @@ impl Step {
             self.suspect.get_or_insert_with(|| record.clone());
         }
     }
+}
+
+/// Whether the author of a commit has changed this path without `control`.
+pub(super) fn lacks_control(vetting: &VettingRecord, path: &str) -> bool {
+    !vetting.services.is_empty() && !vetting.controlled.contains(path)
 }
 
 /// An empty repository has no head.

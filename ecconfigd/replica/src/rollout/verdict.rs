@@ -14,6 +14,7 @@ use cluster_documents::Overlay;
 use cluster_plan::Planner;
 use cluster_plan::inputs::Inputs;
 
+use super::activation::lacks_control;
 use super::assessment::{FailedNode, Halt};
 use super::changes::{changed_services, commit_effects, is_partial};
 use super::history::open_changes;
@@ -228,10 +229,9 @@ impl Case<'_> {
                 if blamed.iter().any(|parts| parts.get(repo) == Some(&record.revision)) {
                     continue;
                 }
-                let vetting = self.state.vetting(repo, record.commit)?;
-                let Some(vetting) = vetting.filter(|vetting| !vetting.services.is_empty()) else { continue };
+                let Some(vetting) = self.state.vetting(repo, record.commit)? else { continue };
                 let changed = trees::paths_of(self.state, self.view, &record)?;
-                let lacking = changed.iter().filter(|path| !vetting.controlled.contains(*path));
+                let lacking = changed.iter().filter(|path| lacks_control(&vetting, path));
                 paths.extend(lacking.map(|path| in_working_copy(repo, path)));
             }
         }
