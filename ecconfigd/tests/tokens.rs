@@ -65,6 +65,16 @@ async fn login_is_no_parent() {
 }
 
 #[tokio::test]
+async fn login_can_revoke_itself_with_its_tokens() {
+    let server = TestServer::start().await;
+    let login = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on ci"})).await;
+    let child = created(with(&server, &login, Method::POST, TOKENS), json!({"name": "job"})).await;
+    let own = format!("{TOKENS}/{}?with_created=true", login["id"].as_str().unwrap());
+    assert_eq!(with(&server, &login, Method::DELETE, &own).send().await.unwrap().status(), 204);
+    assert_eq!(status(&server, &child, "whoami").await, 401);
+}
+
+#[tokio::test]
 async fn revoked_login_ends_its_tokens() {
     let server = TestServer::start().await;
     let by = |token, path| with(&server, token, Method::POST, path);

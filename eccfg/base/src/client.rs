@@ -637,6 +637,12 @@ impl ConfigClient {
     }
 
     pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
+        let call = Call::delete(&format!("/api/v1/tokens/{}?with_created=true", escape(id)));
+        self.client.send(call).await.map(drop)
+    }
+
+    /// Revokes the login with which this client acts. The tokens that a login with a password has created stay valid.
+    pub async fn log_out(&self, id: &str) -> Result<(), ClientError> {
         let call = Call::delete(&format!("/api/v1/tokens/{}", escape(id)));
         self.client.send(call).await.map(drop)
     }

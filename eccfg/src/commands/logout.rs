@@ -85,7 +85,7 @@ async fn revoke(
         let message = format!("the token in {} is not of `eccfg login`", file.display());
         return Err(CommandError::failed(message).or_hint("`eccfg token revoke` ends any token"));
     }
-    Ok(client.revoke_token(id).await?)
+    Ok(client.log_out(id).await?)
 }
 
 fn is_of_cluster(client: &ConfigClient, ca_file: &Path) -> bool {

@@ -188,7 +188,10 @@ impl Accounts<'_> {
     pub async fn delete_tokens(self, actor: &Actor, user: &str) -> Result<()> {
         let mut ops = Vec::new();
         // Also those whose date has passed, because the wall clock may return.
-        for token in self.replicated.state().tokens()? {
+        let mut tokens = self.replicated.state().tokens()?;
+        // A login would take its tokens along, whose own revocations would then fail.
+        tokens.sort_by_key(|token| std::cmp::Reverse(token.created_time_ms));
+        for token in tokens {
             // The others end with these.
             if token.user == user && self.token_parent(&token.id)?.is_none() {
                 ops.push(Op::DeleteToken { id: token.id });

@@ -7,16 +7,19 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::{PasswordRequest, Problem, TokenCreated, TokenInfo, TokenRequest, Whoami};
+use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role, TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::Rights;
 use http::{HeaderValue, StatusCode, header};
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::{check_grant, grant, set_password, stored_role};
 use crate::accounts::{Action, Authentication, Caller, Principal, authorize, token};
 use crate::app::App;
-use crate::extract::{Json, Path, Payload};
+use crate::extract::{Json, Path, Payload, Query};
 use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;
 use crate::routes::nodes::trust::ttl;
@@ -111,21 +114,39 @@ async fn create(
     Ok((StatusCode::CREATED, no_store, JsonBody(body)).into_response())
 }
 
+/// What a revocation covers.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct RevokeQuery {
+    /// A token of `eccfg login` that revokes itself only logs out, and the tokens that it has created stay valid. With
+    /// `true`, they are revoked too.
+    #[serde(default)]
+    with_created: bool,
+}
+
 /// Revokes an API token and all tokens that it has created, with immediate effect.
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "account", operation_id = "revokeToken", params(
-    ("id" = String, Path, description = "The token's id"),
+    ("id" = String, Path, description = "The token's id"), RevokeQuery,
 ), responses(
     (status = 204, description = "Revoked"),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
-async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
+async fn revoke(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(id): Path<String>,
+    Query(query): Query<RevokeQuery>,
+) -> Result<StatusCode, ApiError> {
     let user = account_name(&caller)?;
     let unknown = || ApiError::not_found(format!("no such token: {id}"));
     let record = app.core.accounts().stored_token(&id)?.ok_or_else(unknown)?;
     if record.user != user && authorize(&caller, Action::AllAccounts).is_err() {
         return Err(unknown());
     }
-    app.core.accounts().delete_token(&caller.actor(), &id).await?;
+    // The replicas take a token that revokes itself for a logout, so the account acts in its place.
+    let is_own = matches!(&caller.authentication, Authentication::Token { id: own } if *own == id);
+    let actor = if is_own && query.with_created { Actor::user(user, None, caller.address) } else { caller.actor() };
+    app.core.accounts().delete_token(&actor, &id).await?;
     tracing::info!(by = caller.name(), %id, "an API token was revoked");
     Ok(StatusCode::NO_CONTENT)
 }
