@@ -65,8 +65,10 @@ fn entra_verifies_an_address_with_xms_edov() {
         let named = page.text.split_once("what is missing: ").and_then(|(_, rest)| rest.split(['<', '.', ';']).next());
         assert_eq!((page.status, named), (403, missing), "{}", page.text);
     }
-    let mut admitted = site.login(bob().claim("xms_edov", true).failing_userinfo());
-    assert_eq!(admitted.whoami().as_deref(), Some("bob@sso admin"));
+    for verdict in [Value::from(true), Value::from("1"), Value::from("true")] {
+        let mut admitted = site.login(bob().claim("xms_edov", verdict).failing_userinfo());
+        assert_eq!(admitted.whoami().as_deref(), Some("bob@sso admin"));
+    }
 }
 
 #[test]

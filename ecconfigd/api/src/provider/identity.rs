@@ -128,8 +128,13 @@ impl Mail {
 }
 
 fn mail_verdict(claims: &Claims) -> Option<bool> {
-    let verdict = MAIL_VERDICTS.iter().filter_map(|name| claims.get(*name)).find(|value| !value.is_null())?;
-    Some(*verdict == Value::Bool(true))
+    let present = |name: &str| claims.get(name).filter(|value| !value.is_null());
+    let [standard, of_entra] = MAIL_VERDICTS;
+    if let Some(verdict) = present(standard) {
+        return Some(*verdict == true);
+    }
+    // Entra ID may send its verdict as a string.
+    present(of_entra).map(|verdict| *verdict == true || matches!(verdict.as_str(), Some("1" | "true")))
 }
 
 fn first<'a>(sources: &'a [Claims], name: &str) -> Option<&'a Value> {
