@@ -341,7 +341,6 @@ fn bases_may_follow_their_deltas() {
     assert!(to.store.reader().unwrap().contains(Oid::from_slice(&id(&versions[3])).unwrap()));
 }
 
-/// The path of a file that is too large is searched before its trees are checked.
 #[test]
 fn only_new_commits_and_tags_have_a_message_limit() {
     let commit = |message: &str| {
@@ -374,6 +373,7 @@ fn only_new_commits_and_tags_have_a_message_limit() {
     }
 }
 
+/// The path of a file that is too large is searched before its trees are checked.
 #[test]
 fn deep_trees_cannot_exhaust_the_stack() {
     let id = |kind: &str, data: &[u8]| sha1(&[format!("{kind} {}\0", data.len()).as_bytes(), data].concat());

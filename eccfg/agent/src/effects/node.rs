@@ -21,7 +21,7 @@ impl Effects {
                 return Event::Names(machine.watcher.prober().failing_before_update(&services).await);
             }
             NodeWork::Probations(probations) => self.put_on_probation(probations),
-            NodeWork::Expect(expected) => self.expect(expected),
+            NodeWork::Expect(expected) => self.expect(*expected),
             NodeWork::StartDaemons(started) => return Event::Names(self.start_daemons(&started).await),
             NodeWork::ServeMetrics(metrics) => self.order_metrics(metrics),
             NodeWork::NoteReach { serial, patience } => {

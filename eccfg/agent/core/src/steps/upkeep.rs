@@ -44,7 +44,8 @@ pub(super) fn expect(cx: &mut Context<'_>) -> Vec<Step> {
     cx.ledger.footprint.unstopped.retain(|service| !cx.run.to.runs(service));
     let expected = if cx.memory.settings.is_managed { expected(cx) } else { Expected::default() };
     let postfix = cx.run.to.running().find(|service| service.watches_postfix()).map(|service| service.name.clone());
-    vec![Step::of_node(NodeWork::Expect(Expected { proofs: proofs::of_accepted(cx), postfix, ..expected }))]
+    let expected = Expected { proofs: proofs::of_accepted(cx), postfix, ..expected };
+    vec![Step::of_node(NodeWork::Expect(Box::new(expected)))]
 }
 
 fn expected(cx: &Context<'_>) -> Expected {

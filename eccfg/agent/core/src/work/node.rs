@@ -18,7 +18,7 @@ pub enum NodeWork {
     /// By service: the change that its `health` has to confirm. `None` ends a probation.
     Probations(BTreeMap<String, Option<NewProbation>>),
     /// Has the machine compared with this, for findings.
-    Expect(Expected),
+    Expect(Box<Expected>),
     /// Enables and starts the daemons to which the working copy gives work, except these. Answer: their names.
     StartDaemons(BTreeSet<String>),
     ServeMetrics(Metrics),
