@@ -32,6 +32,7 @@ stories! {
     logs: "release tier",
     managed: "release tier",
     migration: "release tier",
+    no_backup: "release tier",
     operating: "release tier",
     production: "release tier",
     recipes: "release tier",
