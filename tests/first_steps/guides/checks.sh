@@ -239,7 +239,7 @@ new_address_sends_a_share() {
 
 # is_full RELAY: its Postfix stays healthy, although it has a finding.
 is_full() {
-  eventually "{ eccfg doctor || true; } | grep '^BAD .*$1.* Postfix refuses mail'"
+  eventually "{ eccfg doctor --all || true; } | grep '^BAD .*$1.* Postfix refuses mail'"
   eventually "eccfg service list --node $1 | grep '^postfix .* healthy'"
 }
 
