@@ -59,6 +59,20 @@ impl Queue {
         }
     }
 
+    /// Waits until the servers' account of a revision's rollout has this text.
+    async fn wait_for(&self, revision: u64, text: &str) {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let answer = self.site.0.get(&format!("/api/v1/repos/default/rollouts/{revision}")).await;
+            let rollout = answer.text().await.unwrap();
+            if rollout.contains(text) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "no {text} in {rollout}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
     async fn commit(&self, user: &str, repo: &str, changes: &[Value]) -> u64 {
         let (status, text) = self.site.send(user, repo, "commits", changes).await;
         assert_eq!(status, 201, "{text}");
@@ -131,15 +145,7 @@ async fn revert_uncovers_no_planted_value() {
     let server = &queue.site.0;
     assert_eq!(server.post("/api/v1/repos/default/abort", &json!({"revision": cover})).await.status(), 200);
     let reason = format!("a later commit depends on r{cover} of default, which lacks the permission control");
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        let rollout = server.get(&format!("/api/v1/repos/default/rollouts/{cover}")).await.text().await.unwrap();
-        if rollout.contains(&reason) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "the revert is not blocked: {rollout}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    queue.wait_for(cover, &reason).await;
     assert_eq!(queue.file("default", VARIABLES).await, Some(USUAL.replace("c = 1", "c = 3")));
 }
 
@@ -153,4 +159,25 @@ async fn unused_change_is_reverted_below_later_commits() {
 
     assert_eq!(queue.abort(unused).await.len(), 1);
     assert_eq!(queue.file("default", VARIABLES).await, Some(USUAL.replace("c = 1", "c = 2")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_file_is_reverted_with_its_edit() {
+    let queue = Queue::start().await;
+    queue.commit("admin", "default", &[put("default/jobs/third", "x"), put("default/notes.txt", "1")]).await;
+    let edit = queue.commit("dev", "default", &[put("default/notes.txt", "2")]).await;
+    // The queued commits become one rollout.
+    let server = &queue.site.0;
+    queue.abort(queue.masks[0] - 2).await;
+    assert!(server.post("/api/v1/repos/default/rollout", &json!({"action": "resume"})).await.status().is_success());
+    queue.wait_for(edit, r#""subcluster":"default","state":"running""#).await;
+    queue.commit("admin", "default", &[put("default/two.txt", "x")]).await;
+
+    assert!(server.post("/api/v1/repos/default/rollout", &json!({"action": "abort"})).await.status().is_success());
+    let deadline = Instant::now() + DEADLINE;
+    while queue.file("default", "default/notes.txt").await.is_some() {
+        assert!(Instant::now() < deadline, "the rollout is not reverted");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert_eq!(queue.file("default", "default/two.txt").await.as_deref(), Some("x"));
 }

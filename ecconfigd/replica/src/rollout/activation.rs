@@ -275,12 +275,12 @@ impl<'a> Replay<'a> {
                 let vetting = self.state.vetting(repo, record.commit)?.unwrap_or_default();
                 let paths = trees::paths_of(self.state, self.view, &record)?;
                 if paths.iter().any(|path| lacks_control(&vetting, path)) {
-                    step.add(self.view, &record, &vetting, paths);
-                    lacking.push(record);
+                    lacking.push(record.clone());
                 }
+                step.add(self.view, &record, &vetting, paths);
             }
         }
-        let Some(change) = step.suspect.take() else { return Ok(None) };
+        let Some(change) = lacking.iter().min_by_key(|record| record.time_ms).cloned() else { return Ok(None) };
         // Without a later commit, the revert leads back to trees that the nodes have had.
         if !self.keeps_commit_after(change.time_ms, newest)? {
             return Ok(None);
@@ -292,6 +292,7 @@ impl<'a> Replay<'a> {
                 replayed.reverted_by.remove(&record.revision);
             }
         }
+        // After a conflict, a path counts if one of its authors lacks `control`.
         let before = match self.replayed(newest)? {
             Some(trees) => trees,
             None => self.committed(newest)?,

@@ -24,8 +24,9 @@ kinds! {
         "A repository is frozen, and accepts no commits",
         "Run `eccfg subcluster resolve {REPO}`.");
     REVERT_BLOCKED = bad("revert-blocked", topic::ROLLOUT,
-        "A revert conflicts, and holds back all commits",
-        "Undo {REV} with a commit of your own, and run `eccfg rollout resume --repo {REPO}`.");
+        "A revert is blocked, and holds back all commits",
+        "Read the values from before {REV}, because their author may lack `control`. Commit those that you want, and run \
+         `eccfg rollout resume --repo {REPO}`.");
     ROLLOUT_PAUSED = warn("rollout-paused", topic::ROLLOUT,
         "A rollout is paused, and later commits wait for it",
         "Run `eccfg rollout resume --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.");
