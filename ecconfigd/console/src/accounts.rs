@@ -102,6 +102,9 @@ async fn revoke_token(Path(id): Path<String>, Submission { visit, fields }: Subm
             vec![format!("“{}” of {} stops working at once. You cannot undo this.", token.name, token.user)];
         let children = tokens.iter().filter(|other| other.parent.as_ref() == Some(&id));
         effects.extend(children.map(|child| format!("“{}” was created with that token, and ends too.", child.name)));
+        if token.name.starts_with(cluster_api::LOGIN_TOKEN_PREFIX) {
+            effects.push("All tokens that were created with this login end too.".to_owned());
+        }
         let question = Question { action: "Revoke the token".into(), effects, nodes: Vec::new(), difference: None };
         if let Some(asking) = question.unless_agreed(&visit, &fields, "/accounts") {
             return Ok(asking);
