@@ -10,8 +10,9 @@ use crate::error::CommandError;
 
 /// List the recipes for services, or show one
 ///
-/// With `use = "nginx"`, a service in agent.toml inherits every key of that recipe that it does not set itself. A file
-/// in /etc/eccluster/recipes adds a recipe, or replaces the one of the same name.
+/// With `use = "nginx"`, a service inherits every key of that recipe that it does not set itself. A file in a layer's
+/// directory .recipes adds a recipe for services.toml. For agent.toml, a file in /etc/eccluster/recipes adds a recipe, or
+/// replaces the one of the same name.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The recipe to show
