@@ -3,6 +3,7 @@
 //! Requests refuse unknown fields. Responses may get new fields, so clients ignore unknown ones.
 
 pub use cluster_api::pools::{MemberStage, PoolMembership};
+pub use cluster_api::verdict::NodeOutcome;
 pub use cluster_api::{
     ALL_NODES, ANSWER_LIMIT_BYTES, AbortRequest, Aborted, AccountRights, AccountRole, AgentTarget, AnswerReceipt,
     ApiError, Attempt, AuditEntry, AuditResult, BackupGaps, BackupInfo, BackupRequest, BadRevision, Blame, BlamedLines,

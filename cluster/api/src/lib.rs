@@ -3,6 +3,7 @@
 //!
 //! Non-goals: I/O, and knowledge of how values are stored.
 
+pub mod actions;
 pub mod alerts;
 pub mod audit;
 pub mod authority;
@@ -10,6 +11,7 @@ pub mod backoff;
 pub mod changes;
 pub mod clock;
 pub mod columns;
+pub mod daemon_report;
 pub mod error;
 pub mod hand_work;
 pub mod maintenance;
@@ -19,12 +21,16 @@ pub mod node_specs;
 pub mod panics;
 pub mod pools;
 pub mod proxy;
+pub mod redo;
 pub mod report;
+pub mod served_addresses;
 pub mod source;
 pub mod spec;
 pub mod sync;
 pub mod text;
 pub mod units;
+pub mod uptime;
+pub mod verdict;
 pub mod version;
 mod wire;
 

@@ -5,6 +5,16 @@ pub fn many_names(all: &[&str]) -> String {
     up_to(all, 12)
 }
 
+/// Lists the first eight names, and counts the others.
+pub fn with_commas(all: &[impl AsRef<str>]) -> String {
+    const NAMED: usize = 8;
+    let named: Vec<&str> = all.iter().take(NAMED).map(AsRef::as_ref).collect();
+    match all.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
 pub(crate) fn up_to(all: &[&str], limit: usize) -> String {
     match all {
         [] => String::new(),

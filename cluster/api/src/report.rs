@@ -7,8 +7,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::actions::Update;
 use crate::changes::is_later;
+use crate::daemon_report::DaemonReport;
 use crate::spec::Declarations;
+use crate::uptime::Uptime;
 use crate::{Head, NodeFailure, NodeReport, ServiceState};
 
 /// Begins a line in the output of a successful step that is meant for the client which waits for the update.
@@ -46,6 +49,14 @@ pub struct Report {
     /// The services that have not passed `health` since an update changed them, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub probations: BTreeMap<String, Probation>,
+    /// What the last update has done. From cluster version 6 on, like the following fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<Update>,
+    /// What the running daemons have made of their configuration, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub daemons: BTreeMap<String, DaemonReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uptime: Option<Uptime>,
 }
 
 /// The changes of a service that its `health` has not confirmed.
@@ -118,6 +129,11 @@ pub struct RolledBack {
 }
 
 impl Report {
+    /// Returns the report as servers below cluster version 6 take it.
+    pub fn without_verdicts(self) -> Self {
+        Self { update: None, daemons: BTreeMap::new(), uptime: None, ..self }
+    }
+
     /// Reads a stored report of either form. Returns `None` for a format of a later build.
     pub fn from_stored(json: &[u8]) -> Option<Self> {
         match serde_json::from_slice(json) {

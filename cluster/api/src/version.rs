@@ -132,6 +132,8 @@ pub enum Feature {
     Pools,
     /// The record of which login has created a token.
     TokenCreators,
+    /// Reports that say what an update has done, what the daemons have made of it, and when the agent stops.
+    Verdicts,
 }
 
 impl Feature {
@@ -189,7 +191,7 @@ impl Feature {
             | Self::TeamDeployments
             | Self::Pools
             | Self::ContainerLogs => 5,
-            Self::TokenCreators => 6,
+            Self::TokenCreators | Self::Verdicts => 6,
         }
     }
 }

@@ -119,30 +119,16 @@ impl<'a> Change<'a> {
 
     /// Returns the services whose plans differ on a node. [`WORKING_COPY`] stands for what the daemons read.
     pub fn services_on(&self, spec: &NodeSpec) -> Result<BTreeSet<String>, FilesError> {
-        self.names_on(spec, |_| false)
+        Ok(changed_names(&self.diff_or_whole(spec)?, self.changed, |_| false))
     }
 
     /// The same, but a service that reads the working copy changes together with it.
     pub fn services_and_tree_on(&self, spec: &NodeSpec) -> Result<BTreeSet<String>, FilesError> {
-        self.names_on(spec, |diff| !diff.service().declared.paths.is_empty())
+        Ok(changed_names(&self.diff_or_whole(spec)?, self.changed, |diff| !diff.service().declared.paths.is_empty()))
     }
 
-    fn names_on(
-        &self,
-        spec: &NodeSpec,
-        needs_tree: fn(&ServiceDiff<'_, '_>) -> bool,
-    ) -> Result<BTreeSet<String>, FilesError> {
-        let diff = self.diff_or_whole(spec)?;
-        let mut names = BTreeSet::new();
-        for service in diff.services().into_iter().filter(ServiceDiff::differs) {
-            names.insert(service.service().name().to_owned());
-            names.extend(needs_tree(&service).then(|| WORKING_COPY.to_owned()));
-        }
-        let changes_list = self.changed.iter().any(|path| is_list_of_cidr(path));
-        if changes_list || diff.has_other_settings() || diff.daemons().iter().any(DaemonDiff::differs) {
-            names.insert(WORKING_COPY.to_owned());
-        }
-        Ok(names)
+    pub(crate) fn changed(&self) -> &'a BTreeSet<String> {
+        self.changed
     }
 
     fn touched(&self, node: &Node<'a>) -> Result<Scope, FilesError> {
@@ -169,6 +155,24 @@ impl<'a> Change<'a> {
         }
         touched
     }
+}
+
+/// Returns the services that differ, and [`WORKING_COPY`] if a document does, or a service that `needs_tree`.
+pub(crate) fn changed_names(
+    diff: &PlanDiff<'_>,
+    changed: &BTreeSet<String>,
+    needs_tree: fn(&ServiceDiff<'_, '_>) -> bool,
+) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for service in diff.services().into_iter().filter(ServiceDiff::differs) {
+        names.insert(service.service().name().to_owned());
+        names.extend(needs_tree(&service).then(|| WORKING_COPY.to_owned()));
+    }
+    let changes_list = changed.iter().any(|path| is_list_of_cidr(path));
+    if changes_list || diff.has_other_settings() || diff.daemons().iter().any(DaemonDiff::differs) {
+        names.insert(WORKING_COPY.to_owned());
+    }
+    names
 }
 
 fn is_list_of_cidr(path: &str) -> bool {

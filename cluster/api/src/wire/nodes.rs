@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Head, INSTALLS_STEP, NodeFailure, NodeHealth, ServiceState, Target, WENT_BACK_STEP};
 use crate::pools::PoolMembership;
 use crate::units::HumanDuration;
+use crate::verdict::Lag;
 
 /// The role of a node in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -116,6 +117,9 @@ pub struct ServiceRevisions {
     /// True if the newest revisions give it the same plan. Present on request, if the servers can tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub up_to_date: Option<bool>,
+    /// Why it is not up to date. Present on request for a single node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks: Option<Lag>,
 }
 
 /// Returns the oldest and the newest revision that something on a node runs, by repository.

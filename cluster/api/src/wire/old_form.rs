@@ -233,6 +233,9 @@ impl Report {
             went_back,
             partial: None,
             probations: BTreeMap::new(),
+            update: None,
+            daemons: BTreeMap::new(),
+            uptime: None,
         };
         for fact in facts {
             match fact {

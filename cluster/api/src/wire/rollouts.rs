@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::NodeFailure;
 use crate::units::HumanDuration;
+use crate::verdict::{NodeOutcome, RunningCommit};
 
 /// How a node is doing with its target, or with a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -84,6 +85,9 @@ pub struct Rollout {
     /// Those of the subclusters in which no further ring begins until an operator resumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paused: Vec<String>,
+    /// A line for each changed service that the other nodes have not proven, so that the `absent` ones cannot be ignored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unproven: Vec<String>,
 }
 
 impl Rollout {
@@ -176,6 +180,13 @@ pub struct SubclusterRollout {
     /// `reverted` then, although the cluster has committed no revert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub corrected_by: Option<u64>,
+    /// The commits of users that the running rollout brings. A revision that is `waiting` is queued behind them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub running: Vec<RunningCommit>,
+    /// While it is queued: what is left of the hold of the rollout that comes first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
+    pub ahead_hold_left: Option<HumanDuration>,
 }
 
 /// A revision in the history of rollouts.
@@ -283,6 +294,18 @@ pub struct RolloutNode {
     /// failure is that of a service which this revision does not change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<NodeFailure>,
+    /// The verdict, which says more than `state`. Absent in the answers of servers before 0.6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<NodeOutcome>,
+    /// What the agent has done for the revision, such as `reloaded nginx`. Known until the node's next update.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub actions: Vec<String>,
+    /// The files of the node's layers that take the place of a changed one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overridden_by: Vec<String>,
+    /// The node is `silent`, and was so before the revision could reach it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub absent: bool,
 }
 
 impl NodeHealth {

@@ -10,6 +10,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use cluster_api::actions::Action;
 use cluster_api::{CommandEvent, Head, StepReport};
 
 /// The code of the answer of a node that does not accept the revisions.
@@ -67,7 +68,11 @@ pub fn lines(event: &CommandEvent) -> Vec<String> {
     }
     let Some(error) = &event.error else {
         let accepted = event.ok.as_ref().and_then(|ok| Accepted::deserialize(ok).ok()).unwrap_or_default();
+        // Agents before 0.6 name only the services.
+        let actions = event.ok.as_ref().and_then(|ok| Vec::<Action>::deserialize(&ok["actions"]).ok());
+        let planned: Vec<String> = actions.iter().flatten().map(Action::planned).collect();
         return vec![match accepted.services.as_slice() {
+            _ if !planned.is_empty() => format!("{node}: ok; {}", planned.join(", ")),
             [] => format!("{node}: ok; no service is affected"),
             services => format!("{node}: ok; affected: {}", services.join(", ")),
         }];
@@ -109,6 +114,13 @@ mod tests {
             (step(false, "unknown x\ntest failed"), vec!["n1: unknown x", "n1: test failed"]),
             (CommandEvent::end("n1", Ok(json!({"services": []}))), vec!["n1: ok; no service is affected"]),
             (CommandEvent::end("n1", Ok(json!({"services": ["a", "b"]}))), vec!["n1: ok; affected: a, b"]),
+            (
+                CommandEvent::end(
+                    "n1",
+                    Ok(json!({"services": ["a"], "actions": [{"service": "a", "verb": "restart"}]})),
+                ),
+                vec!["n1: ok; would restart a"],
+            ),
             (CommandEvent::end("n1", Err(refusal)), vec!["n1: refused: check of web failed: unknown x"]),
             (CommandEvent::end("n1", Err(silent)), vec!["n1: error: no answer within 1m"]),
         ] {

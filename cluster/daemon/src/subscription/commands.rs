@@ -4,13 +4,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::Subscription;
 use super::snapshot::Shared;
+use super::{Source, Subscription};
 use crate::control::{Request, Router, programs};
 use crate::delegation::configuration::{self, ConfigArgs};
 use crate::os::shutdown::Shutdown;
+use cluster_api::daemon_report::{self, DaemonReport};
 use cluster_api::error::Failure;
 use cluster_api::symptoms::{self, Symptom};
+use cluster_api::sync::blocking;
 
 /// A daemon that starts may have to wait so long for its first configuration.
 const START_TIME: Duration = Duration::from_secs(10);
@@ -21,7 +23,7 @@ impl Subscription {
     /// `symptoms`.
     pub fn add_commands(&self, router: Router, shutdown: &Shutdown) -> Router {
         let (started, shared, shutdown) = (Instant::now(), self.shared.clone(), shutdown.clone());
-        let router = self.add_symptom(router, started);
+        let router = self.guard_outcome(self.add_symptom(router, started));
         let router = router.declare(&programs::INFO, move |_, _| {
             let info = shared.info(started);
             async { Ok(info) }
@@ -31,6 +33,27 @@ impl Subscription {
         configuration::add_commands(router, move |args, origins| {
             let answer = shared.describe(&args, origins);
             async { answer }
+        })
+    }
+
+    /// A daemon's `outcome` is about the configuration that it was offered last. The directory may have a newer one.
+    fn guard_outcome(&self, router: Router) -> Router {
+        let Source::Directory(source) = &self.source else { return router };
+        if !router.has(daemon_report::COMMAND) {
+            return router;
+        }
+        let daemon = router.clone();
+        let shared = self.shared.clone();
+        let reader = source.reader();
+        router.command(daemon_report::COMMAND, daemon_report::HELP, move |args, parts| {
+            let (daemon, shared, reader) = (daemon.clone(), shared.clone(), reader.clone());
+            async move {
+                let digest = blocking(move || reader.digest()).await.map_err(|error| Failure::of(&error))?;
+                if !shared.has_decided_on(digest) {
+                    return Ok(json!(DaemonReport::pending("it has not read its new configuration yet")));
+                }
+                daemon.run(Request { command: daemon_report::COMMAND.into(), args }, parts).await
+            }
         })
     }
 

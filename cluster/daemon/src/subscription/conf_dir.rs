@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
-use super::{Settings, Update, Version, Wanted};
+use super::{Content, Settings, Update, Version, Wanted};
 use crate::os::watch_dir::DirWatch;
 use cluster_documents::{ConfError, DirFiles, Files, FilesError, MemoryFiles, NodeConf, conf};
 
@@ -45,6 +45,10 @@ impl DirSource {
         Self { reader: Arc::new(Reader { dir, settings: settings.clone() }), watch, dirty: true }
     }
 
+    pub(super) fn reader(&self) -> Arc<Reader> {
+        self.reader.clone()
+    }
+
     pub(super) fn mark_changed(&mut self) -> bool {
         self.dirty = true;
         true
@@ -64,12 +68,18 @@ impl DirSource {
 }
 
 #[derive(Debug)]
-struct Reader {
+pub(super) struct Reader {
     dir: PathBuf,
     settings: Settings,
 }
 
 impl Reader {
+    /// Returns the digest of the configuration that the directory has now. `None` if it has no valid one. Blocks.
+    pub(super) fn digest(&self) -> Option<[u8; 32]> {
+        let files = read_wanted(&DirFiles::new(&self.dir), &self.settings).ok()?;
+        Content::new(&self.settings, files, Version::default()).ok().map(|content| content.digest())
+    }
+
     fn read(&self) -> Update {
         for _ in 0..ATTEMPTS {
             let opened = match File::open(&self.dir) {

@@ -177,6 +177,15 @@ impl Shared {
             .map(|refused| refused.reason.clone())
     }
 
+    /// Whether the daemon has applied or refused the configuration with this digest. `None` stands for an invalid one.
+    pub(super) fn has_decided_on(&self, digest: Option<[u8; 32]>) -> bool {
+        let state = self.state();
+        match &state.refused {
+            Some(refused) => refused.digest == digest,
+            None => digest.is_some() && state.running.as_ref().map(|running| running.digest()) == digest,
+        }
+    }
+
     pub(super) fn forget_refusal(&self) {
         self.state().refused = None;
     }

@@ -9,15 +9,17 @@ mod lasting;
 
 use std::collections::BTreeMap;
 
+use cluster_api::actions::{Action, Verb};
 use cluster_documents::{FileKind, Files, FilesError, Finding, Findings, services};
 
 use self::fields::{Field, file_fields, settings_text};
 use crate::error::unless_mistake;
 use crate::gate::is_new_mistake;
-use crate::private_keys;
+use crate::reload::{UnitReload, managed_units, recipe_of};
 use crate::secrets::Refusals;
 use crate::{
-    Comparison, FileDiff, Patterns, PlanDiff, PlanError, PlannedFile, Service, ServiceDiff, ServicePlan, Usage,
+    Comparison, FileDiff, Patterns, PlanDiff, PlanError, PlannedFile, Service, ServiceDiff, ServicePlan, Usage, impact,
+    private_keys,
 };
 
 /// What a change does to one node.
@@ -33,6 +35,10 @@ pub struct Preview {
     pub written: BTreeMap<String, String>,
     /// True if files differ whose paths, owners and modes the node's agent does not report.
     pub lacks_destinations: bool,
+    /// What happens to the services of `services.toml` whose files change.
+    pub actions: Vec<Action>,
+    /// The files of more specific layers that take the place of a changed one.
+    pub overridden_by: Vec<String>,
 }
 
 /// A file or a document that differs.
@@ -99,6 +105,7 @@ impl Preview {
             preview.add_service(diff, comparison, service)?;
         }
         preview.add_settings(diff);
+        preview.overridden_by = impact::overridden(diff, comparison.changed).into_values().collect();
         for daemon in diff.daemons() {
             let before = daemon.before.and_then(|plan| plan.text());
             if preview.add_document(daemon.after.kind.file_name(), before, daemon.after.text(), Vec::new()) {
@@ -137,7 +144,13 @@ impl Preview {
                     self.add_file(comparison, file, service.service())?;
                 }
             }
-            (Some(after), None) => self.add_files(comparison, &service.files(), after)?,
+            (Some(after), None) => {
+                let items = self.items.len();
+                self.add_files(comparison, &service.files(), after)?;
+                if self.items.len() > items {
+                    self.actions.extend(action_of(service));
+                }
+            }
         }
         if service.is_redeclared() || self.items.len() + self.mistakes.len() > known {
             self.services.push(service.service().name().to_owned());
@@ -261,6 +274,27 @@ impl Preview {
         }
         Ok(())
     }
+}
+
+/// Returns what the agent does to a service whose files change. The commands of `agent.toml` are not known.
+fn action_of(diff: ServiceDiff<'_, '_>) -> Option<Action> {
+    let service = diff.service();
+    let declared = &service.entry.as_ref()?.service;
+    let reload = declared.reload.as_deref().unwrap_or_default();
+    let verb = if diff.before.is_none() && !managed_units(declared.units.as_deref(), reload).is_empty() {
+        Verb::Start
+    } else if reload.is_empty() {
+        Verb::Update
+    } else if recipe_of(reload).is_some() {
+        Verb::ReloadOrRestart
+    } else {
+        UnitReload::parse(reload).and_then(|command| Verb::of_systemctl(&command.verb)).unwrap_or(Verb::Reload)
+    };
+    let files = diff.files();
+    let leaving = files.iter().filter(|file| file.after.is_none()).map(FileDiff::file);
+    let removed = leaving.filter(|file| !file.source.is_absent && is_still_covered(file, service));
+    let paths = removed.filter(|file| file.key.usage == Usage::Installed).filter_map(PlannedFile::path);
+    Some(Action::new(service.name(), verb, paths.collect()))
 }
 
 /// The agent leaves no such file behind.
