@@ -313,6 +313,7 @@ async fn start(
     let checks = Checks::start(config.clone(), data, holdings.clone(), inbox.clone());
     let (configs, config_receiver) = watch::channel(config.clone());
     let control_service = ControlService {
+        uptake: status::uptake::Uptake::at_start(),
         node: node.into(),
         inbox: inbox.clone(),
         config: config_receiver,
@@ -478,6 +479,7 @@ fn start_workers(
 
 impl Running {
     async fn reconfigure(&mut self, reader: &ConfigReader, snapshot: Snapshot) {
+        self.control_service.note_change().await;
         let config = match reader.read(&snapshot) {
             Ok(config) => Arc::new(config.with_members(&self.endpoints.borrow())),
             Err(error) => {

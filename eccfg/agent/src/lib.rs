@@ -198,6 +198,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     }
     shutdown.spawn(following);
     shutdown.spawn(reporting);
+    shutdown.spawn(announce_stop(reporter.clone(), stop.clone()));
     shutdown.spawn(cluster_daemon::program_trust::follow(PROGRAM.into(), Arc::clone(&identity), stop.clone()));
     if let Some(report) = &ledger.record().report {
         // The last run may have ended before a server received it.
@@ -304,6 +305,11 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         Ok(identity) => pool::hand_over(&options, &data, &node, &identity),
         Err(_) => Ok(()),
     }
+}
+
+async fn announce_stop(reporter: Reporter, stop: CancellationToken) {
+    stop.cancelled().await;
+    reporter.announce_stop();
 }
 
 /// Locks the data directory. The lock of an agent that was killed a moment ago may still be held by a command

@@ -4,35 +4,33 @@
 //! report matters, because it says how far the node is. So the queue holds one, and a report that could not
 //! be delivered is retried until a newer one replaces it.
 //!
-//! A report names the oldest cluster version that the programs on this machine know: daemons that read the
-//! working copy do not report by themselves.
+//! Daemons that read the working copy do not report by themselves. So a report names the oldest cluster version that the
+//! programs on this machine know, and has what the daemons have made of their configuration.
+
+mod daemons;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_api::actions::Update;
 use cluster_api::backoff::Backoff;
 use cluster_api::report::{Partial, Report};
 use cluster_api::spec::Declarations;
 use cluster_api::sync::locked;
+use cluster_api::uptime::Uptime;
 use cluster_api::version;
 use cluster_api::version::Feature;
 use cluster_api::{ClientError, FailureCause, NodeReport, ReportState};
 use cluster_daemon::client::{ApiClient, Call, escape};
 use cluster_daemon::continuity::Withheld;
-use cluster_daemon::control::{self, ControlError};
 use eccfg_agent_core::{AgentReport, Unverified};
 use tokio::sync::watch;
 
+use self::daemons::Daemons;
 use crate::states::{FailedWrite, States, StatesFile};
 use eccfg_base::client::random_key;
-
-/// The daemons that read the working copy.
-const DAEMONS: [&str; 3] = ["duravip", "logd", "cidr"];
-const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often old daemons are asked again: an upgrade restarts them after the agent.
-const OLD_DAEMON_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Takes reports for delivery.
 #[derive(Clone, Debug)]
@@ -50,6 +48,8 @@ pub(crate) struct Outbox {
     is_of_attempt: bool,
     /// What the node runs, if that is a part of a target.
     partial: Option<Partial>,
+    update: Option<Update>,
+    uptime: Uptime,
     /// The node's services. Only the servers get them.
     declarations: Declarations,
     pub(crate) states: States,
@@ -82,6 +82,8 @@ impl Outbox {
             report.probations.insert(name.clone(), probation.reported.clone());
         }
         report.declarations.clone_from(&self.declarations);
+        report.update.clone_from(&self.update);
+        report.uptime = Some(self.uptime.clone());
         Some(report)
     }
 }
@@ -97,7 +99,8 @@ impl Reporter {
 
     pub(crate) fn without_delivery(data: &Path) -> (Reporter, watch::Receiver<Outbox>) {
         let file = StatesFile::open(data);
-        let (outbox, receiver) = watch::channel(Outbox { states: file.stored.clone(), ..Outbox::default() });
+        let uptime = Uptime { boot: dir_lock::boot_id(), ..Uptime::default() };
+        let (outbox, receiver) = watch::channel(Outbox { states: file.stored.clone(), uptime, ..Outbox::default() });
         (Reporter { outbox, file: Arc::new(Mutex::new(file)), stored: watch::Sender::new(None) }, receiver)
     }
 
@@ -112,6 +115,19 @@ impl Reporter {
             outbox.is_of_attempt = true;
             !is_repetition
         });
+    }
+
+    /// Adds what the last update has done to the next report.
+    pub(crate) fn set_update(&self, update: Option<Update>) {
+        self.outbox.send_if_modified(|outbox| {
+            outbox.update = update;
+            false
+        });
+    }
+
+    /// Tells the servers that the agent is stopping, so that they do not take the silence that follows for a crash.
+    pub(crate) fn announce_stop(&self) {
+        self.outbox.send_modify(|outbox| outbox.uptime.is_stopping = true);
     }
 
     /// Lets the next report be delivered even if it equals the last one.
@@ -198,22 +214,21 @@ async fn deliver(
 ) {
     let path = format!("/api/v1/nodes/{}", escape(&node));
     let mut backoff = Backoff::default();
-    let mut daemons = DaemonVersions::default();
-    // The newest report, and the cluster version with which a server has accepted it.
-    let (mut newest, mut delivered): (Option<Report>, Option<u32>) = (None, None);
+    let mut daemons = Daemons::default();
+    let mut newest: Option<Report> = None;
+    // What the daemons had said when a server accepted the newest report.
+    let mut delivered = None;
     loop {
         let mut wait = Duration::MAX;
         if let Some(report) = &newest {
-            let known = daemons.oldest().await;
-            let posted = if delivered == Some(known) { Ok(()) } else { post(&client, &path, report, known).await };
-            match posted {
+            daemons.ask().await;
+            let is_known = delivered == Some(daemons.summary());
+            match if is_known { Ok(()) } else { post(&client, &path, report, &daemons).await } {
                 Ok(()) => {
                     backoff.reset();
-                    delivered = Some(known);
+                    delivered = Some(daemons.summary());
                     stored.send_replace(Some(report.progress.serial));
-                    if known < version::known() {
-                        wait = OLD_DAEMON_INTERVAL;
-                    }
+                    wait = daemons.pause().unwrap_or(wait);
                 }
                 Err(error) if error.is_temporary_for_node() => {
                     tracing::debug!(%error, "the report is sent again");
@@ -228,7 +243,11 @@ async fn deliver(
         }
         tokio::select! {
             changed = reports.changed() => match changed {
-                Ok(()) => (newest, delivered) = (reports.borrow_and_update().report(), None),
+                Ok(()) => {
+                    newest = reports.borrow_and_update().report();
+                    delivered = None;
+                    daemons.expect_news();
+                }
                 Err(_) => break,
             },
             () = tokio::time::sleep(wait) => {}
@@ -236,41 +255,26 @@ async fn deliver(
     }
     // One last attempt; the next start sends the recorded report again.
     if let Some(report) = newest.filter(|_| delivered.is_none()) {
-        let _ = post(&client, &path, &report, daemons.oldest().await).await;
+        let _ = post(&client, &path, &report, &daemons).await;
     }
 }
 
-/// The cluster version that each running daemon on this machine knows.
-#[derive(Default)]
-struct DaemonVersions(BTreeMap<&'static str, u32>);
-
-impl DaemonVersions {
-    /// Asks the daemons, and returns the oldest version on this machine.
-    async fn oldest(&mut self) -> u32 {
-        for daemon in DAEMONS {
-            match tokio::time::timeout(DAEMON_TIMEOUT, control::call(daemon, "version", ())).await {
-                Ok(Ok(answer)) => {
-                    // The first release does not say it.
-                    let its = answer["cluster_version"].as_u64().and_then(|its| u32::try_from(its).ok());
-                    self.0.insert(daemon, its.unwrap_or(version::FIRST));
-                }
-                Ok(Err(ControlError::NotRunning { .. })) => {
-                    self.0.remove(daemon);
-                }
-                // A busy daemon keeps its last known version: the cluster version cannot be lowered again.
-                _ => {}
-            }
-        }
-        self.0.values().copied().fold(version::known(), u32::min)
-    }
-}
-
-/// Sends a report of a machine whose programs know this cluster version. `node` is the path of the node's routes.
-async fn post(client: &ApiClient, node: &str, report: &Report, known: u32) -> Result<(), ClientError> {
-    let mut report = report.clone();
+/// Sends a report in the newest form that the server takes. `node` is the path of the node's routes.
+async fn post(client: &ApiClient, node: &str, report: &Report, daemons: &Daemons) -> Result<(), ClientError> {
+    let known = daemons.oldest_version();
+    let mut report = Report { daemons: daemons.reports(), ..report.clone() };
     report.progress.version = version::text_of(known);
+    let typed = format!("{node}/agent-report");
+    if known >= Feature::Verdicts.version() {
+        match send(client, &typed, &report).await {
+            // A released server refuses fields that it does not know.
+            Err(error) if matches!(error.status(), Some(400 | 404 | 405 | 409 | 422)) => {}
+            sent => return sent,
+        }
+    }
+    let report = report.without_verdicts();
     if known >= Feature::TypedReports.version() {
-        match send(client, &format!("{node}/agent-report"), &report).await {
+        match send(client, &typed, &report).await {
             // A released server has no such route, and a newer one refuses it until the cluster has its version.
             Err(error) if matches!(error.status(), Some(404 | 405 | 409)) => {}
             sent => return sent,

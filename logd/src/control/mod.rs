@@ -10,6 +10,7 @@ pub mod messages;
 mod metrics;
 pub mod symptoms;
 mod trace;
+mod uptake;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -67,6 +68,8 @@ pub struct Control {
     process: Metrics,
     notes: Notes,
     symptoms: Arc<Mutex<Vec<Symptom>>>,
+    /// When it last got a configuration.
+    configured: Arc<Mutex<Option<std::time::Instant>>>,
 }
 
 /// Why a node could not execute a request.
@@ -132,7 +135,17 @@ impl Control {
     pub fn new(node: &str, credentials: Credentials, logs: Arc<Logs>, subscriptions: Arc<Subscriptions>) -> Self {
         let process = Metrics::new(PROGRAM, node);
         let (current, notes) = (Arc::default(), Notes::default());
-        Self { node: node.into(), credentials, logs, subscriptions, current, process, notes, symptoms: Arc::default() }
+        Self {
+            node: node.into(),
+            credentials,
+            logs,
+            subscriptions,
+            current,
+            process,
+            notes,
+            symptoms: Arc::default(),
+            configured: Arc::default(),
+        }
     }
 
     /// What `logd logs` shows beside the journals.
@@ -142,6 +155,7 @@ impl Control {
 
     pub fn configure(&self, current: Current) {
         *self.current() = current;
+        *locked(&self.configured) = Some(std::time::Instant::now());
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
@@ -154,7 +168,12 @@ impl Control {
         let [tail, grep, trace, accept_loss, former_files] = std::array::from_fn(|_| self.clone());
         let [hold, records, acknowledge] = std::array::from_fn(|_| self.subscriptions.clone());
         let symptoms = self.symptoms.clone();
+        let outcome = self.clone();
         Router::new()
+            .command(cluster_api::daemon_report::COMMAND, cluster_api::daemon_report::HELP, move |_: Value, _| {
+                let control = outcome.clone();
+                async move { control.outcome().await }
+            })
             .command(diagnosis::COMMAND, diagnosis::HELP, move |_, _| std::future::ready(to_json(&*locked(&symptoms))))
             .declare(&declared::TAIL, move |args, parts| {
                 let control = tail.clone();

@@ -11,6 +11,7 @@ use cluster_api::daemons::duravip::{
     self as answers, Configuration, Debugging, Done, Explanation, Host, Membership, Neighbours, Overview, Ownership,
     Simulation, Stability, Status, Vip,
 };
+use cluster_api::served_addresses::Shown;
 use cluster_api::sync::locked;
 use cluster_daemon::control::{Failure, Router};
 use cluster_daemon::delegation::programs::{METRICS, duravip as declared};
@@ -18,8 +19,8 @@ use cluster_daemon::subscription::Reporter;
 use cluster_daemon::telemetry::Exposition;
 use duravip_core::{AdminCommand, AdminReply, Member, MemberId};
 use nix::sys::socket::SockProtocol;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -32,6 +33,7 @@ use super::moved::Drained;
 use super::readiness::Readiness;
 use super::symptoms::{self, Onsets};
 use super::troubles::{Troubles, Warning};
+use super::uptake::{self, Uptake};
 use crate::daemon::addresses::lease::Lease;
 use crate::daemon::addresses::watcher::mac_text;
 use crate::daemon::engine::{self, StableSince};
@@ -76,31 +78,7 @@ pub struct ControlService {
     pub troubles: Troubles,
     pub onsets: Arc<Mutex<Onsets>>,
     pub roster: Roster,
-}
-
-/// The answer to `show`, with how far this member has got with its newest configuration. `eccfg commit --wait` and
-/// `eccfg node maintain` read it.
-#[derive(Debug, Serialize)]
-struct Shown {
-    #[serde(flatten)]
-    overview: Overview,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    refusal: Option<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    is_deleted: bool,
-    /// It is deleted, and its vote still counts.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    is_needed: bool,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    undecided_checks: Vec<String>,
-    /// The new and changed checks that have not passed, with their versions.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    unpassed_checks: BTreeMap<String, String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    has_ports: bool,
-    /// Describes the ports at which no other member got through to this one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    blocked: Option<String>,
+    pub uptake: Uptake,
 }
 
 pub(super) fn stopping() -> Failure {
@@ -142,6 +120,11 @@ pub fn router(readiness: &Readiness) -> Router {
     let router = router.command(cluster_api::symptoms::COMMAND, cluster_api::symptoms::HELP, {
         let readiness = readiness.clone();
         move |_: Value, _| answer_symptoms(readiness.clone())
+    });
+    let router = router.command(cluster_api::daemon_report::COMMAND, cluster_api::daemon_report::HELP, {
+        let readiness = readiness.clone();
+        let started = tokio::time::Instant::now();
+        move |_: Value, _| uptake::answer(readiness.clone(), started)
     });
     // What other nodes may send has names of its own.
     declared::ORDERS.iter().fold(router, |router, declaration| {
@@ -256,6 +239,11 @@ impl ControlService {
     }
 
     async fn show(&self, _: Value) -> Result<Value, Failure> {
+        let shown = self.shown().await?;
+        Ok(blocking(|| json!(shown)))
+    }
+
+    pub(super) async fn shown(&self) -> Result<Shown, Failure> {
         let snapshot = self.snapshot().await?;
         let member = &snapshot.member;
         let of_leader = if status::leads(member) { None } else { self.query_leader(member, &StatusQuery::Show).await };
@@ -265,7 +253,7 @@ impl ControlService {
             let has_ports = !self.config.borrow().ports.is_empty();
             let undecided_checks = locked(&self.checks).undecided();
             let unpassed_checks = locked(&self.checks).unpassed();
-            json!(Shown {
+            Shown {
                 overview: self.overview(&snapshot, ownership),
                 refusal: self.subscription.problem(),
                 is_deleted,
@@ -274,7 +262,7 @@ impl ControlService {
                 unpassed_checks,
                 has_ports,
                 blocked: self.troubles.get(symptoms::BLOCKED),
-            })
+            }
         }))
     }
 

@@ -14,5 +14,6 @@ pub mod reasons;
 pub mod recovery;
 pub mod symptoms;
 pub mod troubles;
+pub mod uptake;
 
 pub use queries::*;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_api::actions::Update;
 use cluster_api::report::RolledBack;
 use cluster_api::{NodeFailure, ReportState, StepReport, Target};
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,8 @@ pub(crate) struct Reporting {
     /// The serial of a target, while the newest report says what keeps the node from it. The progress of further attempts
     /// at that target would hide that.
     stuck_at: Option<u64>,
+    /// The last update that has changed a service, with the serial of its target.
+    pub(crate) update: Option<(u64, Update)>,
     /// The report that the driver has yet to send.
     outgoing: Option<AgentReport>,
 }
@@ -67,6 +70,11 @@ impl Ledger {
     /// Returns the report to send, after the state has been stored.
     pub fn take_report(&mut self) -> Option<AgentReport> {
         self.reporting.outgoing.take()
+    }
+
+    /// Returns what the last update has done, unless the agent was restarted since.
+    pub fn last_update(&self) -> Option<Update> {
+        self.reporting.update.as_ref().map(|(_, update)| update.clone())
     }
 
     /// Reports an error that keeps the node from its target until the error is gone.

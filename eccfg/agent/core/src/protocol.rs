@@ -31,8 +31,8 @@ pub enum Rest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrialResult {
     Accepted {
-        /// The services that would get other files.
-        affected: Vec<String>,
+        /// What would happen to the services that get other files.
+        actions: Vec<cluster_api::actions::Action>,
         /// The services that fail, and hold back nothing that the edit changes.
         failed: Vec<String>,
     },

@@ -70,6 +70,9 @@ impl AgentReport {
             went_back: self.went_back,
             partial: None,
             probations: BTreeMap::new(),
+            update: None,
+            daemons: BTreeMap::new(),
+            uptime: None,
         }
     }
 }

@@ -130,7 +130,12 @@ fn remark_on_failure(service: &str) -> StepReport {
 
 fn answer_of(result: TrialResult) -> Answer {
     match result {
-        TrialResult::Accepted { affected, .. } => Ok(json!(Accepted { services: affected })),
+        TrialResult::Accepted { actions, .. } => {
+            let mut answer =
+                json!(Accepted { services: actions.iter().map(|action| action.service.clone()).collect() });
+            answer["actions"] = json!(actions);
+            Ok(answer)
+        }
         TrialResult::Refused(why) => Err(Failure::new(why).code(REFUSED)),
         TrialResult::Busy => {
             Err(Failure::new("an update of this node has not ended").hint("try again later").code("busy"))

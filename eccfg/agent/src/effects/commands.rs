@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cluster_api::actions::Verb;
 use cluster_api::{NOT_FOUND_STATUS, StepReport, Target};
 use cluster_daemon::os::service_manager;
 use cluster_documents::schema::prerequisites::Setup;
@@ -208,6 +209,7 @@ impl CommandRunner<'_> {
 
     /// Adds the report of a command. A failure does not count while the agent or the machine stops.
     pub(super) async fn record(&mut self, mut report: StepReport) -> Result<(), Interrupted> {
+        self.ran.verb = self.ran.verb.max(Verb::take_marked(&mut report.output));
         let StepReport { service, step, ok, duration_ms, .. } = &report;
         tracing::info!(service, step, ok, duration_ms, "ran");
         if !ok && systemd::is_interrupted(self.stop).await {

@@ -192,6 +192,7 @@ impl Driver {
             .map_err(|failed| RecordError::Write(failed.path, std::io::Error::other(failed.cause)));
         let stored = recorded.and_then(|()| self.files.store(ledger));
         if let Some(report) = ledger.take_report() {
+            reporter.set_update(ledger.last_update());
             reporter.send(report, ledger.reported_partial());
         }
         Ok(stored?)

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use cluster_api::actions::Verb;
 use cluster_api::report::WARNING_MARK;
 use cluster_api::{ServiceState, StepReport};
+use cluster_plan::reload::UnitReload;
 use eccfg_agent_core::work::commands::Past;
 use eccfg_agent_core::work::units::is_firewall;
 
@@ -25,6 +27,7 @@ impl CommandRunner<'_> {
         self.touched = units.to_vec();
         let prepare = Some([["systemctl", "reset-failed"].map(str::to_owned).as_slice(), units].concat());
         let acted_on = UnitCommand::of_units(units);
+        self.ran.verb = Verb::of_systemctl(verb);
         self.run_adapted(Adapted { prepare, commands: vec![command], acted_on, ..Adapted::default() }).await
     }
 
@@ -44,7 +47,15 @@ impl CommandRunner<'_> {
         }
         self.note_skipped(&adapted).await;
         self.ran.is_left_alone = adapted.commands.is_empty();
+        let starts_all = adapted.starts_all;
         self.run_adapted(adapted).await?;
+        if starts_all {
+            self.ran.verb = Some(Verb::Start);
+        } else if !self.ran.is_left_alone {
+            let written = UnitReload::parse(&self.service.reload).and_then(|command| Verb::of_systemctl(&command.verb));
+            // A recipe has said what it has done.
+            self.ran.verb = self.ran.verb.or(written).or(Some(Verb::Reload));
+        }
         fault::point("agent.reloaded");
         Ok(())
     }

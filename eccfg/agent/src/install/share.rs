@@ -28,9 +28,16 @@ impl Installer {
                 added.entry(service.to_owned()).or_default().push(change.path.clone());
             }
         }
-        let (emptied, lost_originals) = (plan.emptied.clone(), plan.lost_originals.clone());
-        let replaced_edits = plan.replaced_edits(former);
-        Compared { installed, added, emptied, replaced_edits, lost_originals, shares_paths, ..Compared::default() }
+        Compared {
+            installed,
+            added,
+            removed: plan.removed(),
+            emptied: plan.emptied.clone(),
+            replaced_edits: plan.replaced_edits(former),
+            lost_originals: plan.lost_originals.clone(),
+            shares_paths,
+            ..Compared::default()
+        }
     }
 
     /// Takes the restored files of these entries out of the installation. Idempotent.
@@ -53,6 +60,17 @@ impl Installer {
 }
 
 impl ChangeSet {
+    /// Returns the files that leave the machine, by service.
+    fn removed(&self) -> BTreeMap<String, Vec<MachinePath>> {
+        let leaving = self.changes.iter().filter(|change| change.before.is_some() && change.after.is_none());
+        let leaving: BTreeSet<&MachinePath> = leaving.map(|change| &change.path).collect();
+        let mut removed = BTreeMap::new();
+        for (service, paths) in &self.services {
+            removed.insert(service.clone(), paths.iter().filter(|path| leaving.contains(path)).cloned().collect());
+        }
+        removed
+    }
+
     /// Returns the part that changes the files of these entries, and the rest.
     pub(super) fn split(&self, entries: &[InstallEntry]) -> (ChangeSet, ChangeSet) {
         let is_named = |service: &str| entries.iter().any(|entry| entry.service == service);

@@ -42,6 +42,8 @@ pub(crate) struct Adapted {
     pub(crate) left_alone: Vec<String>,
     /// The units that the commands name, if they are known.
     pub(crate) acted_on: Option<UnitCommand>,
+    /// None of these units runs, so the commands start them.
+    pub(crate) starts_all: bool,
 }
 
 /// Adapts `reload` to the state of its units.
@@ -214,6 +216,7 @@ impl UnitCommand {
         if plan.commands.is_empty() && self.recipe.is_some() {
             plan.prepare = Some(self.loading("build", &self.units));
         }
+        plan.starts_all = as_written.is_empty() && !started.is_empty();
         let units = [started, as_written].concat();
         plan.acted_on = (!units.is_empty()).then(|| UnitCommand { units, ..self.clone() });
         plan

@@ -64,7 +64,7 @@ impl Agent {
             End::Reached if !run.failed_checks.is_empty() => run.failed_checks.remove(0).into(),
             End::Reached => {
                 let failed = trial.by_service().into_keys().collect();
-                return Action::Answer(TrialResult::Accepted { affected, failed });
+                return Action::Answer(TrialResult::Accepted { actions: steps::planned_actions(&run), failed });
             }
             _ => return Action::Answer(TrialResult::Interrupted),
         };

@@ -75,6 +75,9 @@ pub(super) fn check_sealed(cx: &mut Context<'_>) -> Vec<Step> {
         if let Some(why) = ran.failure {
             cx.run.failed_checks.push(Failure::of_commands(why, ran.reports.clone()));
         }
+        if let Some((verb, report)) = ran.verb.zip(ran.reports.first()) {
+            super::actions::note(cx.run, &report.service, verb);
+        }
         for report in ran.reports {
             report_once(cx, report);
         }

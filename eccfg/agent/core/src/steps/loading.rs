@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cluster_api::{GLOBAL, ReportState, StepReport, Target};
 
-use super::{Context, End, Step, proofs, replaced, units};
+use super::{Context, End, Step, actions, proofs, replaced, units};
 use crate::refusal::failed_step;
 use crate::transition::Course;
 use crate::work::commands::{Command, CommandKind, Past, Ran};
@@ -214,8 +214,11 @@ pub(super) fn command(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKin
 pub(super) fn loading(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
     let name = service.name.clone();
     let is_reload = matches!(kind, CommandKind::Reload { .. });
-    command(cx, service, kind).found(move |cx, Ran { reports, failure, units, is_left_alone, .. }| {
+    command(cx, service, kind).found(move |cx, Ran { reports, failure, units, is_left_alone, verb, .. }| {
         cx.run.reports.extend(reports);
+        if let Some(verb) = verb {
+            actions::note(cx.run, &name, verb);
+        }
         if is_reload {
             cx.run.loading.reloaded = units;
         }

@@ -21,6 +21,7 @@
 //!
 //! `loading::load_service` has the steps of each service. Its units are enabled only in [`UPKEEP`], after the update.
 
+mod actions;
 mod addresses;
 mod admission;
 mod checks;
@@ -45,6 +46,7 @@ mod takeover;
 mod units;
 mod upkeep;
 
+pub(crate) use self::actions::planned as planned_actions;
 pub(crate) use self::addresses::review_readiness;
 pub(crate) use self::directories::restore as restore_directories;
 pub(crate) use self::files::pending_update;
@@ -98,6 +100,7 @@ const UPDATE: &[Phase] = &[
     edits::warn_of_replaced,
     edits::warn,
     units::warn_of_given_back,
+    actions::record,
     files::finish,
 ];
 
@@ -151,6 +154,7 @@ const RESUME: &[Phase] = &[
     own_files::report,
     own_files::report_lost,
     edits::warn,
+    actions::record,
     files::finish,
 ];
 

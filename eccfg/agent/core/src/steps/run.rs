@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster_api::actions::Verb;
 use cluster_api::{ReportState, StepReport};
 
 use super::loading::Loading;
@@ -118,6 +119,8 @@ pub(crate) struct Run {
     pub(crate) conflict: Option<String>,
     pub(crate) loading: Loading,
     pub(crate) reports: Vec<StepReport>,
+    /// What has happened to the units of each service. In a trial run, what their checks have announced.
+    pub(crate) verbs: BTreeMap<String, Verb>,
     /// What has failed in a list that goes on after a failure.
     pub(crate) problems: Vec<String>,
     /// The checks that have failed in a trial run, in their order.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cluster_api::actions::Verb;
 use cluster_api::{StepReport, Target};
 use cluster_documents::schema::prerequisites::Setup;
 
@@ -97,6 +98,8 @@ pub struct Ran {
     pub units: Vec<String>,
     /// No unit of the service runs, on purpose, so `reload` has not run.
     pub is_left_alone: bool,
+    /// What it has done to the service. A `check` may say what the `reload` is going to do.
+    pub verb: Option<Verb>,
     /// What a proof has found.
     pub discrepancies: Vec<Discrepancy>,
 }

@@ -210,6 +210,8 @@ pub struct Compared {
     pub installed: BTreeSet<String>,
     /// By service: the files that are written for the first time.
     pub added: BTreeMap<String, Vec<MachinePath>>,
+    /// By service: the files that leave the machine.
+    pub removed: BTreeMap<String, Vec<MachinePath>>,
     /// The services that read a changed path of the working copy.
     pub readers: BTreeSet<String>,
     /// The services that lose their last installed file.

@@ -58,7 +58,14 @@ pub(crate) fn systemctl(verb: &[&str], units: &[String]) -> Result {
     argv.extend_from_slice(verb);
     argv.push("--");
     argv.extend(units.iter().map(String::as_str));
-    if units.is_empty() { Ok(()) } else { run(&argv).map(drop) }
+    if units.is_empty() {
+        return Ok(());
+    }
+    run(&argv)?;
+    if let Some(done) = verb.first().copied().and_then(cluster_api::actions::Verb::of_systemctl) {
+        print(&done.marked());
+    }
+    Ok(())
 }
 
 /// What the units that match a pattern have logged since an uptime.

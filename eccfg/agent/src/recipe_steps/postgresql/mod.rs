@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use cluster_api::actions::Verb;
 use eccfg_agent_core::Discrepancy;
 
 use super::error::{Result, fail, fail_on};
@@ -38,9 +39,19 @@ pub(super) fn check(step: &Step) -> Result {
     for cluster in Cluster::all() {
         if cluster.is_automatic && step.changed.as_ref().is_none_or(|changed| cluster.may_own_any(changed)) {
             cluster.data_directory()?;
+            if let Some(verb) = coming_verb(&cluster, step) {
+                print(&verb.marked());
+            }
         }
     }
     Ok(())
+}
+
+/// Says for a trial run whether the staged files would restart a cluster. `None` if its server cannot be asked.
+fn coming_verb(cluster: &Cluster, step: &Step) -> Option<Verb> {
+    let settings = Settings::of(&cluster.server().ok()??).ok()?;
+    let mut changed = step.listed().filter(|path| path.starts_with(&cluster.directory));
+    Some(if changed.any(|path| settings.needs_restart_for(path)) { Verb::Restart } else { Verb::Reload })
 }
 
 pub(super) fn reload(step: &Step) -> Result {

@@ -78,6 +78,17 @@ impl Pending<'_> {
     }
 }
 
+/// Returns the name and the value in a line of a configuration file.
+fn assignment(line: &str) -> Option<(String, &str)> {
+    let (name, rest) = line.trim_start().split_once([' ', '\t', '='])?;
+    let rest = rest.trim_start_matches([' ', '\t', '=']);
+    let value = match rest.strip_prefix('\'') {
+        Some(quoted) => quoted.split_once('\'')?.0,
+        None => rest.split(['#', ' ', '\t']).next()?,
+    };
+    (!name.starts_with('#')).then(|| (name.to_lowercase(), value))
+}
+
 impl Running {
     /// Returns the file that the setting names, if it is one that a reload reads.
     pub(super) fn path(&self, server: &Server<'_>) -> Option<PathBuf> {
@@ -114,6 +125,20 @@ impl Settings {
     pub(super) fn pending(&self) -> Vec<Pending<'_>> {
         let fixed = self.running.values().filter(|running| running.needs_restart && !running.is_argument);
         fixed.filter_map(|running| self.pending_change(running)).collect()
+    }
+
+    /// Whether a file, as this process sees it, has another value than the server sees there, for a setting that needs a
+    /// restart. A `check` sees the staged file, while the server sees the installed one.
+    pub(super) fn needs_restart_for(&self, file: &Path) -> bool {
+        let text = std::fs::read_to_string(file).unwrap_or_default();
+        let staged: BTreeMap<String, &str> = text.lines().filter_map(assignment).collect();
+        let own_lines = self.lines.iter().filter(|line| line.file == file);
+        let installed: BTreeMap<&str, &str> = own_lines.map(|line| (line.name.as_str(), line.value.as_str())).collect();
+        let mut fixed = self.running.values().filter(|running| running.needs_restart && !running.is_argument);
+        fixed.any(|running| {
+            let value = staged.get(&running.name).copied();
+            value != installed.get(running.name.as_str()).copied() && value != Some(&running.value)
+        })
     }
 
     pub(super) fn prove(&self, cluster: &Cluster, installed: &BTreeSet<PathBuf>) -> Vec<Discrepancy> {

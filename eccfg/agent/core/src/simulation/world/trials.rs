@@ -60,11 +60,16 @@ fn refusal(result: TrialResult) -> String {
     why
 }
 
+fn reloading(services: &[&str], failed: Vec<String>) -> TrialResult {
+    use cluster_api::actions::{Action, Verb};
+    let actions = services.iter().map(|service| Action::new(service, Verb::Reload, Vec::new())).collect();
+    TrialResult::Accepted { actions, failed }
+}
+
 #[test]
 fn edit_beside_a_failure_is_accepted() {
     for failure in [BAD_CHECK, BAD_VERIFY] {
-        let expected = TrialResult::Accepted { affected: vec!["a".into()], failed: vec!["b".into()] };
-        assert_eq!(tried(true, &[failure], &[("a", None)]), expected);
+        assert_eq!(tried(true, &[failure], &[("a", None)]), reloading(&["a"], vec!["b".into()]));
     }
 }
 
@@ -82,7 +87,7 @@ fn edit_that_would_wait_is_refused() {
 
 #[test]
 fn correction_affects_the_waiting_services() {
-    let expected = TrialResult::Accepted { affected: vec!["b".into(), "c".into()], failed: Vec::new() };
+    let expected = reloading(&["b", "c"], Vec::new());
     assert_eq!(tried(true, &[BAD_VERIFY, &[("c", None)]], &[("b", None)]), expected);
 }
 
