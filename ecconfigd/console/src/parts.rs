@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cidr_blocks::Block;
 use cluster_api::units::HumanDuration;
+use cluster_api::verdict::{self, NodeOutcome};
 use cluster_api::{Head, LogEntry, NodeHealth, NodeInfo, Rollout, RolloutNode};
 use cluster_daemon::client::{escape, escape_path};
 use maud::{Markup, html};
@@ -76,6 +77,7 @@ fn health(health: NodeHealth, degraded: bool) -> (Tone, String) {
 /// The same for a node whose state may be absent.
 pub(super) fn state_of(node: &NodeInfo) -> (Tone, String) {
     match node.health {
+        Some(state) if verdict::needs_decision(state, node.failure.as_ref()) => decision(),
         Some(state) => health(state, node.degraded),
         None => (Tone::Plain, if node.hidden { "hidden" } else { "not joined" }.to_owned()),
     }
@@ -84,15 +86,28 @@ pub(super) fn state_of(node: &NodeInfo) -> (Tone, String) {
 /// The same for a revision on a node.
 pub(super) fn state_in(rollout: &Rollout, node: &RolloutNode) -> (Tone, String) {
     let blocker = node.failure.as_ref().and_then(|failure| failure.blocker_of(&rollout.repo, rollout.revision));
-    // A healthy node has a failure too, if that is of a service which the revision does not change.
-    if node.state == NodeHealth::Failed && blocker.is_some() {
-        return (Tone::Warn, "blocked".to_owned());
+    match node.state {
+        state if verdict::needs_decision(state, node.failure.as_ref()) => decision(),
+        NodeHealth::Failed if blocker.is_some() || node.outcome == Some(NodeOutcome::Blocked) => {
+            (Tone::Warn, "blocked".to_owned())
+        }
+        NodeHealth::Silent if verdict::is_unchanged(node) => (Tone::Plain, "silent, but not affected".to_owned()),
+        state => health(state, node.degraded),
     }
-    health(node.state, node.degraded)
+}
+
+fn decision() -> (Tone, String) {
+    (Tone::Warn, verdict::WAITS_FOR_DECISION.to_owned())
 }
 
 pub(super) fn state_badge((tone, word): (Tone, String)) -> Markup {
     badge(tone, &word)
+}
+
+/// What a revision has done on its healthy nodes, as the command line says it.
+pub(super) fn results(rollout: &Rollout) -> Markup {
+    let lines = verdict::node_lines(&verdict::Tally::of(rollout).healthy);
+    html! { @if !lines.is_empty() { pre tabindex="0" { (lines.join("\n")) } } }
 }
 
 /// How long ago a time of the API was, with the time itself.

@@ -23,7 +23,9 @@ use serde::Serialize;
 pub(super) use self::history::page as history;
 pub(super) use self::orders::change;
 use super::frame::{Page, Section};
-use super::parts::{Tone, ago, authorship, badge, counted, end_of, repo_address, state_in, subject, with_code};
+use super::parts::{
+    Tone, ago, authorship, badge, counted, end_of, repo_address, results, state_in, subject, with_code,
+};
 use super::visit::Visit;
 
 /// Nodes that are named with the reason of their failure.
@@ -183,6 +185,7 @@ impl Progress {
                 @for other in &self.unconfirmed { (confirmation(visit, other)) }
                 (confirmation(visit, &self.rollout))
                 (self.failures())
+                (results(&self.rollout))
                 @for subcluster in subclusters { (self.subcluster(visit, subcluster)) }
                 @if subclusters.iter().all(|stage| stage.rings.is_empty() && stage.state == RolloutStage::Done) {
                     @if nodes.is_empty() { p.empty { "No node with an agent uses this repository." } }
@@ -234,6 +237,7 @@ impl Progress {
                 "Subcluster " b { (subcluster.subcluster) } " " (stage_badge(subcluster))
                 @if let Some(reason) = &subcluster.reason { " " (with_code(reason)) }
             }
+            @if let Some(queue) = cluster_api::verdict::queue(subcluster) { p { "Note: " (queue) "." } }
             @if subcluster.changes.iter().any(|change| *change != self.rollout.revision) {
                 p {
                     "This rollout brings "

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use cluster_api::changes::WORKING_COPY;
-use cluster_api::{NodeHealth, NodeInfo, ReportState, ServiceHealth, ServiceRevisions, ServiceState};
+use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
 use cluster_daemon::client::escape;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
-use ecconfigd_api::terms::AGENT;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
@@ -90,8 +89,7 @@ fn why_outdated(node: &NodeInfo) -> Option<&'static str> {
     if node.health == Some(NodeHealth::Silent) {
         return Some("the node is silent");
     }
-    let is_loading = node.reports.iter().any(|report| report.program == AGENT && report.state == ReportState::Applied);
-    is_loading.then_some("the update is not verified yet")
+    cluster_api::verdict::is_loading(&node.reports).then_some("the update is not verified yet")
 }
 
 fn tone(state: ServiceHealth) -> Tone {

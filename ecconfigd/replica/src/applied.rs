@@ -1,20 +1,23 @@
-//! What became of a target on the nodes: judged from the agents' newest reports, and from when the agents were
-//! last heard.
+//! What the servers know about a node: the newest reports of its programs, and when its agent was last heard.
 //!
-//! A report alone proves little, because a stopped agent leaves its last one behind. So a node counts as
-//! healthy only while its agent is heard. Pure decisions; [`crate::core::Core`] has the facts.
+//! A report alone proves little, because a stopped agent leaves its last one behind.
+//!
+//! Non-goal: judging. [`crate::verdict`] decides how a node is doing with a revision.
 
 mod evidence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cluster_api::actions::Update;
+use cluster_api::daemon_report::DaemonReport;
 use cluster_api::report::{HeldService, Probation, Report, WARNING_MARK};
 use cluster_api::units::HumanDuration;
+use cluster_api::uptime::Uptime;
 use cluster_api::version;
 use cluster_api::{
-    EDITS_STEP, FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeHealth, NodeReport, ReportState,
-    RolloutNode, ServiceHealth, ServiceState, Target,
+    EDITS_STEP, FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeReport, ReportState, ServiceHealth,
+    ServiceState, Target,
 };
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -31,8 +34,6 @@ pub const SILENT_AFTER: Duration = Duration::from_secs(30);
 const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
 /// The program whose reports and connections count.
 pub const AGENT: &str = "agent";
-/// Why a node is not at its target that has `autoupdate = false`.
-const BY_HAND: &str = "it is updated by hand";
 /// The servers' clocks differ a little, so a new report may seem to be so far in the future.
 const REPORT_LEAD: time::Duration = time::Duration::seconds(2);
 /// The longest reason in a rollout.
@@ -85,20 +86,22 @@ impl UnnamedWatches {
     }
 }
 
-/// What the cluster knows about a node's agent.
+/// All that a verdict about one node rests on.
 #[derive(Debug, Clone)]
-pub struct Agent {
+pub struct NodeEvidence {
     report: Option<NodeReport>,
     heard: Option<Duration>,
     presence: Presence,
     evidence: Evidence,
-    /// It is a pool's member whose proxy or gateway may have failed.
-    pub(crate) is_cut_off: bool,
+    /// How old the agent's report is, by the wall clock.
+    age: Option<Duration>,
+    /// The reports of other programs that have refused a target, or have failed with it.
+    refusals: Vec<NodeReport>,
 }
 
-impl Agent {
+impl NodeEvidence {
     /// `reports` are those of all programs on the node.
-    pub fn new(node: &NodeName, reports: &[Report], contacts: &Contacts, now: OffsetDateTime) -> Agent {
+    pub fn new(node: &NodeName, reports: &[Report], contacts: &Contacts, now: OffsetDateTime) -> NodeEvidence {
         let whole = reports.iter().find(|report| report.progress.program == AGENT);
         let report = whole.map(|report| report.progress.clone());
         // The servers' memory is lost when all of them restart; the time of the last report is not.
@@ -115,7 +118,50 @@ impl Agent {
             (_, None) => Presence::Silent,
         };
         let evidence = whole.map(Evidence::of).unwrap_or_default();
-        Agent { report, heard, presence, evidence, is_cut_off: false }
+        let others = reports.iter().map(|report| &report.progress).filter(|report| report.program != AGENT);
+        let refusals = others.filter(|report| failure(report).is_some()).cloned().collect();
+        NodeEvidence { report, heard, presence, evidence, age: reported, refusals }
+    }
+
+    pub(crate) fn report(&self) -> Option<&NodeReport> {
+        self.report.as_ref()
+    }
+
+    pub(crate) fn report_age(&self) -> Option<Duration> {
+        self.age
+    }
+
+    /// Returns the report of a program beside the agent that has refused this target.
+    pub(crate) fn refusal_of(&self, target: &Target) -> Option<&NodeReport> {
+        self.refusals.iter().find(|report| report.serial == target.serial)
+    }
+
+    /// Why the servers cannot tell whether the agent is there.
+    pub(crate) fn doubt(&self) -> Option<&str> {
+        match &self.presence {
+            Presence::Unknown(why) => Some(why),
+            Presence::Heard | Presence::Silent => None,
+        }
+    }
+
+    /// Whether the repository declares its services.
+    pub(crate) fn is_managed(&self) -> bool {
+        self.evidence.is_managed
+    }
+
+    /// What the last update has done.
+    pub(crate) fn update(&self) -> Option<&Update> {
+        self.evidence.update.as_ref()
+    }
+
+    /// What the running daemons have made of their configuration.
+    pub(crate) fn daemons(&self) -> &BTreeMap<String, DaemonReport> {
+        &self.evidence.daemons
+    }
+
+    /// `None` below cluster version 6. The report has nothing about daemons then either.
+    pub(crate) fn uptime(&self) -> Option<&Uptime> {
+        self.evidence.uptime.as_ref()
     }
 
     /// False for a node without an agent, as far as the cluster knows.
@@ -145,8 +191,7 @@ impl Agent {
 
     /// The files that were edited by hand, as far as the agent reports them.
     pub fn edited(&self) -> Vec<String> {
-        let steps = self.report.iter().flat_map(|report| &report.steps).filter(|step| step.step == EDITS_STEP);
-        steps.flat_map(|step| step.output.lines()).map(printable).collect()
+        self.report.as_ref().map(edited_files).unwrap_or_default()
     }
 
     /// The directories of the layers whose files the node's services install.
@@ -206,12 +251,14 @@ impl Agent {
 
     /// Names the services that have failed and their steps, and quotes no output.
     pub(crate) fn summary(&self) -> Option<String> {
-        let report = self.report.as_ref()?;
-        let mut parts = Vec::new();
-        for service in self.failed_services() {
-            parts.push(format!("{} of {service} failed", failed_step(report, &service).unwrap_or("the update")));
-        }
+        let parts: Vec<String> = self.failed_services().iter().map(|service| self.summary_of(service)).collect();
         (!parts.is_empty()).then(|| parts.join(", "))
+    }
+
+    /// The same for one service, such as `check of nginx failed`.
+    pub(crate) fn summary_of(&self, service: &str) -> String {
+        let step = self.report.as_ref().and_then(|report| failed_step(report, service));
+        format!("{} of {service} failed", step.unwrap_or("the update"))
     }
 
     /// The revisions that the newest report is about.
@@ -264,71 +311,35 @@ impl Agent {
     }
 
     pub fn is_degraded(&self) -> bool {
-        self.services().values().any(|service| service.state == ServiceHealth::Failing)
+        self.down().any(|(_, service)| service.state == ServiceHealth::Failing)
     }
 
-    /// Why the newest report is a failure, without a [blamed revision](crate::core::Effects::blame).
+    /// Why the newest report is a failure, without a [blamed revision](crate::effects::Effects::blame).
     pub fn failure(&self) -> Option<NodeFailure> {
         failure(self.report.as_ref()?)?;
         Some(self.evidence.failure.clone().unwrap_or_else(|| FailureCause::Other.into()))
     }
 
     /// True if the node's working copy moves only by hand.
-    fn is_manual(&self) -> bool {
+    pub(crate) fn is_manual(&self) -> bool {
         self.report.iter().flat_map(|report| &report.steps).any(|step| step.step == MANUAL_STEP)
     }
 
-    /// The node's health with regard to its present target, and the reason.
-    pub fn health(&self, target: Option<&Target>) -> (NodeHealth, Option<String>) {
-        let Some(report) = &self.report else {
-            return match self.presence {
-                Presence::Heard => (NodeHealth::Pending, Some("its agent has not reported yet".into())),
-                _ => (NodeHealth::Unknown, Some("no agent has ever reported".into())),
-            };
-        };
-        let failure = failure(report);
-        match &self.presence {
-            Presence::Silent => return (NodeHealth::Silent, failure),
-            Presence::Unknown(why) => return (NodeHealth::Unknown, Some(why.clone())),
-            Presence::Heard => {}
-        }
-        let is_elsewhere = target.is_some_and(|target| target.repos != report.repos);
-        if self.is_manual() {
-            return match progress(report) {
-                (NodeHealth::Healthy, _) if is_elsewhere => (NodeHealth::Manual, Some(BY_HAND.into())),
-                progress => progress,
-            };
-        }
-        if is_elsewhere && target.is_some_and(|target| target.serial > report.serial) {
-            return (NodeHealth::Pending, Some(format!("it is at target {}", report.serial)));
-        }
-        progress(report)
+    /// The services that are failing, or whose steps were skipped. They prove nothing about a change.
+    pub(crate) fn down(&self) -> impl Iterator<Item = (&String, &ServiceState)> {
+        self.evidence
+            .services
+            .iter()
+            .filter(|(_, service)| self.presence == Presence::Heard && service.needs_attention())
     }
 
-    /// How far the node got with a revision of a repository.
-    pub fn rollout(&self, repo: &str, revision: u64, target: Option<&Target>) -> RolloutNode {
-        let at = self.report.as_ref().and_then(|report| report.repos.get(repo)).map(|head| head.revision);
-        let (state, reason) = self.rollout_state(repo, revision, at, target);
-        // An answer has thousands of nodes, and the whole text is in the node's report.
-        let reason = reason.as_deref().map(first_line);
-        let services = self.services().into_iter().filter(|(_, service)| service.needs_attention());
-        let mut warnings: Vec<String> = services.map(|(name, service)| format!("{name} is {service}")).collect();
-        if at >= Some(revision) {
-            warnings.extend(self.step_warnings());
-        }
-        RolloutNode {
-            state,
-            revision: at,
-            reason,
-            heard: self.heard(),
-            degraded: self.is_degraded(),
-            warnings,
-            failure: self.failure().filter(|_| state == NodeHealth::Failed && at >= Some(revision)),
-        }
+    /// Whether a service has probes, and none has decided its state since the agent started.
+    pub(crate) fn is_unprobed(&self, service: &str) -> bool {
+        self.evidence.services.get(service).is_some_and(|state| state.reason.as_deref() == Some(NOT_PROBED))
     }
 
     /// The warnings of the steps that have succeeded in the last update.
-    fn step_warnings(&self) -> Vec<String> {
+    pub(crate) fn step_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for step in self.report.iter().flat_map(|report| &report.steps).filter(|step| step.ok && step.is_command()) {
             for text in step.output.lines().filter_map(|line| line.strip_prefix(WARNING_MARK)) {
@@ -341,59 +352,15 @@ impl Agent {
         }
         warnings
     }
-
-    fn rollout_state(
-        &self,
-        repo: &str,
-        revision: u64,
-        at: Option<u64>,
-        target: Option<&Target>,
-    ) -> (NodeHealth, Option<String>) {
-        let Some(report) = &self.report else {
-            return (NodeHealth::Pending, Some("its agent has not reported yet".into()));
-        };
-        if self.presence == Presence::Silent {
-            return (NodeHealth::Silent, failure(report));
-        }
-        // A freeze raises the serial and keeps the revisions.
-        let newest = target.is_none_or(|target| report.serial >= target.serial || report.repos == target.repos);
-        match at {
-            Some(at) if at >= revision && self.evidence.still_runs(repo, revision, report) => {
-                (NodeHealth::Healthy, None)
-            }
-            Some(at) if at >= revision => match progress(report) {
-                // A newer target includes the revision, and is about to be tried.
-                (NodeHealth::Failed, reason) if !newest && !self.is_manual() => (NodeHealth::Pending, reason),
-                judged => judged,
-            },
-            at if self.is_manual() => {
-                let at = at.map(|at| format!(", and is at revision {at}")).unwrap_or_default();
-                (NodeHealth::Manual, Some(format!("{BY_HAND}{at}")))
-            }
-            _ if target.is_some_and(|target| target.frozen.iter().any(|frozen| frozen == repo)) => {
-                let at = at.map(|at| format!(" at revision {at}")).unwrap_or_default();
-                (NodeHealth::Failed, Some(format!("{repo} is in CONFLICT: the node stays{at}")))
-            }
-            Some(at) => (NodeHealth::Pending, Some(format!("it is at revision {at}"))),
-            None => (NodeHealth::Pending, Some(format!("it does not have {repo} yet"))),
-        }
-    }
 }
 
-/// What the report says about its own target.
-fn progress(report: &NodeReport) -> (NodeHealth, Option<String>) {
-    match report.state {
-        ReportState::Healthy => (NodeHealth::Healthy, None),
-        ReportState::Failed | ReportState::Refused => (NodeHealth::Failed, failure(report)),
-        ReportState::Fetched if !report.detail.is_empty() => (NodeHealth::Pending, Some(first_line(&report.detail))),
-        ReportState::Fetched => (NodeHealth::Pending, Some("it checks the revision".into())),
-        ReportState::Checked => (NodeHealth::Pending, Some("it installs the revision".into())),
-        ReportState::Applied => (NodeHealth::Pending, Some("its services load the revision".into())),
-    }
+pub(crate) fn edited_files(report: &NodeReport) -> Vec<String> {
+    let steps = report.steps.iter().filter(|step| step.step == EDITS_STEP);
+    steps.flat_map(|step| step.output.lines()).map(printable).collect()
 }
 
 /// The reason of a failure, which always has one.
-fn failure(report: &NodeReport) -> Option<String> {
+pub(crate) fn failure(report: &NodeReport) -> Option<String> {
     let failed = matches!(report.state, ReportState::Failed | ReportState::Refused);
     failed.then(|| match report.detail.trim() {
         "" => "its agent gave no reason".to_owned(),
@@ -417,12 +384,21 @@ pub fn parse_reports(records: &[ReportRecord]) -> Vec<Report> {
     records.iter().filter_map(|record| Report::from_stored(&record.json)).collect()
 }
 
+/// Completes what an agent has said about its stops and boots from its previous report. Call it before the report is stored.
+pub(crate) fn follow_uptime(report: &mut Report, previous: Option<&Report>, clock_ms: u64) {
+    let previous = previous.and_then(|previous| Some((previous.uptime.as_ref()?, &previous.progress.repos)));
+    if let Some(uptime) = &mut report.uptime {
+        uptime.follow(previous, clock_ms, SILENT_AFTER.as_secs() * 1000);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_api::Fact;
+    use cluster_api::{Fact, NodeHealth};
 
     use super::*;
+    use crate::verdict::health_with_target;
 
     const NOW: OffsetDateTime = time::macros::datetime!(2026-12-23 12:00 UTC);
 
@@ -443,22 +419,22 @@ mod tests {
     }
 
     /// An agent that was heard so many seconds ago.
-    fn agent(heard_s: Option<u64>, report: Option<NodeReport>) -> Agent {
+    fn agent(heard_s: Option<u64>, report: Option<NodeReport>) -> NodeEvidence {
         agent_as_seen(heard_s, report, None)
     }
 
-    fn agent_as_seen(heard_s: Option<u64>, report: Option<NodeReport>, uncertain: Option<&str>) -> Agent {
+    fn agent_as_seen(heard_s: Option<u64>, report: Option<NodeReport>, uncertain: Option<&str>) -> NodeEvidence {
         let node: NodeName = "n1".parse().unwrap();
         let ago = heard_s.map(|seconds| (node.clone(), Duration::from_secs(seconds))).into_iter().collect();
         let contacts = Contacts { ago, uncertain: uncertain.map(str::to_owned), ..Contacts::default() };
-        Agent::new(&node, &Vec::from_iter(report.map(Report::from_old_form)), &contacts, NOW)
+        NodeEvidence::new(&node, &Vec::from_iter(report.map(Report::from_old_form)), &contacts, NOW)
     }
 
     #[test]
     fn report_of_the_future_is_no_contact() {
         let health = |time: &str| {
             let report = NodeReport { time: Some(time.into()), ..report(3, 3, ReportState::Healthy, "") };
-            agent(None, Some(report)).health(None).0
+            health_with_target(&agent(None, Some(report)), None).0
         };
         assert_eq!(health("2026-12-23T12:00:01.000Z"), NodeHealth::Healthy);
         assert_eq!(health("2031-12-23T12:00:00.000Z"), NodeHealth::Silent);
@@ -467,7 +443,7 @@ mod tests {
     #[test]
     fn only_a_heard_node_is_healthy() {
         let healthy = || Some(report(3, 3, ReportState::Healthy, ""));
-        let at = |agent: Agent| agent.health(Some(&target(3, 3))).0;
+        let at = |agent: NodeEvidence| health_with_target(&agent, Some(&target(3, 3))).0;
         assert_eq!(at(agent(Some(30), healthy())), NodeHealth::Healthy);
         assert_eq!(at(agent(Some(31), healthy())), NodeHealth::Silent);
         assert_eq!(at(agent(None, healthy())), NodeHealth::Silent);
@@ -475,29 +451,7 @@ mod tests {
         assert_eq!(at(agent_as_seen(Some(1), healthy(), Some("old"))), NodeHealth::Healthy);
         assert_eq!(at(agent(None, None)), NodeHealth::Unknown);
         assert_eq!(at(agent(Some(1), None)), NodeHealth::Pending);
-        assert_eq!(agent(Some(1), healthy()).health(Some(&target(4, 4))).0, NodeHealth::Pending);
-    }
-
-    #[test]
-    fn node_that_is_updated_by_hand_is_not_waited_for() {
-        let by_hand = |state, revision| {
-            let manual = serde_json::json!([{
-                "service": "working copy", "step": MANUAL_STEP, "ok": true, "exit": null, "duration_ms": 0, "output": "",
-            }]);
-            let steps = serde_json::from_value(manual).unwrap();
-            agent(Some(1), Some(NodeReport { steps, ..report(revision, revision, state, "") }))
-        };
-        let target = target(4, 4);
-        let mut empty = by_hand(ReportState::Healthy, 4);
-        empty.report.as_mut().unwrap().repos.clear();
-        assert_eq!(empty.health(Some(&target)).0, NodeHealth::Manual, "nothing was pulled yet");
-        let behind = by_hand(ReportState::Healthy, 3);
-        assert_eq!(behind.health(Some(&target)).0, NodeHealth::Manual);
-        let node = behind.rollout("default", 4, Some(&target));
-        assert_eq!((node.state, node.state.is_pending()), (NodeHealth::Manual, false));
-        assert_eq!(node.reason.unwrap(), "it is updated by hand, and is at revision 3");
-        assert_eq!(by_hand(ReportState::Healthy, 4).health(Some(&target)).0, NodeHealth::Healthy);
-        assert_eq!(by_hand(ReportState::Failed, 3).health(Some(&target)).0, NodeHealth::Failed);
+        assert_eq!(health_with_target(&agent(Some(1), healthy()), Some(&target(4, 4))).0, NodeHealth::Pending);
     }
 
     /// Programs of the first release watch without a name.
@@ -521,20 +475,8 @@ mod tests {
         ] {
             let node: NodeName = "n1".parse().unwrap();
             let contacts = Contacts { unnamed: [(node.clone(), unnamed)].into(), ..Contacts::default() };
-            let agent = Agent::new(&node, &reports, &contacts, NOW);
-            assert_eq!(agent.health(Some(&target(3, 3))).0, health, "{unnamed} {reports:#?}");
-        }
-    }
-
-    #[test]
-    fn freeze_does_not_change_a_nodes_state() {
-        let frozen = Target { frozen: vec!["default".into()], ..target(4, 3) };
-        for (reported, health) in
-            [(ReportState::Healthy, NodeHealth::Healthy), (ReportState::Failed, NodeHealth::Failed)]
-        {
-            let agent = agent(Some(1), Some(report(3, 3, reported, "")));
-            assert_eq!(agent.health(Some(&frozen)).0, health);
-            assert_eq!(agent.rollout("default", 3, Some(&frozen)).state, health);
+            let agent = NodeEvidence::new(&node, &reports, &contacts, NOW);
+            assert_eq!(health_with_target(&agent, Some(&target(3, 3))).0, health, "{unnamed} {reports:#?}");
         }
     }
 
@@ -548,40 +490,8 @@ mod tests {
     }
 
     #[test]
-    fn warnings_of_successful_steps_reach_the_rollout() {
-        let steps = serde_json::json!([
-            { "service": "wall", "step": "reload", "ok": true, "exit": 0, "output": "loaded\nwarning: a table is gone" },
-            { "service": "web", "step": "check", "ok": false, "exit": 1, "output": "warning: part of a failure" },
-        ]);
-        let steps = serde_json::from_value(steps).unwrap();
-        let agent = agent(Some(1), Some(NodeReport { steps, ..report(3, 3, ReportState::Healthy, "") }));
-        assert_eq!(agent.rollout("default", 3, None).warnings, ["wall: a table is gone"]);
-        assert!(agent.rollout("default", 4, None).warnings.is_empty());
-    }
-
-    #[test]
     fn last_report_tells_time_after_a_restart() {
         let silent = agent(None, Some(report(3, 3, ReportState::Healthy, "")));
         assert_eq!(silent.heard().unwrap().to_string(), "1h");
-    }
-
-    #[test]
-    fn rollout_ends_when_the_revision_is_judged() {
-        let state =
-            |report: NodeReport, target: &Target| agent(Some(1), Some(report)).rollout("default", 4, Some(target));
-        let now = target(4, 4);
-        assert_eq!(state(report(3, 3, ReportState::Healthy, ""), &now).state, NodeHealth::Pending);
-        assert_eq!(state(report(4, 4, ReportState::Applied, ""), &now).state, NodeHealth::Pending);
-        assert_eq!(state(report(4, 4, ReportState::Healthy, ""), &now).state, NodeHealth::Healthy);
-        assert_eq!(state(report(5, 5, ReportState::Healthy, ""), &target(5, 5)).state, NodeHealth::Healthy);
-        let failed = state(report(4, 4, ReportState::Failed, "reload failed"), &now);
-        assert_eq!((failed.state, failed.reason.as_deref()), (NodeHealth::Failed, Some("reload failed")));
-        // The next revision may mend it.
-        let newer = target(5, 5);
-        assert_eq!(state(report(4, 4, ReportState::Failed, "reload failed"), &newer).state, NodeHealth::Pending);
-        let frozen = Target { frozen: vec!["default".into()], ..target(5, 4) };
-        let held = state(report(5, 3, ReportState::Healthy, ""), &frozen);
-        assert_eq!(held.state, NodeHealth::Failed);
-        assert!(held.reason.unwrap().contains("stays at revision 3"));
     }
 }

@@ -22,13 +22,13 @@ mod commits;
 mod connectivity;
 mod contacts;
 mod continuity;
+mod corrections;
 mod data_dir;
 mod delegation;
 mod diagnosis;
 mod disk;
 mod disk_probe;
 mod editions;
-mod effects;
 mod epochs;
 mod first_facts;
 pub(crate) mod forward;
@@ -96,8 +96,6 @@ pub use self::data_dir::{BOOTSTRAP_MARKER, CONFIG_FILE};
 pub use self::delegation::{Commands, CoreUplink, Order};
 pub use self::diagnosis::DiagnosisRecords;
 pub use self::disk::{has_free_space, reports_full_disk};
-pub use self::effects::Effects;
-pub(crate) use self::effects::KnownEffects;
 pub use self::epochs::Epochs;
 use self::forward::{RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};
@@ -125,6 +123,7 @@ pub use self::trials::Trials;
 pub use self::watches::Watches;
 pub use crate::commit::TemplateFile;
 use crate::commit::{CommitQueue, CommitterStats, Proposer};
+use crate::effects::{Effects, KnownEffects};
 use crate::entry::{Moment, NodeName, Outcome};
 use crate::error::{Error, Result};
 use crate::peer;
@@ -203,6 +202,10 @@ impl From<StateError> for Error {
 }
 
 impl Core {
+    pub fn effects(&self) -> Effects<'_> {
+        Effects { state: self.replicated().state(), known: &self.inner.effects }
+    }
+
     /// Whether this node serves requests.
     pub fn readiness(&self) -> Readiness {
         self.inner.readiness.borrow().clone()

@@ -14,9 +14,9 @@ use cluster_plan::gate::GateLimits;
 use openraft::EntryPayload;
 use repos::{RefName, TreeChange};
 
-use crate::applied::Contacts;
+use crate::applied::{AGENT, Contacts, follow_uptime};
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
-use crate::core::{Effects, KnownEffects};
+use crate::effects::{Effects, KnownEffects};
 use crate::entry::{
     Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord, SnapshotFile,
 };
@@ -151,7 +151,10 @@ impl Leader {
     }
 
     pub fn report(&mut self, node: &NodeName, report: &Report) -> Result<()> {
-        let json = serde_json::to_vec(report).map_err(Error::internal)?;
+        let previous = self.state.report(node, AGENT)?.and_then(|stored| Report::from_stored(&stored.json));
+        let mut report = report.clone();
+        follow_uptime(&mut report, previous.as_ref(), self.clock_ms);
+        let json = serde_json::to_vec(&report).map_err(Error::internal)?;
         let record = ReportRecord { node: node.clone(), program: report.progress.program.clone(), json };
         self.apply(vec![Op::PutReport(record)], Vec::new())
     }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::diagnosis::DoctorEvent;
+use cluster_api::diagnosis::{ClusterFinding, DoctorEvent};
 use cluster_api::sync::locked;
 use cluster_api::version::Feature;
 use cluster_api::{CheckupEvent, DoctorLine, Level};
@@ -25,23 +25,36 @@ const QUEUE: usize = 32;
 const EDITIONS_TIME: Duration = Duration::from_secs(10);
 
 /// Begins an examination. With `deep`, every server also reads all of its data.
+///
+/// An account that does not manage nodes gets the findings of a fresh diagnosis, as far as it may see them.
 pub fn examine(
     app: Arc<App>,
     caller: &Caller,
     deep: bool,
 ) -> Result<impl Stream<Item = DoctorEvent> + use<>, ApiError> {
-    authorize(caller, Action::ManageNodes)?;
+    authorize(caller, if deep { Action::ManageNodes } else { Action::ReadCluster })?;
+    let caller = caller.clone();
     let (events, mut receiver) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
         tokio::select! {
-            () = run(&app, deep, &events) => {}
+            () = run(&app, &caller, deep, &events) => {}
             () = events.closed() => {}
         }
     });
     Ok(futures::stream::poll_fn(move |context| receiver.poll_recv(context)))
 }
 
-async fn run(app: &Arc<App>, deep: bool, events: &mpsc::Sender<DoctorEvent>) {
+async fn run(app: &Arc<App>, caller: &Caller, deep: bool, events: &mpsc::Sender<DoctorEvent>) {
+    if authorize(caller, Action::ManageNodes).is_err() {
+        let findings = super::fresh(app).await.findings.clone();
+        let caller = caller.clone();
+        let own = app.node_name().to_string();
+        let seen = app.blocking(move || Ok(finding_lines(&findings, &own, |finding| finding.as_seen_by(&caller))));
+        for line in seen.await.unwrap_or_default() {
+            drop(events.send(line).await);
+        }
+        return;
+    }
     // A former member can examine nothing, and its diagnosis says so.
     let (diagnosis, verdicts) = match app.core.quorum().removed() {
         Some(_) => (super::fresh(app).await, Verdicts::default()),
@@ -149,15 +162,21 @@ fn lines(diagnosis: &Diagnosis, further: Verdicts, own: &str) -> Vec<DoctorEvent
     let just_found = |found| Tracked { found, since_ms: now_ms(), is_established: false, silence: None };
     let findings: Vec<Tracked> =
         diagnosis.findings.iter().cloned().chain(further.found.into_iter().map(just_found)).collect();
-    let count = |level| {
-        let counted = findings.iter().filter(|finding| finding.found.kind.level == level && finding.silence.is_none());
-        u32::try_from(counted.count()).unwrap_or(u32::MAX)
-    };
     let mut lines = Vec::new();
     for Passed { node, check, message } in diagnosis.passed.iter().cloned().chain(further.passed) {
         lines.push(DoctorLine::Finding { node, check: check.to_owned(), level: Level::Ok, message }.into());
     }
-    lines.extend(findings.iter().map(|finding| DoctorEvent::of(finding.api(), own)));
+    lines.extend(finding_lines(&findings, own, Tracked::api));
+    lines
+}
+
+/// A line for each finding, and the last line.
+fn finding_lines(findings: &[Tracked], own: &str, show: impl Fn(&Tracked) -> ClusterFinding) -> Vec<DoctorEvent> {
+    let count = |level| {
+        let counted = findings.iter().filter(|finding| finding.found.kind.level == level && finding.silence.is_none());
+        u32::try_from(counted.count()).unwrap_or(u32::MAX)
+    };
+    let mut lines: Vec<_> = findings.iter().map(|finding| DoctorEvent::of(show(finding), own)).collect();
     lines.push(DoctorLine::End { bad: count(Level::Bad), warned: count(Level::Warn) }.into());
     lines
 }

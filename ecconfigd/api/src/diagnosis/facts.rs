@@ -8,10 +8,10 @@ use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::source::SourceStatus;
 use cluster_api::sync::locked;
 use cluster_api::version::{Feature, Reached};
-use cluster_api::{BlamedRevision, NodeFailure, NodeReport, SecretInfo, Stop, Target};
+use cluster_api::{BlamedRevision, NodeFailure, NodeReport, SecretInfo, ServiceHealth, Stop, Target};
 use cluster_documents::Files as _;
 use cluster_plan::templates::RULES_FILE;
-use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
+use ecconfigd_replica::applied::{Contacts, NodeEvidence, parse_reports};
 use ecconfigd_replica::core::{Core, Group, Review};
 use ecconfigd_replica::entry::{
     BackupRecord, ConfirmationRecord, FindingRecord, NodeName, NodeRecord, PoolRecord, RepoName, RepoRecord,
@@ -112,12 +112,14 @@ pub(super) struct NodeFacts {
     pub pool: Option<Arc<PoolRecord>>,
     pub target: Option<Target>,
     pub reports: Vec<NodeReport>,
-    pub agent: Agent,
+    pub agent: NodeEvidence,
     pub failure: Option<NodeFailure>,
     /// Of further services that have failed on a node with a part of its target, each with its reason.
     pub other_failures: Vec<(NodeFailure, String)>,
     /// By service: the revisions since which its probes fail.
     pub broken_by: BTreeMap<String, Vec<BlamedRevision>>,
+    /// By failing service: its last commit, if that is recent.
+    pub last_changes: BTreeMap<String, BlamedRevision>,
     /// The daemons that its documents give work.
     pub needs: Vec<String>,
     pub past: Past,
@@ -213,7 +215,7 @@ impl NodeFacts {
     fn read(core: &Core, record: Arc<NodeRecord>, contacts: &Contacts, needs: &RequiredDaemons) -> Result<Self> {
         let name = &record.name;
         let reports = parse_reports(&core.reports().of_node(name)?);
-        let agent = Agent::new(name, &reports, contacts, OffsetDateTime::now_utc());
+        let agent = NodeEvidence::new(name, &reports, contacts, OffsetDateTime::now_utc());
         let failure = agent.failure().map(|failure| core.effects().blame(&record, &agent, failure));
         let first_service = failure.as_ref().and_then(|failure| failure.service.as_ref());
         let mut other_failures = Vec::new();
@@ -222,11 +224,17 @@ impl NodeFacts {
                 other_failures.push((core.effects().blame(&record, &agent, failure), reason));
             }
         }
+        let mut last_changes = BTreeMap::new();
+        for (service, _) in agent.services().into_iter().filter(|(_, own)| own.state == ServiceHealth::Failing) {
+            last_changes
+                .extend(core.effects().recent_change(&record, &agent, &service).map(|change| (service, change)));
+        }
         let reports: Vec<NodeReport> = reports.into_iter().map(|report| report.progress).collect();
         Ok(Self {
             target: core.watches().target(name).ok().map(|target| target.api()),
             failure,
             other_failures,
+            last_changes,
             broken_by: core.effects().blame_broken_services(&record, &agent),
             agent,
             needs: needs.get(name).cloned().unwrap_or_default(),

@@ -15,7 +15,7 @@ use super::effect::{Tab, tabbed};
 use super::{api_address, rollback};
 use crate::frame::{Page, Section};
 use crate::parts::{
-    ago, authorship, breadcrumbs, commit_name, heard, revealed, state_badge, state_in, subject, with_code,
+    ago, authorship, breadcrumbs, commit_name, heard, results, revealed, state_badge, state_in, subject, with_code,
 };
 use crate::rollouts::{confirmation, stage_badge};
 use crate::visit::Visit;
@@ -178,6 +178,7 @@ fn nodes(rollout: &Rollout) -> Markup {
                     " " (healthy) " of " (all) " run it"
                 }
             }
+            (results(rollout))
             @if let Some(note) = rollout.unused_note() { p.hint { "Note: " (note) "." } }
             ul.plain {
                 @for (name, node) in others.iter().take(SHOWN) {

@@ -4,13 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_api::actions::{MAX_ACTIONS, Update};
 use cluster_api::changes::WORKING_COPY;
+use cluster_api::daemon_report::{DAEMONS, DaemonReport};
 use cluster_api::names::item_name_error;
 use cluster_api::report::{Partial, Probation, Report, SKIPPED_HEALTH};
 use cluster_api::text::printable;
+use cluster_api::uptime::Uptime;
 use cluster_api::{FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, ReportState, ServiceState};
 
-use super::first_line;
+use super::{STEP_WARNINGS, first_line};
 
 /// The steps of an update.
 const COMMANDS: [&str; 3] = ["check", "reload", "verify"];
@@ -28,6 +31,10 @@ pub(super) struct Evidence {
     pub(super) probations: BTreeMap<String, Probation>,
     /// A skipped reload is no such evidence: the update itself may have stopped the unit.
     pub(super) failed_before: BTreeSet<String>,
+    pub(super) is_managed: bool,
+    pub(super) update: Option<Update>,
+    pub(super) daemons: BTreeMap<String, DaemonReport>,
+    pub(super) uptime: Option<Uptime>,
 }
 
 impl Evidence {
@@ -46,7 +53,16 @@ impl Evidence {
             staying,
             probations: BTreeMap::new(),
             failed_before: BTreeSet::new(),
+            is_managed: whole.declarations.systems.is_some(),
+            update: whole.update.clone().map(harmless_update),
+            daemons: BTreeMap::new(),
+            uptime: whole.uptime.clone(),
         };
+        for (name, daemon) in whole.daemons.iter().filter(|(name, _)| DAEMONS.contains(&name.as_str())) {
+            let warnings = daemon.warnings.iter().take(STEP_WARNINGS).map(|warning| first_line(warning)).collect();
+            let harmless = DaemonReport { state: daemon.state, reason: first_line(&daemon.reason), warnings };
+            evidence.daemons.insert(name.clone(), harmless);
+        }
         for (name, probation) in whole.probations.clone().into_iter().filter(|(name, _)| is_name(name)) {
             evidence.probations.insert(name, Probation { failure: line(probation.failure), ..probation });
         }
@@ -67,14 +83,6 @@ impl Evidence {
         evidence.failure = evidence.failure.map(harmless_failure);
         evidence
     }
-
-    /// True if the node has accepted this revision, and the report is about other ones that have left it intact.
-    pub(super) fn still_runs(&self, repo: &str, revision: u64, report: &NodeReport) -> bool {
-        let cause = self.failure.as_ref().map(|failure| failure.cause);
-        self.runs != report.repos
-            && self.runs.get(repo).is_some_and(|head| head.revision >= revision)
-            && !matches!(cause, Some(FailureCause::RollbackFailed | FailureCause::WentBack))
-    }
 }
 
 fn is_name(name: &str) -> bool {
@@ -90,6 +98,15 @@ fn take_staying(partial: &mut Partial) -> BTreeMap<String, BTreeMap<String, Head
 fn harmless_failure(NodeFailure { cause, service, path, .. }: NodeFailure) -> NodeFailure {
     let service = service.filter(|name| is_name(name));
     NodeFailure { cause, service, path: path.as_deref().map(first_line), blamed: None }
+}
+
+fn harmless_update(mut update: Update) -> Update {
+    update.actions.retain(|action| is_name(&action.service));
+    update.actions.truncate(MAX_ACTIONS);
+    for path in update.actions.iter_mut().flat_map(|action| &mut action.removed) {
+        *path = first_line(path);
+    }
+    update
 }
 
 fn harmless_partial(mut partial: Partial) -> Partial {

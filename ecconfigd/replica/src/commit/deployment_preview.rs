@@ -115,7 +115,8 @@ impl BatchBuilder {
             return Ok(false);
         }
         let state = self.state.clone();
-        rollout::would_undo(&state, &mut self.pending_repo(repo)?.draft, repo, candidate.head)
+        let view = self.view.clone();
+        rollout::would_undo(&state, &view, &mut self.pending_repo(repo)?.draft, repo, candidate.head)
     }
 
     /// Returns the present and the deployed tree of `global`, if they differ in more than what the cluster owns.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cluster_api::redo::OwnRevert;
 use cluster_api::sync::blocking;
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
@@ -14,7 +15,9 @@ use cluster_api::{Revert, RolloutAction, Stop, SubclusterRollout};
 use super::Core;
 use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _, PushOutcome, PushRequest};
-use crate::entry::{AuditEvent, Author, ConfirmationRecord, Op, Outcome, RepoName, RevertRecord, Rollout};
+use crate::entry::{
+    AuditEvent, Author, ConfirmationRecord, Op, Outcome, RepoName, RevertRecord, RevisionRecord, Rollout,
+};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Aborted, Confirmed, Pause, TakenAlong};
 use crate::state::View;
@@ -264,6 +267,16 @@ impl Rollouts<'_> {
     /// What the cluster has reverted since a user's commit last reached all nodes. Blocks.
     pub fn stops(self, repo: &RepoName) -> Result<Vec<Stop>> {
         Ok(rollout::stops(&self.core.inner.proposer.state, &self.core.view(), repo)?)
+    }
+
+    /// The revisions of an author that the cluster has reverted since that author's last commit, as of a revision. Blocks.
+    pub fn own_reverts(self, repo: &RepoName, author: &Author, upto: u64) -> Result<Vec<OwnRevert>> {
+        rollout::own_reverts(&self.core.inner.proposer.state, &self.core.view(), repo, &author.to_string(), upto)
+    }
+
+    /// Blocks.
+    pub fn revision(self, repo: &RepoName, revision: u64) -> Result<Option<RevisionRecord>> {
+        Ok(self.core.inner.proposer.state.revision(repo, revision)?)
     }
 
     /// Completes the reason of a stop by what the nodes have said. Blocks.

@@ -1,4 +1,4 @@
-//! The revisions that the services of a node run, all in one value. [`Agent::runs_of`] decides them. All of it blocks.
+//! The revisions that the services of a node run, all in one value. [`NodeEvidence::runs_of`] decides them. All of it blocks.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use cluster_api::report::{HeldService, Partial, Report};
 use time::OffsetDateTime;
 
 use super::Core;
-use crate::applied::{AGENT, Agent, Contacts};
+use crate::applied::{AGENT, Contacts, NodeEvidence};
 use crate::entry::{NodeName, RepoName};
 use crate::error::Result;
 
@@ -39,7 +39,7 @@ impl Core {
 /// Returns the revisions of most services of a node, and the services that run others or have failed.
 pub(super) fn runs_of_services(node: &NodeName, report: &Report) -> Partial {
     // Whether the agent is heard makes no difference to what its node runs.
-    let agent = Agent::new(node, std::slice::from_ref(report), &Contacts::default(), OffsetDateTime::UNIX_EPOCH);
+    let agent = NodeEvidence::new(node, std::slice::from_ref(report), &Contacts::default(), OffsetDateTime::UNIX_EPOCH);
     let mut runs = Partial { revisions: agent.runs_of_others().clone(), held: BTreeMap::new() };
     for name in report.partial.iter().flat_map(|partial| partial.held.keys()) {
         let held = agent.held().and_then(|held| held.get(name).cloned());

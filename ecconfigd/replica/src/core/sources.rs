@@ -6,10 +6,10 @@ use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 
 use super::Core;
-use super::effects::absence::{Follower, Progress};
 use crate::actor::Actor;
-use crate::applied::{Agent, Contacts};
+use crate::applied::{Contacts, NodeEvidence};
 use crate::commit::{CommitRequest, Propose as _, RepoChange, TriedDeployment, try_deployment};
+use crate::effects::{Judged, Scope};
 use crate::entry::{Op, RepoName, SourceChange, SourceRecord};
 use crate::error::{Error, Result};
 use crate::source::{History, Standing, unconfirmed_revisions};
@@ -142,20 +142,27 @@ impl Sources<'_> {
             return Ok(Examined { status, new_health: None });
         };
 
-        let followers = self.followers(repo, revision, contacts)?;
-        let lagging = followers.iter().filter(|follower| follower.progress != Progress::Healthy);
-        status.lagging_nodes = lagging.map(|follower| follower.node.name.to_string()).collect();
-        for follower in &followers {
-            let files = edited_files(&follower.agent, repo);
+        let effects = self.core.effects();
+        let followers = effects.followers(repo, contacts)?;
+        let stages = self.core.rollouts().stages(repo, revision)?;
+        // A deployment answers for all services.
+        let judged = effects.verdicts(&followers, (repo, revision), &stages, Scope::WholeNodes)?;
+        let lagging =
+            judged.iter().filter(|judged| judged.health() != NodeHealth::Healthy).map(|judged| judged.follower);
+        let to_come = followers.iter().filter(|follower| follower.is_to_come(&stages));
+        status.lagging_nodes = lagging.chain(to_come.clone()).map(|follower| follower.node.name.to_string()).collect();
+        status.lagging_nodes.sort();
+        for follower in judged.iter().map(|judged| judged.follower).chain(to_come) {
+            let files = edited_files(&follower.evidence, repo);
             if !files.is_empty() {
                 status.edited.insert(follower.node.name.to_string(), files);
             }
         }
-        if followers.iter().any(|follower| follower.progress == Progress::Silent) {
-            self.add_absence(repo, revision, &followers, &mut status)?;
+        if judged.iter().any(|judged| judged.health() == NodeHealth::Silent) {
+            self.add_absence(repo, revision, &judged, &mut status)?;
         }
 
-        if followers.is_empty() || newest.was_healthy || may_be_reverted(&view, repo) {
+        if judged.is_empty() || newest.was_healthy || may_be_reverted(&view, repo) {
             return Ok(Examined { status, new_health: None });
         }
         let new_health = self.new_health(repo, newest.number, &status)?;
@@ -170,39 +177,22 @@ impl Sources<'_> {
         Ok(status)
     }
 
-    fn followers(self, repo: &RepoName, revision: u64, contacts: &Contacts) -> Result<Vec<Follower>> {
-        let stages = self.core.rollouts().stages(repo, revision)?;
-        let mut followers = Vec::new();
-        for (node, agent) in self.core.effects().followers(repo, contacts)? {
-            if self.core.effects().is_excused(&node, &agent, repo, revision) {
-                continue;
-            }
-            let verdict = self.core.effects().verdict(&node, &agent, repo, revision, &stages);
-            let progress = match verdict.map(|verdict| verdict.state) {
-                Some(NodeHealth::Healthy) if has_no_failure(&agent) => Progress::Healthy,
-                Some(NodeHealth::Silent) => Progress::Silent,
-                _ => Progress::Lagging,
-            };
-            followers.push(Follower { node, agent, progress });
-        }
-        Ok(followers)
-    }
-
     fn add_absence(
         self,
         repo: &RepoName,
         revision: u64,
-        followers: &[Follower],
+        judged: &[Judged<'_>],
         status: &mut SourceStatus,
     ) -> Result<()> {
         let effects = self.core.effects();
         let view = self.core.view();
         let changes = History::read(self.core.replicated().state(), &view, repo)?.unproven_changes()?;
-        let absent = followers.iter().filter(|follower| effects.is_absent(follower, &changes));
-        status.absent_nodes = absent.map(|follower| follower.node.name.to_string()).collect();
+        let absent = judged.iter().filter(|judged| effects.is_absent(judged, &changes));
+        status.absent_nodes = absent.map(|judged| judged.follower.node.name.to_string()).collect();
+        status.absent_nodes.sort();
         // While other nodes lag, the deployment fails anyway, and the comparison of plans is saved.
         if let Some(first_change) = changes.first().filter(|_| status.absent_nodes == status.lagging_nodes) {
-            status.unproven = effects.unproven_services(followers, first_change, revision)?;
+            status.unproven = effects.unproven_services(judged, first_change, revision)?;
         }
         Ok(())
     }
@@ -222,14 +212,8 @@ impl Sources<'_> {
     }
 }
 
-/// The verdict on a revision covers the services that it changes. A deployment answers for all services.
-fn has_no_failure(agent: &Agent) -> bool {
-    let has_broken_service = agent.probations().values().any(|probation| probation.failure.is_some());
-    agent.failure().is_none() && !has_broken_service
-}
-
 /// Installed files count only for the subcluster.
-fn edited_files(agent: &Agent, repo: &RepoName) -> Vec<String> {
+fn edited_files(agent: &NodeEvidence, repo: &RepoName) -> Vec<String> {
     let mut files = agent.edited();
     files.retain(|path| path.starts_with("global/") == repo.is_global());
     files

@@ -3,9 +3,9 @@
 //! A node that arrives is in the last ring. If it has the former revisions first, it is a witness like any other. If its
 //! first installation has the change already, nothing shows that the change has caused a failure or a delay there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::assessment::Observation;
+use super::observation::Observations;
 use super::witnesses;
 use crate::entry::{NodeName, RepoName, Rollout, WitnessRecord};
 use crate::error::Result;
@@ -13,13 +13,15 @@ use crate::state::{State, View};
 
 /// A node of the last ring whose first installation has the change counts as having failed before. Returns the rollout if
 /// that changes it.
-pub(super) fn excuse_new_nodes(rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>) -> Option<Rollout> {
+pub(super) fn excuse_new_nodes(rollout: &Rollout, nodes: &Observations) -> Option<Rollout> {
     if !rollout.is_in_last_ring() {
         return None;
     }
     let last = rollout.active() - 1;
     let mut failing: BTreeSet<NodeName> = rollout.rings[last].failing.iter().cloned().collect();
-    let new = nodes.iter().filter(|(name, seen)| seen.is_new && seen.has_fetched && rollout.ring_of(name) == last);
+    let new = nodes
+        .iter()
+        .filter(|(name, seen)| seen.node.is_new() && seen.node.has_fetched && rollout.ring_of(name) == last);
     failing.extend(new.map(|(name, _)| name.clone()));
 
     let mut excused = rollout.clone();
@@ -34,7 +36,7 @@ pub(super) fn add_witnesses(
     subcluster: &RepoName,
     rollout: &Rollout,
     known: &WitnessRecord,
-    nodes: &BTreeMap<NodeName, Observation>,
+    nodes: &Observations,
 ) -> Result<Option<WitnessRecord>> {
     let is_witness = |node: &NodeName| known.services.values().any(|affected| affected.contains(node));
     let to_come = nodes.keys().filter(|node| rollout.ring_of(node) >= rollout.active());
@@ -52,14 +54,14 @@ pub(super) fn add_witnesses(
 }
 
 /// Whether the newest ring has no witness left for one of the subjects.
-pub(super) fn lacks_witness(rollout: &Rollout, known: &WitnessRecord, nodes: &BTreeMap<NodeName, Observation>) -> bool {
+pub(super) fn lacks_witness(rollout: &Rollout, known: &WitnessRecord, nodes: &Observations) -> bool {
     let is_in_ring = |node: &NodeName| nodes.contains_key(node) && rollout.ring_of(node) + 1 == rollout.active();
     known.services.values().any(|affected| !affected.iter().any(is_in_ring))
 }
 
 /// Whether the newest ring names a node that was removed, or a pool's member that is ignored. The ring may need another
 /// witness then.
-pub(super) fn has_lost_member(view: &View, rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>) -> bool {
+pub(super) fn has_lost_member(view: &View, rollout: &Rollout, nodes: &Observations) -> bool {
     let has_gone = |node: &NodeName| !view.nodes.contains_key(node) || view.is_named_by_pool(node);
     let named = &rollout.rings[rollout.active() - 1].nodes;
     view.supports_service_verdicts() && named.iter().any(|node| !nodes.contains_key(node) && has_gone(node))

@@ -8,7 +8,7 @@ use cluster_api::Revert;
 use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan};
 use cluster_api::version::Feature;
 use cluster_documents::Files;
-use cluster_plan::Change;
+use cluster_plan::{Change, Impact};
 use repos::Oid;
 
 use super::history::{is_by_cluster, reverted_by};
@@ -59,7 +59,18 @@ pub(crate) fn changed_services(view: &View, node: &NodeRecord, from: &Heads, to:
     change.services_on(&view.spec(node)).map_err(Error::internal)
 }
 
-/// The same for several nodes. A reader of the working copy changes with it, so the working copy is named too.
+/// Returns what the step between two targets means for each of these nodes of one subcluster.
+pub(crate) fn impacts(view: &View, nodes: &[&NodeRecord], from: &Heads, to: &Heads) -> Result<Vec<Impact>> {
+    let Some(first) = nodes.first() else { return Ok(Vec::new()) };
+    let paths = trees::changed_paths(view, from, to)?;
+    let before = trees::files(view, &first.subcluster, from)?;
+    let after = trees::files(view, &first.subcluster, to)?;
+    // Without a `cluster.toml` that can be read, no node has a plan.
+    let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(vec![Impact::default(); nodes.len()]) };
+    nodes.iter().map(|node| change.impact_on(&view.spec(node)).map_err(Error::internal)).collect()
+}
+
+/// Like [`changed_services`], for several nodes. A reader of the working copy changes with it, so the working copy is named too.
 pub(super) fn changed_with_working_copy(
     view: &View,
     subcluster: &RepoName,

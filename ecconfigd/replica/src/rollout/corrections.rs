@@ -18,8 +18,8 @@ use super::history::why_reverted;
 use super::revert::tree_at;
 use super::trees::{Heads, heads_of, paths_of};
 use super::{stop_reasons, undoing};
-use crate::applied::Agent;
-use crate::entry::{CorrectionRecord, NodeName, NodeRecord, Op, RepoName, ReportRecord};
+use crate::applied::NodeEvidence;
+use crate::entry::{CorrectionRecord, NodeName, NodeRecord, Op, RepoName, ReportRecord, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -41,7 +41,7 @@ pub(crate) fn corrected_on(
     state: &State,
     view: &View,
     node: &NodeRecord,
-    agent: &Agent,
+    agent: &NodeEvidence,
     next: &Heads,
     compare: impl Fn(&Heads, &Heads) -> Result<BTreeSet<String>>,
 ) -> Result<Option<ReportRecord>> {
@@ -100,6 +100,13 @@ fn correction_among(
         }
     }
     Ok(None)
+}
+
+/// Whether a revision has changed lines that an earlier one of its repository has written.
+pub(super) fn corrects(state: &State, view: &View, record: &RevisionRecord, earlier: u64) -> Result<bool> {
+    let overwritten_at = |revision| overwritten_paths(state, view, &record.repo, earlier, revision);
+    let overwritten = overwritten_at(record.revision)?;
+    Ok(!overwritten.is_empty() && !overwritten.is_subset(&overwritten_at(record.revision - 1)?))
 }
 
 /// Returns the files that would change if a revision were applied once more on a later one.
@@ -186,5 +193,7 @@ fn stage(state: &State, view: &View, subcluster: &RepoName, record: &CorrectionR
         unconfirmed: Vec::new(),
         from: None,
         corrected_by: Some(record.by),
+        running: Vec::new(),
+        ahead_hold_left: None,
     })
 }

@@ -167,7 +167,7 @@ pub(super) fn why_reverted(
 }
 
 /// The paragraph between a revert's title and its trailers, without the words before the reason of a rollout.
-fn reason_in(message: &str) -> &str {
+pub(super) fn reason_in(message: &str) -> &str {
     let paragraph = message.split("\n\n").nth(1).unwrap_or_default().trim();
     match RevertReason::of(paragraph) {
         RevertReason::RolloutStopped { why, .. } => why,

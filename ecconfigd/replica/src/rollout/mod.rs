@@ -12,10 +12,11 @@
 //! * A rollout that stops reaches no further node. Its nodes get the target of before with the same entry.
 //! * A service goes back only if a commit that has changed it on that node is taken back ([`staying`]).
 //! * A pause lasts until somebody resumes, also if its rollout stops ([`pauses`]).
-//! * A silent node counts against a change only if it has fetched that change ([`silence`]).
+//! * A silent node counts against a change only while its ring tests that change, and only if it is affected and has
+//!   fetched it. After an orderly stop, the ring waits ([`silence`]).
 //! * A first installation in the last ring counts against no change ([`arrivals`]).
 //! * A failed change is never tried again as it was. Either a revert of it or a correction is on `main`, or an
-//!   operator has decided. The other commits of its rollout begin again ([`verdict`]).
+//!   operator has decided. The other commits of its rollout begin again ([`blame`]).
 //! * No revert activates a change that lacks `control` ([`activation`]).
 //! * Deployments from a source are reverted together ([`deployments`]).
 //! * A ring passes only when, for each changed service and each commit, a node that it changes has accepted it
@@ -30,6 +31,7 @@
 mod activation;
 mod arrivals;
 mod assessment;
+mod blame;
 mod carried;
 mod changes;
 mod confirm;
@@ -41,6 +43,7 @@ mod observation;
 mod operator;
 mod outages;
 mod overrides;
+mod own_reverts;
 mod pauses;
 mod plan;
 mod pools;
@@ -58,12 +61,11 @@ mod ties;
 mod timers;
 mod trees;
 mod undoing;
-mod verdict;
 mod witnesses;
 
 pub(crate) use activation::activates;
 pub(crate) use carried::staying as staying_services;
-pub(crate) use changes::{changed_services, commit_effects, is_known, node_changes};
+pub(crate) use changes::{changed_services, commit_effects, impacts, is_known, node_changes};
 pub(crate) use confirm::{
     Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, has_begun, is_announced, key_of_push,
     meant, waiting_in,
@@ -72,10 +74,11 @@ pub(crate) use corrections::corrected_on;
 pub(crate) use deployments::{changes_after, is_taken_back};
 pub use history::was_unconfirmed;
 pub(crate) use history::{is_by_cluster, is_revert, stops};
-pub(crate) use observation::observe;
+pub(crate) use observation::{had_failed, observe};
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
 pub(crate) use outages::{Baseline, Outages};
 pub(crate) use overrides::FailedUpdate;
+pub(crate) use own_reverts::own_reverts;
 pub use pauses::Pause;
 pub(crate) use pauses::{pauses, undone_during_pause};
 pub(crate) use pools::{POOL_TRAILER, has_fetched_change, is_cut_off};
@@ -88,6 +91,6 @@ pub use taken_along::TakenAlong;
 pub(crate) use taken_along::taken_along;
 pub(crate) use ties::Ties;
 pub(crate) use timers::assignment;
-pub(crate) use trees::{Heads, files, heads_of, paths_of};
+pub(crate) use trees::{Heads, changed_paths, files, heads_of, paths_of};
 pub(crate) use undoing::{reverts, would_undo};
 pub(crate) use witnesses::is_used;

@@ -1,21 +1,189 @@
-//! What the nodes' reports mean for rollouts.
+//! The nodes of a rollout: what they report, and the [verdict](crate::verdict) on its change there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use cluster_api::changes::WORKING_COPY;
 use cluster_api::report::Report;
 use cluster_api::version::Feature;
-use cluster_api::{FailureCause, NodeHealth, NodeReport, ReportState, ServiceHealth, Target};
+use cluster_api::{FailureCause, NodeHealth, ServiceHealth};
 use time::OffsetDateTime;
 
-use super::assessment::Observation;
-use super::pools;
-use super::step::{Observed, needs_nodes};
+use super::step::{Observed, needs_nodes, running};
+use super::{pools, witnesses};
 use crate::ahead::AheadRecord;
-use crate::applied::{AGENT, Agent, Contacts, first_line};
-use crate::entry::NodeName;
+use crate::applied::{Contacts, NodeEvidence};
+use crate::entry::{NodeName, NodeRecord, RepoName, Rollout, TargetRecord, WitnessRecord};
 use crate::error::Result;
 use crate::state::{State, View};
+use crate::verdict::{self, Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject, Verdict, judge};
+
+/// The nodes of one subcluster that have an agent.
+pub(super) type Observations = BTreeMap<NodeName, Observation>;
+
+/// A node with an agent.
+#[derive(Debug, Clone)]
+pub(crate) struct Sighting {
+    pub(super) evidence: Arc<NodeEvidence>,
+    /// In a ring, its agent installs nothing before the servers have stored its report about the target.
+    pub(super) reports_fetch: bool,
+    /// That report is stored.
+    pub(super) has_fetched: bool,
+    /// It is a pool's member whose proxy or gateway may have failed.
+    pub(super) is_cut_off: bool,
+}
+
+impl Sighting {
+    /// Whether its agent has no connection, although it may not count as silent yet. Released agents may poll.
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.reports_fetch && !self.evidence.is_connected()
+    }
+
+    /// Whether probes show one of its services as healthy, and its agent can be asked to repeat them.
+    pub(super) fn passes_probes(&self) -> bool {
+        self.reports_fetch && self.evidence.services().values().any(|service| service.state == ServiceHealth::Healthy)
+    }
+
+    /// Whether it has never accepted a target. Released agents may not say what they run.
+    pub(super) fn is_new(&self) -> bool {
+        let node = &self.evidence;
+        node.tried().is_none() || (self.reports_fetch && node.runs_of_others().is_empty())
+    }
+}
+
+/// How a node is doing with a rollout, or with its usual target if its ring has not begun.
+#[derive(Debug, Clone)]
+pub(super) struct Observation {
+    pub(super) node: Sighting,
+    pub(super) change: Change,
+    verdict: Verdict,
+    /// The services that prove nothing about a change. Only [`outages`](super::outages) corrects what the node says.
+    pub(super) down: Vec<String>,
+}
+
+impl Observation {
+    pub(super) fn new(node: Sighting, change: Change) -> Self {
+        let mut verdict = judge(&node.evidence, &change);
+        // An address that is not served, or a log that is not read, reverts nothing.
+        verdict.retain(|subject, _| !matches!(subject, Subject::Daemon(_)));
+        let down = node.evidence.down().map(|(name, _)| name.clone()).collect();
+        Self { node, change, verdict, down }
+    }
+
+    pub(super) fn outcome(&self) -> &Outcome {
+        verdict::decisive(&self.verdict)
+    }
+
+    /// `None` for a subject that the rollout leaves alone.
+    pub(super) fn outcome_of(&self, subject: &str) -> Option<&Outcome> {
+        self.verdict.get(&Subject::named(subject))
+    }
+
+    /// A node that the ring waits for after an orderly stop is pending.
+    pub(super) fn health(&self) -> NodeHealth {
+        if self.stopped_clock_ms().is_some() {
+            return NodeHealth::Pending;
+        }
+        verdict::health(&self.node.evidence, &self.verdict)
+    }
+
+    /// When the agent has announced its stop, if the node tests the change and is not back.
+    pub(super) fn stopped_clock_ms(&self) -> Option<u64> {
+        match self.outcome() {
+            Outcome::Unknown(Doubt::Stopped { clock_ms }) => Some(*clock_ms),
+            _ => None,
+        }
+    }
+
+    /// Whether the node is silent, and that is no evidence for or against the change: it is not affected, or it is known
+    /// not to have the change.
+    pub(super) fn is_bystander(&self) -> bool {
+        let lacks_change = self.node.reports_fetch && !self.node.has_fetched;
+        self.health() == NodeHealth::Silent && (lacks_change || !self.change.is_affecting())
+    }
+
+    /// Whether the node has finished, and only an edit or a failure that the rollout has not caused holds services back.
+    pub(super) fn is_blocked(&self) -> bool {
+        matches!(self.outcome(), Outcome::Blocked(Obstacle::Service | Obstacle::Edit, _))
+    }
+
+    /// Whether a service was already down when its last update arrived.
+    pub(super) fn had_failed(&self, service: &str) -> bool {
+        self.node.evidence.failed_before().contains(service)
+    }
+
+    /// The evidence against the change.
+    pub(super) fn failures(&self) -> impl Iterator<Item = &Failure> {
+        self.verdict.values().filter_map(|outcome| match outcome {
+            Outcome::Failed(failure) => Some(failure),
+            _ => None,
+        })
+    }
+
+    /// The services that have the change, and have yet to pass `health`.
+    pub(super) fn on_probation(&self) -> BTreeSet<String> {
+        let probed = self.verdict.values().filter_map(|outcome| match outcome {
+            Outcome::Pending(Awaited::Probe(service)) => Some(service.clone()),
+            _ => None,
+        });
+        probed.collect()
+    }
+
+    /// The names of what the rollout changes on the node. Empty if that is not known.
+    pub(super) fn changed(&self) -> BTreeSet<String> {
+        self.change.subjects.iter().map(|subject| subject.name().to_owned()).collect()
+    }
+}
+
+impl Observed {
+    /// Judges the nodes of one subcluster by the services that a rollout with these witnesses changes.
+    pub(super) fn of(&self, view: &View, subcluster: &RepoName, witnesses: Option<&WitnessRecord>) -> Observations {
+        let Some(targets) = view.targets_of(subcluster) else { return Observations::new() };
+        let rollout = view.rollouts.get(subcluster).and_then(|record| running(record));
+        let mut nodes = Observations::new();
+        for (name, node) in &self.nodes {
+            if view.nodes.get(name).is_some_and(|record| record.subcluster == *subcluster) {
+                let change = change_on(name, &targets.of(name).record, rollout, witnesses);
+                nodes.insert(name.clone(), Observation::new(node.clone(), change));
+            }
+        }
+        nodes
+    }
+}
+
+/// Returns what a rollout means for a node that has this target.
+pub(super) fn change_on(
+    node: &NodeName,
+    target: &TargetRecord,
+    rollout: Option<&Rollout>,
+    witnesses: Option<&WitnessRecord>,
+) -> Change {
+    let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
+    let mut ranges = BTreeMap::new();
+    for (repo, head) in &target.repos {
+        let range = rollout.map_or((head.revision, head.revision), |rollout| rollout.range(repo));
+        ranges.insert(repo.to_string(), range);
+    }
+    let changed = witnesses.map(|record| witnesses::changed_on(record, node)).unwrap_or_default();
+    Change {
+        ranges,
+        target: Some(target.api(&[])),
+        subjects: changed.iter().map(|name| Subject::named(name)).collect(),
+        includes_all: witnesses.is_none(),
+        had_failed: rollout.is_some_and(|rollout| was_failing(rollout, node)),
+        is_tested: rollout.is_some_and(|rollout| rollout.ring_of(node) + 1 == rollout.active()),
+        ..Change::default()
+    }
+}
+
+/// Whether a node had failed when its ring of the running rollout began.
+pub(crate) fn had_failed(view: &View, node: &NodeRecord) -> bool {
+    let rollout = view.rollouts.get(&node.subcluster).and_then(|record| running(record));
+    rollout.is_some_and(|rollout| was_failing(rollout, &node.name))
+}
+
+fn was_failing(rollout: &Rollout, node: &NodeName) -> bool {
+    rollout.rings[rollout.ring_of(node)].failing.binary_search(node).is_ok()
+}
 
 /// What the nodes of subclusters with rollouts report. Blocks.
 pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Contacts) -> Result<Observed> {
@@ -46,65 +214,24 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
     observed.is_early = contacts.uncertain.is_some();
     for node in view.nodes.values().filter(|node| view.rollouts.contains_key(&node.subcluster)) {
         let reports = reports.remove(&node.name).unwrap_or_default();
-        let target = view.targets_of(&node.subcluster).map(|targets| targets.of(&node.name).api());
-        let agent = Agent::new(&node.name, &reports, &contacts, OffsetDateTime::UNIX_EPOCH);
-        if !agent.is_silent() && agent.failure().is_some_and(|failure| failure.cause == FailureCause::ServersWentBack) {
+        let evidence = NodeEvidence::new(&node.name, &reports, &contacts, OffsetDateTime::UNIX_EPOCH);
+        let cause = evidence.failure().map(|failure| failure.cause);
+        if !evidence.is_silent() && cause == Some(FailureCause::ServersWentBack) {
             observed.held.insert(node.subcluster.clone());
         }
-        let refusal = reports.iter().map(|report| &report.progress).find(|report| {
-            let failed = matches!(report.state, ReportState::Refused | ReportState::Failed);
-            failed && report.program != AGENT && target.as_ref().is_some_and(|target| target.serial == report.serial)
-        });
-        let mut seen = match refusal {
-            Some(report) => of_refusing_daemon(report),
-            None if agent.exists() => of_agent(&agent, target.as_ref()),
-            None => continue,
-        };
-        let down = agent.services().into_iter().filter(|(_, service)| service.needs_attention()).map(|(name, _)| name);
-        seen.down = down.collect();
-        if view.supports_service_verdicts() && agent.known_version() >= Feature::ServiceVerdicts.version() {
-            seen.reports_fetch = true;
-            seen.has_fetched = agent.tried() == target.as_ref().map(|target| &target.repos)
-                || agent.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
-            seen.is_disconnected = !agent.is_connected();
-            seen.passes_probes = agent.services().values().any(|service| service.state == ServiceHealth::Healthy);
-            seen.probations = agent.probations().clone();
-            seen.failed_before = agent.failed_before().clone();
-            seen.unprepared = seen.failed.iter().filter(|name| agent.has_failed_preparation(name)).cloned().collect();
+        let target = view.targets_of(&node.subcluster).map(|targets| targets.of(&node.name).api());
+        if !evidence.exists() && target.as_ref().and_then(|target| evidence.refusal_of(target)).is_none() {
+            continue;
         }
-        seen.is_cut_off = agent.is_silent() && pools::is_cut_off(view, &node.name, &contacts);
-        seen.is_new = view.supports_service_verdicts() && has_accepted_nothing(&agent);
+        let has_fetched = evidence.tried() == target.as_ref().map(|target| &target.repos)
+            || evidence.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
+        let reports_fetch =
+            view.supports_service_verdicts() && evidence.known_version() >= Feature::ServiceVerdicts.version();
+        let is_cut_off = evidence.is_silent() && pools::is_cut_off(view, &node.name, &contacts);
+        let has_fetched = reports_fetch && has_fetched;
+        let seen = Sighting { evidence: Arc::new(evidence), reports_fetch, has_fetched, is_cut_off };
         observed.nodes.insert(node.name.clone(), seen);
     }
     pools::discount_members(view, &mut observed.nodes);
     Ok(observed)
-}
-
-/// Released agents may not say what they run.
-fn has_accepted_nothing(agent: &Agent) -> bool {
-    match agent.tried() {
-        Some(_) => agent.runs_of_others().is_empty() && agent.known_version() >= Feature::ServiceVerdicts.version(),
-        None => agent.exists(),
-    }
-}
-
-fn of_refusing_daemon(report: &NodeReport) -> Observation {
-    Observation {
-        reason: Some(first_line(&format!("{}: {}", report.program, report.detail))),
-        summary: Some(format!("{} refused its configuration", report.program)),
-        failed: [WORKING_COPY.to_owned()].into(),
-        ..Observation::new(NodeHealth::Failed)
-    }
-}
-
-fn of_agent(agent: &Agent, target: Option<&Target>) -> Observation {
-    let (health, reason) = agent.health(target);
-    let mut seen = Observation { reason: reason.as_deref().map(first_line), ..Observation::new(health) };
-    if health == NodeHealth::Failed {
-        seen.held = agent.held().cloned();
-        seen.failed = agent.failed_services();
-        seen.repeats_failure = seen.held.is_none() && agent.has_failed_with_held_service();
-        seen.summary = agent.summary();
-    }
-    seen
 }

@@ -149,6 +149,9 @@ fn require_reverts(state: &State, view: &View, rollout: &Rollout) -> Result<()> 
                 return refuse(format!("a return to r{restored}, which has failed: {why}"), repo, change.revision);
             }
             unproven.retain(|revision| !undone.contains(revision));
+            if !undoing::is_revert_of(state, view, repo, &undone)? {
+                unproven.push(change.revision);
+            }
         }
         if let Some(revision) = unproven.first() {
             return refuse("which is no revert".to_owned(), repo, *revision);

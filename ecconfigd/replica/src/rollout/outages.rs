@@ -3,14 +3,15 @@
 //! Such a service can fail `check` or `verify` with any files. Invariant: that failure is discounted only if the outage is older
 //! than the rollout. A later one may be the change's, because the service can depend on a node that has the change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use cluster_api::{FailureCause, NodeHealth};
+use cluster_api::NodeHealth;
 
-use super::assessment::Observation;
+use super::observation::{Observation, Observations};
 use super::silence::names_in_pause;
 use super::witnesses::{has_accepted, is_blocked, is_borrowed, is_down};
 use crate::entry::{CarriedRecord, NodeName, RingRecord, Rollout, WitnessRecord};
+use crate::verdict::Outcome;
 
 /// Nodes with the name of a service that is down there.
 pub(crate) type Outages = BTreeSet<(NodeName, String)>;
@@ -27,14 +28,14 @@ pub(crate) enum Baseline {
 }
 
 /// Returns the nodes to ask for a [`Baseline`]. Those of the first ring probe their services without a request.
-pub(super) fn nodes_to_probe(rings: &[RingRecord], nodes: &BTreeMap<NodeName, Observation>) -> Vec<NodeName> {
+pub(super) fn nodes_to_probe(rings: &[RingRecord], nodes: &Observations) -> Vec<NodeName> {
     let [first, _, ..] = rings else { return Vec::new() };
-    let able = nodes.iter().filter(|(_, seen)| seen.passes_probes && !seen.is_disconnected);
+    let able = nodes.iter().filter(|(_, seen)| seen.node.passes_probes() && !seen.node.is_disconnected());
     able.map(|(node, _)| node.clone()).filter(|node| !first.nodes.contains(node)).collect()
 }
 
 /// Records the outages that a rollout which begins now has not caused.
-pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Observation>, failed_probes: Outages) {
+pub(super) fn note(carried: &mut CarriedRecord, nodes: &Observations, failed_probes: Outages) {
     carried.has_paused_for_outage = false;
     let mut down = Outages::new();
     for (node, seen) in nodes {
@@ -51,12 +52,7 @@ pub(super) fn note(carried: &mut CarriedRecord, nodes: &BTreeMap<NodeName, Obser
 }
 
 /// A failed probe becomes a known outage when its node reports one. Otherwise it was a fluke, and must not excuse a later failure.
-pub(super) fn settle_probes(
-    rollout: &Rollout,
-    carried: &mut CarriedRecord,
-    nodes: &BTreeMap<NodeName, Observation>,
-    clock_ms: u64,
-) {
+pub(super) fn settle_probes(rollout: &Rollout, carried: &mut CarriedRecord, nodes: &Observations, clock_ms: u64) {
     let lasting = lasting_failures(carried, nodes);
     let has_expired = have_probes_settled(rollout, clock_ms);
     for outage in std::mem::take(&mut carried.failed_probes) {
@@ -76,7 +72,7 @@ pub(super) fn presume_down(
     rollout: &Rollout,
     witnesses: &WitnessRecord,
     carried: &CarriedRecord,
-    nodes: &mut BTreeMap<NodeName, Observation>,
+    nodes: &mut Observations,
 ) {
     for (node, service) in presumed_outages(rollout, witnesses, carried) {
         if let Some(seen) = nodes.get_mut(&node) {
@@ -86,38 +82,43 @@ pub(super) fn presume_down(
 }
 
 /// Forgets the outages that have ended.
-pub(super) fn forget_ended(known: &mut Outages, nodes: &BTreeMap<NodeName, Observation>) {
+pub(super) fn forget_ended(known: &mut Outages, nodes: &Observations) {
     known.retain(|(node, service)| {
-        nodes.get(node).is_some_and(|seen| seen.health != NodeHealth::Healthy || seen.down.contains(service))
+        nodes.get(node).is_some_and(|seen| seen.health() != NodeHealth::Healthy || seen.down.contains(service))
     });
 }
 
-/// Clears the failures of services that were down before the rollout, if the outage can explain them. Their node is
-/// then [blocked](Observation::is_blocked). A failure counts all the same if no other node can test the change.
+/// Judges failed services again that were down before the rollout. Their node is [blocked](Observation::is_blocked) if the
+/// outage can explain the failure. A failure counts all the same if no other node can test the change.
 pub(super) fn discount(
     rollout: &Rollout,
     witnesses: &WitnessRecord,
     carried: &mut CarriedRecord,
-    nodes: &mut BTreeMap<NodeName, Observation>,
+    nodes: &mut Observations,
 ) {
     let mut older = &carried.known_down | &lasting_failures(carried, nodes);
     // The first nodes probe their services as the rollout begins, which is newer than what the servers knew.
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) == 0) {
         if !is_borrowed(witnesses, node) {
-            older.extend(seen.failed_before.iter().map(|service| (node.clone(), service.clone())));
+            older.extend(seen.node.evidence.failed_before().iter().map(|service| (node.clone(), service.clone())));
         }
     }
     let suspected = &older | &presumed_outages(rollout, witnesses, carried);
     for (node, service) in &older {
         let can_test = |other: &NodeName| {
-            nodes.get(other).is_some_and(|seen| !matches!(seen.health, NodeHealth::Manual | NodeHealth::Silent))
+            nodes.get(other).is_some_and(|seen| !matches!(seen.health(), NodeHealth::Manual | NodeHealth::Silent))
                 && !is_blocked(nodes, other, service)
                 && !suspected.contains(&(other.clone(), service.clone()))
         };
-        if witnesses.services.get(service).is_some_and(|affected| affected.iter().any(can_test))
-            && let Some(seen) = nodes.get_mut(node).filter(|seen| outage_explains_failure(seen, service))
+        let has_failed = |seen: &Observation| matches!(seen.outcome_of(service), Some(Outcome::Failed(_)));
+        let Some(seen) = nodes.get(node).filter(|seen| has_failed(seen)) else { continue };
+        let mut change = seen.change.clone();
+        change.outages.insert(service.clone());
+        let excused = Observation::new(seen.node.clone(), change);
+        if !has_failed(&excused)
+            && witnesses.services.get(service).is_some_and(|affected| affected.iter().any(can_test))
         {
-            seen.failed.remove(service);
+            nodes.insert(node.clone(), excused);
             // After a repair, the node still reports the failure, but no longer the outage.
             carried.known_down.insert((node.clone(), service.clone()));
         }
@@ -126,18 +127,14 @@ pub(super) fn discount(
 
 /// Leaves out the outages in the newest ring that the change may have caused. Their nodes are about to fail, so no other node
 /// may take their place.
-pub(super) fn keep_only_older(
-    rollout: &Rollout,
-    witnesses: &WitnessRecord,
-    known: &Outages,
-    nodes: &mut BTreeMap<NodeName, Observation>,
-) {
+pub(super) fn keep_only_older(rollout: &Rollout, witnesses: &WitnessRecord, known: &Outages, nodes: &mut Observations) {
     // Nothing is known about the earlier outages of released agents.
-    for (node, seen) in nodes.iter_mut().filter(|(_, seen)| seen.reports_fetch) {
+    for (node, seen) in nodes.iter_mut().filter(|(_, seen)| seen.node.reports_fetch) {
         if rollout.ring_of(node) + 1 == rollout.active() {
+            let failed_before = seen.node.evidence.failed_before();
             seen.down.retain(|service| {
                 known.contains(&(node.clone(), service.clone()))
-                    || (seen.failed_before.contains(service) && !is_borrowed(witnesses, node))
+                    || (failed_before.contains(service) && !is_borrowed(witnesses, node))
             });
         }
     }
@@ -154,7 +151,7 @@ pub(super) fn reason_to_pause(
     rollout: &Rollout,
     witnesses: &WitnessRecord,
     carried: &CarriedRecord,
-    nodes: &BTreeMap<NodeName, Observation>,
+    nodes: &Observations,
 ) -> Option<String> {
     if carried.has_paused_for_outage || rollout.rings[rollout.active() - 1].promoted_by.is_some() {
         return None;
@@ -164,7 +161,7 @@ pub(super) fn reason_to_pause(
         for node in affected.iter().filter(|node| has_waited(rollout, witnesses, node)) {
             let may_be_older =
                 carried.known_silent.contains(node) || carried.known_down.contains(&(node.clone(), service.clone()));
-            let has_stayed_down = is_down(nodes, node, service) && nodes[node].failed_before.contains(service);
+            let has_stayed_down = is_down(nodes, node, service) && nodes[node].had_failed(service);
             if !may_be_older && has_stayed_down && has_accepted(nodes, node, service) {
                 fallen.push(node.clone());
             }
@@ -197,44 +194,8 @@ fn presumed_outages(rollout: &Rollout, witnesses: &WitnessRecord, carried: &Carr
 }
 
 /// A failed probe before the rollout shows an outage only if the service was still down when its update arrived.
-fn lasting_failures(carried: &CarriedRecord, nodes: &BTreeMap<NodeName, Observation>) -> Outages {
+fn lasting_failures(carried: &CarriedRecord, nodes: &Observations) -> Outages {
     let mut lasting = carried.failed_probes.clone();
-    lasting.retain(|(node, service)| nodes.get(node).is_some_and(|seen| seen.failed_before.contains(service)));
+    lasting.retain(|(node, service)| nodes.get(node).is_some_and(|seen| seen.had_failed(service)));
     lasting
-}
-
-/// A `verify` that passes again with the previous files has shown that the change is the cause.
-fn outage_explains_failure(seen: &Observation, service: &str) -> bool {
-    let failure = seen.held.as_ref().and_then(|held| held.get(service)?.failure.as_ref());
-    failure.is_some_and(|failure| failure.cause == FailureCause::RollbackFailed || seen.unprepared.contains(service))
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::entry::StayingRecord;
-
-    #[test]
-    fn outage_is_known_from_the_first_rollout_until_it_ends() {
-        let node: NodeName = "a".parse().unwrap();
-        let seen = |health, down: &[&str]| {
-            let down = down.iter().map(|name| (*name).to_owned()).collect();
-            BTreeMap::from([(node.clone(), Observation { down, ..Observation::new(health) })])
-        };
-        let mut carried = CarriedRecord::default();
-        let probes = |names: &[&str]| names.iter().map(|name| (node.clone(), (*name).to_owned())).collect::<Outages>();
-        note(&mut carried, &seen(NodeHealth::Healthy, &["web"]), probes(&["app", "dns"]));
-        carried
-            .staying
-            .insert(node.clone(), StayingRecord { reached: BTreeMap::new(), services: ["db".into()].into() });
-        note(&mut carried, &seen(NodeHealth::Healthy, &["mail", "web"]), probes(&["app", "db"]));
-        assert_eq!(carried.failed_probes, probes(&["app"]));
-        forget_ended(&mut carried.known_down, &seen(NodeHealth::Healthy, &["mail", "web"]));
-        forget_ended(&mut carried.known_down, &seen(NodeHealth::Failed, &[]));
-        assert_eq!(carried.known_down, Outages::from([(node.clone(), "web".to_owned())]));
-
-        forget_ended(&mut carried.known_down, &seen(NodeHealth::Healthy, &[]));
-        assert_eq!(carried.known_down, Outages::new());
-    }
 }

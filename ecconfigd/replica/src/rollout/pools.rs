@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::NodeHealth;
 
-use super::assessment::Observation;
 use super::history::{is_by_cluster, reverted_by};
+use super::observation::{Observation, Observations, Sighting};
 use super::step::running;
 use super::trees::Heads;
 use super::{carried, witnesses};
@@ -30,7 +30,7 @@ pub(super) fn forward_entries(
     view: &View,
     name: &RepoName,
     record: &RolloutRecord,
-    nodes: impl FnOnce() -> BTreeMap<NodeName, Observation>,
+    nodes: impl FnOnce(Option<&WitnessRecord>) -> Observations,
     clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
     let global = RepoName::global();
@@ -47,7 +47,7 @@ pub(super) fn forward_entries(
         rollout.from.insert(global.clone(), head);
         forward(&mut rollout.target.repos, head);
         rollout.target.serial = usual.serial + 1;
-        if needs_more_time(rollout, &nodes(), clock_ms) {
+        if needs_more_time(rollout, &nodes(witnesses), clock_ms) {
             rollout.ring_clock_ms = clock_ms;
         }
         if let Some(witnesses) = witnesses {
@@ -76,19 +76,18 @@ pub(crate) fn has_fetched_change(view: &View, node: &NodeName, tried: &BTreeMap<
 }
 
 /// Removes the members that say nothing about any change, and clears the silence of those that are cut off.
-pub(super) fn discount_members(view: &View, nodes: &mut BTreeMap<NodeName, Observation>) {
-    let has_change =
-        |node: &NodeName, seen: &Observation| seen.has_fetched && rollout_that_reached(view, node).is_some();
+pub(super) fn discount_members(view: &View, nodes: &mut BTreeMap<NodeName, Sighting>) {
+    let has_change = |node: &NodeName, seen: &Sighting| seen.has_fetched && rollout_that_reached(view, node).is_some();
     let mut heard_pools = BTreeSet::new();
     let mut working = BTreeSet::new();
     // The intermediaries of members that have lost their connection without the change.
     let mut suspected = BTreeSet::new();
     for (node, seen) in &*nodes {
         let Some(member) = view.pool_members.get(node) else { continue };
-        if member.is_ready && seen.health != NodeHealth::Silent {
+        if member.is_ready && !seen.evidence.is_silent() {
             heard_pools.insert(&member.pool);
         }
-        if !seen.is_disconnected {
+        if !seen.is_disconnected() {
             working.extend(member.intermediary);
         } else if !has_change(node, seen) {
             suspected.extend(member.intermediary);
@@ -98,7 +97,7 @@ pub(super) fn discount_members(view: &View, nodes: &mut BTreeMap<NodeName, Obser
     nodes.retain(|node, _| view.pool_members.get(node).is_none_or(|member| member.is_ready));
     let failed = &suspected - &working;
     nodes.retain(|node, seen| {
-        let Some(member) = view.pool_members.get(node).filter(|_| seen.health == NodeHealth::Silent) else {
+        let Some(member) = view.pool_members.get(node).filter(|_| seen.evidence.is_silent()) else {
             return true;
         };
         let had_change = has_change(node, seen);
@@ -162,12 +161,12 @@ fn forward(heads: &mut Heads, global: Head) {
 
 /// The nodes of a ring are pending again with the new target, and must not be late for that. But a stream of entries must
 /// not keep a node that hangs from ever being late.
-fn needs_more_time(rollout: &Rollout, nodes: &BTreeMap<NodeName, Observation>, clock_ms: u64) -> bool {
+fn needs_more_time(rollout: &Rollout, nodes: &Observations, clock_ms: u64) -> bool {
     let newest = rollout.active() - 1;
     let ring = &rollout.rings[newest];
     let is_awaited = |(node, seen): (&NodeName, &Observation)| {
         let is_excused = ring.absent.contains(node) || ring.failing.contains(node);
-        seen.health == NodeHealth::Pending && rollout.ring_of(node) == newest && !is_excused
+        seen.health() == NodeHealth::Pending && rollout.ring_of(node) == newest && !is_excused
     };
     clock_ms.saturating_sub(rollout.ring_clock_ms) >= ring.timeout_ms || !nodes.iter().any(is_awaited)
 }

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use repos::{RefName, RepoPath, TreeChange};
 use tempfile::TempDir;
 
-use super::assessment::Observation;
+use super::observation::Sighting;
 use super::step::Observed;
 use super::*;
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
@@ -22,6 +22,7 @@ use crate::entry::{
 };
 use crate::raft::{Entry, log_id};
 use crate::state::State;
+use crate::verdict::testing;
 
 /// The first ring has one node, the second two, the last all others.
 const POLICY: &str = "[[ring]]\nname = \"canary\"\nnodes = [\"default0\", \"east0\"]\nhold = \"1m\"\n\
@@ -172,16 +173,16 @@ impl World {
     }
 
     fn observed(&self) -> Observed {
-        let view = self.state.view();
         let see = |(name, node): (&NodeName, &Node)| {
-            let target = view.targets_of(&node.subcluster).unwrap().of(name).record.serial;
-            let health = match (node.is_on, self.is_early) {
-                (false, true) => NodeHealth::Unknown,
-                (false, false) => NodeHealth::Silent,
-                (true, _) if node.serial < target => NodeHealth::Pending,
-                (true, _) => node.health,
-            };
-            (name.clone(), Observation { reason: Some("it said no".into()), ..Observation::new(health) })
+            let mut reported = testing::Node::of(node.health);
+            reported.unheard_s = if node.is_on { Some(0) } else { Some(31).filter(|_| !self.is_early) };
+            reported.report.runs.clear();
+            let progress = &mut reported.report.progress;
+            progress.serial = node.serial;
+            progress.repos = node.at.iter().map(|(repo, head)| (repo.to_string(), (*head).into())).collect();
+            progress.detail = "it said no".into();
+            let evidence = Arc::new(reported.evidence());
+            (name.clone(), Sighting { evidence, reports_fetch: false, has_fetched: false, is_cut_off: false })
         };
         Observed {
             clock_ms: self.clock_ms,

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use cluster_api::units::HumanDuration;
+use cluster_api::verdict::RunningCommit;
 use cluster_api::{RolloutRing, RolloutStage, SubclusterRollout};
 
+use super::blame::Case;
 use super::confirm::{self, confirm_within};
 use super::history::{counts_at, open_changes, why_reverted};
 use super::pauses::{carried_pause, undone_during_pause};
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
 use super::{corrections, stop_reasons, undoing, witnesses};
-use crate::entry::{Head, Phase, RepoName, RevertRecord, Rollout};
+use crate::entry::{Head, Phase, RepoName, RevertRecord, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -55,12 +57,34 @@ pub fn stages(
             let reason = Some("it reverts a paused commit, and needs no rollout".to_owned());
             stage = SubclusterRollout { state: RolloutStage::Done, reason, behind: None, blocked: false, ..stage };
         }
+        if let Some(rollout) = newest.filter(|rollout| rollout.is_running()) {
+            add_running(&mut stage, &Case { state, view, subcluster: name, rollout })?;
+        }
         stages.insert(name.clone(), stage);
     }
     if reverted.is_none() {
         stages.extend(corrections::stages(state, view, repo, revision)?);
     }
     Ok(stages)
+}
+
+/// Adds the commits of the running rollout to a stage that belongs to it, or is queued behind it.
+fn add_running(stage: &mut SubclusterRollout, case: &Case<'_>) -> Result<()> {
+    let Case { state, view, rollout, .. } = *case;
+    let is_queued = stage.state == RolloutStage::Waiting && case.why_replaced()?.is_none();
+    if !is_queued && !matches!(stage.state, RolloutStage::Running | RolloutStage::Paused) {
+        return Ok(());
+    }
+    for repo in rollout.target.repos.keys() {
+        for RevisionRecord { revision, author, .. } in open_changes(state, view, repo, rollout.range(repo))? {
+            stage.running.push(RunningCommit { repo: repo.to_string(), revision, author, own: false });
+        }
+    }
+    if is_queued && rollout.phase == Phase::Running {
+        let whole_hold = HumanDuration::from_millis(rollout.rings[rollout.active() - 1].hold_ms);
+        stage.ahead_hold_left = Some(hold_left(view, rollout).unwrap_or(whole_hold));
+    }
+    Ok(())
 }
 
 /// Whether the next rollout brings a revision that was not reverted when its rollout stopped.
@@ -117,6 +141,8 @@ fn status(
             unconfirmed: Vec::new(),
             from: None,
             corrected_by: None,
+            running: Vec::new(),
+            ahead_hold_left: None,
         };
     };
     let newest = record.newest.as_ref();
@@ -158,6 +184,8 @@ fn status(
         unconfirmed: Vec::new(),
         from: None,
         corrected_by: None,
+        running: Vec::new(),
+        ahead_hold_left: None,
     }
 }
 

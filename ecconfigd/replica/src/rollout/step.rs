@@ -9,15 +9,17 @@ use cluster_documents::schema::rollout_policy;
 use repos::{Change, Mode};
 
 use super::activation::{self, Way};
-use super::assessment::{Observation, Verdict, assess, discount_earlier_failures};
+use super::assessment::{Assessment, assess};
+use super::blame::Case;
 use super::history::open_changes;
+use super::observation::{Observation, Observations, Sighting};
 use super::outages::{Baseline, Outages};
 use super::pauses::carried_pause;
 use super::revert::{self, Prepared};
 use super::staying::Staying;
 use super::stopping::{Decided, stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
-use super::{arrivals, carried, confirm, deployments, doubts, outages, plan, pools, silence, undoing, witnesses};
+use super::{arrivals, carried, confirm, deployments, doubts, outages, plan, pools, silence, witnesses};
 use crate::entry::{
     NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
     WitnessRecord,
@@ -34,7 +36,7 @@ pub(super) type Ranges = BTreeMap<RepoName, (u64, u64)>;
 pub(crate) struct Observed {
     pub(crate) clock_ms: u64,
     /// The nodes with an agent.
-    pub(crate) nodes: BTreeMap<NodeName, Observation>,
+    pub(crate) nodes: BTreeMap<NodeName, Sighting>,
     /// The servers have just started: a node that seems to be away may be about to return.
     pub(crate) is_early: bool,
     /// The subclusters with a node that waits for a new epoch. Its failure says nothing about any revision.
@@ -97,7 +99,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         let why = match view.reverts.reverts.iter().find(|revert| overlaps(rollout, &revert.ranges)) {
             Some(revert) => Some(revert.why.clone()),
             // The next rollout brings what is left of this one.
-            None => undoing::superseded(state, view, rollout)?,
+            None => Case { state, view, subcluster: name, rollout }.why_replaced()?,
         };
         let ops = match why {
             Some(why) => Some(stopped(state, view, name, rollout, &why, &Decided::default())?),
@@ -123,7 +125,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         }));
     }
     for (name, record) in view.rollouts.iter() {
-        let nodes = || observed.of(view, name, None);
+        let nodes = |witnesses: Option<&WitnessRecord>| observed.of(view, name, witnesses);
         if view.frozen(name).is_empty()
             && !observed.held.contains(name)
             && let Some(ops) = pools::forward_entries(state, view, name, record, nodes, observed.clock_ms)?
@@ -186,7 +188,6 @@ fn proceed(
 ) -> Result<Option<Vec<Op>>> {
     let witnesses = witnesses::of(view, name, rollout);
     let mut nodes = observed.of(view, name, witnesses);
-    discount_earlier_failures(rollout, &mut nodes);
     if let Some(witnesses) = witnesses {
         let mut noted = carried::of(view, name);
         outages::settle_probes(rollout, &mut noted, &nodes, observed.clock_ms);
@@ -195,18 +196,19 @@ fn proceed(
         if let Some(forget) = carried::set(view, name, noted) {
             return Ok(Some(vec![set(name, record, rollout.clone(), None), forget]));
         }
-        for (node, seen) in nodes.iter_mut().filter(|(node, _)| rollout.ring_of(node) < rollout.active()) {
-            seen.judge_probations(rollout, &witnesses::changed_on(witnesses, node));
-        }
     }
-    let noted = silence::note_absent(rollout, &nodes, observed.clock_ms);
-    if let Some(noted) = noted.or_else(|| arrivals::excuse_new_nodes(rollout, &nodes)) {
+    let noted = silence::note_absent(rollout, &nodes, observed.clock_ms)
+        .or_else(|| silence::note_return(rollout, &nodes, observed.clock_ms))
+        .or_else(|| arrivals::excuse_new_nodes(rollout, &nodes));
+    if let Some(noted) = noted {
         return Ok(Some(vec![set(name, record, noted, None)]));
     }
 
-    let verdict = assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early);
-    let awaited = match (witnesses, &verdict) {
-        (Some(witnesses), Verdict::Hold | Verdict::Pass) => silence::cut_off_witnesses(rollout, witnesses, &nodes),
+    let assessment = assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early);
+    let awaited = match (witnesses, &assessment) {
+        (Some(witnesses), Assessment::Hold | Assessment::Pass) => {
+            silence::cut_off_witnesses(rollout, witnesses, &nodes)
+        }
         _ => Vec::new(),
     };
     // The other nodes of a ring may be healthy because the change does not concern them.
@@ -214,24 +216,24 @@ fn proceed(
     let has_lost_member = arrivals::has_lost_member(view, rollout, &nodes);
     let has_lost_node =
         has_lost_member || nodes.iter().any(|(node, seen)| seen.is_bystander() && rollout.ring_of(node) == newest);
-    let may_borrow = match verdict {
-        Verdict::Wait => true,
-        Verdict::Hold | Verdict::Pass => has_lost_node && rollout.rings[newest].promoted_by.is_none(),
-        Verdict::Stop(_) => false,
+    let may_borrow = match assessment {
+        Assessment::Wait => true,
+        Assessment::Hold | Assessment::Pass => has_lost_node && rollout.rings[newest].promoted_by.is_none(),
+        Assessment::Stop(_) => false,
     };
     let has_lost_witness =
         has_lost_member && witnesses.is_some_and(|known| arrivals::lacks_witness(rollout, known, &nodes));
-    let needs_all_witnesses = verdict == Verdict::Pass || !awaited.is_empty() || (may_borrow && has_lost_witness);
+    let needs_all_witnesses = assessment == Assessment::Pass || !awaited.is_empty() || (may_borrow && has_lost_witness);
     if let Some(known) = witnesses.filter(|_| needs_all_witnesses && !rollout.is_in_last_ring())
         && let Some(found) = arrivals::add_witnesses(state, view, name, rollout, known, &nodes)?
     {
         let add = Op::SetWitnesses { subcluster: name.clone(), record: found };
         return Ok(Some(vec![set(name, record, rollout.clone(), None), add]));
     }
-    if view.supports_service_verdicts() && !matches!(verdict, Verdict::Stop(_)) {
+    if view.supports_service_verdicts() && !matches!(assessment, Assessment::Stop(_)) {
         let mut noted = carried::of(view, name);
         let mut paused = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms);
-        if let Some(witnesses) = witnesses.filter(|_| paused.is_none() && verdict == Verdict::Pass)
+        if let Some(witnesses) = witnesses.filter(|_| paused.is_none() && assessment == Assessment::Pass)
             && let Some(by) = outages::reason_to_pause(rollout, witnesses, &noted, &nodes)
         {
             // The change may be the repair.
@@ -251,14 +253,14 @@ fn proceed(
     {
         return Ok(Some(ops));
     }
-    match verdict {
-        Verdict::Wait => Ok(None),
-        Verdict::Hold => {
+    match assessment {
+        Assessment::Wait => Ok(None),
+        Assessment::Hold => {
             let held = Rollout { healthy_clock_ms: Some(observed.clock_ms), ..rollout.clone() };
             Ok(Some(vec![set(name, record, held, None)]))
         }
-        Verdict::Stop(halt) => stop(state, view, name, &halt).map(Some),
-        Verdict::Pass if rollout.is_in_last_ring() => {
+        Assessment::Stop(halt) => stop(state, view, name, &halt).map(Some),
+        Assessment::Pass if rollout.is_in_last_ring() => {
             // A commit that is not confirmed takes the whole rollout back.
             if confirm::owed_by_last_ring(view, rollout).is_some() {
                 return Ok(None);
@@ -266,7 +268,7 @@ fn proceed(
             let done = Rollout { phase: Phase::Done, ..rollout.clone() };
             Ok(Some(vec![set(name, record, done, Some(rollout.target.clone()))]))
         }
-        Verdict::Pass => {
+        Assessment::Pass => {
             let next = Rollout { active: rollout.active + 1, ..rollout.clone() };
             begin_ring(view, name, record, next, witnesses.cloned(), observed)
         }
@@ -281,7 +283,7 @@ fn replace_blocked_witnesses(
     record: &RolloutRecord,
     rollout: &Rollout,
     known: &WitnessRecord,
-    mut nodes: BTreeMap<NodeName, Observation>,
+    mut nodes: Observations,
     clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
     let newest = rollout.active() - 1;
@@ -295,7 +297,7 @@ fn replace_blocked_witnesses(
     }
     // The change may mend a node that has failed, but it must not be tried on all of them.
     if !known.joined.is_empty() {
-        nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health != NodeHealth::Failed);
+        nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health() != NodeHealth::Failed);
     }
     outages::keep_only_older(rollout, known, &noted.known_down, &mut nodes);
     outages::presume_down(rollout, known, &noted, &mut nodes);
@@ -310,7 +312,7 @@ fn replace_blocked_witnesses(
     }
     let failing = &mut rollout.rings[newest].failing;
     for joined in &completed.joined[known.joined.len()..] {
-        if nodes[&joined.node].health == NodeHealth::Failed {
+        if nodes[&joined.node].health() == NodeHealth::Failed {
             failing.push(joined.node.clone());
         }
     }
@@ -318,25 +320,6 @@ fn replace_blocked_witnesses(
     rollout.ring_clock_ms = clock_ms;
     rollout.healthy_clock_ms = None;
     Ok(Some(vec![set(name, record, rollout, None), Op::SetWitnesses { subcluster: name.clone(), record: completed }]))
-}
-
-impl Observed {
-    /// The nodes of one subcluster, judged by the services that a rollout with these witnesses changes.
-    fn of(
-        &self,
-        view: &View,
-        subcluster: &RepoName,
-        witnesses: Option<&WitnessRecord>,
-    ) -> BTreeMap<NodeName, Observation> {
-        let mut nodes = BTreeMap::new();
-        for (name, seen) in &self.nodes {
-            if view.nodes.get(name).is_some_and(|record| record.subcluster == *subcluster) {
-                let changed = witnesses.map(|record| witnesses::changed_on(record, name));
-                nodes.insert(name.clone(), seen.clone().limited_to(changed.as_ref()));
-            }
-        }
-        nodes
-    }
 }
 
 /// Begins the newest of a rollout's active rings: gives it witnesses, and records which of its nodes are away or have
@@ -367,7 +350,7 @@ fn begin_ring(
         let is_in_ring = rollout.ring_of(node) == at;
         let may_be_witness =
             || witnesses.iter().flat_map(|record| record.services.values()).any(|all| all.contains(node));
-        match seen.health {
+        match seen.health() {
             NodeHealth::Unknown if observed.is_early && (is_in_ring || may_be_witness()) => return Ok(None),
             NodeHealth::Silent | NodeHealth::Unknown if is_in_ring => absent.push(node.clone()),
             NodeHealth::Failed if is_in_ring => failing.push(node.clone()),
@@ -474,6 +457,11 @@ fn begin(
     };
     if services.is_empty() {
         rings = plan::without_empty(rings);
+    }
+    // A hold can show nothing about a change that no node uses.
+    let affects_no_node = view.supports_plans() && services.is_empty() && together.is_empty();
+    if affects_no_node && !witnesses::changes_layers(view, name, &present.repos, &target.repos)? {
+        rings.iter_mut().for_each(|ring| ring.hold_ms = 0);
     }
     let witnesses = view.supports_plans().then(|| WitnessRecord {
         repos: target.repos.clone(),

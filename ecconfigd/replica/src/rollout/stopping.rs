@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_api::released_texts::RevertReason;
 
 use super::assessment::Halt;
+use super::blame::{Case, Parts, ToRevert};
 use super::history::{open_changes, other_parts};
 use super::staying::{Revisions, Staying};
 use super::step::{Ranges, overlaps, running, set, set_reverts};
-use super::verdict::{Case, Parts, ToRevert};
 use super::{carried, corrections, stop_reasons, taken_along};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, TargetRecord};
 use crate::error::Result;
@@ -49,7 +49,7 @@ pub(super) fn stopped(
 pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> Result<Vec<Op>> {
     let Some(rollout) = view.rollouts.get(name).and_then(|record| running(record)) else { return Ok(Vec::new()) };
     let mut decided = Decided::default();
-    let (reverts, corrected) = match (Case { state, view, subcluster: name, rollout }).judge(halt)? {
+    let (reverts, corrected) = match (Case { state, view, subcluster: name, rollout }).blame(halt)? {
         ToRevert::All => (all_changes(state, view, rollout)?, Vec::new()),
         ToRevert::AllFor { blamed } => {
             let reverts = all_changes(state, view, rollout)?;

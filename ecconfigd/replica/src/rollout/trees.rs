@@ -28,7 +28,7 @@ pub(crate) fn files(view: &View, name: &RepoName, heads: &Heads) -> Result<Mount
 }
 
 /// The paths that differ between two targets, as in a working copy.
-pub(super) fn changed_paths(view: &View, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
+pub(crate) fn changed_paths(view: &View, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
     let mut paths = BTreeSet::new();
     for (repo, head) in to {
         let before = from.get(repo).map_or(Oid::NULL, |head| head.commit);

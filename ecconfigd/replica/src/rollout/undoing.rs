@@ -3,6 +3,8 @@
 //! A revision undoes earlier ones if every file that it changes returns to a state that it had, as after `rollback`, or
 //! becomes what the inverse of one revision makes of it, as after `revert --commit`.
 //! A push or a merge may bring a revert among other commits. That commit is then judged in the same way.
+//!
+//! A revision that undoes a revert brings a change back. It is no revert, so it gets all checks, holds and migrations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,18 +37,40 @@ pub(crate) fn reverts(state: &State, view: &View, repo: &RepoName, (after, upto)
         let after = if is_by_cluster(view, record) {
             reverted_after(record)
         } else if Revert::is_claimed_by(&record.message) {
-            let floor = record.revision.saturating_sub(SEARCHED);
-            undone_by(state, view, record, floor)?.first().map(|oldest| oldest - 1)
+            let undone = undone_by(state, view, record, record.revision.saturating_sub(SEARCHED))?;
+            if is_revert_of(state, view, repo, &undone)? { Some(undone[0] - 1) } else { None }
         } else {
             None
         };
         let (commit, replaced) = (record.commit.to_string(), before.commit.to_string());
         found.extend(after.map(|after| Revert { revision: record.revision, after, commit, replaced }));
         if after.is_none() {
-            found.extend(reverting_parts(state, view, record)?.into_iter().map(|(revert, _)| revert));
+            for (revert, undone) in reverting_parts(state, view, record)? {
+                found.extend(is_revert_of(state, view, repo, &undone)?.then_some(revert));
+            }
         }
     }
     Ok(found)
+}
+
+/// Whether a commit that undoes these revisions, oldest first, is a revert. Blocks.
+pub(super) fn is_revert_of(state: &State, view: &View, repo: &RepoName, undone: &[u64]) -> Result<bool> {
+    let Some(&oldest) = undone.first() else { return Ok(false) };
+    for revision in undone {
+        let Some(record) = state.revision(repo, *revision)? else { continue };
+        let brings_back = if is_by_cluster(view, &record) {
+            reverted_by(&record).is_some_and(|range| range.after + 1 < oldest)
+        } else if Revert::is_claimed_by(&record.message) {
+            let earlier = undone_by(state, view, &record, revision.saturating_sub(SEARCHED))?;
+            earlier.first().is_some_and(|first| *first < oldest) && is_revert_of(state, view, repo, &earlier)?
+        } else {
+            false
+        };
+        if brings_back {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Why a rollout is pointless, if it is: a revision that waits behind it undoes a part of it. Blocks.
@@ -132,14 +156,15 @@ pub(super) fn undone_by(state: &State, view: &View, record: &RevisionRecord, flo
     search(&mut draft, (previous.commit, record.commit), &earlier).map_err(Error::internal)
 }
 
-/// Whether the next revision of a repository, which only a draft has, would undo earlier ones. Blocks.
-pub(crate) fn would_undo(state: &State, draft: &mut Draft, repo: &RepoName, next: Head) -> Result<bool> {
+/// Whether the next revision of a repository, which only a draft has, would be a revert. Blocks.
+pub(crate) fn would_undo(state: &State, view: &View, draft: &mut Draft, repo: &RepoName, next: Head) -> Result<bool> {
     if next.revision <= 1 {
         return Ok(false);
     }
     let earlier = state.revisions(repo, next.revision.saturating_sub(SEARCHED).max(1), next.revision - 1)?;
     let Some(previous) = earlier.last() else { return Ok(false) };
-    Ok(!search(draft, (previous.commit, next.commit), &earlier).map_err(Error::internal)?.is_empty())
+    let undone = search(draft, (previous.commit, next.commit), &earlier).map_err(Error::internal)?;
+    is_revert_of(state, view, repo, &undone)
 }
 
 /// The reverts among the commits of a revision that has several, each with the revisions that it undoes. Blocks.

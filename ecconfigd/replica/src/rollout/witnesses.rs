@@ -2,7 +2,7 @@
 //!
 //! A canary that has its own version of a file, or that is updated by hand, is healthy whatever the change is. So a
 //! ring that has no witness for a changed service gets one from a later ring when it begins. It also gets one when its
-//! own witnesses turn out to be blocked by a failure that they had before, or fall silent without the change.
+//! own witnesses turn out to be blocked by an edit or an earlier failure, or fall silent without the change.
 //!
 //! A witness of a service may not be changed by each of that service's commits. So a commit that reaches other nodes than
 //! the rollout does needs a witness of its own. A *subject* is a service, or one commit's change of a service.
@@ -15,13 +15,14 @@ use cluster_documents::schema::cluster::Cluster;
 use cluster_documents::{DocumentKind, Files, Overlay, services};
 use cluster_plan::{Change, NodeSpec};
 
-use super::assessment::Observation;
 use super::changes;
+use super::observation::{Observation, Observations};
 use super::outages::Outages;
 use super::trees::{self, Heads};
 use crate::entry::{JoinedRing, NodeKind, NodeName, RepoName, Rollout, WitnessRecord};
 use crate::error::Result;
 use crate::state::{State, View};
+use crate::verdict::Outcome;
 
 /// The nodes that can be witnesses, by subject.
 type Affected = BTreeMap<String, BTreeSet<NodeName>>;
@@ -135,6 +136,17 @@ pub(crate) fn is_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) ->
     Ok(false)
 }
 
+/// Whether a node's layers differ between two targets in more than the cluster's own documents. A program that no service
+/// declares may read such a file. Blocks.
+pub(super) fn changes_layers(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<bool> {
+    let mut changed = trees::changed_paths(view, from, to)?;
+    changed.retain(|path| !path.split_once('/').is_some_and(|(_, name)| is_document(name)));
+    let before = trees::files(view, name, from)?;
+    let after = trees::files(view, name, to)?;
+    let Ok(change) = Change::new(&before, &after, &changed) else { return Ok(true) };
+    Ok(view.specs(name).into_iter().any(|spec| change.is_in_layers(&spec)))
+}
+
 /// The nodes of a subcluster that can be witnesses, with the services whose names their agents report.
 fn candidates<'v>(view: &'v View, name: &RepoName) -> Vec<(&'v NodeName, NodeSpec)> {
     let mut found = Vec::new();
@@ -177,8 +189,11 @@ pub(super) fn changed_on(record: &WitnessRecord, node: &NodeName) -> BTreeSet<St
 /// To an agent, the documents of daemons are a part of the working copy.
 fn name_on_node(subject: &str) -> &str {
     let service = service_of(subject);
-    let is_document = service == services::FILE || DocumentKind::of_file_name(service).is_some();
-    if is_document { WORKING_COPY } else { service }
+    if is_document(service) { WORKING_COPY } else { service }
+}
+
+fn is_document(name: &str) -> bool {
+    name == services::FILE || DocumentKind::of_file_name(name).is_some()
 }
 
 /// Gives the ring `at` a witness for every subject that later rings would otherwise be the first to load. `nodes` are
@@ -187,14 +202,18 @@ pub(super) fn complete(
     rollout: &mut Rollout,
     at: usize,
     record: &mut WitnessRecord,
-    nodes: &BTreeMap<NodeName, Observation>,
+    nodes: &Observations,
     is_important: impl Fn(&NodeName) -> (bool, bool),
 ) {
-    let health = |node: &NodeName| nodes.get(node).map(|seen| seen.health);
+    let health = |node: &NodeName| nodes.get(node).map(Observation::health);
     let works = |node: &NodeName| matches!(health(node), Some(NodeHealth::Healthy | NodeHealth::Pending));
-    let is_lost =
-        |node: &NodeName| nodes.get(node).is_some_and(|seen| seen.reports_fetch && seen.health == NodeHealth::Silent);
-    let can_move = |node: &NodeName| !record.fixed.contains(node) && nodes.get(node).is_some_and(|seen| !seen.is_new);
+    let is_lost = |node: &NodeName| {
+        nodes
+            .get(node)
+            .is_some_and(|seen| seen.is_bystander() || (seen.node.reports_fetch && seen.health() == NodeHealth::Silent))
+    };
+    let can_move =
+        |node: &NodeName| !record.fixed.contains(node) && nodes.get(node).is_some_and(|seen| !seen.node.is_new());
     let rank = |rollout: &Rollout, node: &NodeName| {
         (!works(node), rollout.ring_of(node), health(node) != Some(NodeHealth::Healthy), is_important(node))
     };
@@ -221,7 +240,7 @@ pub(super) fn complete(
         // The change may be what mends a node that has failed. Members that are cut off return together.
         let lacks_witness = !affected.iter().filter(in_ring).any(|node| follows(health(node)));
         let may_answer = |node: &&NodeName| {
-            works(node) || health(node) == Some(NodeHealth::Failed) || (lacks_witness && nodes[*node].is_cut_off)
+            works(node) || health(node) == Some(NodeHealth::Failed) || (lacks_witness && nodes[*node].node.is_cut_off)
         };
         let later = affected.iter().filter(|node| rollout.ring_of(node) > at && can_move(node));
         let Some(node) = later.filter(may_answer).filter(is_up).min_by_key(|node| rank(rollout, node)) else {
@@ -257,7 +276,7 @@ pub(super) fn is_borrowed(record: &WitnessRecord, node: &NodeName) -> bool {
 }
 
 /// Whether a service is failing on a node, or was left alone there.
-pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
+pub(super) fn is_down(nodes: &Observations, node: &NodeName, service: &str) -> bool {
     nodes.get(node).is_some_and(|seen| seen.down.iter().any(|name| name == service_of(service)))
 }
 
@@ -268,13 +287,13 @@ pub(super) fn were_down_before(
     rollout: &Rollout,
     record: &WitnessRecord,
     known_down: &Outages,
-    nodes: &BTreeMap<NodeName, Observation>,
+    nodes: &Observations,
 ) -> bool {
     let mut is_any_down = false;
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) + 1 == rollout.active()) {
         for service in seen.down.iter().filter(|service| changed_on(record, node).contains(*service)) {
             let may_be_new = is_borrowed(record, node) && !known_down.contains(&(node.clone(), service.clone()));
-            if may_be_new || !seen.failed_before.contains(service) || !has_accepted(nodes, node, service) {
+            if may_be_new || !seen.had_failed(service) || !has_accepted(nodes, node, service) {
                 return false;
             }
             is_any_down = true;
@@ -283,16 +302,16 @@ pub(super) fn were_down_before(
     is_any_down
 }
 
-/// Whether a failure that a rollout has not caused keeps a service's change from a node.
-pub(super) fn is_blocked(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
-    let held = nodes.get(node).filter(|seen| seen.is_blocked()).and_then(|seen| seen.held.as_ref());
-    held.is_some_and(|held| held.contains_key(name_on_node(service)))
+/// Whether an edit, or a failure that a rollout has not caused, keeps a service's change from a node.
+pub(super) fn is_blocked(nodes: &Observations, node: &NodeName, service: &str) -> bool {
+    let seen = nodes.get(node).filter(|seen| seen.is_blocked());
+    matches!(seen.and_then(|seen| seen.outcome_of(name_on_node(service))), Some(Outcome::Blocked(..)))
 }
 
 /// Whether a node is healthy, or is blocked only for other services.
-pub(super) fn has_accepted(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
+pub(super) fn has_accepted(nodes: &Observations, node: &NodeName, service: &str) -> bool {
     let Some(seen) = nodes.get(node) else { return false };
-    seen.health == NodeHealth::Healthy || (seen.is_blocked() && !is_blocked(nodes, node, service))
+    seen.health() == NodeHealth::Healthy || (seen.is_blocked() && !is_blocked(nodes, node, service))
 }
 
 /// Whether a ring after `at` has a witness whose service a change could break. One that is down everywhere must not
@@ -302,9 +321,9 @@ pub(super) fn works_later(
     at: usize,
     service: &str,
     affected: &BTreeSet<NodeName>,
-    nodes: &BTreeMap<NodeName, Observation>,
+    nodes: &Observations,
 ) -> bool {
-    let is_healthy = |node| nodes.get(node).is_some_and(|seen| seen.health == NodeHealth::Healthy);
+    let is_healthy = |node| nodes.get(node).is_some_and(|seen| seen.health() == NodeHealth::Healthy);
     affected.iter().any(|node| rollout.ring_of(node) > at && is_healthy(node) && !is_down(nodes, node, service))
 }
 

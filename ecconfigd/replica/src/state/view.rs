@@ -13,7 +13,7 @@ use cluster_api::spec::{Declarations, NodeSpec};
 use cluster_api::version::Feature;
 use repos::{RefMap, Store};
 
-use crate::applied::AGENT;
+use crate::applied::{AGENT, edited_files};
 use crate::entry::{
     AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord, MemberRecord, NodeName,
     NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord,
@@ -88,6 +88,8 @@ pub struct View {
     pub declarations: Arc<BTreeMap<NodeName, Arc<Declarations>>>,
     /// The unconfirmed revisions that nodes have rolled back by themselves.
     pub went_back: Arc<BTreeMap<NodeName, Vec<RolledBack>>>,
+    /// The files that were edited by hand, for the nodes that have any.
+    pub edited: Arc<BTreeMap<NodeName, Vec<String>>>,
     /// The revisions that have failed on a node, and that later ones have corrected. Oldest first.
     pub corrections: Arc<BTreeMap<NodeName, Vec<CorrectionRecord>>>,
     /// The desired members of the Raft group.
@@ -152,6 +154,7 @@ impl View {
             pool_members: Arc::default(),
             declarations: Arc::default(),
             went_back: Arc::default(),
+            edited: Arc::default(),
             corrections: Arc::default(),
             members: Arc::default(),
             targets: Arc::default(),
@@ -179,6 +182,8 @@ impl View {
     }
 
     fn set_plan(&mut self, node: &NodeName, report: Option<Report>) {
+        let edited = report.as_ref().map(|report| edited_files(&report.progress));
+        replace(&mut self.edited, node, edited.filter(|all| !all.is_empty()));
         let (mut declarations, went_back) =
             report.map(|report| (report.declarations, report.went_back)).unwrap_or_default();
         cluster_plan::complete_bare_directories(&mut declarations);

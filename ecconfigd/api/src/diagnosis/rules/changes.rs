@@ -42,7 +42,9 @@ fn repository(facts: &Facts, RepoFacts { name, record, stops, .. }: &RepoFacts, 
     }
     // A rollout in rings sends `rollout_stopped` itself.
     let has_rings = facts.rollouts.keys().any(|subcluster| subcluster == name || name.is_global());
-    for stop in stops {
+    // Those have a finding of their own, with another remedy.
+    let is_taken_along = |revision| facts.taken_along.iter().any(|one| one.repo == *name && one.revision == revision);
+    for stop in stops.iter().filter(|stop| !is_taken_along(stop.revision)) {
         let kind = if was_unconfirmed(stop) { &codes::CONFIRMATION_EXPIRED } else { &codes::CHANGE_REVERTED };
         let message =
             format!("r{} of {name} was reverted: {} (a commit of {})", stop.revision, stop.reason, stop.author);
@@ -153,7 +155,7 @@ mod tests {
     fn commit_taken_along_can_be_silenced_alone() {
         let found = taken_along(&TakenAlong { repo: "east".parse().unwrap(), revision: 7, author: "bob".into() });
         assert_eq!(found.id(), "change-taken-along//east:r7");
-        for command in ["`eccfg show r7 --repo east`", "`eccfg silence change-taken-along --subject east:r7 "] {
+        for command in ["`eccfg redo r7 --repo east`", "`eccfg silence change-taken-along --subject east:r7 "] {
             assert!(found.remedy().contains(command), "{}", found.remedy());
         }
     }

@@ -7,6 +7,7 @@ use cluster_api::diagnosis::DaemonState;
 use cluster_api::symptoms::Symptom;
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::entry::RepoName;
+use ecconfigd_replica::verdict::health_with_target;
 
 use super::servers::answers;
 use crate::diagnosis::conditions::Stored;
@@ -64,7 +65,7 @@ pub(super) fn state(stored: Option<&Stored>, daemon: &str) -> DaemonState {
 }
 
 fn daemons(node: &NodeFacts, stored: Option<&Stored>, running: &Running<'_>, verdicts: &mut Verdicts) {
-    let is_updating = node.agent.health(node.target.as_ref()).0 == NodeHealth::Pending;
+    let is_updating = health_with_target(&node.agent, node.target.as_ref()).0 == NodeHealth::Pending;
     for daemon in &node.needs {
         let has_run = stored.is_some_and(|stored| stored.have_run.contains(daemon));
         let runs_elsewhere = running.contains(&(&node.record.subcluster, daemon));

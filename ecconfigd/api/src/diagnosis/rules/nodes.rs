@@ -8,6 +8,7 @@ use cluster_api::{BlamedRevision, FailureCause, NodeFailure, NodeHealth, NodeRep
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::NodeKind;
+use ecconfigd_replica::verdict::health_with_target;
 
 use super::{DAY_MS, daemons};
 use crate::diagnosis::facts::{Facts, NodeFacts};
@@ -84,7 +85,7 @@ fn certificate(node: &NodeFacts, now_ms: u64, verdicts: &mut Verdicts) {
 fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
     let name = node.name();
     let report = node.reports.iter().find(|report| report.program == AGENT);
-    let (health, why) = node.agent.health(node.target.as_ref());
+    let (health, why) = health_with_target(&node.agent, node.target.as_ref());
     let why = because(why.as_deref().unwrap_or_default());
     match health {
         NodeHealth::Silent | NodeHealth::Unknown => {
@@ -174,13 +175,17 @@ fn sentence(hint: &str) -> String {
 
 fn services(node: &NodeFacts, verdicts: &mut Verdicts) {
     // The agent does not probe services that load an update.
-    let is_loading = node.reports.iter().any(|report| report.program == AGENT && report.state == ReportState::Applied);
+    let is_loading = cluster_api::verdict::is_loading(&node.reports);
     for (name, service) in node.agent.services() {
         let found = |kind| Found::new(kind, format!("{name} is {service}")).on(node.name()).about(&name);
         match service.state {
             ServiceHealth::Failing => {
                 let suspects = node.broken_by.get(&name).map(Vec::as_slice).unwrap_or_default();
-                verdicts.add(after_change(found(&codes::SERVICE_FAILING), suspects));
+                let mut found = after_change(found(&codes::SERVICE_FAILING), suspects);
+                if let Some(change) = node.last_changes.get(&name).filter(|_| suspects.is_empty()) {
+                    found.message = format!("{}; its last commit is {change}", found.message);
+                }
+                verdicts.add(found);
             }
             _ if !service.skipped.is_empty() => verdicts.add(found(&codes::SERVICE_SKIPPED)),
             ServiceHealth::Healthy if is_loading => {}

@@ -36,12 +36,13 @@ kinds! {
          reason, run `eccfg rollout resume --repo {REPO}`.");
     CHANGE_TAKEN_ALONG = warn("change-taken-along", topic::ROLLOUT,
         "A commit is reverted only because a failed commit cannot be reverted without it",
-        "`eccfg show {REV} --repo {REPO}` prints its changes. Make them again in a working copy, and run `eccfg \
-         commit`. If you no longer need them, run `eccfg silence change-taken-along --subject {SUBJECT} --for 366d \
+        "Nothing is wrong with it. Run `eccfg redo {REV} --repo {REPO}` in a working copy, or `git cherry-pick` in a \
+         clone, and commit it as it is. If you no longer need it, run `eccfg silence change-taken-along --subject {SUBJECT} --for 366d \
          --reason obsolete`.");
     CHANGE_REVERTED = warn("change-reverted", topic::ROLLOUT,
         "The cluster has stopped and reverted a change",
-        "Correct the change, and commit it again. The finding clears when any later commit to {REPO} has reached all \
+        "`eccfg redo {REV} --repo {REPO}` puts the whole change into a working copy again, as `git cherry-pick` does \
+         in a clone. Correct it, and commit it. The finding clears when any later commit to {REPO} has reached all \
          nodes.");
     SOURCE_DIFFERS = warn("source-differs", topic::ROLLOUT,
         "A repository differs from the last commit deployed from its git host",
@@ -57,6 +58,6 @@ kinds! {
         .sent_after(300);
     CONFIRMATION_EXPIRED = warn("confirmation-expired", topic::ROLLOUT,
         "A commit was not confirmed in time, and was reverted",
-        "If the change was right, commit it again and confirm it. The finding clears when any later commit to {REPO} \
+        "If the change was right, run `eccfg redo {REV} --repo {REPO}`, commit it, and confirm it. The finding clears when any later commit to {REPO} \
          has reached all nodes.");
 }

@@ -26,9 +26,10 @@ use cluster_api::version::{Obstacle, Reached};
 use cluster_api::{ClusterInfo, ClusterMember, ClusterVersion, MemberState, NodeHealth, NodeInfo, NodeRole, Problem};
 use cluster_documents::SearchPath;
 use cluster_documents::schema::cluster::{Cluster, Node};
-use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
+use ecconfigd_replica::applied::{Contacts, NodeEvidence, parse_reports};
 use ecconfigd_replica::core::{Core, Group, Retried};
 use ecconfigd_replica::entry::{Head, NodeKind, NodeName, NodeRecord, RepoName};
+use ecconfigd_replica::verdict::health_with_target;
 use http::StatusCode;
 use serde::Deserialize;
 use time::OffsetDateTime;
@@ -348,7 +349,20 @@ impl NodesView {
         if let Some(node) = named {
             add_named(&mut info, node);
         }
+        self.add_lags(name, &mut info)?;
         Ok(info)
+    }
+
+    /// Says why the services of one node are behind. That reads the history, so a list of nodes goes without.
+    fn add_lags(&self, name: &NodeName, info: &mut NodeInfo) -> Result<(), ApiError> {
+        for (service, revisions) in info.service_revisions.iter_mut().filter(|(_, own)| own.up_to_date == Some(false)) {
+            let reports = parse_reports(&self.core.reports().of_node(name)?);
+            let evidence = NodeEvidence::new(name, &reports, &self.contacts, self.now);
+            let follower = self.core.effects().follower(&self.core.nodes().get(name)?, evidence, &self.contacts);
+            // A report may name revisions that a restore has lost.
+            revisions.lacks = self.core.effects().lag(&follower, service).unwrap_or_default();
+        }
+        Ok(())
     }
 
     /// The nodes of `cluster.toml`. Empty if the file cannot be parsed, which must not hide the registered
@@ -379,8 +393,8 @@ impl NodesView {
         let reports = parse_reports(&self.core.reports().of_node(&record.name)?);
         info.reports = reports.iter().map(cluster_api::report::Report::for_clients).collect();
         info.target = self.core.watches().target(&record.name).ok().map(|event| event.api());
-        let agent = Agent::new(&record.name, &reports, &self.contacts, self.now);
-        let (health, reason) = agent.health(info.target.as_ref());
+        let agent = NodeEvidence::new(&record.name, &reports, &self.contacts, self.now);
+        let (health, reason) = health_with_target(&agent, info.target.as_ref());
         (info.health, info.reason) = (Some(health), reason);
         (info.heard, info.edited) = (agent.heard(), agent.edited());
         info.installs = agent.installs();

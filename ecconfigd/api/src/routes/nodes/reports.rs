@@ -94,7 +94,7 @@ async fn agent_report(
             format!("a node can have at most {DIRECTORIES_MAX} entries of install"),
         ));
     }
-    app.core.record_corrections(&node, &report.progress.repos).await?;
+    let mut report = app.core.follow_report(&node, report).await?;
     former_services::forget_restored(&app.core, &node, &report.declarations).await;
     report.progress.time = Some(rfc3339(now_ms()));
     let json = serde_json::to_vec(&report).map_err(|error| ApiError::internal(&error))?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use cluster_api::{NodeCounts, NodeHealth, Problem, RolloutNode, RolloutSummary};
+use ecconfigd_replica::effects::Scope;
 use ecconfigd_replica::entry::RepoName;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -53,7 +54,7 @@ async fn list(
     // A reason quotes the output of a node, which may quote any file.
     let sees_reasons =
         app.core.nodes().all().iter().all(|node| authorize(&caller, Action::ReadReports(&node.name)).is_ok());
-    let is_counted = details.counts && authorize_reports(&app, &caller, &repo).is_ok();
+    let is_counted = details.counts && authorize_reports(&app, &caller, &repo, None).is_ok();
     let contacts = if is_counted { Some(app.core.agents().contacts().await) } else { None };
     let core = app.core.clone();
     app.blocking(move || {
@@ -61,11 +62,12 @@ async fn list(
         let mut summaries = Vec::new();
         for revision in revisions.rev().take(MAX_REVISIONS) {
             let stages = core.rollouts().stages(&repo, revision)?;
-            let mut verdicts = Vec::new();
-            for (node, agent) in followers.iter().flatten() {
-                verdicts.push(core.effects().verdict(node, agent, &repo, revision, &stages));
+            let mut counts = None;
+            if let Some(followers) = &followers {
+                let judged = core.effects().verdicts(followers, (&repo, revision), &stages, Scope::States)?;
+                let shown: Vec<_> = judged.iter().map(|one| core.effects().shown(one, (&repo, revision))).collect();
+                counts = Some(NodeCounts { nodes: followers.len() as u64, ..count(repo.as_str(), revision, &shown) });
             }
-            let counts = is_counted.then(|| count(repo.as_str(), revision, &verdicts));
             let mut subclusters: Vec<_> = stages.into_values().collect();
             for stage in &mut subclusters {
                 stage.rings.clear();
@@ -79,11 +81,10 @@ async fn list(
     .await
 }
 
-/// A node without a verdict is in a ring that the revision has not reached.
-fn count(repo: &str, revision: u64, verdicts: &[Option<RolloutNode>]) -> NodeCounts {
-    let mut counts = NodeCounts { nodes: verdicts.len() as u64, ..NodeCounts::default() };
+fn count(repo: &str, revision: u64, verdicts: &[RolloutNode]) -> NodeCounts {
+    let mut counts = NodeCounts::default();
     let mut blockers = BTreeSet::new();
-    for verdict in verdicts.iter().flatten() {
+    for verdict in verdicts {
         let blocker = verdict.failure.as_ref().and_then(|failure| failure.blocker_of(repo, revision));
         match (verdict.state, blocker) {
             (NodeHealth::Healthy, _) => counts.healthy += 1,

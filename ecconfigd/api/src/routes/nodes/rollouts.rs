@@ -18,16 +18,19 @@ use cluster_api::{
 };
 use cluster_documents::schema::rollout_policy;
 use ecconfigd_replica::applied::Contacts;
+use ecconfigd_replica::effects::Scope;
 use ecconfigd_replica::entry::RepoName;
 use futures::Stream;
 use http::{HeaderMap, StatusCode};
+use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::{App, former_services};
-use crate::extract::{Json, Path, Payload, accepts};
+use crate::extract::{Json, Path, Payload, Query, accepts};
 use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;
 use crate::routes::repos::watch::{EVENT_STREAM, event_stream};
@@ -38,6 +41,21 @@ const EVENT_INTERVAL: Duration = Duration::from_millis(100);
 const CONTACTS_INTERVAL: Duration = Duration::from_secs(3);
 /// In place of a text that may quote any file.
 const HIDDEN: &str = "the reason is hidden from this account";
+
+/// What the verdict covers.
+#[derive(Debug, Clone, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Extent {
+    /// Judge all services and daemons of each node, and not only those that the revision changes.
+    #[serde(default)]
+    whole: bool,
+    /// Set `absent` and `unproven`.
+    #[serde(default)]
+    absence: bool,
+    /// Only the nodes of this subcluster, for a revision of `global`.
+    #[param(value_type = Option<String>)]
+    subcluster: Option<RepoName>,
+}
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(rollout))
@@ -56,6 +74,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     params(
         ("repo" = String, Path, description = "The repository"),
         ("revision" = String, Path, description = "`47`, `r47` or a commit id"),
+        Extent,
     ), responses(
     (status = 200, description = "The nodes, or a stream of them", content(
         (Rollout = "application/json"), (String = "text/event-stream"),
@@ -66,6 +85,7 @@ async fn rollout(
     State(app): State<Arc<App>>,
     caller: Caller,
     Path((repo, revision)): Path<(RepoName, RevisionSpec)>,
+    Query(extent): Query<Extent>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     authorize_following(&caller, &repo)?;
@@ -73,7 +93,7 @@ async fn rollout(
     let permit = app.permits.watchers.acquire().await?;
     app.core.repos().get_or_catch_up(&repo).await?;
     let revision = app.revision_number(&repo, &revision).await?;
-    let mut progress = Progress::new(app.clone(), caller.clone(), repo, revision).await?;
+    let mut progress = Progress::new(app.clone(), caller.clone(), repo, revision, extent).await?;
     // Also before a stream, which could not say that the caller may not read the reports.
     let first = progress.read().await?;
     if !accepts(&headers, EVENT_STREAM) {
@@ -88,8 +108,14 @@ pub(super) fn authorize_following(caller: &Caller, repo: &RepoName) -> Result<()
     Ok(())
 }
 
-/// Refuses a caller that may not read the reports of all nodes that get a repository.
-pub(super) fn authorize_reports(app: &App, caller: &Caller, repo: &RepoName) -> Result<(), ApiError> {
+/// Refuses a caller that may not read the reports of all nodes that get a repository, or of those in one subcluster.
+pub(super) fn authorize_reports(
+    app: &App,
+    caller: &Caller,
+    repo: &RepoName,
+    only: Option<&RepoName>,
+) -> Result<(), ApiError> {
+    let repo = only.filter(|_| repo.is_global()).unwrap_or(repo);
     for node in app.core.nodes().all().iter().filter(|node| repo.is_global() || node.subcluster == *repo) {
         authorize(caller, Action::ReadReports(&node.name))?;
     }
@@ -125,7 +151,7 @@ pub(crate) async fn until_done(
     authorize_following(caller, repo)?;
     let _permit = app.permits.watchers.acquire().await?;
     let deadline = Instant::now() + timeout;
-    let mut progress = Progress::new(app.clone(), caller.clone(), repo.clone(), revision).await?;
+    let mut progress = Progress::new(app.clone(), caller.clone(), repo.clone(), revision, Extent::default()).await?;
     let mut newest = progress.read().await?;
     while newest.state == RolloutState::Running {
         let change = app.draining.run_until_cancelled(progress.change_since(&newest));
@@ -141,6 +167,7 @@ struct Progress {
     caller: Caller,
     repo: RepoName,
     revision: u64,
+    extent: Extent,
     contacts: Contacts,
     contacts_read: Instant,
     /// Changes with every applied batch.
@@ -148,10 +175,16 @@ struct Progress {
 }
 
 impl Progress {
-    async fn new(app: Arc<App>, caller: Caller, repo: RepoName, revision: u64) -> Result<Self, ApiError> {
+    async fn new(
+        app: Arc<App>,
+        caller: Caller,
+        repo: RepoName,
+        revision: u64,
+        extent: Extent,
+    ) -> Result<Self, ApiError> {
         let contacts = app.core.agents().contacts().await;
         let applied = app.core.applied_batches();
-        Ok(Self { app, caller, repo, revision, contacts, contacts_read: Instant::now(), applied })
+        Ok(Self { app, caller, repo, revision, extent, contacts, contacts_read: Instant::now(), applied })
     }
 
     async fn read(&mut self) -> Result<Rollout, ApiError> {
@@ -162,8 +195,9 @@ impl Progress {
         self.applied.borrow_and_update();
         let (app, caller, repo, revision) = (self.app.clone(), self.caller.clone(), self.repo.clone(), self.revision);
         let contacts = self.contacts.clone();
+        let extent = self.extent.clone();
         let read = move || {
-            let mut rollout = nodes_of(&app, &caller, &repo, revision, &contacts)?;
+            let mut rollout = nodes_of(&app, &caller, &repo, revision, &extent, &contacts)?;
             rollout.may_confirm = rollout.confirm_within.is_some()
                 && authorize(&caller, Action::Commit(&repo)).is_ok()
                 && app.core.rollouts().may_confirm(&caller.actor(), &repo, revision);
@@ -203,7 +237,8 @@ impl Progress {
 /// Whether a client wants to know. It does not for the time since a node was heard, or for that of a hold.
 fn differs(known: &Rollout, now: &Rollout) -> bool {
     let same = |(known, now): (&RolloutNode, &RolloutNode)| RolloutNode { heard: now.heard, ..known.clone() } == *now;
-    let untimed = |stage: &SubclusterRollout| SubclusterRollout { hold_left: None, ..stage.clone() };
+    let untimed =
+        |stage: &SubclusterRollout| SubclusterRollout { hold_left: None, ahead_hold_left: None, ..stage.clone() };
     known.state != now.state
         || known.paused != now.paused
         || known.confirm_within.is_some() != now.confirm_within.is_some()
@@ -218,21 +253,33 @@ fn nodes_of(
     caller: &Caller,
     repo: &RepoName,
     revision: u64,
+    extent: &Extent,
     contacts: &Contacts,
 ) -> Result<Rollout, ApiError> {
     let mut is_hidden = false;
     // An answer without some of the nodes would look like success.
-    if let Err(denied) = authorize_reports(app, caller, repo) {
+    let only = extent.subcluster.as_ref().filter(|name| repo.is_global() && !name.is_global());
+    if let Err(denied) = authorize_reports(app, caller, repo, only) {
         authorize(caller, Action::Commit(repo)).map_err(|_| denied)?;
         is_hidden = true;
     }
     let mut stages = app.core.rollouts().stages(repo, revision)?;
+    stages.retain(|name, _| only.is_none_or(|only| name == only));
+    let author = caller.author(app.cluster()).to_string();
+    stages.values_mut().flat_map(|stage| &mut stage.running).for_each(|commit| commit.own = commit.author == author);
+
+    let effects = app.core.effects();
+    let followers = effects.followers(only.unwrap_or(repo), contacts)?;
+    let scope = if extent.whole { Scope::WholeNodes } else { Scope::Revision };
+    let judged = effects.verdicts(&followers, (repo, revision), &stages, scope)?;
+    let (absent, unproven) =
+        if extent.absence { effects.absence(&judged, (repo, revision), scope)? } else { Default::default() };
     let mut nodes: BTreeMap<String, RolloutNode> = BTreeMap::new();
-    for (node, agent) in app.core.effects().followers(repo, contacts)? {
-        if let Some(mut verdict) = app.core.effects().verdict(&node, &agent, repo, revision, &stages) {
-            former_services::warn_of_missing(&app.core, &node.name, &mut verdict)?;
-            nodes.insert(node.name.to_string(), verdict);
-        }
+    for one in &judged {
+        let name = &one.follower.node.name;
+        let mut shown = RolloutNode { absent: absent.contains(name), ..effects.shown(one, (repo, revision)) };
+        former_services::warn_of_missing(&app.core, name, &mut shown)?;
+        nodes.insert(name.to_string(), shown);
     }
     // The next ring of a rollout whose first rings have no agents begins at once.
     let is_beginning = |stage: &SubclusterRollout| match stage.state {
@@ -262,7 +309,7 @@ fn nodes_of(
     let paused = stages.keys().filter(|name| pauses.contains_key(*name)).map(ToString::to_string).collect();
     let subclusters = stages.into_values().collect();
     let confirm_within = app.core.rollouts().confirm_within(repo, revision);
-    let unused = !nodes.is_empty() && app.core.effects().is_unused(repo, revision).unwrap_or_default();
+    let unused = !nodes.is_empty() && effects.is_unused(repo, revision).unwrap_or_default();
     let mut rollout = Rollout {
         repo: repo.to_string(),
         revision,
@@ -275,6 +322,7 @@ fn nodes_of(
         may_confirm: false,
         unused,
         paused,
+        unproven,
     };
     if is_hidden {
         hide_texts(&mut rollout);
@@ -292,7 +340,10 @@ fn hide_texts(rollout: &mut Rollout) {
             node.warnings = vec![format!("a service has a warning or a failure, or its steps were skipped: {HIDDEN}")];
         }
         node.failure.iter_mut().for_each(|failure| (failure.service, failure.path) = (None, None));
+        node.actions.clear();
+        node.overridden_by.iter_mut().for_each(|path| "a file that is hidden from this account".clone_into(path));
     }
+    rollout.unproven.iter_mut().for_each(|line| HIDDEN.clone_into(line));
     rollout.subclusters.iter_mut().for_each(|stage| hide(&mut stage.reason));
 }
 

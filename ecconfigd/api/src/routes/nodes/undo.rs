@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use cluster_api::changes::{ChangesRequest, NodeChanges};
+use cluster_api::redo::OwnRevert;
 use cluster_api::{AbortRequest, Aborted, ConfirmedCommit, Problem, Reach, Revert, Stop};
 use cluster_documents::schema::rollout_policy;
 use ecconfigd_replica::entry::{NodeName, RepoName};
@@ -32,6 +33,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new()
         .routes(routes!(reverts))
         .routes(routes!(stops))
+        .routes(routes!(own_reverts))
         .routes(routes!(changes))
         .routes(routes!(abort))
         .routes(routes!(skip_holds))
@@ -100,6 +102,35 @@ async fn stops(
             stops.push(if reads_reports { core.rollouts().with_whole_reason(&repo, stop)? } else { stop });
         }
         Ok(JsonBody(stops))
+    };
+    app.blocking(read).await
+}
+
+/// Lists the caller's revisions that the cluster has reverted since the caller's last commit, in the last seven days.
+#[utoipa::path(get, path = "/api/v1/repos/{repo}/own-reverts", tag = "nodes", operation_id = "listOwnReverts",
+    params(("repo" = String, Path, description = "The repository"), Range), responses(
+    (status = 200, description = "The revisions, oldest first", body = Vec<OwnRevert>),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn own_reverts(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(repo): Path<RepoName>,
+    Query(range): Query<Range>,
+) -> Result<JsonBody<Vec<OwnRevert>>, ApiError> {
+    super::rollouts::authorize_following(&caller, &repo)?;
+    let newest = app.core.repos().get_or_catch_up(&repo).await?.head.revision;
+    let upto = range.upto.unwrap_or(newest).min(newest);
+    let author = caller.author(app.cluster());
+    let core = app.core.clone();
+    let read = move || {
+        let mut reverts = core.rollouts().own_reverts(&repo, &author, upto)?;
+        reverts.retain(|revert| Some(revert.revision) > range.after);
+        // Two accounts can have the same name and address.
+        for revert in &mut reverts {
+            revert.paths.retain(|path| authorize(&caller, Action::ReadPath(&repo, path.as_bytes())).is_ok());
+        }
+        Ok(JsonBody(reverts))
     };
     app.blocking(read).await
 }

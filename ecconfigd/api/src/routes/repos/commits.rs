@@ -150,10 +150,38 @@ pub(super) async fn deliver(
     request: commit::CommitRequest,
     confirm: Option<HumanDuration>,
 ) -> Result<CommitAnswer, ApiError> {
-    Ok(match confirm {
+    let mut answer = match confirm {
         Some(within) => app.core.rollouts().commit_until_confirmed(&caller.actor(), request, within.get()).await?,
         None => app.core.commit(&caller.actor(), request).await?,
-    })
+    };
+    for (repo, committed) in answer.repos.iter().filter(|(_, committed)| committed.changed) {
+        for note in hand_edit_notes(app, caller, repo, committed.head.revision).await {
+            if answer.notes.iter().all(|known| known.message != note.message) {
+                answer.notes.push(note);
+            }
+        }
+    }
+    Ok(answer)
+}
+
+/// Warns of the edits by hand that keep a new revision from nodes. The commit is durable, so a failure only costs the notes.
+pub(crate) async fn hand_edit_notes(
+    app: &App,
+    caller: &Caller,
+    repo: &RepoName,
+    revision: u64,
+) -> Vec<cluster_api::Finding> {
+    if !app.core.effects().knows_hand_edits() {
+        return Vec::new();
+    }
+    let core = app.core.clone();
+    let caller = caller.clone();
+    let repo = repo.clone();
+    let find = move || {
+        let is_visible = |node: &_| authorize(&caller, Action::ReadReports(node)).is_ok();
+        Ok(core.effects().hand_edits(&repo, revision, is_visible)?)
+    };
+    app.blocking(find).await.unwrap_or_default()
 }
 
 /// The parts of a request by valid names.

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use cluster_api::released_texts::NOTE;
 use cluster_api::units::HumanDuration;
-use cluster_api::{NodeHealth, Rollout, RolloutState};
+use cluster_api::verdict::{self, NodeOutcome};
+use cluster_api::{RevisionSpec, Rollout, redo};
 use cluster_documents::hint;
 use ecconfigd_replica::entry::RepoName;
 
 use crate::accounts::Caller;
 use crate::app::App;
 use crate::routes::nodes::rollouts::until_done;
+use crate::routes::repos::commits::hand_edit_notes;
 
 /// How long `wait` waits without a value, and at most.
 const WAIT: Duration = Duration::from_secs(120);
@@ -67,14 +69,60 @@ impl PushOptions {
                 "the cluster reverts r{revision} in {within}; `eccfg confirm {revision} --repo {repo}` keeps it"
             ));
         }
+        lines.extend(hand_edit_notes(app, caller, repo, revision).await.into_iter().map(|note| note.message));
+        lines.extend(partial_redo_notes(app, caller, repo, revision).await);
         if let Some(timeout) = self.wait {
             match until_done(app, caller, repo, revision, timeout).await {
-                Ok(rollout) => lines.extend(describe(&rollout)),
+                Ok(rollout) => {
+                    lines.extend(verdict::lines(&rollout));
+                    lines.extend(way_back(app, repo, &rollout).await);
+                }
                 Err(error) => lines.push(format!("cannot follow r{revision} on the nodes: {}", error.problem().detail)),
             }
+        } else {
+            lines.extend(queue_notes(app, repo, revision).await);
         }
         lines.into_iter().map(|line| format!("{NOTE}{line}")).collect()
     }
+}
+
+/// Names the files that stay reverted, if a push brings back a part of its author's reverted revision.
+async fn partial_redo_notes(app: &App, caller: &Caller, repo: &RepoName, revision: u64) -> Vec<String> {
+    let core = app.core.clone();
+    let repo = repo.clone();
+    let author = caller.author(app.cluster());
+    let find = move || {
+        let Some(revert) = core.rollouts().own_reverts(&repo, &author, revision - 1)?.pop() else {
+            return Ok(Vec::new());
+        };
+        let pushed = core.rollouts().revision(&repo, revision)?.map(|record| record.paths).unwrap_or_default();
+        let left_out = revert.left_out(&pushed.iter().map(String::as_str).collect::<Vec<_>>());
+        Ok(left_out.into_iter().flat_map(|note| [note, redo::in_git(&revert.commits)]).collect())
+    };
+    app.blocking(find).await.unwrap_or_default()
+}
+
+/// Says how a clone gets a pushed revision back, if its failure makes the cluster revert it.
+async fn way_back(app: &App, repo: &RepoName, rollout: &Rollout) -> Option<String> {
+    let has_failed = rollout.nodes.values().any(|node| node.outcome == Some(NodeOutcome::Failed));
+    if !has_failed || rollout.subclusters.iter().all(|stage| stage.at_once) {
+        return None;
+    }
+    let commit = |revision| async move { app.core.repos().resolve(repo, &RevisionSpec::Number(revision)).await.ok() };
+    let before = commit(rollout.revision - 1).await?.commit.to_string();
+    let pushed = commit(rollout.revision).await?.commit.to_string();
+    Some(format!("if the cluster reverts it: {}", redo::in_git(&format!("{before:.10}..{pushed:.10}"))))
+}
+
+/// Says whose commits a pushed revision waits for. A failure only costs the notes.
+async fn queue_notes(app: &App, repo: &RepoName, revision: u64) -> Vec<String> {
+    let core = app.core.clone();
+    let repo = repo.clone();
+    let find = move || {
+        let stages: Vec<_> = core.rollouts().stages(&repo, revision)?.into_values().collect();
+        Ok(verdict::queue_notes(repo.as_str(), revision, &stages))
+    };
+    app.blocking(find).await.unwrap_or_default()
 }
 
 /// Whether the user may have meant `try` or `confirm`, as with `try=n2`, `wait,confirm=1m` or `confrim=1m`. Ignoring that
@@ -84,36 +132,6 @@ fn resembles_a_safeguard(option: &str) -> bool {
     let name = option.split('=').next().unwrap_or_default();
     let mut words = name.split([',', ' ', ':']).map(|word| word.trim_start_matches('-'));
     words.any(|word| word == "try" || word.starts_with("confirm") || hint::nearest(word, ["confirm"]).is_some())
-}
-
-fn describe(rollout: &Rollout) -> Vec<String> {
-    let Rollout { repo, revision, .. } = rollout;
-    let mut lines = Vec::new();
-    for (name, node) in &rollout.nodes {
-        let reason = node.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        lines.push(format!("{name}  {}{reason}", node.state.word(node.degraded)));
-    }
-    lines.extend(rollout.warnings().chain(rollout.unused_note()));
-    let states = || rollout.nodes.values().map(|node| node.state).filter(|state| *state != NodeHealth::Manual);
-    let (count, bad) = (states().count(), states().filter(|state| *state != NodeHealth::Healthy).count());
-    let nodes = if count == 1 { "node" } else { "nodes" };
-    lines.push(match bad {
-        0 if count == 0 && rollout.state == RolloutState::Done => format!("no node has got r{revision} of {repo}"),
-        0 if count == 0 => format!("r{revision} of {repo} waits"),
-        0 => format!("r{revision} of {repo} is healthy on {count} {nodes}{}", rollout.degraded_suffix()),
-        _ => format!("r{revision} of {repo} is not healthy on {bad} of {count} {nodes}"),
-    });
-    for stage in &rollout.subclusters {
-        lines.extend(
-            stage.reason.as_ref().map(|reason| format!("in {} it is {}: {reason}", stage.subcluster, stage.state)),
-        );
-        let to_come: Vec<&str> =
-            stage.rings.iter().filter(|ring| !ring.reached).map(|ring| ring.name.as_str()).collect();
-        if !to_come.is_empty() && bad == 0 {
-            lines.push(format!("still to come in {}: {}", stage.subcluster, to_come.join(", ")));
-        }
-    }
-    lines
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use cluster_api::units::HumanDuration;
 use cluster_api::{AccountRole, CommandInfo, CommandRequest, Problem, TrialRequest};
 use cluster_daemon::delegation;
 use cluster_daemon::delegation::trial::{self, Revisions};
-use ecconfigd_replica::applied::{Agent, parse_reports};
+use ecconfigd_replica::applied::{NodeEvidence, parse_reports};
 use ecconfigd_replica::commit::{PushRequest, Trial};
 use ecconfigd_replica::core::Order;
 use ecconfigd_replica::delegation::CommandId;
@@ -116,7 +116,7 @@ impl App {
             let is_asked = |name: &NodeName, subcluster: &RepoName| {
                 let reports = reports.get(name).map(Vec::as_slice).unwrap_or_default();
                 repos.iter().any(|repo| repo.is_global() || repo == subcluster)
-                    && Agent::new(name, reports, &contacts, now).exists()
+                    && NodeEvidence::new(name, reports, &contacts, now).exists()
             };
             let all = self.core.nodes().all();
             let asked = all.iter().filter(|record| is_asked(&record.name, &record.subcluster));

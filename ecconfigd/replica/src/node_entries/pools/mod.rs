@@ -23,7 +23,7 @@ use self::due::{Due, Subject};
 use super::owed::{self, Change, Owed};
 use super::{NodeEntries, add_entries, reason};
 use crate::actor::Actor;
-use crate::applied::{Agent, Contacts, SILENT_AFTER, parse_reports};
+use crate::applied::{Contacts, NodeEvidence, SILENT_AFTER, parse_reports};
 use crate::core::Core;
 use crate::entry::{Head, NodeName, PoolChange, PoolRecord, RepoName};
 use crate::error::{Error, Result};
@@ -180,9 +180,9 @@ fn is_evidence(core: &Core, node: &NodeName, contacts: &Contacts) -> Result<bool
 }
 
 /// Blocks.
-fn agent_of(core: &Core, node: &NodeName, contacts: &Contacts) -> Result<Agent> {
+fn agent_of(core: &Core, node: &NodeName, contacts: &Contacts) -> Result<NodeEvidence> {
     let reports = parse_reports(&core.reports().of_node(node)?);
-    Ok(Agent::new(node, &reports, contacts, OffsetDateTime::now_utc()))
+    Ok(NodeEvidence::new(node, &reports, contacts, OffsetDateTime::now_utc()))
 }
 
 async fn mark_ready(core: &Core, pool: &Arc<PoolRecord>, contacts: &Arc<Contacts>) -> Result<()> {

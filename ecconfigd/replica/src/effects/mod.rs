@@ -4,27 +4,26 @@
 //! Comparing plans may render templates, and clients that follow a revision ask ten times a second. So the results are
 //! remembered for as long as the nodes declare the same services. All of it blocks.
 
-pub(super) mod absence;
+mod absence;
 mod broken_services;
 mod confirmations;
-mod corrections;
-mod probations;
+mod hand_edits;
+mod revisions;
 mod services;
-mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use cluster_api::changes::{ChangesRequest, CommitEffect, NodeChanges};
 use cluster_api::spec::Declarations;
 use cluster_api::sync::locked;
-use cluster_api::version::Feature;
 use cluster_api::{BlamedRevision, FailureCause, NodeFailure};
+use cluster_plan::Impact;
 use repos::Oid;
 
-use super::Core;
-use crate::applied::Agent;
+pub use self::revisions::{Follower, Judged, Scope, Stages};
+use crate::applied::NodeEvidence;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads, Ties};
@@ -39,33 +38,39 @@ pub struct Effects<'a> {
     pub(crate) known: &'a KnownEffects,
 }
 
-impl Core {
-    pub fn effects(&self) -> Effects<'_> {
-        Effects { state: self.replicated().state(), known: &self.inner.effects }
-    }
-
-    /// Says which commits change which services of a node.
-    pub fn node_changes(&self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
-        self.replicated().require(Feature::PartialUpdates)?;
-        let compare = |before: &Heads, after: &Heads| self.effects().changed_services(node, before, after);
-        rollout::node_changes(self.replicated().state(), &self.view(), node, request, compare)
-    }
-}
-
 impl Effects<'_> {
+    /// Says which commits change which services of a node.
+    pub(crate) fn node_changes(self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
+        let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
+        rollout::node_changes(self.state, &self.state.view(), node, request, compare)
+    }
+
     fn commit_effects(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<Option<Vec<CommitEffect>>> {
         let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
         rollout::commit_effects(self.state, &self.state.view(), from, to, compare)
     }
 
-    fn changed_services(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
+    pub(crate) fn changed_services(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
+        Ok(self.impacts(&[node], from, to)?.pop().map(|impact| impact.services.clone()).unwrap_or_default())
+    }
+
+    /// Returns what the step between two targets means for each of these nodes of one subcluster.
+    fn impacts(self, nodes: &[&NodeRecord], from: &Heads, to: &Heads) -> Result<Vec<Arc<Impact>>> {
         let view = self.state.view();
-        let key = (node.name.clone(), compact(from), compact(to));
-        self.known.services.get(&view, key, || rollout::changed_services(&view, node, from, to))
+        let mut results = self.known.impacts.of(&view);
+        if results.known.values().map(HashMap::len).sum::<usize>() > REMEMBERED {
+            results.known.clear();
+        }
+        let known = results.known.entry((compact(from), compact(to))).or_default();
+        let new: Vec<&NodeRecord> = nodes.iter().copied().filter(|node| !known.contains_key(&node.name)).collect();
+        for (node, impact) in new.iter().zip(rollout::impacts(&view, &new, from, to)?) {
+            known.insert(node.name.clone(), Arc::new(impact));
+        }
+        Ok(nodes.iter().map(|node| Arc::clone(&known[&node.name])).collect())
     }
 
     /// Returns the commits that tie services of a node to a failed one.
-    fn ties(self, node: &NodeRecord, agent: &Agent, failed: &str) -> Result<Ties> {
+    fn ties(self, node: &NodeRecord, agent: &NodeEvidence, failed: &str) -> Result<Ties> {
         let (Some(held), Some(tried)) = (agent.held(), agent.tried()) else { return Ok(Ties::default()) };
         let Some(to) = rollout::heads_of(node, tried) else { return Ok(Ties::default()) };
         // The commits begin after the oldest revisions that a held service runs.
@@ -89,12 +94,12 @@ impl Effects<'_> {
 
     /// Attributes a node's failure to the first revision that the failed service does not run, that changes its plan,
     /// and that can be reverted. If the agent names no service, any service counts.
-    pub fn blame(self, node: &NodeRecord, agent: &Agent, failure: NodeFailure) -> NodeFailure {
+    pub fn blame(self, node: &NodeRecord, agent: &NodeEvidence, failure: NodeFailure) -> NodeFailure {
         // A report may name revisions that a restore has lost. The failure is true all the same.
         NodeFailure { blamed: self.blamed(node, agent, &failure).unwrap_or_default(), ..failure }
     }
 
-    fn blamed(self, node: &NodeRecord, agent: &Agent, failure: &NodeFailure) -> Result<Option<BlamedRevision>> {
+    fn blamed(self, node: &NodeRecord, agent: &NodeEvidence, failure: &NodeFailure) -> Result<Option<BlamedRevision>> {
         let is_of_machine =
             matches!(failure.cause, FailureCause::DiskFull | FailureCause::DiskReadOnly | FailureCause::Other);
         if is_of_machine && failure.service.is_none() {
@@ -196,7 +201,7 @@ type Held = (NodeName, String, Vec<(String, CompactHeads)>, CompactHeads);
 
 #[derive(Default)]
 pub(crate) struct KnownEffects {
-    services: Memo<(NodeName, CompactHeads, CompactHeads), BTreeSet<String>>,
+    impacts: Memo<(CompactHeads, CompactHeads), HashMap<NodeName, Arc<Impact>>>,
     blamed: Memo<Failed, Vec<BlamedRevision>>,
     ties: Memo<Held, Ties>,
     used: Memo<(CompactHeads, CompactHeads), bool>,
@@ -220,15 +225,21 @@ impl<K, T> Default for Memo<K, T> {
 impl<K: Eq + Hash, T: Clone> Memo<K, T> {
     /// Concurrent callers wait for the first: most of them want the same.
     fn get(&self, view: &View, key: K, compare: impl FnOnce() -> Result<T>) -> Result<T> {
-        let mut results = locked(&self.0);
-        if !Arc::ptr_eq(&results.services, &view.declarations) || results.known.len() > REMEMBERED {
-            *results = Results { services: Arc::clone(&view.declarations), known: HashMap::new() };
-        }
+        let mut results = self.of(view);
         if let Some(known) = results.known.get(&key) {
             return Ok(known.clone());
         }
         let result = compare()?;
         results.known.insert(key, result.clone());
         Ok(result)
+    }
+
+    /// Returns the results that hold for the declarations of this view.
+    fn of(&self, view: &View) -> MutexGuard<'_, Results<K, T>> {
+        let mut results = locked(&self.0);
+        if !Arc::ptr_eq(&results.services, &view.declarations) || results.known.len() > REMEMBERED {
+            *results = Results { services: Arc::clone(&view.declarations), known: HashMap::new() };
+        }
+        results
     }
 }

@@ -1,4 +1,4 @@
-//! What becomes of the commits of a rollout that has failed.
+//! What becomes of the commits of a rollout that has failed, or that a queued commit corrects.
 //!
 //! Invariants:
 //! * Only commits that changed a failed service on a failed node are reverted. Where that cannot be told, or cannot be
@@ -20,9 +20,9 @@ use super::changes::{changed_services, commit_effects, is_partial};
 use super::history::open_changes;
 use super::overrides::FailedUpdate;
 use super::trees::{self, Heads};
-use super::undoing::share_a_path;
-use super::{deployments, revert};
-use crate::entry::{CorrectionRecord, NodeRecord, RepoName, RevisionRecord, Rollout};
+use super::undoing::{share_a_path, superseded};
+use super::{confirm, corrections, deployments, revert};
+use crate::entry::{CorrectionRecord, NodeRecord, Phase, RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::request::RepoChange;
 use crate::state::{State, View};
@@ -50,14 +50,14 @@ pub(super) enum ToRevert {
     },
 }
 
-/// How a verdict treats the commits that a failed node [overrides](super::overrides).
+/// How the blame treats the commits that a failed node [overrides](super::overrides).
 #[derive(Clone, Copy)]
 enum Overridden {
     Spared,
     Suspected,
 }
 
-/// A failed rollout of a subcluster.
+/// A running rollout of a subcluster.
 pub(super) struct Case<'a> {
     pub(super) state: &'a State,
     pub(super) view: &'a View,
@@ -66,15 +66,15 @@ pub(super) struct Case<'a> {
 }
 
 impl Case<'_> {
-    pub(super) fn judge(&self, halt: &Halt) -> Result<ToRevert> {
-        match self.judge_with(halt, Overridden::Spared)? {
-            verdict @ ToRevert::Only { .. } => Ok(verdict),
+    pub(super) fn blame(&self, halt: &Halt) -> Result<ToRevert> {
+        match self.blame_with(halt, Overridden::Spared)? {
+            some @ ToRevert::Only { .. } => Ok(some),
             // Sparing one commit must not cost those of other services.
-            ToRevert::All | ToRevert::AllFor { .. } => self.judge_with(halt, Overridden::Suspected),
+            ToRevert::All | ToRevert::AllFor { .. } => self.blame_with(halt, Overridden::Suspected),
         }
     }
 
-    fn judge_with(&self, halt: &Halt, overridden: Overridden) -> Result<ToRevert> {
+    fn blame_with(&self, halt: &Halt, overridden: Overridden) -> Result<ToRevert> {
         let failed = &halt.failed;
         if failed.is_empty() || failed.iter().any(|node| node.services.is_empty()) {
             return Ok(ToRevert::All);
@@ -120,6 +120,54 @@ impl Case<'_> {
         } else {
             Ok(ToRevert::AllFor { blamed })
         }
+    }
+
+    /// Says why the rollout gives way to the next one: a queued revision reverts or corrects a part of it.
+    pub(super) fn why_replaced(&self) -> Result<Option<String>> {
+        match superseded(self.state, self.view, self.rollout)? {
+            None => self.joining_correction(),
+            why => Ok(why),
+        }
+    }
+
+    /// Names a queued revision that changes the very lines of the rollout. That revision joins it, and all begin again.
+    ///
+    /// A rollout that has such a pair already is left alone, so that a series of corrections cannot hold it up for ever.
+    fn joining_correction(&self) -> Result<Option<String>> {
+        let Self { state, view, rollout, .. } = *self;
+        if rollout.phase != Phase::Running
+            || rollout.is_in_last_ring()
+            || rollout.target.repos == view.target_heads(self.subcluster)
+        {
+            return Ok(None);
+        }
+        let mut found = None;
+        for repo in rollout.target.repos.keys() {
+            let (after, upto) = rollout.range(repo);
+            let brought = open_changes(state, view, repo, (after, upto))?;
+            let queued = open_changes(state, view, repo, (upto, u64::MAX))?;
+            if brought.iter().any(|record| confirm::confirm_within(view, repo, record.revision).is_some())
+                || self.first_correction(&brought, &brought)?.is_some()
+            {
+                return Ok(None);
+            }
+            found = found.or(self.first_correction(&brought, &queued)?);
+        }
+        Ok(found)
+    }
+
+    /// Says which of the `later` revisions is the first to change lines of an earlier one among `records`.
+    fn first_correction(&self, records: &[RevisionRecord], later: &[RevisionRecord]) -> Result<Option<String>> {
+        for correction in later {
+            let earlier = records.iter().filter(|record| record.revision < correction.revision);
+            for record in earlier.filter(|record| share_a_path(record, correction)) {
+                if corrections::corrects(self.state, self.view, correction, record.revision)? {
+                    let RevisionRecord { repo, revision, .. } = record;
+                    return Ok(Some(format!("r{} corrects r{revision} of {repo}, and joins it", correction.revision)));
+                }
+            }
+        }
+        Ok(None)
     }
 
     fn effects(&self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<Vec<CommitEffect>> {

@@ -3,13 +3,12 @@
 //! A confirmation says that the change has done no harm. A commit that waits behind a failure has had no effect yet, and
 //! once it is confirmed, it would arrive without a way back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cluster_api::{NodeHealth, RolloutNode};
 
-use super::Effects;
-use super::verdict::runs;
-use crate::applied::{Agent, Contacts};
+use super::{Effects, Judged, Scope};
+use crate::applied::{Contacts, NodeEvidence};
 use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
 
@@ -19,24 +18,21 @@ impl Effects<'_> {
         let mut refusal = None;
         for (repo, &revision) in revisions {
             let followers = self.followers(repo, contacts)?;
-            if !followers.iter().any(|(_, agent)| agent.has_failed_or_holds()) {
+            if !followers.iter().any(|follower| follower.evidence.has_failed_or_holds()) {
                 continue;
             }
             let stages = crate::rollout::stages(self.state, &self.state.view(), repo, revision)?;
-            for (node, agent) in followers {
-                // A report may name revisions that a restore has lost. Such a node is no evidence.
-                let changed = self.changed_by(&node, &agent, repo, revision).ok().flatten().unwrap_or_default();
-                if changed.is_empty() {
+            for judged in self.verdicts(&followers, (repo, revision), &stages, Scope::Revision)? {
+                let (node, change) = (&judged.follower.evidence, &judged.change);
+                if change.subjects.is_empty() {
                     continue;
                 }
-                if changed.iter().all(|service| runs(&agent, service, repo, revision)) {
+                if change.subjects.iter().all(|subject| change.is_in(node.runs_of(subject.name()))) {
                     return Ok(());
                 }
-                if refusal.is_none()
-                    && let Some(verdict) = self.verdict(&node, &agent, repo, revision, &stages)
-                    && is_behind_failure(&verdict, &agent, &changed)
-                {
-                    refusal = Some(describe(&node.name, &agent, &verdict, repo, revision));
+                let shown = self.shown(&judged, (repo, revision));
+                if refusal.is_none() && is_behind_failure(&shown, &judged) {
+                    refusal = Some(describe(&judged.follower.node.name, node, &shown, repo, revision));
                 }
             }
         }
@@ -44,25 +40,26 @@ impl Effects<'_> {
     }
 }
 
-fn is_behind_failure(verdict: &RolloutNode, agent: &Agent, changed: &BTreeSet<String>) -> bool {
-    if verdict.state == NodeHealth::Failed {
-        return verdict.failure.is_some();
+fn is_behind_failure(shown: &RolloutNode, judged: &Judged<'_>) -> bool {
+    if shown.state == NodeHealth::Failed {
+        return shown.failure.is_some();
     }
     // The node is silent, or has not finished with the commit.
-    let has_failed_as_a_whole = agent.failure().is_some() && agent.held().is_none();
-    has_failed_as_a_whole || changed.iter().any(|service| is_left_behind(agent, service))
+    let node = &judged.follower.evidence;
+    let has_failed_as_a_whole = node.failure().is_some() && node.held().is_none();
+    has_failed_as_a_whole || judged.change.subjects.iter().any(|subject| is_left_behind(node, subject.name()))
 }
 
 /// Whether a service runs older revisions than the rest of its node. Unlike the failure that has caused that, it also shows
 /// in the reports of a running update.
-fn is_left_behind(agent: &Agent, service: &str) -> bool {
+fn is_left_behind(agent: &NodeEvidence, service: &str) -> bool {
     let own = agent.runs_of(service);
     let rest = agent.runs_of_others();
     rest.iter().any(|(repo, head)| own.get(repo).is_none_or(|own| own.revision < head.revision))
 }
 
 /// Quotes no output of the node, because the client may not have the right to read that.
-fn describe(node: &NodeName, agent: &Agent, verdict: &RolloutNode, repo: &RepoName, revision: u64) -> String {
+fn describe(node: &NodeName, agent: &NodeEvidence, verdict: &RolloutNode, repo: &RepoName, revision: u64) -> String {
     let failure = agent.summary().unwrap_or_else(|| "the update failed".to_owned());
     let blamed = verdict.failure.as_ref().and_then(|failure| failure.blamed.as_ref());
     let since = blamed.map(|blamed| format!(" with {blamed}")).unwrap_or_default();

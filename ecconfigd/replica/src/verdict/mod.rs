@@ -1,0 +1,262 @@
+//! The verdict: how a node is doing with a change.
+//!
+//! Invariant: only this module decides that. Rings, deployments, confirmations and the routes count its outcomes, each
+//! with its own thresholds. So an address that is not served fails a wait, and reverts nothing.
+//!
+//! It is pure. The caller finds out what a change touches, and what was wrong before it.
+
+mod arrival;
+mod failures;
+mod in_use;
+mod shown;
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_api::changes::WORKING_COPY;
+use cluster_api::{Head, NodeFailure, NodeHealth, Target};
+
+pub(crate) use self::arrival::absences;
+pub use self::arrival::health_with_target;
+pub(crate) use self::shown::shown;
+use crate::applied::NodeEvidence;
+
+/// Returns the outcome for each subject that the change touches, and always one for the working copy.
+pub fn judge(node: &NodeEvidence, change: &Change) -> Verdict {
+    let mut verdict = Verdict::new();
+    for service in change.overridden.keys() {
+        verdict.insert(Subject::Service(service.clone()), Outcome::Overridden);
+    }
+    for subject in change.subjects_on(node) {
+        let outcome = judge_changed(node, change, &subject);
+        verdict.insert(subject, outcome);
+    }
+    verdict.entry(Subject::WorkingCopy).or_insert_with(|| judge_rest(node, change));
+    verdict
+}
+
+/// The first rule that applies decides.
+fn judge_changed(node: &NodeEvidence, change: &Change, subject: &Subject) -> Outcome {
+    arrival::stopped(change)
+        .or_else(|| failures::refused_by_program(node, change, subject))
+        .or_else(|| arrival::away(node, change, subject))
+        .or_else(|| arrival::unheard(node))
+        .or_else(|| arrival::not_fetched(node, change))
+        .or_else(|| failures::not_accepted(node, change, subject))
+        .unwrap_or_else(|| in_use::judge(node, change, subject))
+}
+
+/// The working copy has to move even if no service or daemon changes, because a program that nothing declares may read it.
+fn judge_rest(node: &NodeEvidence, change: &Change) -> Outcome {
+    let may_be_read = change.is_affecting() || (change.is_in_layers && !node.is_managed());
+    arrival::stopped(change)
+        .or_else(|| failures::refused_by_program(node, change, &Subject::WorkingCopy))
+        .or_else(|| (node.is_silent() && !may_be_read).then_some(Outcome::Untouched))
+        .or_else(|| arrival::unheard(node))
+        .or_else(|| arrival::not_fetched(node, change))
+        .or_else(|| failures::rest_not_accepted(node, change))
+        .unwrap_or(Outcome::Untouched)
+}
+
+pub type Verdict = BTreeMap<Subject, Outcome>;
+
+/// Returns the outcome that stands for the whole node.
+pub fn decisive(verdict: &Verdict) -> &Outcome {
+    verdict.values().min_by_key(|outcome| outcome.rank()).expect("the working copy has an outcome")
+}
+
+/// Returns the state of a node, as the released fields have it.
+pub fn health(node: &NodeEvidence, verdict: &Verdict) -> NodeHealth {
+    match decisive(verdict) {
+        Outcome::Failed(_) | Outcome::Blocked(..) => NodeHealth::Failed,
+        _ if node.is_silent() => NodeHealth::Silent,
+        Outcome::Unknown(Doubt::ByHand) => NodeHealth::Manual,
+        Outcome::Unknown(Doubt::Uncertain(_)) => NodeHealth::Unknown,
+        Outcome::Unknown(_) | Outcome::Pending(_) => NodeHealth::Pending,
+        Outcome::Untouched | Outcome::Overridden | Outcome::Proven | Outcome::WasDown => NodeHealth::Healthy,
+    }
+}
+
+/// What on a node can take a change.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    Service(String),
+    /// With the documents of the daemons.
+    WorkingCopy,
+    Daemon(String),
+}
+
+impl Subject {
+    /// The opposite of [`name`](Self::name).
+    pub fn named(name: &str) -> Self {
+        if name == WORKING_COPY { Self::WorkingCopy } else { Self::Service(name.to_owned()) }
+    }
+
+    /// The name under which an agent reports its revisions. A daemon has those of the working copy.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Service(name) => name,
+            Self::WorkingCopy | Self::Daemon(_) => WORKING_COPY,
+        }
+    }
+}
+
+/// A range of revisions, and what it means for one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Change {
+    /// By repository: the revisions after the first number, up to the second.
+    pub ranges: BTreeMap<String, (u64, u64)>,
+    /// The node's target, which may have later revisions.
+    pub target: Option<Target>,
+    /// Those whose plans it changes.
+    pub subjects: BTreeSet<Subject>,
+    /// All other subjects count too: the caller answers for the whole node, or cannot tell what changes.
+    pub includes_all: bool,
+    /// By service: a file of the node that takes the place of a changed one.
+    pub overridden: BTreeMap<String, String>,
+    /// It changes a file in one of the node's layers.
+    pub is_in_layers: bool,
+    /// The node had failed before it.
+    pub had_failed: bool,
+    /// The services that were down before it.
+    pub outages: BTreeSet<String>,
+    /// The node is in the ring that tests it now, so the machine has to stay up.
+    pub is_tested: bool,
+    /// Why its rollout has stopped.
+    pub stopped: Option<String>,
+    /// It is in force once no subject runs this revision of this repository any more.
+    pub undoes: Option<(String, u64)>,
+}
+
+impl Change {
+    /// Whether the node is affected, as far as that is known.
+    pub fn is_affecting(&self) -> bool {
+        self.includes_all || !self.subjects.is_empty()
+    }
+
+    fn subjects_on(&self, node: &NodeEvidence) -> BTreeSet<Subject> {
+        let mut subjects = self.subjects.clone();
+        if self.includes_all {
+            let held = node.held().into_iter().flat_map(BTreeMap::keys);
+            let down = node.down().map(|(name, _)| name);
+            subjects.extend(held.chain(down).chain(node.probations().keys()).map(|name| Subject::named(name)));
+            subjects.extend(node.daemons().keys().cloned().map(Subject::Daemon));
+            subjects.insert(Subject::WorkingCopy);
+        }
+        subjects
+    }
+
+    /// Whether these revisions have all of the change.
+    pub(crate) fn is_in(&self, heads: &BTreeMap<String, Head>) -> bool {
+        self.ranges.iter().all(|(repo, (_, upto))| heads.get(repo).is_some_and(|head| head.revision >= *upto))
+    }
+
+    /// Whether these revisions have all that came before the change.
+    fn follows(&self, heads: &BTreeMap<String, Head>) -> bool {
+        self.ranges.iter().all(|(repo, (after, _))| revision_in(heads, repo) >= *after)
+    }
+}
+
+/// A repository that is missing is at revision 0.
+fn revision_in(heads: &BTreeMap<String, Head>, repo: &str) -> u64 {
+    heads.get(repo).map_or(0, |head| head.revision)
+}
+
+/// What became of a change for one subject.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The change leaves it as it is.
+    Untouched,
+    /// The same, because the node has its own version of a changed file.
+    Overridden,
+    Pending(Awaited),
+    /// It runs the change, and nothing speaks against that.
+    Proven,
+    /// Evidence against the change.
+    Failed(Failure),
+    /// It cannot try the change. That is no evidence against the change.
+    Blocked(Obstacle, Failure),
+    /// It has the change, but is failing or was left stopped. That is no evidence for the change.
+    WasDown,
+    Unknown(Doubt),
+}
+
+impl Outcome {
+    /// Whether the subject has the files of the change, and has not failed with them.
+    pub fn is_accepted(&self) -> bool {
+        matches!(self, Self::Untouched | Self::Overridden | Self::Proven | Self::WasDown)
+    }
+
+    /// The lowest decides. A node that is blocked may still fail with another subject.
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Failed(_) => 0,
+            Self::Unknown(Doubt::Stopped { .. }) => 1,
+            Self::Unknown(_) => 2,
+            Self::Pending(_) => 3,
+            Self::Blocked(..) => 4,
+            Self::WasDown => 5,
+            Self::Proven => 6,
+            Self::Overridden => 7,
+            Self::Untouched => 8,
+        }
+    }
+}
+
+/// What has to happen before a subject has an outcome.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Awaited {
+    /// The agent or a daemon has not finished, for this reason.
+    Update(String),
+    /// This service has the change, and its `health` has not passed since.
+    Probe(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// The service that has failed, which may be another than the subject. `None` if no service is to blame.
+    pub service: Option<String>,
+    /// As the agent has reported it. `None` if the servers have concluded the failure.
+    pub cause: Option<NodeFailure>,
+    /// One line, which may quote the output of a command.
+    pub reason: String,
+    /// The same without any output.
+    pub summary: String,
+}
+
+impl Failure {
+    /// A failure whose reason quotes nothing.
+    fn concluded(service: Option<&str>, reason: String) -> Self {
+        Self { service: service.map(str::to_owned), cause: None, summary: reason.clone(), reason }
+    }
+}
+
+/// What keeps a change from a subject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The service had failed or was down before, or waits for one that has failed.
+    Service,
+    /// The node as a whole had failed before, and still does.
+    Node,
+    /// An edit by hand, or a file that the machine had before.
+    Edit,
+    /// The repository is frozen.
+    Conflict,
+}
+
+/// Why a subject has no outcome.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Doubt {
+    Silent,
+    /// The agent of a node that tests the change has announced its stop, at this time of the cluster clock.
+    Stopped {
+        clock_ms: u64,
+    },
+    /// The node is behind, and moves only by hand.
+    ByHand,
+    /// The servers cannot tell whether the agent is there, for this reason.
+    Uncertain(String),
+}

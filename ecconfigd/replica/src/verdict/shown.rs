@@ -1,0 +1,111 @@
+//! A verdict as clients get it.
+
+use cluster_api::actions::Action;
+use cluster_api::daemon_report::Uptake;
+use cluster_api::verdict::NodeOutcome;
+use cluster_api::{NodeHealth, RolloutNode};
+
+use super::arrival::BY_HAND;
+use super::failures::{has_accepted_earlier, reported_failure};
+use super::{Awaited, Change, Doubt, Outcome, Subject, Verdict, decisive, health};
+use crate::applied::NodeEvidence;
+
+/// Returns the verdict on a revision of a repository. No revision is blamed for its failure yet.
+pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, repo: &str, revision: u64) -> RolloutNode {
+    let outcome = decisive(verdict);
+    let at = node.tried().and_then(|tried| tried.get(repo)).map(|head| head.revision);
+    let mut shown = RolloutNode {
+        state: health(node, verdict),
+        revision: at,
+        reason: reason(node, outcome, at),
+        heard: node.heard(),
+        degraded: node.is_degraded(),
+        warnings: node.down().map(|(name, service)| format!("{name} is {service}")).collect(),
+        failure: None,
+        outcome: Some(kind(outcome)),
+        actions: Vec::new(),
+        overridden_by: change.overridden.values().cloned().collect(),
+        absent: false,
+    };
+    if at >= Some(revision) {
+        shown.warnings.extend(node.step_warnings());
+    }
+    match outcome {
+        Outcome::Failed(failure) | Outcome::Blocked(_, failure) => shown.failure.clone_from(&failure.cause),
+        _ if shown.state == NodeHealth::Healthy => {
+            shown.actions = actions(node, change, repo, revision).map(Action::done).collect();
+            shown.warnings.extend(daemon_warnings(node, verdict));
+            add_other_failure(node, change, &mut shown);
+        }
+        _ => {}
+    }
+    shown
+}
+
+fn kind(outcome: &Outcome) -> NodeOutcome {
+    match outcome {
+        Outcome::Untouched => NodeOutcome::Untouched,
+        Outcome::Overridden => NodeOutcome::Overridden,
+        Outcome::Pending(_) => NodeOutcome::Pending,
+        Outcome::Proven => NodeOutcome::Proven,
+        Outcome::Failed(_) => NodeOutcome::Failed,
+        Outcome::Blocked(..) => NodeOutcome::Blocked,
+        Outcome::WasDown => NodeOutcome::WasDown,
+        Outcome::Unknown(_) => NodeOutcome::Unknown,
+    }
+}
+
+/// `at` is the revision that the node has reported about.
+fn reason(node: &NodeEvidence, outcome: &Outcome, at: Option<u64>) -> Option<String> {
+    match outcome {
+        Outcome::Failed(failure) | Outcome::Blocked(_, failure) => Some(failure.reason.clone()),
+        _ if node.is_silent() => node.failure().map(|_| reported_failure(node).reason),
+        Outcome::Pending(Awaited::Update(why)) | Outcome::Unknown(Doubt::Uncertain(why)) => Some(why.clone()),
+        Outcome::Pending(Awaited::Probe(service)) => Some(format!("the health check of {service} is pending")),
+        Outcome::Unknown(Doubt::ByHand) => {
+            Some(at.map_or_else(|| BY_HAND.to_owned(), |at| format!("{BY_HAND}, and is at revision {at}")))
+        }
+        Outcome::Unknown(_) => Some("its agent is stopped".to_owned()),
+        Outcome::Untouched | Outcome::Overridden | Outcome::Proven | Outcome::WasDown => None,
+    }
+}
+
+/// One update can bring several revisions, which change different services.
+fn actions<'a>(
+    node: &'a NodeEvidence,
+    change: &'a Change,
+    repo: &str,
+    revision: u64,
+) -> impl Iterator<Item = &'a Action> {
+    let update = node.update().filter(|update| update.brings(repo, revision));
+    let all = update.into_iter().flat_map(|update| &update.actions);
+    all.filter(|action| change.subjects.contains(&Subject::named(&action.service)))
+}
+
+/// A daemon that has failed with another change is a warning, as a failing service is.
+fn daemon_warnings(node: &NodeEvidence, verdict: &Verdict) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, report) in node.daemons() {
+        if report.state == Uptake::Failed {
+            warnings.push(format!("{name}: {}", report.reason));
+        } else if verdict.contains_key(&Subject::Daemon(name.clone())) {
+            warnings.extend(report.warnings.iter().map(|warning| format!("{name}: {warning}")));
+        }
+    }
+    for (subject, outcome) in verdict {
+        if let (Subject::Daemon(name), Outcome::WasDown) = (subject, outcome) {
+            warnings.push(format!("{name} does not run"));
+        }
+    }
+    warnings
+}
+
+/// Released clients expect this warning at the end.
+fn add_other_failure(node: &NodeEvidence, change: &Change, shown: &mut RolloutNode) {
+    if node.failure().is_some() && !has_accepted_earlier(node, change, node.runs()) {
+        let failure = reported_failure(node);
+        shown.warnings.push(format!("another change has failed: {}", failure.reason));
+        shown.reason = Some(failure.reason);
+        shown.failure = failure.cause;
+    }
+}
