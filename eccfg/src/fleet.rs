@@ -3,20 +3,11 @@
 use std::collections::BTreeMap;
 
 use cluster_api::units::HumanDuration;
-use cluster_api::{Head, NodeHealth, NodeInfo, RolloutNode, revision_ranges};
+use cluster_api::verdict::with_reason;
+use cluster_api::{Head, NodeHealth, NodeInfo, revision_ranges};
 
 /// Shorter silence means nothing: it is the time that a lost connection takes to return.
 const NOW: HumanDuration = HumanDuration::from_secs(5);
-/// So many nodes of a list are named, and the others are counted.
-const NAMED_NODES: usize = 8;
-
-/// Lists nodes on one line.
-pub(crate) fn named(nodes: &[String]) -> String {
-    match nodes.split_at_checked(NAMED_NODES) {
-        Some((first, more)) if !more.is_empty() => format!("{} and {} more", first.join(", "), more.len()),
-        _ => nodes.join(", "),
-    }
-}
 
 /// When an agent was last heard: `now`, `40s ago`, or `-` if that is not known.
 pub fn heard(ago: Option<HumanDuration>) -> String {
@@ -49,30 +40,6 @@ pub fn by_repo<T>(subcluster: &str, values: &BTreeMap<String, T>, show: impl Fn(
     text.collect::<Vec<_>>().join(", ")
 }
 
-/// The state of a node with the reason, such as `failed: reload of nginx failed`.
-pub fn health(state: NodeHealth, reason: Option<&str>, ago: Option<HumanDuration>) -> String {
-    let mut text = state.to_string();
-    if state == NodeHealth::Silent {
-        text.push_str(&match ago {
-            Some(ago) => format!(", last seen {ago} ago"),
-            None => ", not seen since the servers started".to_owned(),
-        });
-    }
-    if let Some(reason) = reason {
-        text.push_str(": ");
-        text.push_str(&one_line(reason));
-    }
-    text
-}
-
-/// [`health`] of a node in a rollout.
-pub fn progress(node: &RolloutNode) -> String {
-    match node.state {
-        NodeHealth::Healthy => node.state.word(node.degraded),
-        state => health(state, node.reason.as_deref(), node.heard),
-    }
-}
-
 /// A node's state in one line, with its revisions where it is healthy. `None` for a node without an agent.
 pub fn summary(node: &NodeInfo) -> Option<String> {
     let report = node.reports.iter().find(|report| report.program == "agent");
@@ -83,7 +50,7 @@ pub fn summary(node: &NodeInfo) -> Option<String> {
         if node.edited.is_empty() { String::new() } else { format!("; edited by hand: {}", node.edited.join(", ")) };
     let state = match state {
         NodeHealth::Healthy => state.word(node.degraded),
-        _ => health(state, node.reason.as_deref(), node.heard),
+        _ => with_reason(state, node.failure.as_ref(), node.reason.as_deref(), node.heard),
     };
     Some(format!("{state}{at}{edited}"))
 }
@@ -98,11 +65,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_are_put_into_words() {
+    fn short_silence_is_now() {
         let minutes = Some(HumanDuration::from_secs(300));
-        assert_eq!(health(NodeHealth::Healthy, None, minutes), "healthy");
-        assert_eq!(health(NodeHealth::Failed, Some("\u{1b}[1mno\nmore"), None), "failed: [1mno");
-        assert_eq!(health(NodeHealth::Silent, None, minutes), "silent, last seen 5m ago");
         assert_eq!(heard(Some(HumanDuration::from_secs(4))), "now");
         assert_eq!(heard(minutes), "5m ago");
         assert_eq!(heard(None), "-");

@@ -1,12 +1,8 @@
-//! Where a previewed change meets installed files that were edited by hand.
-//!
-//! The servers know only the paths of such edits. A node accepts a change that equals its edit, so these are notes.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Where local edits meet installed files that were edited by hand on a node.
 
 use cluster_documents::Finding;
-use cluster_plan::preview::Preview;
-use cluster_plan::{Change, Comparison};
+use cluster_plan::Comparison;
+use cluster_plan::hand_edits::collisions;
 use repos::worktree::WorkingCopy;
 
 use crate::context::blocking;
@@ -39,22 +35,4 @@ pub async fn notes(
         Ok(collisions(comparison, &hand_edits))
     })
     .await
-}
-
-/// Leaves out the plans that cannot be made, because the command reports those itself. Blocks.
-fn collisions(comparison: Comparison<'_>, hand_edits: &BTreeMap<String, Vec<String>>) -> Vec<Finding> {
-    let Ok(change) = Change::new(comparison.before, comparison.after, comparison.changed) else { return Vec::new() };
-    let mut found: BTreeMap<Finding, BTreeSet<&str>> = BTreeMap::new();
-    for node in comparison.nodes {
-        let Ok(preview) = change.diff_or_whole(node).and_then(|diff| Preview::of(&diff, comparison)) else { continue };
-        for path in hand_edits.get(&node.name).into_iter().flatten() {
-            let Some(source) = preview.written.get(path) else { continue };
-            let message = format!(
-                "{path} was edited by hand, so this change may be refused until you run `eccfg adopt` or \
-                 `eccfg node discard`"
-            );
-            found.entry(Finding::whole(source, message)).or_default().insert(&node.name);
-        }
-    }
-    found.into_iter().map(|(finding, nodes)| finding.on_nodes(nodes)).collect()
 }

@@ -35,6 +35,7 @@ pub mod options;
 mod outdated;
 pub mod output;
 mod overview;
+mod own_reverts;
 mod plain_tree;
 pub mod prompt;
 mod proxy;

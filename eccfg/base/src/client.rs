@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cluster_api::diagnosis::{ClusterFinding, Silence, SilenceRequest};
 use cluster_api::hand_work::{HandWork, HandWorkQuery};
 use cluster_api::maintenance::MaintenanceLock;
+use cluster_api::redo::OwnRevert;
 use cluster_api::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
@@ -56,6 +57,28 @@ pub struct AuditQuery {
 pub struct ConfigClient {
     client: ApiClient,
     ca_pem: String,
+}
+
+/// What the verdict on a revision covers. Servers before 0.6 ignore it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Extent<'a> {
+    /// All services and daemons of each node, and not only those that the revision changes.
+    pub whole: bool,
+    /// Also which silent nodes are absent.
+    pub absence: bool,
+    /// Only the nodes of this subcluster.
+    pub subcluster: Option<&'a str>,
+}
+
+impl Extent<'_> {
+    fn path(self, repo: &str, revision: &RevisionSpec) -> String {
+        let mut query = Vec::new();
+        query.extend(self.whole.then(|| "whole=true".to_owned()));
+        query.extend(self.absence.then(|| "absence=true".to_owned()));
+        query.extend(self.subcluster.map(|name| format!("subcluster={}", escape(name))));
+        let mark = if query.is_empty() { "" } else { "?" };
+        format!("/api/v1/repos/{}/rollouts/{}{mark}{}", escape(repo), spec(revision), query.join("&"))
+    }
 }
 
 impl ConfigClient {
@@ -443,6 +466,11 @@ impl ConfigClient {
         self.client.get_json(&format!("/api/v1/nodes/{}", escape(node))).await
     }
 
+    /// The same, with the revision that each service lacks.
+    pub async fn node_with_lags(&self, node: &str) -> Result<NodeInfo, ClientError> {
+        self.client.get_json(&format!("/api/v1/nodes/{}?up_to_date=true", escape(node))).await
+    }
+
     /// Reports what a program on a node did with its target.
     pub async fn report(&self, node: &str, report: &NodeReport) -> Result<(), ClientError> {
         let path = format!("/api/v1/nodes/{}/report", escape(node));
@@ -450,13 +478,28 @@ impl ConfigClient {
     }
 
     /// What becomes of a revision on the nodes: each event is a whole [`Rollout`](cluster_api::Rollout).
-    pub fn rollout_events(&self, repo: &str, revision: &RevisionSpec) -> EventStream {
-        self.client.events(&format!("/api/v1/repos/{}/rollouts/{}", escape(repo), spec(revision)), None)
+    pub fn rollout_events(&self, repo: &str, revision: &RevisionSpec, extent: Extent<'_>) -> EventStream {
+        self.client.events(&extent.path(repo, revision), None)
     }
 
     /// What has become of a revision on the nodes.
     pub async fn rollout(&self, repo: &str, revision: &RevisionSpec) -> Result<Rollout, ClientError> {
-        self.client.get_json(&format!("/api/v1/repos/{}/rollouts/{}", escape(repo), spec(revision))).await
+        self.rollout_in(repo, revision, Extent::default()).await
+    }
+
+    pub async fn rollout_in(
+        &self,
+        repo: &str,
+        revision: &RevisionSpec,
+        extent: Extent<'_>,
+    ) -> Result<Rollout, ClientError> {
+        self.client.get_json(&extent.path(repo, revision)).await
+    }
+
+    /// The caller's revisions that the cluster has reverted since the caller's last commit, as of a revision.
+    pub async fn own_reverts(&self, repo: &str, upto: Option<u64>) -> Result<Vec<OwnRevert>, ClientError> {
+        let query = upto.map(|upto| format!("?upto={upto}")).unwrap_or_default();
+        self.client.get_json(&format!("/api/v1/repos/{}/own-reverts{query}", escape(repo))).await
     }
 
     /// How far the newest 100 revisions after the first number, up to the second, have come. The newest is first.

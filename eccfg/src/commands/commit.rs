@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_api::units::HumanDuration;
+use cluster_api::verdict;
 use cluster_api::version::{self, Feature};
 use cluster_api::{
     ChangeRequest, Finding, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout, RolloutStage,
@@ -15,16 +16,15 @@ use repos::{Content, Mode, Oid, TreeChange};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::log_warnings;
-use super::served_addresses::ServedAddresses;
-use crate::client::ConfigClient;
+use super::wait::older_clusters::Daemons;
+use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::output::Style;
 use crate::prompt::yes_or_no;
 use crate::upload::Uploads;
-use crate::{local_agent, pulled, update, working_copy};
+use crate::{local_agent, own_reverts, pulled, update, working_copy};
 
 /// Commit local edits
 ///
@@ -67,7 +67,7 @@ impl Args {
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(super) struct Choice {
     /// Add every untracked file, without asking
-    #[arg(long)]
+    #[arg(long, alias = "a")]
     add_all: bool,
     /// Delete every missing file, without asking
     #[arg(long)]
@@ -86,12 +86,15 @@ pub(super) struct Delivery {
     /// Have the cluster revert the commit unless `eccfg confirm` follows within this time
     #[arg(long, value_name = "DURATION")]
     pub(super) confirm: Option<HumanDuration>,
-    /// Wait until the commit has arrived on every node, like `eccfg wait`
+    /// Wait for the commit, and show what it did on each node, like `eccfg wait`
     #[arg(long)]
     pub(super) wait: bool,
     /// Time out after this long
     #[arg(long, value_name = "DURATION", default_value = super::wait::DEFAULT_TIMEOUT, requires = "wait")]
     timeout: HumanDuration,
+    /// Do not fail for a node that was unreachable before the commit, if other nodes have proven the change
+    #[arg(long, requires = "wait")]
+    allow_absent: bool,
     /// The commit is a revert that need not wait for holds.
     #[arg(skip)]
     pub(super) skip_holds: bool,
@@ -101,7 +104,7 @@ impl Delivery {
     /// That of a command whose only such option is `--wait`.
     pub(super) fn plain(wait: bool) -> Self {
         let timeout = super::wait::DEFAULT_TIMEOUT.parse().expect("the default is a duration");
-        Self { confirm: None, wait, timeout, skip_holds: false }
+        Self { confirm: None, wait, timeout, allow_absent: false, skip_holds: false }
     }
 }
 
@@ -169,14 +172,17 @@ pub(super) async fn deliver(
     if !cx.ui.json() {
         announce(&request, cx)?;
     }
-    let changes_logd = delivery.wait && configures_logd(&request);
-    let served = if delivery.wait { ServedAddresses::before(&request, client).await } else { Default::default() };
+    let daemons =
+        if delivery.wait { Daemons::before(&request.changed_paths(), client).await } else { Daemons::default() };
     let edited = request.edited_paths();
+    let is_of_edits = request.is_of_edits;
+    let changed: Vec<(String, String)> =
+        request.changed_paths().into_iter().map(|(repo, path)| (repo.to_owned(), path.to_owned())).collect();
     let mut uploads = Uploads::default();
     let mut contents = HashSet::new();
     let answer = match upload_large(&mut request, client, &mut uploads).await {
         Ok(()) => {
-            if request.is_of_edits {
+            if is_of_edits {
                 contents = request.contents();
             }
             let answer = client.commit_with(&request.into_api(message), delivery.confirm, emergency.as_deref()).await;
@@ -188,7 +194,10 @@ pub(super) async fn deliver(
         Err(error) => Err(error),
     };
     uploads.remove(client).await;
-    let answer = answer?;
+    let answer = match (answer, wc.filter(|_| is_of_edits)) {
+        (Err(error), Some(wc)) => return Err(own_reverts::explain(error, client, wc).await),
+        (answer, _) => answer?,
+    };
     show_notes(wc, &answer, cx);
     // The repositories have the same changes already. Only the working copy has to move to them.
     if answer.repos.values().all(|repo| repo.unchanged) {
@@ -208,30 +217,52 @@ pub(super) async fn deliver(
         let hint = format!("`eccfg confirm{option}` keeps it, from any machine");
         cx.ui.note(format!("the cluster reverts the commit in {within}; {hint}"));
     }
-    follow(client, wc, &answer, contents, cx).await?;
+    let (followed, (warnings, notes)) =
+        tokio::join!(follow(client, wc, &answer, contents, cx), advice(client, &answer, &changed));
+    followed?;
+    warnings.into_iter().for_each(|warning| cx.ui.warning(warning));
+    // `--skip-holds` has notes of its own about the queue.
+    notes.into_iter().filter(|_| !delivery.skip_holds).for_each(|note| cx.ui.note(note));
     let mut rollouts = Vec::new();
-    let until = super::wait::Until::new(false, Some(delivery.timeout));
+    let extent = Extent { absence: delivery.allow_absent, ..Extent::default() };
+    let until = super::wait::Until::new(false, Some(delivery.timeout), extent);
     let deadline = delivery.wait.then_some(until.deadline);
     let mut waited = if delivery.skip_holds { skip_holds(client, &answer, deadline, cx).await } else { Ok(()) };
     if delivery.wait && waited.is_ok() {
         waited = wait(until, client, &answer, &mut rollouts, cx).await;
+        daemons.add_to(&mut rollouts, client, until.deadline, cx.ui).await;
     }
     if cx.ui.json() {
         // Also when waiting has failed: the commit is durable.
         cx.ui.json_document(&Committed { answer: &answer, rollouts: &rollouts })?;
     }
     waited?;
-    served.verify(&rollouts, client, until.deadline, cx.ui).await?;
-    if changes_logd {
-        log_warnings::show(&rollouts, client, until.deadline, cx.ui).await;
-    }
-    super::wait::conclude(&rollouts, false, cx)?;
+    super::wait::conclude(rollouts, false, cx)?;
     Ok(0)
 }
 
-fn configures_logd(request: &Request) -> bool {
-    let mut changes = request.repos.values().flat_map(|part| &part.changes);
-    changes.any(|change| log_warnings::configures_logd(&change.request.path))
+/// Returns warnings about files that stay reverted, and notes about the commits that this one is queued behind. `changed`
+/// has each path after its repository.
+async fn advice(
+    client: &ConfigClient,
+    answer: &MultiCommitResponse,
+    changed: &[(String, String)],
+) -> (Vec<String>, Vec<String>) {
+    let mut warnings = Vec::new();
+    let mut notes = Vec::new();
+    for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
+        let revision = committed.revision;
+        let paths: Vec<&str> = changed.iter().filter(|(own, _)| own == repo).map(|(_, path)| path.as_str()).collect();
+        let (left_out, summaries) = tokio::join!(
+            own_reverts::left_out(client, repo, revision, &paths),
+            client.rollouts(repo, revision - 1, revision)
+        );
+        warnings.extend(left_out);
+        for summary in summaries.unwrap_or_default() {
+            notes.extend(verdict::queue_notes(repo, revision, &summary.subclusters));
+        }
+    }
+    (warnings, notes)
 }
 
 /// Refuses an option before the commit is made. Servers that do not know confirmations would never revert it.
@@ -293,9 +324,9 @@ fn in_the_way(stage: &SubclusterRollout) -> Option<String> {
     }
 }
 
-/// Waits until the commit has arrived on every node.
+/// Follows each revision of the commit.
 async fn wait(
-    until: super::wait::Until,
+    until: super::wait::Until<'_>,
     client: &ConfigClient,
     answer: &MultiCommitResponse,
     rollouts: &mut Vec<Rollout>,
@@ -440,6 +471,15 @@ impl RepoPart {
 }
 
 impl Request {
+    /// Returns each changed path after its repository.
+    fn changed_paths(&self) -> Vec<(&str, &str)> {
+        let mut paths = Vec::new();
+        for (repo, part) in &self.repos {
+            paths.extend(part.changes.iter().map(|change| (repo.as_str(), change.request.path.as_str())));
+        }
+        paths
+    }
+
     fn content_bytes(&self) -> usize {
         self.repos.values().map(RepoPart::content_bytes).sum()
     }

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use cluster_api::actions::Action;
+use cluster_api::name_lists::with_commas;
+use cluster_api::verdict;
 use cluster_documents::conf::read_cluster;
 use cluster_documents::{ConfError, Finding};
 use cluster_plan::preview::{self, Item, Preview};
@@ -18,7 +21,6 @@ use crate::arguments::{no_such_path, unknown_paths};
 use crate::connect::Access;
 use crate::context::{Context, blocking};
 use crate::error::{CommandError, finding_line};
-use crate::fleet::named;
 use crate::hand_edits;
 use crate::node_specs;
 use crate::outdated;
@@ -138,19 +140,19 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
             cx.ui.note(finding_line(&note));
         }
         for (service, nodes) in outdated::services(&wc, &edited, reported, args.node.as_deref()).await? {
-            cx.ui.note(service.note(&named(&nodes)));
+            cx.ui.note(service.note(&with_commas(&nodes)));
         }
     }
     let has_services = reported.as_ref().is_some_and(|reported| !reported.has_only_directories);
     let (node, binary) = (args.node.clone(), !cx.ui.coloured());
     let nodes = reported.map(|reported| reported.nodes);
-    let Differences { shown, failures, notes, without_destinations } =
+    let Differences { shown, failures, notes, without_destinations, effects } =
         blocking(move || compare(&wc, &edited, &subcluster, nodes, node.as_deref(), binary)).await?;
     for note in &notes {
         cx.ui.note(finding_line(note));
     }
     if has_services && !without_destinations.is_empty() {
-        let nodes = named(&without_destinations);
+        let nodes = with_commas(&without_destinations);
         cx.ui.note(format!("paths, owners and modes are not known for {nodes}: their agents have not reported them"));
     }
     if cx.ui.json() {
@@ -158,10 +160,11 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
         cx.ui.json_document(&serde_json::json!({ "differences": shown, "findings": failures }))?;
     } else {
         for one in &shown {
-            let heading = cx.ui.styled(Style::Bold, &format!("# {}", named(&one.nodes)));
+            let heading = cx.ui.styled(Style::Bold, &format!("# {}", with_commas(&one.nodes)));
             cx.ui.line(heading)?;
             print_patch(&one.text, cx)?;
         }
+        effects.into_iter().for_each(|line| cx.ui.note(line));
         if shown.is_empty() && failures.is_empty() && notes.is_empty() {
             cx.ui.progress("Nothing differs on the nodes")?;
         }
@@ -185,6 +188,8 @@ struct Differences {
     notes: Vec<Finding>,
     /// The nodes that get files at unknown places.
     without_destinations: Vec<String>,
+    /// What the agents would do, and which nodes override the edits.
+    effects: Vec<String>,
 }
 
 /// Compares the plans of the committed and the edited tree. Blocks.
@@ -215,10 +220,12 @@ fn compare(
     let mut failures: BTreeMap<Finding, BTreeSet<&str>> = BTreeMap::new();
     let mut notes = failures.clone();
     let mut without_destinations = Vec::new();
+    let mut effects = Vec::new();
     let change = Change::new(&committed, &after, edited).map_err(|error| refused(error.into()))?;
     for node in &nodes {
         let preview = change.diff_or_whole(node).and_then(|diff| Preview::of(&diff, comparison));
         let preview = preview.map_err(|error| refused(ConfError::Files(error)))?;
+        effects.push((&node.name, preview.actions.iter().map(Action::planned).collect(), preview.overridden_by));
         for item in preview.items {
             items.entry(item).or_default().push(node.name.clone());
         }
@@ -230,7 +237,8 @@ fn compare(
     }
     let failures = failures.into_iter().map(|(finding, nodes)| finding.on_nodes(nodes)).collect();
     let notes = notes.into_iter().map(|(finding, nodes)| finding.on_nodes(nodes)).collect();
-    Ok(Differences { shown: as_patches(items, binary)?, failures, notes, without_destinations })
+    let effects = verdict::forecast(effects);
+    Ok(Differences { shown: as_patches(items, binary)?, failures, notes, without_destinations, effects })
 }
 
 /// Nodes on which the same lines change share a patch.

@@ -15,7 +15,6 @@ mod commit;
 mod completions;
 mod confirm;
 mod console;
-mod daemon_queries;
 pub(crate) mod delegation;
 mod delete;
 mod deploy;
@@ -25,7 +24,6 @@ mod effective;
 mod group;
 mod import;
 mod log;
-mod log_warnings;
 mod login;
 mod logout;
 mod man;
@@ -36,6 +34,7 @@ mod provider;
 mod pull;
 mod put;
 mod recipes;
+mod redo;
 mod render;
 mod resolve;
 mod revert;
@@ -43,7 +42,6 @@ mod rollback;
 mod rollout;
 mod running;
 mod secret;
-mod served_addresses;
 mod service;
 mod show;
 mod silence;
@@ -91,6 +89,7 @@ pub enum Command {
     Diff(diff::Args),
     Revert(revert::Args),
     Rollback(rollback::Args),
+    Redo(redo::Args),
     Adopt(adopt::Args),
     Resolve(resolve::Args),
     Delete(delete::Args),
@@ -165,6 +164,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Rollout(args) => rollout::run(&args, cx).await,
         Command::Status(args) => status::run(&args, cx).await,
         Command::Diff(args) => diff::run(&args, cx).await,
+        Command::Redo(args) => redo::run(&args, cx).await,
         Command::Revert(args) => revert::run(&args, cx).await,
         Command::Rollback(args) => rollback::run(&args, cx).await,
         Command::Adopt(args) => adopt::run(&args, cx).await,

@@ -173,7 +173,7 @@ fn step_of(
 }
 
 /// The revision of another repository that was made by the same commit, if it is a recent one that may be read.
-async fn other_part(client: &ConfigClient, repo: &str, of: &LogEntry) -> Option<u64> {
+pub(super) async fn other_part(client: &ConfigClient, repo: &str, of: &LogEntry) -> Option<u64> {
     let is_same =
         |entry: &LogEntry| (&entry.author, &entry.time, &entry.message) == (&of.author, &of.time, &of.message);
     client.log(repo, None, SEARCHED_PARTS).await.ok()?.into_iter().find(is_same)?.revision

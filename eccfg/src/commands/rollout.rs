@@ -1,8 +1,11 @@
 //! `eccfg rollout`.
 
+mod promote;
+
 use std::collections::BTreeMap;
 
 use cluster_api::units::HumanDuration;
+use cluster_api::verdict;
 use cluster_api::version::Feature;
 use cluster_api::{
     GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState,
@@ -11,11 +14,11 @@ use cluster_api::{
 use cluster_daemon::usage;
 use serde::Serialize;
 
-use crate::client::ConfigClient;
+use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::fleet::{one_line, progress};
+use crate::fleet::one_line;
 use crate::output::Style;
 
 /// The width of a ring's bar.
@@ -23,8 +26,8 @@ const BAR: usize = 20;
 
 /// Show the progress of a revision's rollout
 ///
-/// Without REV, shows the revision that is being rolled out. Shows each ring (stage) with the share of its nodes that
-/// are healthy, then the nodes that are not, with the reason. The rings are defined in the file `.rollout.toml` of the
+/// Without REV, shows the revisions that are being rolled out, also those of `global`. Shows each ring (stage) with the share of its nodes that
+/// are healthy, then what the revision did on each node. The rings are defined in the file `.rollout.toml` of the
 /// subcluster's repository; without it, all nodes get a revision at once.
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -73,8 +76,15 @@ enum Change {
     },
     /// Advance to the next ring at once
     ///
-    /// Neither waits for the nodes of the current ring nor counts their failures.
-    Promote(Target),
+    /// Neither waits for the nodes of the current ring nor counts their failures. Says whose commits it releases to
+    /// which nodes. On a terminal, it asks before it releases a commit of another person.
+    Promote {
+        /// Fail unless the running rollout brings this revision
+        #[arg(value_name = "REV")]
+        revision: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
 }
 
 /// One subcluster, as `--json` prints it.
@@ -92,6 +102,9 @@ struct RolloutJson<'a> {
     /// What the cluster has reverted since a user's commit last reached all nodes.
     #[serde(skip_serializing_if = "<[Stop]>::is_empty")]
     stops: &'a [Stop],
+    /// The revisions of `global` that are on their way in the subcluster.
+    #[serde(skip_serializing_if = "<[Rollout]>::is_empty")]
+    global: &'a [Rollout],
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -106,7 +119,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             let client = cx.connect(wc.as_ref(), Access::User).await?;
             return abort(&client, &repo, revision, cx).await;
         }
-        Some(Change::Promote(target)) => (Some((RolloutAction::Promote, "promoted to the next ring")), target),
+        Some(Change::Promote { revision, target }) => {
+            let revision = revision.as_deref().map(super::revision).transpose()?;
+            let repo = cx.repo_or_outer(target.repo.as_deref(), wc.as_ref());
+            let client = cx.connect(wc.as_ref(), Access::User).await?;
+            return promote::run(&client, &repo, revision.as_ref(), cx).await;
+        }
     };
     let repo = cx.repo_or_outer(target.repo.as_deref(), wc.as_ref());
     if let Some((action, done)) = action {
@@ -119,6 +137,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     let wants_stops = revision.is_none();
     let rollouts = read(&client, &repo, revision).await?;
+    let is_json = cx.ui.json();
     let mut stops = Vec::new();
     if wants_stops && client.supports(Feature::Plans).await? {
         match client.stops(&repo).await {
@@ -126,16 +145,18 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             answer => stops = answer?,
         }
     }
-    for rollout in &rollouts {
+    let global = if wants_stops { pending_global(&client, &repo).await } else { Vec::new() };
+    // Each document of `--json` stays one about the repository.
+    for rollout in rollouts.iter().chain(global.iter().filter(|_| !is_json)) {
         let subclusters = subclusters_by_node(&client, rollout).await.unwrap_or_else(|_| {
             cx.ui.note("cannot read the list of nodes, so a node may be shown in several subclusters");
             BTreeMap::new()
         });
         for stage in &stages(rollout) {
-            show(rollout, stage, nodes_of(rollout, stage, &subclusters), &stops, cx)?;
+            show(rollout, stage, nodes_of(rollout, stage, &subclusters), &stops, &global, cx)?;
         }
     }
-    if !cx.ui.json() {
+    if !is_json {
         show_stops(&repo, &stops, cx)?;
         // The same rollouts bring the commits to `global`. An account may lack the right to read it.
         if wants_stops && repo != GLOBAL {
@@ -195,13 +216,32 @@ async fn read(client: &ConfigClient, repo: &str, revision: Option<RevisionSpec>)
     if let Some(revision) = revision {
         return Ok(vec![client.rollout(repo, &revision).await?]);
     }
+    read_newest(client, repo, Extent::default()).await
+}
+
+async fn read_newest(client: &ConfigClient, repo: &str, extent: Extent<'_>) -> Result<Vec<Rollout>, CommandError> {
     let head = client.head(repo).await?;
-    let newest = client.rollout(repo, &RevisionSpec::Number(head.revision)).await?;
+    let newest = client.rollout_in(repo, &RevisionSpec::Number(head.revision), extent).await?;
     let first = newest.subclusters.iter().find_map(|stage| stage.behind);
     Ok(match first {
-        Some(first) => vec![client.rollout(repo, &RevisionSpec::Number(first)).await?, newest],
+        Some(first) => vec![client.rollout_in(repo, &RevisionSpec::Number(first), extent).await?, newest],
         None => vec![newest],
     })
+}
+
+/// Returns the revisions of `global` that are on their way in a subcluster. An account may lack the right to read them.
+async fn pending_global(client: &ConfigClient, subcluster: &str) -> Vec<Rollout> {
+    if subcluster == GLOBAL {
+        return Vec::new();
+    }
+    let extent = Extent { subcluster: Some(subcluster), ..Extent::default() };
+    let mut rollouts = read_newest(client, GLOBAL, extent).await.unwrap_or_default();
+    for rollout in &mut rollouts {
+        let is_over = |stage: &SubclusterRollout| matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted);
+        rollout.subclusters.retain(|stage| stage.subcluster == subcluster && !is_over(stage));
+    }
+    rollouts.retain(|rollout| !rollout.subclusters.is_empty());
+    rollouts
 }
 
 /// The subclusters of a rollout. One in which all nodes get a revision at once has one ring.
@@ -228,6 +268,8 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
         unconfirmed: Vec::new(),
         from: None,
         corrected_by: None,
+        running: Vec::new(),
+        ahead_hold_left: None,
     }]
 }
 
@@ -300,6 +342,7 @@ fn show(
     stage: &SubclusterRollout,
     nodes: BTreeMap<&str, &RolloutNode>,
     stops: &[Stop],
+    global: &[Rollout],
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
     if cx.ui.json() {
@@ -313,6 +356,7 @@ fn show(
             nodes,
             confirm_within: rollout.confirm_within,
             stops,
+            global,
         };
         return Ok(cx.ui.json_document(&shown)?);
     }
@@ -322,6 +366,9 @@ fn show(
     let title = format!("Revision {} of {}{at} is {state}", rollout.revision, rollout.repo);
     let title = cx.ui.styled(Style::Bold, &title);
     cx.ui.line(format!("{title}{why}"))?;
+    if let Some(queue) = verdict::queue(stage) {
+        cx.ui.line(format!("  {queue}"))?;
+    }
     let names_pause = matches!(stage.state, RolloutStage::Paused | RolloutStage::Waiting);
     if rollout.paused.contains(&stage.subcluster) && !names_pause {
         let subcluster = &stage.subcluster;
@@ -349,10 +396,10 @@ fn show(
         };
         cx.ui.line(format!("  {:width$}  [{}]  {state}", ring.name, bar(healthy, count)))?;
     }
-    for (name, node) in nodes.iter().filter(|(_, node)| node.state != NodeHealth::Healthy || !node.warnings.is_empty())
-    {
-        cx.ui.line(format!("{name}  {}", progress(node)))?;
-        node.warnings.iter().try_for_each(|warning| cx.ui.line(format!("  {warning}")))?;
+    let mut listed: Vec<_> = rollout.nodes.iter().filter(|(name, _)| nodes.contains_key(name.as_str())).collect();
+    listed.sort_by_key(|(_, node)| node.state == NodeHealth::Healthy);
+    for line in verdict::node_lines(&listed).into_iter().chain(verdict::warnings_of(&listed)) {
+        cx.ui.line(line)?;
     }
     for other in stage.unconfirmed.iter().filter(|other| **other != rollout.revision) {
         let option = super::confirm::repo_option(&rollout.repo, cx);

@@ -1,11 +1,14 @@
 //! `eccfg status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use cluster_api::error::Chain;
+use cluster_api::name_lists::with_commas;
+use cluster_api::redo::OwnRevert;
 use cluster_api::remedies::remedy_for;
 use cluster_api::source::SourceStatus;
+use cluster_api::verdict::{self, Lag};
 use cluster_api::{
     GLOBAL, Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceHealth, ServiceState,
 };
@@ -20,12 +23,12 @@ use crate::error::CommandError;
 use crate::fleet;
 use crate::local_agent::{self, AgentStatus};
 use crate::output::Style;
-use crate::{update, working_copy};
+use crate::{own_reverts, update, working_copy};
 
 /// Show local edits, conflicts, and how far the working copy is behind
 ///
-/// If a server is reachable, also shows the reports of the node's programs and the output of failed steps. Otherwise
-/// shows only the local state. For a repository that is deployed from a git host, it shows which commit is deployed,
+/// If a server is reachable, also shows the reports of the node's programs, the output of failed steps, and why a
+/// service lacks a revision. Otherwise shows only the local state. For a repository that is deployed from a git host, it shows which commit is deployed,
 /// and what differs from it. That needs no working copy.
 ///
 /// Letters: M modified, X executable bit, A added, D deleted, ? untracked, ! missing, C conflict.
@@ -66,6 +69,9 @@ struct Report {
     heads: BTreeMap<String, Head>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sources: Vec<SourceStatus>,
+    /// The user's revisions that the cluster has reverted since the user's last commit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reverted: Vec<OwnRevert>,
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<NodeInfo>,
     /// The state of the server on the node, if there is one.
@@ -168,12 +174,15 @@ async fn add_remote_state(
     for mount in wc.iter().flat_map(|wc| wc.mounts()) {
         report.heads.insert(mount.name.clone(), client.head(&mount.name).await?);
     }
+    if let Some(wc) = wc {
+        report.reverted = own_reverts::of(&client, wc).await;
+    }
     let named = args.node.is_some();
     let node = match &args.node {
         Some(node) => node.clone(),
         None => cx.node(wc)?,
     };
-    report.node = match client.node(&node).await {
+    report.node = match client.node_with_lags(&node).await {
         Ok(info) => Some(info),
         // A workstation's working copy belongs to no node.
         Err(error) if error.status() == Some(404) && !named => None,
@@ -210,6 +219,7 @@ fn print(args: &Args, report: &Report, cx: &mut Context<'_>) -> Result<(), Comma
     if let Some(agent) = &report.agent {
         print_agent(args, agent, cx)?;
     }
+    own_reverts::note(&report.reverted, cx.ui);
     if let Some(error) = &report.server_error {
         cx.ui.note(format!("only the local state is shown: {error}"));
     }
@@ -298,9 +308,12 @@ fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), 
     cx.ui.line(format!("Node {}{serial}{degraded}:", node.name))?;
     if let Some(health) = absent {
         let reason = node.reason.as_deref().filter(|_| health == NodeHealth::Unknown);
-        let text = fleet::health(health, reason, node.heard);
+        let text = verdict::with_reason(health, None, reason, node.heard);
         let text = cx.ui.styled(Style::Red, &text);
         cx.ui.line(format!("  its agent is {text}"))?;
+    }
+    if node.health.is_some_and(|health| verdict::needs_decision(health, node.failure.as_ref())) {
+        cx.ui.line(format!("  it {}", verdict::WAITS_FOR_DECISION))?;
     }
     if node.health == Some(NodeHealth::Manual) {
         cx.ui.line("  it is updated by hand")?;
@@ -311,21 +324,35 @@ fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), 
     for report in &node.reports {
         print_report(args, report, target, cx)?;
     }
-    print_services(&node.services, node.reports.iter().any(is_loading), cx)?;
+    print_services(&node.services, verdict::is_loading(&node.reports), cx)?;
+    let mut remedies = print_lags(node, cx)?;
     if let Some(failure) = &node.failure {
         if let Some(runs) = fleet::runs(node) {
             let blamed =
                 failure.blamed.as_ref().map(|blamed| format!(", and has failed since {blamed}")).unwrap_or_default();
             cx.ui.line(format!("  it runs {runs}{blamed}"))?;
         }
-        cx.ui.note(remedy_for(failure, &node.name, node.reason.as_deref()));
+        remedies.insert(remedy_for(failure, &node.name, node.reason.as_deref()));
     }
+    remedies.into_iter().for_each(|remedy| cx.ui.note(remedy));
     Ok(())
 }
 
-/// The agent does not probe services that load an update, so their states may be outdated.
-fn is_loading(report: &NodeReport) -> bool {
-    report.program == "agent" && report.state == ReportState::Applied
+/// Prints which revision each service lacks, and why. Returns the next steps.
+fn print_lags(node: &NodeInfo, cx: &mut Context<'_>) -> Result<BTreeSet<String>, CommandError> {
+    let mut services_of: BTreeMap<(&str, u64, &str), Vec<&String>> = BTreeMap::new();
+    let mut remedies = BTreeSet::new();
+    for (service, revisions) in &node.service_revisions {
+        let Some(Lag { repo, revision, reason, remedy }) = &revisions.lacks else { continue };
+        services_of.entry((repo, *revision, reason)).or_default().push(service);
+        remedies.insert(remedy.clone());
+    }
+    for ((repo, revision, reason), services) in services_of {
+        let verb = if services.len() == 1 { "lacks" } else { "lack" };
+        let line = format!("{} {verb} r{revision} of {repo}: {reason}", with_commas(&services));
+        cx.ui.line(format!("  {}", fleet::one_line(&line)))?;
+    }
+    Ok(remedies)
 }
 
 fn print_services(
@@ -352,7 +379,7 @@ fn print_agent(args: &Args, agent: &AgentStatus, cx: &mut Context<'_>) -> Result
     if let Some(report) = &agent.report {
         print_report(args, report, agent.target.as_ref().map(|target| target.serial), cx)?;
     }
-    print_services(&agent.health, agent.report.as_ref().is_some_and(is_loading), cx)?;
+    print_services(&agent.health, verdict::is_loading(&agent.report), cx)?;
     if let Some(error) = &agent.last_error {
         cx.ui.line(format!("  {error}"))?;
     }

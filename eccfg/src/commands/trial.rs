@@ -1,15 +1,18 @@
 //! `eccfg try`.
 
 use cluster_api::units::HumanDuration;
-use cluster_api::{CommandEvent, TrialRequest};
+use cluster_api::{CommandEvent, TrialRequest, verdict};
 use cluster_daemon::delegation::trial;
+use cluster_plan::Change;
 use repos::worktree::WorkingCopy;
 
 use super::commit::{self, Choice, with_shown_paths};
 use super::delegation;
 use crate::connect::Access;
-use crate::context::Context;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
+use crate::node_specs::Reported;
+use crate::trees::{CommittedFiles, edited_paths, with_edits};
 use crate::upload::Uploads;
 
 /// Have nodes check local edits before they are committed
@@ -64,11 +67,30 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         return Ok(0);
     };
     let (ended, _) = delegation::watch(&client, &command, args.timeout.get(), print, cx).await?;
+    note_overrides(&ended.nodes, &wc, cx).await?;
     if ended.failed.is_empty() {
         return Ok(0);
     }
     let (failed, asked) = (ended.failed.len(), ended.nodes.len());
     Err(CommandError::failed(format!("{failed} of {asked} nodes do not accept the edits: {}", ended.failed.join(", "))))
+}
+
+/// Names the files of these nodes that take the place of an edited one. A node only answers that nothing would change.
+async fn note_overrides(tried: &[String], wc: &WorkingCopy, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    let subcluster = cx.repo_or_outer(None, Some(wc));
+    let Some(Reported { mut nodes, .. }) = cx.nodes_if_reachable(wc, &subcluster).await else { return Ok(()) };
+    nodes.retain(|node| tried.contains(&node.name));
+    let edited = edited_paths(wc).await?;
+    let wc = wc.clone();
+    let lines = blocking(move || -> Result<_, CommandError> {
+        let before = CommittedFiles::open(&wc)?;
+        let after = with_edits(&before, wc.root(), &edited);
+        let Ok(change) = Change::new(&before, &after, &edited) else { return Ok(Vec::new()) };
+        let overridden_by = |node| change.impact_on(node).unwrap_or_default().overridden.into_values().collect();
+        Ok(verdict::forecast(nodes.iter().map(|node| (&node.name, Vec::new(), overridden_by(node)))))
+    });
+    lines.await?.into_iter().for_each(|line| cx.ui.note(line));
+    Ok(())
 }
 
 /// Checks the names in place of the servers, which get no trial if there are no edits.

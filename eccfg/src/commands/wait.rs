@@ -1,12 +1,18 @@
 //! `eccfg wait`, and what `eccfg commit --wait` does after the commit.
 
 pub(super) mod activity;
+pub(super) mod older_clusters;
 mod underway;
 
+use std::collections::BTreeMap;
+
 use cluster_api::backoff::Backoff;
+use cluster_api::name_lists::with_commas;
+use cluster_api::redo;
 use cluster_api::released_texts::Unsupported;
 use cluster_api::remedies::remedy_for;
 use cluster_api::units::HumanDuration;
+use cluster_api::verdict::{self, Tally};
 use cluster_api::{
     ClientError, FailureCause, GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutNode, RolloutStage, RolloutState,
     SubclusterRollout,
@@ -15,29 +21,27 @@ use cluster_daemon::client::Incoming;
 use tokio::time::Instant;
 
 use self::activity::Activity;
+use self::older_clusters::Daemons;
 use self::underway::Underway;
-use super::log_warnings;
-use super::served_addresses::ServedAddresses;
-use crate::client::ConfigClient;
+use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::fleet::progress;
 
 /// The default of `--timeout`, here and in `eccfg commit`.
 pub const DEFAULT_TIMEOUT: &str = "2m";
 
-/// Wait until a revision has arrived on every node
+/// Wait for a revision, and show what it did on each node
 ///
-/// Prints the nodes as they finish. A node is finished when it runs the revision, or a later one, and its services have
-/// accepted it. Nodes of other subclusters, nodes without an agent, and nodes that are updated by hand (`autoupdate =
-/// false`) are not waited for.
+/// A node has finished when it runs the revision, or a later one, and its services, DuraVIP and logd have accepted it.
+/// The command does not wait for nodes of other subclusters, nodes without an agent, nodes that are updated by hand
+/// (`autoupdate = false`), or unreachable nodes on which the revision changes nothing.
 ///
 /// In a staged rollout (`.rollout.toml`), the command waits for the rings (stages) that have begun, and says what is
 /// still to come, unless you ask for all rings.
 ///
 /// With REV, only the services that this revision changes are considered. Without REV, all services are considered, and
-/// the command also fails if a commit that was still rolling out when it started is reverted.
+/// so is a pending commit to `global`. The command then also fails if a commit is reverted that was still rolling out.
 ///
 /// A revision that the cluster or a user has reverted is never healthy. The same applies to a revision that failed on a
 /// node and was corrected by a later commit before it ran there.
@@ -53,8 +57,11 @@ pub struct Args {
     #[arg(value_name = "REV")]
     revision: Option<String>,
     /// Wait until the revision's rollout has ended, including the hold times of its rings
-    #[arg(long)]
+    #[arg(long, aliases = ["a", "al", "all"])]
     all_rings: bool,
+    /// Do not fail for a node that was unreachable before the revision, if other nodes have proven the change
+    #[arg(long)]
+    allow_absent: bool,
     /// The repository [default: the one at the working copy's root]
     #[arg(long, value_name = "NAME")]
     repo: Option<String>,
@@ -65,23 +72,18 @@ pub struct Args {
 
 /// How far, and how long, a revision is followed.
 #[derive(Clone, Copy, Debug)]
-pub struct Until {
+pub struct Until<'a> {
     all_rings: bool,
-    /// Also the failure of a service counts that the revision does not change.
-    judges_whole_nodes: bool,
+    extent: Extent<'a>,
     pub deadline: Instant,
 }
 
-impl Until {
-    pub fn new(all_rings: bool, timeout: Option<HumanDuration>) -> Until {
+impl<'a> Until<'a> {
+    pub fn new(all_rings: bool, timeout: Option<HumanDuration>, extent: Extent<'a>) -> Self {
         // Holds may take hours.
         let default = if all_rings { "1d" } else { DEFAULT_TIMEOUT };
         let timeout = timeout.unwrap_or_else(|| default.parse().expect("the default is a duration"));
-        Until { all_rings, judges_whole_nodes: false, deadline: Instant::now() + timeout.get() }
-    }
-
-    pub(super) fn of_whole_nodes(self) -> Until {
-        Until { judges_whole_nodes: true, ..self }
+        Self { all_rings, extent, deadline: Instant::now() + timeout.get() }
     }
 
     fn is_reached(self, rollout: &Rollout) -> bool {
@@ -115,7 +117,7 @@ fn is_in_last_ring(stage: &SubclusterRollout) -> bool {
 }
 
 /// Whether further nodes are going to get the revision, unless an operator or a failure prevents it.
-pub(super) fn has_rings_to_come(rollout: &Rollout) -> bool {
+fn has_rings_to_come(rollout: &Rollout) -> bool {
     rollout.subclusters.iter().any(|stage| match stage.state {
         RolloutStage::Running | RolloutStage::Paused => !is_in_last_ring(stage),
         RolloutStage::Waiting => !stage.blocked,
@@ -128,7 +130,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let repo = cx.repo_or_outer(args.repo.as_deref(), wc.as_ref());
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
-    let until = Until { judges_whole_nodes: revision.is_none(), ..Until::new(args.all_rings, args.timeout) };
+    let extent = Extent { whole: revision.is_none(), absence: args.allow_absent, subcluster: None };
+    let until = Until::new(args.all_rings, args.timeout, extent);
+    let mut global = None;
     let (revision, underway) = match revision {
         Some(revision) => (revision, Vec::new()),
         None => {
@@ -139,47 +143,63 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
                 && let Ok(head) = client.head(GLOBAL).await
             {
                 underway.push(Underway::before(&client, GLOBAL, head.revision + 1).await?);
+                global = Some(RevisionSpec::Number(head.revision));
             }
             (RevisionSpec::Number(newest), underway)
         }
     };
     // An account may wait for a revision that it cannot read.
     let changes = client.commit(&repo, &revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
-    let mut served = ServedAddresses::during(&repo, &changes, &client).await;
+    let changes: Vec<_> = changes.iter().map(|change| (repo.as_str(), change.path.as_str())).collect();
+    let mut daemons = Daemons::during(&changes, &client).await;
     // This machine's node may not ask DuraVIP, but the login of its root may.
     let mut login = None;
-    if !served.could_ask()
+    if !daemons.could_ask()
         && let Ok(user) = cx.connect(wc.as_ref(), Access::StoredLogin).await
     {
-        let as_user = ServedAddresses::during(&repo, &changes, &user).await;
-        if as_user.could_ask() {
-            served = as_user;
-            login = Some(user);
-        }
+        daemons = Daemons::during(&changes, &user).await;
+        login = Some(user);
     }
+    let of_global = match global {
+        Some(newest) => follow_global(&client, &repo, &newest, until, cx).await?,
+        None => None,
+    };
     let mut rollout = until_done(&client, &repo, &revision, until, cx).await?;
     if let Some(earlier) = underway.first()
-        && rollout.nodes.values().all(|node| matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual))
+        && Tally::of(&rollout).unhealthy.is_empty()
         && let Some(paused) = earlier.paused(&client, &done_despite_pause(&rollout)).await?
     {
         rollout = until_done(&client, &repo, &RevisionSpec::Number(paused), until, cx).await?;
     }
-    if until.judges_whole_nodes {
-        add_other_failures(&mut rollout, &client).await;
-    }
+    let mut rollouts = vec![rollout];
+    daemons.add_to(&mut rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await;
     if cx.ui.json() {
-        cx.ui.json_document(&rollout)?;
+        cx.ui.json_document(&rollouts[0])?;
     }
     for commits in &underway {
         commits.require_kept(&client).await?;
     }
-    let rollouts = [rollout];
-    served.verify(&rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await?;
-    if changes.iter().any(|change| log_warnings::configures_logd(&change.path)) {
-        log_warnings::show(&rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await;
-    }
-    conclude(&rollouts, args.all_rings, cx)?;
+    rollouts.extend(of_global);
+    conclude(rollouts, args.all_rings, cx)?;
     Ok(0)
+}
+
+/// Follows the newest revision of `global` in one subcluster, if it is on its way there.
+async fn follow_global(
+    client: &ConfigClient,
+    subcluster: &str,
+    newest: &RevisionSpec,
+    until: Until<'_>,
+    cx: &mut Context<'_>,
+) -> Result<Option<Rollout>, CommandError> {
+    let extent = Extent { whole: false, subcluster: Some(subcluster), ..until.extent };
+    // An account may lack the right to follow it. Servers before 0.6 would answer for all subclusters.
+    let Ok(now) = client.rollout_in(GLOBAL, newest, extent).await else { return Ok(None) };
+    let is_pending = |stage: &SubclusterRollout| !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted);
+    if !matches!(now.subclusters.as_slice(), [stage] if is_pending(stage)) {
+        return Ok(None);
+    }
+    until_done(client, GLOBAL, newest, Until { extent, ..until }, cx).await.map(Some)
 }
 
 /// A server that lags behind would name an earlier revision, which may well be healthy.
@@ -205,36 +225,24 @@ fn unanswered(last_error: Option<ClientError>) -> CommandError {
     last_error.map_or_else(|| CommandError::failed("no server has answered in time"), CommandError::from)
 }
 
-/// A node that runs the revision may have failed with one of the other repository.
-async fn add_other_failures(rollout: &mut Rollout, client: &ConfigClient) {
-    // An account may lack the right to list the nodes.
-    for info in client.nodes().await.unwrap_or_default() {
-        let Some(node) = rollout.nodes.get_mut(&info.name) else { continue };
-        if node.state == NodeHealth::Healthy && info.health == Some(NodeHealth::Failed) && info.failure.is_some() {
-            node.state = NodeHealth::Failed;
-            node.reason = info.reason.as_deref().and_then(|reason| reason.lines().next()).map(str::to_owned);
-            node.failure = info.failure;
-        }
-    }
-}
-
 /// Returns the paused subclusters in which a revision is done.
 fn done_despite_pause(rollout: &Rollout) -> Vec<String> {
     let done = rollout.subclusters.iter().filter(|stage| stage.state == RolloutStage::Done);
     done.map(|stage| stage.subcluster.clone()).filter(|name| rollout.paused.contains(name)).collect()
 }
 
-/// Follows a revision until every node has ended, or until the deadline. Prints the nodes as they end.
+/// Follows a revision until every node has ended, or until the deadline. Prints the healthy nodes of each ring that ends.
 pub async fn until_done(
     client: &ConfigClient,
     repo: &str,
     revision: &RevisionSpec,
-    until: Until,
+    until: Until<'_>,
     cx: &mut Context<'_>,
 ) -> Result<Rollout, CommandError> {
-    let mut events = client.rollout_events(repo, revision);
+    let mut events = client.rollout_events(repo, revision, until.extent);
     let (mut newest, mut last_error) = (None::<Rollout>, None);
     let mut activity = Activity::new();
+    let mut printed = BTreeMap::new();
     while newest.as_ref().is_none_or(|rollout| !until.is_reached(rollout)) {
         let next = activity.show_until(events.next(), newest.as_ref(), cx.ui);
         let event = match tokio::time::timeout_at(until.deadline, next).await {
@@ -249,20 +257,17 @@ pub async fn until_done(
         };
         let mut rollout: Rollout = serde_json::from_str(&event.data)
             .map_err(|error| CommandError::caused_by("the server's answer cannot be read", error))?;
-        if until.judges_whole_nodes {
-            for node in
-                rollout.nodes.values_mut().filter(|node| node.failure.is_some() && node.state != NodeHealth::Pending)
-            {
-                // The last warning of a healthy node says the same as its reason.
-                if std::mem::replace(&mut node.state, NodeHealth::Failed) == NodeHealth::Healthy {
-                    node.warnings.pop();
-                }
-            }
+        if until.extent.whole {
+            older_clusters::count_other_failures(&mut rollout);
         }
-        print_ended(newest.as_ref(), &rollout, cx)?;
+        if rollout.state == RolloutState::Done {
+            print_ended(&rollout, &mut printed, cx)?;
+        }
         newest = Some(rollout);
     }
-    newest.ok_or_else(|| unanswered(last_error))
+    let newest = newest.ok_or_else(|| unanswered(last_error))?;
+    print_ended(&newest, &mut printed, cx)?;
+    Ok(newest)
 }
 
 /// A server that does not know the route has a version from before it.
@@ -274,19 +279,45 @@ fn refusal(error: ClientError) -> CommandError {
     }
 }
 
-fn print_ended(known: Option<&Rollout>, now: &Rollout, cx: &mut Context<'_>) -> Result<(), CommandError> {
-    let was = |name: &str| known.and_then(|known| known.nodes.get(name)).map(|node| node.state);
-    for (name, node) in &now.nodes {
-        if !node.state.is_pending() && was(name) != Some(node.state) {
-            cx.ui.progress(format!("{name}  {}", progress(node)))?;
-        }
+/// The error names the other nodes, so that a failure is printed once.
+fn print_ended(
+    rollout: &Rollout,
+    printed: &mut BTreeMap<String, NodeHealth>,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
+    let Tally { healthy, by_hand, .. } = Tally::of(rollout);
+    let mut ended = [healthy, by_hand].concat();
+    ended.retain(|(name, node)| printed.insert((*name).clone(), node.state) != Some(node.state));
+    for line in verdict::node_lines(&ended) {
+        cx.ui.progress(line)?;
     }
     Ok(cx.ui.flush()?)
 }
 
 /// Prints the result. An error names the nodes that are not healthy.
-pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> Result<(), CommandError> {
-    conclude_for(Origin::Cluster, rollouts, all_rings, cx)
+pub fn conclude(mut rollouts: Vec<Rollout>, all_rings: bool, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    for rollout in &mut rollouts {
+        leave_out_absent(rollout, cx)?;
+    }
+    conclude_for(Origin::Cluster, &rollouts, all_rings, cx)
+}
+
+/// The servers mark nodes as absent only for `--allow-absent`.
+fn leave_out_absent(rollout: &mut Rollout, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    let unhealthy = Tally::of(rollout).unhealthy;
+    if unhealthy.is_empty() || unhealthy.iter().any(|(_, node)| !node.absent) {
+        return Ok(());
+    }
+    let absent: Vec<String> = unhealthy.into_iter().map(|(name, _)| name.clone()).collect();
+    let Rollout { repo, revision, .. } = &*rollout;
+    let message = format!("revision {revision} of {repo} has not reached {}", with_commas(&absent));
+    if !rollout.unproven.is_empty() {
+        let hint = "start these nodes, and wait again".to_owned();
+        return Err(CommandError::Unhealthy { message, nodes: rollout.unproven.clone(), hint });
+    }
+    cx.ui.note(format!("{message}, which fell silent before it"));
+    rollout.nodes.retain(|name, _| !absent.contains(name));
+    Ok(())
 }
 
 /// Where a change was made, and so where it has to be corrected.
@@ -311,17 +342,18 @@ pub(super) fn conclude_for(
             let hint = format!("`eccfg wait {correction} --repo {repo}` shows whether the correction is healthy");
             return Err(CommandError::failed(message).or_hint(&hint));
         }
-        rollout.warnings().for_each(|warning| cx.ui.warning(warning));
-        let followers: Vec<_> = rollout.nodes.iter().filter(|(_, node)| node.state != NodeHealth::Manual).collect();
-        let (count, by_hand) = (followers.len(), rollout.nodes.len() - followers.len());
-        let bad: Vec<_> = followers.into_iter().filter(|(_, node)| node.state != NodeHealth::Healthy).collect();
-        let plural = if count == 1 { "" } else { "s" };
+        let tally = if origin == Origin::Source { Tally::of_deployment(rollout) } else { Tally::of(rollout) };
+        verdict::warnings(rollout).into_iter().for_each(|warning| cx.ui.warning(warning));
+        tally.note().into_iter().for_each(|note| cx.ui.note(note));
+        let count = tally.count();
+        let by_hand = tally.by_hand.len();
         if let Some(waiting) = rollout.subclusters.iter().find(|stage| stage.state == RolloutStage::Waiting)
             && count == 0
         {
-            let why = waiting.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+            let why = obstacle(waiting).map(|why| format!(": {why}")).unwrap_or_default();
+            let hint = waiting.ahead_hold_left.map(|_| verdict::ways_out(&waiting.subcluster));
             return Err(CommandError::failed(format!("revision {revision} of {repo} waits{why}"))
-                .or_hint("`eccfg rollout` shows the nodes"));
+                .or_hint(hint.as_deref().unwrap_or("`eccfg rollout` shows the nodes")));
         } else if count == 0 && by_hand > 0 && has_rings_to_come(rollout) {
             cx.ui.note("the nodes of the rings that have begun are updated by hand");
             note_to_come(rollout, cx);
@@ -330,11 +362,12 @@ pub(super) fn conclude_for(
         } else if count == 0 && has_rings_to_come(rollout) {
             return Err(CommandError::failed(format!("no node has revision {revision} of {repo} yet"))
                 .or_hint("`eccfg rollout` shows the rings, and `eccfg node list` the silent nodes"));
-        } else if count == 0 {
+        } else if count == 0 && tally.unconcerned.is_empty() {
             cx.ui.note(format!("no node that follows {repo} has an agent"));
-        } else if bad.is_empty() {
-            let degraded = rollout.degraded_suffix();
-            cx.ui.progress(format!("Revision {revision} of {repo} is healthy on {count} node{plural}{degraded}"))?;
+        } else if count == 0 {
+            cx.ui.note(format!("no node that follows {repo} is reachable"));
+        } else if tally.unhealthy.is_empty() {
+            cx.ui.progress(format!("Revision {revision} of {repo} {}", tally.predicate(rollout)))?;
             if all_rings && rollout.confirm_within.is_some() && reverts_on_failure(rollout) {
                 cx.ui.warning(format!(
                     "its rollout can still be reverted; confirm it, and run `eccfg wait {revision} --repo {repo} --all-rings`"
@@ -345,10 +378,10 @@ pub(super) fn conclude_for(
             }
             note_to_come(rollout, cx);
         } else {
-            messages
-                .push(format!("revision {revision} of {repo} is not healthy on {} of {count} node{plural}", bad.len()));
-            first = first.or(bad.first().copied());
-            nodes.extend(grouped_lines(&bad));
+            messages.push(format!("revision {revision} of {repo} {}", tally.predicate(rollout)));
+            first = first.or(tally.unhealthy.first().copied());
+            let lines = verdict::node_lines(&tally.unhealthy);
+            nodes.extend(lines.into_iter().filter(|line| !nodes.contains(line)).collect::<Vec<_>>());
         }
     }
     let Some((first, node)) = first else {
@@ -356,24 +389,6 @@ pub(super) fn conclude_for(
     };
     let hint = hint(origin, rollouts, first, node);
     Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
-}
-
-/// Returns a line for each failure, with all nodes that have it.
-fn grouped_lines(nodes: &[(&String, &RolloutNode)]) -> Vec<String> {
-    let mut groups: Vec<(&RolloutNode, Vec<&str>)> = Vec::new();
-    for (name, node) in nodes {
-        match groups.iter_mut().find(|(first, _)| is_same_failure(first, node)) {
-            Some((_, names)) => names.push(name),
-            None => groups.push((node, vec![name])),
-        }
-    }
-    groups.iter().map(|(first, names)| format!("{}  {}", names.join(", "), progress(first))).collect()
-}
-
-/// The output of a command may have times and process ids, so it is not compared if a revision is to blame.
-fn is_same_failure(one: &RolloutNode, other: &RolloutNode) -> bool {
-    let is_blamed = one.failure.as_ref().is_some_and(|failure| failure.blamed.is_some());
-    (is_blamed && one.state == other.state && one.failure == other.failure) || progress(one) == progress(other)
 }
 
 /// Fails for a revision whose rollout has not ended, and says what that waits for.
@@ -389,7 +404,7 @@ fn require_ended(rollout: &Rollout) -> Result<(), CommandError> {
 /// Says what keeps a rollout from its end, beside its nodes.
 fn obstacle(stage: &SubclusterRollout) -> Option<String> {
     if stage.state != RolloutStage::Running {
-        return stage.reason.clone();
+        return verdict::queue(stage).filter(|_| !stage.blocked).or_else(|| stage.reason.clone());
     }
     let mut awaited = Vec::new();
     if let Some(left) = stage.hold_left.filter(|left| !left.get().is_zero()) {
@@ -405,13 +420,30 @@ fn obstacle(stage: &SubclusterRollout) -> Option<String> {
 /// Says what to do about `first`, the first node that is not healthy.
 fn hint(origin: Origin, rollouts: &[Rollout], first: &str, node: &RolloutNode) -> String {
     let in_rings = rollouts.iter().find(|rollout| rollout.subclusters.iter().any(|stage| stage.rings.len() > 1));
-    let is_reverted = |rollout: &Rollout| rollout.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted);
     let blames_change = node.failure.as_ref().is_some_and(|failure| matches!(failure.cause, FailureCause::Change));
     match in_rings {
         _ if origin == Origin::Source && rollouts.iter().all(has_stopped_for_revert) => {
             "the cluster reverts it; correct it in the source, or deploy it again with --retry".to_owned()
         }
-        None if rollouts.iter().all(is_reverted) => "it was reverted, so commit it again if you need it".to_owned(),
+        _ if rollouts.iter().all(has_stopped_for_revert) => {
+            let Rollout { repo, revision, .. } = &rollouts[0];
+            format!(
+                "it is reverted; {} puts the whole change into the working copy again",
+                redo::command(repo, *revision)
+            )
+        }
+        _ if origin == Origin::Cluster
+            && node.state == NodeHealth::Silent
+            && node.outcome.is_some()
+            && !node.absent =>
+        {
+            format!(
+                "`eccfg status --node {first}` shows more; `--allow-absent` does without a node that was off before"
+            )
+        }
+        _ if verdict::needs_decision(node.state, node.failure.as_ref()) && origin == Origin::Cluster => {
+            remedy(first, node)
+        }
         Some(Rollout { repo, revision, .. }) => {
             format!("`eccfg rollout {revision} --repo {repo}` shows whether the cluster reverts it")
         }
@@ -429,14 +461,14 @@ fn hint(origin: Origin, rollouts: &[Rollout], first: &str, node: &RolloutNode) -
                  on {first}, remove the cause and {retry}"
             )
         }
-        None => {
-            let remedy = node
-                .failure
-                .as_ref()
-                .map(|failure| format!("; {}", remedy_for(failure, first, node.reason.as_deref())));
-            format!("`eccfg status --node {first}` shows more{}", remedy.unwrap_or_default())
-        }
+        None => remedy(first, node),
     }
+}
+
+fn remedy(name: &str, node: &RolloutNode) -> String {
+    let remedy =
+        node.failure.as_ref().map(|failure| format!("; {}", remedy_for(failure, name, node.reason.as_deref())));
+    format!("`eccfg status --node {name}` shows more{}", remedy.unwrap_or_default())
 }
 
 /// Whether the revision is reverted, or is about to be.
@@ -463,38 +495,6 @@ fn note_to_come(rollout: &Rollout, cx: &mut Context<'_>) {
         if let (RolloutStage::Paused, Some(why)) = (stage.state, &stage.reason) {
             cx.ui.warning(format!("the rollout in {} has not ended: {why}", stage.subcluster));
         }
-        let rings = stage.rings.iter().filter(|ring| !ring.reached);
-        let shown = rings.map(|ring| match ring.nodes.len() {
-            1 => format!("{} (1 node)", ring.name),
-            count => format!("{} ({count} nodes)", ring.name),
-        });
-        let rings: Vec<String> = shown.collect();
-        if !rings.is_empty() {
-            cx.ui.note(format!("still to come in {}: {}", stage.subcluster, rings.join(", ")));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn same_failure_is_shown_once() {
-        let failed = |reason: &str| json!({ "state": "failed", "reason": reason });
-        let nodes = json!({ "a": failed("typo"), "b": failed("full disk"), "c": failed("typo") });
-        let nodes: BTreeMap<String, RolloutNode> = serde_json::from_value(nodes).expect("nodes");
-        let nodes: Vec<_> = nodes.iter().collect();
-        assert_eq!(grouped_lines(&nodes), ["a, c  failed: typo", "b  failed: full disk"]);
-
-        let failure = json!({ "cause": "change", "service": "web", "blamed": { "repo": "default", "revision": 5 } });
-        let failed = |reason: &str| json!({ "state": "failed", "reason": reason, "failure": failure });
-        let nodes = json!({ "a": failed("pid 7"), "b": failed("pid 8") });
-        let nodes: BTreeMap<String, RolloutNode> = serde_json::from_value(nodes).expect("nodes");
-        assert_eq!(grouped_lines(&nodes.iter().collect::<Vec<_>>()), ["a, b  failed: pid 7"]);
+        verdict::to_come(stage).into_iter().for_each(|note| cx.ui.note(note));
     }
 }

@@ -255,6 +255,11 @@ impl WorkingCopy {
         self.inner.schedule_delete(paths, force)
     }
 
+    /// Writes or deletes files of a mount as local edits, whatever they have now. The next commit has the new ones too.
+    pub fn make_edits(&self, mount: &str, files: &[super::EditedFile]) -> Result<()> {
+        self.inner.make_edits(self.inner.mount_index(mount)?, files)
+    }
+
     /// Marks conflicts at or below `paths` (all if there are none) as resolved. Returns the files that were
     /// in conflict.
     pub fn resolve(&self, paths: &[RepoPath], to: ResolveTo) -> Result<Vec<RepoPath>> {

@@ -1,4 +1,4 @@
-//! Operations that change files of the live tree in place: `revert`, `undo_pull`, `delete`, `resolve`.
+//! Operations that change files of the live tree in place: `revert`, `undo_pull`, `delete`, `resolve`, `redo`.
 //!
 //! Each file is replaced by a rename, so that a reader sees the old or the new one. git's `index.lock` is
 //! held throughout, and the index is written at the end.
@@ -16,10 +16,11 @@ use super::gitdir::{self, ConflictRecord};
 use super::gitlock::GitLocks;
 use super::inner::{CachedTree, Inner};
 use super::manifest::{DiskFile, Entry, Leaf, PathKey, Staged};
+use super::objects::blob_oid;
 use super::plan::{MAX_FILE_BYTES, new_dir, new_file};
 use super::survey::{ScanMode, Survey};
 use super::tree::LocalBranch;
-use super::types::ResolveTo;
+use super::types::{EditedFile, ResolveTo};
 use crate::RepoPath;
 
 /// The timeout for git's lock and for that of other writers.
@@ -127,6 +128,25 @@ impl Inner {
         Ok(done)
     }
 
+    pub(crate) fn make_edits(&self, mount: usize, files: &[EditedFile]) -> Result<()> {
+        let mut edit = self.edit()?;
+        // Removals come first, because a file may take the place of a directory.
+        for file in files.iter().filter(|file| file.version.is_none()) {
+            let path = PathKey::from(file.path.as_bytes());
+            edit.remove(mount, &path)?;
+            edit.stage(mount, &path, None);
+        }
+        for file in files {
+            let Some((mode, data)) = &file.version else { continue };
+            let path = PathKey::from(file.path.as_bytes());
+            edit.put(mount, &path, Leaf { mode: *mode, oid: blob_oid(data) }, data)?;
+            if edit.survey.manifests[mount].base(&path).is_none() {
+                edit.intend_to_add(mount, &path, *mode);
+            }
+        }
+        edit.finish()
+    }
+
     pub(crate) fn resolve(&self, paths: &[RepoPath], to: ResolveTo) -> Result<Vec<RepoPath>> {
         let mut edit = self.edit()?;
         let mut done = Vec::new();
@@ -226,12 +246,16 @@ impl Edit<'_> {
     }
 
     fn put_blob(&mut self, mount: usize, path: &PathKey, leaf: Leaf) -> Result<()> {
-        let at = self.at(mount, path);
         let before = self.survey.manifests[mount].get(path).and_then(|e| e.on_disk);
         if before.and_then(|h| h.leaf()) == Some(leaf) {
             return Ok(());
         }
         let data = self.survey.readers[mount].blob(leaf.oid, MAX_FILE_BYTES)?;
+        self.put(mount, path, leaf, &data)
+    }
+
+    fn put(&mut self, mount: usize, path: &PathKey, leaf: Leaf, data: &[u8]) -> Result<()> {
+        let at = self.at(mount, path);
         let ownership = self.inner.settings.ownership;
         let mut cursor = self.survey.tree.mounts[mount].cursor();
         let (dir_path, name) = fs_at::split(path);
@@ -263,9 +287,9 @@ impl Edit<'_> {
         // Replaced by rename, so that readers see the old file or the new one.
         let temp = fs_at::temp_name();
         if leaf.mode == crate::Mode::Symlink {
-            fs::symlinkat(data.as_slice(), dir, temp.as_slice()).at("write", &at)?;
+            fs::symlinkat(data, dir, temp.as_slice()).at("write", &at)?;
         } else {
-            drop(fs_at::create_at(dir, &temp, &data, perm).at("write", &at)?);
+            drop(fs_at::create_at(dir, &temp, data, perm).at("write", &at)?);
         }
         match existing {
             Some(stat) => drop(gitdir::chown(dir, &temp, Some(stat.uid), Some(stat.gid))),
@@ -316,6 +340,14 @@ impl Edit<'_> {
         if head != leaf {
             staged.push(Staged { path: PathKey::clone(path), leaf, intent_to_add: false });
             staged.sort_by(|a, b| a.path.cmp(&b.path));
+        }
+    }
+
+    /// Makes a new file tracked, as `git add --intent-to-add` does.
+    fn intend_to_add(&mut self, mount: usize, path: &PathKey, mode: crate::Mode) {
+        self.stage(mount, path, Some(Leaf { mode, oid: blob_oid(b"") }));
+        for staged in self.survey.manifests[mount].staged.iter_mut().filter(|staged| staged.path == *path) {
+            staged.intent_to_add = true;
         }
     }
 

@@ -109,6 +109,6 @@ pub use directory::{DirectoryFile, check_directory};
 pub use error::WorktreeError;
 pub use objects::blob_oid;
 pub use types::{
-    Base, ChangeKind, ConflictState, CreateOptions, Durability, LocalChange, Mount, MountStatus, OnOverlap, Ownership,
-    ResolveTo, SavedEdit, Scan, Settled, StageOptions, Status, Target, Targets,
+    Base, ChangeKind, ConflictState, CreateOptions, Durability, EditedFile, LocalChange, Mount, MountStatus, OnOverlap,
+    Ownership, ResolveTo, SavedEdit, Scan, Settled, StageOptions, Status, Target, Targets,
 };

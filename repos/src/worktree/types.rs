@@ -262,3 +262,12 @@ impl Settled {
         self.carried.is_empty() && self.saved.is_empty()
     }
 }
+
+/// What a file of a mount is to become.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EditedFile {
+    /// Relative to the mount's repository.
+    pub path: RepoPath,
+    /// `None` deletes it.
+    pub version: Option<(crate::Mode, Vec<u8>)>,
+}

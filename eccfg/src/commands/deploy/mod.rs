@@ -21,11 +21,10 @@ use serde::Serialize;
 
 use self::checkout::{Checkout, SourceCommit};
 use super::commit::{self, PendingChange, RepoPart};
-use super::log_warnings;
-use super::served_addresses::ServedAddresses;
 use super::stored::{self, StoredFile};
+use super::wait::older_clusters::Daemons;
 use super::wait::{self, Origin, Until};
-use crate::client::ConfigClient;
+use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
 use crate::context::{Context, blocking};
 use crate::error::CommandError;
@@ -210,8 +209,9 @@ async fn deploy(
 
     let revision = RevisionSpec::Number(answer.revision);
     let changes = client.commit(repo, &revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
-    let served = ServedAddresses::during(repo, &changes, client).await;
-    let until = Until::new(true, args.timeout).of_whole_nodes();
+    let changes: Vec<_> = changes.iter().map(|change| (repo, change.path.as_str())).collect();
+    let daemons = Daemons::during(&changes, client).await;
+    let until = Until::new(true, args.timeout, Extent { whole: true, ..Extent::default() });
     let rollout = wait::until_done(client, repo, &revision, until, cx).await;
     let status = settled_status(client, repo).await;
     let absent = match &status {
@@ -231,11 +231,8 @@ async fn deploy(
             edited: status.as_ref().map(|status| status.edited.clone()).unwrap_or_default(),
         })?;
     }
-    let rollouts = Vec::from_iter(without_absent(args, rollout?, &absent, cx));
-    served.verify(&rollouts, client, until.deadline, cx.ui).await?;
-    if changes.iter().any(|change| log_warnings::configures_logd(&change.path)) {
-        log_warnings::show(&rollouts, client, until.deadline, cx.ui).await;
-    }
+    let mut rollouts = Vec::from_iter(without_absent(args, rollout?, &absent, cx));
+    daemons.add_to(&mut rollouts, client, until.deadline, cx.ui).await;
     wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
 
     let status = status?;

@@ -4,6 +4,7 @@ use cluster_api::columns::columns;
 use cluster_api::diagnosis::{ClusterFinding, grouped};
 use cluster_api::error::Chain;
 use cluster_api::pools::{self, FoldedNodes};
+use cluster_api::verdict::{WAITS_FOR_DECISION, needs_decision};
 use cluster_api::{MemberState, NodeHealth, NodeInfo, NodeReport, ReportState};
 use serde::Serialize;
 
@@ -149,6 +150,9 @@ fn server(state: Option<&MemberState>) -> String {
 fn configuration(node: &NodeInfo) -> String {
     let target = node.target.as_ref().map_or(0, |target| target.serial);
     let reports = node.reports.iter().map(|report| match node.health {
+        Some(health) if report.program == "agent" && needs_decision(health, node.failure.as_ref()) => {
+            format!("agent {WAITS_FOR_DECISION}")
+        }
         Some(health) if report.program == "agent" => format!("agent {}", health.word(node.degraded)),
         _ => {
             let old = if report.serial < target { " (older)" } else { "" };

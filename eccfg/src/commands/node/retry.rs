@@ -6,7 +6,7 @@ use cluster_api::units::HumanDuration;
 use cluster_api::{NodeHealth, NodeInfo, NodeReport, RevisionSpec, ServiceHealth};
 use tokio::time::Instant;
 
-use crate::client::ConfigClient;
+use crate::client::{ConfigClient, Extent};
 use crate::commands::wait::DEFAULT_TIMEOUT;
 use crate::commands::wait::activity::Activity;
 use crate::connect::Access;
@@ -112,8 +112,9 @@ async fn probed_node(client: &ConfigClient, name: &str) -> Result<NodeInfo, Comm
     let Some(report) = agent_report(&node).filter(|_| node.health == Some(NodeHealth::Healthy)) else {
         return Ok(node);
     };
+    let extent = Extent { whole: true, subcluster: Some(&node.subcluster), ..Extent::default() };
     for (repo, head) in report.repos.clone() {
-        let mut rollout = match client.rollout(&repo, &RevisionSpec::Number(head.revision)).await {
+        let mut rollout = match client.rollout_in(&repo, &RevisionSpec::Number(head.revision), extent).await {
             // Old servers lack the route, and an account may lack the right to read `global`.
             Err(error) if error.api().is_some() && !error.is_temporary() => continue,
             answer => answer?,

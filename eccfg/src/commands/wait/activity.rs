@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
+use cluster_api::name_lists::with_commas;
 use cluster_api::{NodeHealth, NodeInfo, Rollout, RolloutStage, SubclusterRollout};
 use tokio::time::{Instant, sleep_until};
 
-use crate::fleet::{named, one_line};
+use crate::fleet::one_line;
 use crate::output::Ui;
 
 /// A shorter wait prints nothing.
@@ -70,7 +71,7 @@ impl Activity {
             }
         }
         for (reason, nodes) in by_reason {
-            ui.note(format!("waiting for {}: {reason}", named(&nodes)));
+            ui.note(format!("waiting for {}: {reason}", with_commas(&nodes)));
         }
     }
 

@@ -1,10 +1,10 @@
 //! What the absence of one machine would cost.
 
 use cluster_api::daemons::duravip::Ownership;
+use cluster_api::served_addresses::served_in;
 use cluster_api::{ClientError, NodeRole};
 
 use crate::client::ConfigClient;
-use crate::commands::served_addresses::served_in;
 
 /// The name of that group in messages.
 pub(crate) const DURAVIP: &str = "the members of DuraVIP";

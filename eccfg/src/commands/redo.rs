@@ -1,0 +1,173 @@
+//! `eccfg redo`.
+//!
+//! It computes the result first, then updates the working copy, and then writes the files of the revision. The update keeps
+//! all local edits, so an interruption loses none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_api::{CommitDetail, GLOBAL, RevisionSpec};
+use repos::worktree::{EditedFile, OnOverlap, StageOptions, WorkingCopy, WorktreeError};
+use repos::{Draft, MergeMode, Oid, RepoPath};
+
+use super::revert::other_part;
+use crate::client::ConfigClient;
+use crate::connect::Access;
+use crate::context::{Context, blocking};
+use crate::error::CommandError;
+use crate::update::{self, Follow};
+use crate::{pulled, working_copy};
+
+/// Put the change of a reverted revision into the working copy again
+///
+/// Updates the working copy, and then makes all changes of that revision again as local edits. Edits that you have
+/// made meanwhile stay on top of them. Nothing is committed.
+///
+/// If later revisions have changed the same lines, nothing is changed and the exit status is 3.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg redo 47")]
+pub struct Args {
+    /// The revision: 47, r47 or a commit id
+    #[arg(value_name = "REV")]
+    revision: String,
+    /// The repository of that revision [default: the one at the working copy's root]
+    #[arg(long, value_name = "NAME")]
+    repo: Option<String>,
+}
+
+/// The revision in one repository, as commits.
+struct Part {
+    repo: String,
+    before: Oid,
+    after: Oid,
+    newest: Oid,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let revision = super::revision(&args.revision)?;
+    let wc = cx.working_copy()?;
+    wc.require_main()?;
+    let repo = cx.repo_or_outer(args.repo.as_deref(), Some(&wc));
+    if wc.mounts().iter().all(|mount| mount.name != repo) {
+        return Err(CommandError::failed(format!("this working copy does not have the repository {repo}")));
+    }
+    let client = cx.connect(Some(&wc), Access::Read).await?;
+    pulled::follow(&wc, cx).await?;
+
+    let targets = update::resolve(&client, &wc, &Follow::Heads).await?.targets;
+    update::fetch(&client, &wc, &targets).await?;
+    let mut parts = Vec::new();
+    for (repo, detail) in commits(&client, &repo, &revision, &cx.repo_or_outer(None, Some(&wc))).await? {
+        let newest = targets.get(&repo).map(|target| target.commit);
+        let before = detail.diff.from.and_then(|id| id.parse().ok());
+        let (Some(before), Ok(after), Some(newest)) = (before, detail.commit.commit.parse(), newest) else {
+            return Err(CommandError::failed(format!("{} of {repo} cannot have been reverted", args.revision)));
+        };
+        parts.push(Part { repo, before, after, newest });
+    }
+    let shared = wc.clone();
+    let redo = move || parts.iter().map(|part| Ok((part.repo.clone(), redone_files(&shared, part)?))).collect();
+    let files: BTreeMap<String, Vec<EditedFile>> = blocking::<_, CommandError>(redo).await?;
+    let mut paths = BTreeSet::new();
+    for (repo, files) in &files {
+        paths.extend(files.iter().map(|file| shown(&wc, repo, &file.path)));
+    }
+    if paths.is_empty() {
+        let message =
+            format!("{} of {repo} is not reverted: the newest revision has all of its changes", args.revision);
+        return Err(CommandError::failed(message).or_hint("`eccfg rollout` names the reverted revisions"));
+    }
+
+    update_keeping(&paths, &client, &wc, cx).await?;
+    blocking(move || files.iter().try_for_each(|(repo, files)| wc.make_edits(repo, files))).await?;
+    if cx.ui.json() {
+        cx.ui.json_document(&serde_json::json!({ "redone": paths }))?;
+    } else {
+        paths.iter().try_for_each(|path| cx.ui.line(format!("Redone {path}")))?;
+        cx.ui.note("`eccfg diff` shows the change with your edits, and `eccfg commit` commits it");
+    }
+    Ok(0)
+}
+
+/// Returns the revision, and its other part if it was a commit to both repositories.
+async fn commits(
+    client: &ConfigClient,
+    repo: &str,
+    revision: &RevisionSpec,
+    outer: &str,
+) -> Result<Vec<(String, CommitDetail)>, CommandError> {
+    let detail = client.commit(repo, revision).await?;
+    let other = if repo == GLOBAL { outer } else { GLOBAL };
+    let part = other_part(client, other, &detail.commit).await.filter(|_| other != repo);
+    let mut commits = vec![(repo.to_owned(), detail)];
+    if let Some(part) = part {
+        commits.push((other.to_owned(), client.commit(other, &RevisionSpec::Number(part)).await?));
+    }
+    Ok(commits)
+}
+
+/// Returns what the files that stay reverted have to become. Blocks.
+fn redone_files(wc: &WorkingCopy, part: &Part) -> Result<Vec<EditedFile>, CommandError> {
+    let (base, edits) = wc.local_changes(&part.repo, &mut |_| true)?;
+    let mut draft = Draft::new(&wc.objects(&part.repo)?).map_err(unreadable)?;
+    let before = draft.tree_of(part.before).map_err(unreadable)?;
+    let after = draft.tree_of(part.after).map_err(unreadable)?;
+    let newest = draft.tree_of(part.newest).map_err(unreadable)?;
+    let base = draft.tree_of(base.commit).map_err(unreadable)?;
+
+    // First the revision on top of the newest one.
+    let merge = draft.merge(Some(before), newest, after, &MergeMode::Refuse).map_err(unreadable)?;
+    let Some(redone) = merge.tree else {
+        return Err(CommandError::Conflict {
+            message: "later revisions have changed the same lines; nothing was changed".to_owned(),
+            paths: merge.conflicts.iter().map(|conflict| shown(wc, &part.repo, &conflict.path)).collect(),
+            hint: Some("`eccfg show REV` has the changes, to be made again by hand".to_owned()),
+        });
+    };
+
+    // Then the local edits on top of that.
+    let edited = draft.apply(base, &edits).map_err(|error| CommandError::caused_by("cannot read the edits", error))?;
+    let merge = draft.merge(Some(base), edited, redone, &MergeMode::Ours).map_err(unreadable)?;
+    let result = merge.tree.expect("a merge that takes one side has a tree");
+
+    let mut files = Vec::new();
+    for change in draft.changes(Some(newest), redone).map_err(unreadable)? {
+        let mut version = None;
+        if let Some(entry) = draft.entry(result, &change.path).map_err(unreadable)?.filter(|entry| entry.mode.is_blob())
+        {
+            version = Some((entry.mode, draft.blob(entry.id, u64::MAX).map_err(unreadable)?));
+        }
+        files.push(EditedFile { path: change.path, version });
+    }
+    Ok(files)
+}
+
+fn unreadable(error: repos::Error) -> CommandError {
+    CommandError::caused_by("cannot merge the revision", error)
+}
+
+fn shown(wc: &WorkingCopy, repo: &str, path: &RepoPath) -> String {
+    working_copy::shown_path(Some(wc), repo, &path.to_string())
+}
+
+/// Updates the working copy. Edits of these files may overlap with the revert, and other edits with nothing.
+async fn update_keeping(
+    paths: &BTreeSet<String>,
+    client: &ConfigClient,
+    wc: &WorkingCopy,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
+    let mut options =
+        StageOptions { server: client.preferred_server(), reason: "redo".into(), ..StageOptions::default() };
+    let summary = match update::pull(client, wc, &Follow::Heads, &options).await.map_err(CommandError::from) {
+        Err(CommandError::Worktree(error @ WorktreeError::Overlap { .. }))
+            if error.paths().iter().all(|path| paths.contains(&path.to_string())) =>
+        {
+            options.on_overlap = OnOverlap::Mine;
+            update::pull(client, wc, &Follow::Heads, &options).await?
+        }
+        result => result?,
+    };
+    super::pull::show_side_effects(&summary, wc, cx);
+    Ok(())
+}
