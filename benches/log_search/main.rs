@@ -1,4 +1,5 @@
-//! Searches in a month of generated mail logs: `logd grep` beside `rg -z`, which needs `rg`, `zstd` and GNU `time`.
+//! Searches in a month of generated mail logs: `logd grep` and `logd count` beside `rg -z`. It needs `rg`, `zstd` and
+//! GNU `time`.
 //!
 //!     cargo bench -p eccluster --bench log_search [-- MEGABYTES [NODES [old]]]
 //!
@@ -76,6 +77,7 @@ fn main() {
     for (what, words, _, dir) in searches {
         measure(what, "rg -z", &[&["rg", "-z"], words, &[dir.to_str().unwrap()]].concat());
     }
+    counts(&logfile, dir.path(), &last_hour);
     let size = |path: &Path| path.metadata().unwrap().len();
     let logs: u64 = compressed.iter().map(|file| size(&file.path)).sum();
     let indexes: u64 =
@@ -83,15 +85,41 @@ fn main() {
     println!("compressed logs {} MB, their indexes {:.1} %", logs / 1_000_000, indexes as f64 * 100.0 / logs as f64);
 }
 
-/// Prints the processor time of a command with its children, its memory, and the number of its lines.
+/// `logd count` beside the pipeline that gives the same rows.
+fn counts(logfile: &str, dir: &Path, last_hour: &str) {
+    let count = [lab::binary(), "logd", "count", "--logfile", logfile];
+    let bounce = "to=<[^@>]*@(?P<domain>[^>]+)>.*status=bounced";
+    let questions = [
+        ("bounces by domain", [bounce, "--by", "domain"], format!("-o -r '$domain' '{bounce}'")),
+        ("deliveries per hour", ["status=sent", "--per", "1h"], "status=sent".to_owned()),
+    ];
+    for (what, words, search) in questions {
+        measure(what, "logd count", &[&count[..], &words, &["mail"]].concat());
+        // A line begins with its hour, and `cut` finds that faster than a group does.
+        let cut = if words.contains(&"--per") { "| cut -c -13" } else { "" };
+        let pipeline = format!("rg -z --no-filename {search} \"$0\" {cut} | LC_ALL=C sort | uniq -c");
+        measure(what, "rg, sort", &["sh", "-c", &pipeline, dir.to_str().unwrap()]);
+    }
+    measure("the last hour", "logd count", &[&count[..], &["-w", "bounced", last_hour, "mail"]].concat());
+}
+
+/// Prints the elapsed time and the processor time of a command with its children, its memory, and the number of its
+/// lines.
 fn measure(what: &str, program: &str, command: &[&str]) {
     let run = |_| {
-        let output =
-            Command::new("/usr/bin/time").args(["-f", "%U %S %M"]).args(command).stdin(Stdio::null()).output().unwrap();
+        let output = Command::new("/usr/bin/time")
+            .args(["-f", "%U %S %M %e"])
+            .args(command)
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         let figures: Vec<f64> = said.lines().last().unwrap().split(' ').map(|word| word.parse().unwrap()).collect();
-        (figures[0] + figures[1], figures[2] / 1024.0, output.stdout.iter().filter(|byte| **byte == b'\n').count())
+        let lines = output.stdout.iter().filter(|byte| **byte == b'\n').count();
+        (figures[3], figures[0] + figures[1], figures[2] / 1024.0, lines)
     };
-    let (seconds, megabytes, lines) = (0..3).map(run).min_by(|a, b| a.0.total_cmp(&b.0)).unwrap();
-    println!("{what:22} {program:12} {seconds:7.2} s {megabytes:6.0} MiB {lines:8} lines");
+    let (elapsed, seconds, megabytes, lines) = (0..3).map(run).min_by(|a, b| a.0.total_cmp(&b.0)).unwrap();
+    println!(
+        "{what:22} {program:12} {elapsed:7.2} s elapsed {seconds:7.2} s of processors {megabytes:6.0} MiB {lines:8} lines"
+    );
 }

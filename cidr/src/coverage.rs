@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use cidr_engine::language::{Statement, parse};
+use cidr_engine::language::Statement;
 use cidr_engine::{Store, Timestamp, compact_timestamp};
 use cluster_api::sync::locked;
 use cluster_daemon::os::files::{self, FileError};
@@ -48,7 +48,8 @@ pub fn check(store: &Store, origin: &str, acknowledged: u64, now: Timestamp) -> 
 /// The time from which on the store is complete, as queries write it, if the query begins before it.
 pub fn complete_since(store: &Store, query: &str, now: Timestamp) -> Option<String> {
     let complete = read(store).values().map(|gap| gap.noticed).max()?;
-    let is_later = matches!(parse(query), Ok(Statement::Count(query)) if query.start(now) >= complete);
+    let is_later =
+        matches!(crate::calendar::parse_at(query, now), Ok(Statement::Count(query)) if query.start(now) >= complete);
     (!is_later).then(|| compact_timestamp(complete))
 }
 

@@ -24,6 +24,7 @@ mod alarms;
 mod arrivals;
 mod block_lists;
 mod block_set;
+mod calendar;
 mod cli;
 mod clock;
 mod counters;

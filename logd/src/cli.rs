@@ -8,7 +8,7 @@ use cluster_daemon::command_line::{self, Failure};
 use cluster_daemon::telemetry::{self, TelemetryOptions};
 
 use crate::commands::{
-    Login, accept_loss, check_mount, consume, former_files, grep, logs, read, send, subscriber, trace,
+    Login, accept_loss, check_mount, consume, count, former_files, grep, logs, read, send, subscriber, trace,
 };
 use crate::daemon::Run;
 
@@ -39,6 +39,7 @@ enum Command {
     Cat(read::Cat),
     Tail(read::Tail),
     Grep(grep::Grep),
+    Count(count::Count),
     Trace(trace::Trace),
     Read(consume::Read),
     #[command(subcommand)]
@@ -72,7 +73,7 @@ fn dispatch(cli: Cli, login: Login) -> Result<(), Failure> {
     logging.map_err(|error| Failure::of(&error).usage())?;
     if matches!(
         cli.command,
-        Command::Run(_) | Command::Cat(_) | Command::Tail(_) | Command::Grep(_) | Command::Trace(_)
+        Command::Run(_) | Command::Cat(_) | Command::Tail(_) | Command::Grep(_) | Command::Count(_) | Command::Trace(_)
     ) {
         raise_file_limit();
     }
@@ -103,6 +104,7 @@ fn dispatch(cli: Cli, login: Login) -> Result<(), Failure> {
         Command::Cat(command) => runtime.block_on(command.run(json, login)),
         Command::Tail(command) => runtime.block_on(command.run(json)),
         Command::Grep(command) => runtime.block_on(command.run(json, login)),
+        Command::Count(command) => runtime.block_on(command.run(json, login)),
         Command::Trace(command) => runtime.block_on(command.run(json, login)),
         Command::Read(command) => runtime.block_on(command.run(json)),
         Command::Subscriber(command) => runtime.block_on(command.run(json)),

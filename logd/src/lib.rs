@@ -23,7 +23,6 @@
 //! node, input, log                         the logs of this node, their sources, one log
 //! wire                                     the protocol between nodes and managers, and its client
 //! path, notes, mount, memory, jlog         helpers; `jlogctl` stands apart
-//! local_time                               the time zone and the calendar
 //! ```
 //!
 //! The journal itself is the crate `logd-journal`, which knows nothing of this one.
@@ -36,7 +35,6 @@ pub mod http;
 pub mod input;
 pub mod jlog;
 pub mod jlogctl;
-mod local_time;
 pub mod log;
 pub mod manager;
 mod memory;

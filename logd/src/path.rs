@@ -3,10 +3,9 @@
 
 use std::path::PathBuf;
 
+use cluster_daemon::local_time;
+pub use cluster_daemon::local_time::{local_time_of, rfc3339_local};
 use cluster_documents::schema::logd::{PathPattern, PathPiece};
-
-use crate::local_time;
-pub use crate::local_time::{local_time_of, rfc3339_local};
 
 /// The values of the placeholders.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

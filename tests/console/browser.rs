@@ -209,10 +209,24 @@ impl Browser {
 
     /// Moves the mouse to the middle of an element.
     pub fn hover(&self, selector: &str) {
+        self.devtools("Input.dispatchMouseEvent", &self.move_to(selector));
+    }
+
+    /// Clicks in the middle of an element.
+    pub fn click(&self, selector: &str) {
+        let Value::Object(middle) = self.move_to(selector) else { panic!("{selector} has no position") };
+        for kind in ["mousePressed", "mouseReleased"] {
+            let event = json!({ "type": kind, "x": middle["x"], "y": middle["y"], "button": "left", "clickCount": 1 });
+            self.devtools("Input.dispatchMouseEvent", &event);
+        }
+    }
+
+    /// The event that moves the mouse to the middle of an element.
+    fn move_to(&self, selector: &str) -> Value {
         let middle = "const e = document.querySelector(arguments[0]); e.scrollIntoView({ block: 'center' }); \
             const box = e.getBoundingClientRect(); \
             return { type: 'mouseMoved', x: box.x + box.width / 2, y: box.y + box.height / 2 }";
-        self.devtools("Input.dispatchMouseEvent", &self.run(middle, &[json!(selector)]));
+        self.run(middle, &[json!(selector)])
     }
 
     /// What the browser has complained about since the last call, without answers that nodes did not give in

@@ -24,6 +24,7 @@ fn operations_by_keyboard_on_a_cluster() {
         tour.block_and_unblock();
         tour.drain();
         tour.trace_mail();
+        tour.count_matches();
         tour.follow_across_restart();
         tour.read_chart();
         tour.read_secret();
@@ -103,6 +104,21 @@ impl Tour {
         self.check();
         self.open("logs/web?mode=words&find=mailbo", "No line matches");
         self.open("logs/web?mode=text&find=(delivered+to+mailbo", "bob@");
+    }
+
+    fn count_matches(&self) {
+        self.open(
+            "logs/web?mode=regex&find=@(%3F%3Cdomain%3E[a-z.]%2B)%3E.*(active|queued)",
+            "3 matching lines, per 30m",
+        );
+        let values = self.browser.run("return document.getElementById('values').innerText", &[]);
+        assert_eq!(values, "Most frequent domain\tLines\nexample.org\t2\nexample.net\t1");
+        self.check();
+        self.browser.click(".chart a .slot");
+        eventually("the search has the time of the bar", || self.browser.address().contains("since=20").then_some(()));
+        self.browser.wait_for("matching line");
+        assert!(!self.browser.text().contains("per 30m") && self.browser.text().contains("ada@example.org"));
+        self.open("logs/web?mode=trace&find=ada@example.org", "delivered to mailbox");
     }
 
     fn follow_across_restart(&self) {

@@ -196,6 +196,22 @@ fn entries_removed_unread_are_a_finding() {
 
 #[test]
 #[ignore = "release tier"]
+fn suppressed_lines_are_a_finding() {
+    needs(&[File(JOURNAL_REMOTE)]);
+    let mut lab = Lab::new(&["n1"], "[log.system]\ninput = \"journald\"\n");
+    let mut journal = JournalFiles::new(&lab);
+    let notice = "MESSAGE=Suppressed 1813 messages from postfix@-.service\n\
+                  MESSAGE_ID=a596d6fe7bfa4994828e72309e95d61e\nN_DROPPED=1813\n_TRANSPORT=driver";
+    journal.add('b', 0, &[notice.into()]);
+    let path = format!("{}:{}", lab.path("bin").display(), std::env::var("PATH").unwrap_or_default());
+    lab.start_with("n1", &[("PATH", &path)]);
+    lab.wait_for_symptoms("n1", &[("log-loses-lines", "system")]);
+    let shown = lab::logs::text(&lab.run("n1", &["logs"]));
+    assert!(shown.contains("Suppressed 1813 messages from postfix@-.service"), "{shown}");
+}
+
+#[test]
+#[ignore = "release tier"]
 fn new_journals_are_read_from_their_first_entry() {
     needs(&[File(JOURNAL_REMOTE)]);
     let conf = "[log.system]\ninput = \"journald\"\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";

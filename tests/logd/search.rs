@@ -1,4 +1,4 @@
-//! `logd grep` and `logd trace`: on a manager, in an old archive, and from another machine.
+//! `logd grep`, `logd count` and `logd trace`: on a manager, in an old archive, and from another machine.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -14,6 +14,12 @@ postfix/smtpd[1]: 4AA112: client=b.example[192.0.2.70]
 postfix/smtp[2]: 4AA11: status=sent (250 2.0.0 Ok: queued as 9BB22)
 postfix/qmgr[3]: 4AA11: removed
 postfix/local[4]: 9BB22: status=sent (delivered to mailbox)
+";
+const BOUNCE: &str = "postfix/cleanup[5]: 5DD44: message-id=<one@a.example>
+postfix/qmgr[3]: 5DD44: from=<ada@a.example>, size=298, nrcpt=1 (queue active)
+postfix/smtp[2]: 5DD44: to=<bob@b.example>, relay=b.example[192.0.2.2]:25, status=bounced (no such user)
+postfix/bounce[6]: 5DD44: sender non-delivery notification: 6EE55
+postfix/smtp[2]: 6EE55: to=<ada@a.example>, relay=a.example[192.0.2.1]:25, status=sent (250 Ok)
 ";
 
 fn send(lab: &Lab, log: &str, lines: &str) {
@@ -47,6 +53,17 @@ fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
         ("grep -m2 4AA11 mail", mail(&[0, 1])),
         ("grep -m1 -A1 status mail", mail(&[2, 3])),
         ("grep -q removed mail", String::new()),
+        ("count 4AA11 mail", "4\n".into()),
+        ("count 7CC33 mail", "0\n".into()),
+        ("count -wF 192.0.2.7 mail web --by node --node n1", "n1\t2\n".into()),
+        ("count -vi 4aa11 mail --subcluster default --since 1h", "1\n".into()),
+        ("count -e removed -e b.example mail --by origin", "-\t2\n".into()),
+        ("count . mail --origin *.log", "0\n".into()),
+        (r"count /(?<program>\w+) mail --by program --top 2", "smtpd\t2\nlocal\t1\n".into()),
+        (
+            r"count /(?<program>\w+) mail --by program --top 1 --json",
+            "{\"total\":5,\"rows\":[{\"value\":\"smtpd\",\"count\":2}],\"other\":3,\"overflow\":0}\n".into(),
+        ),
         (&format!("grep -wF -f {} mail", ids.display()), mail(&[1, 2, 4])),
     ] {
         assert_eq!(run(line), expected, "{line}");
@@ -59,10 +76,28 @@ fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
     assert_eq!(fails(logd().args(["grep", "-q", "7CC33", "mail"])), "");
     assert!(fails(logd().args(["trace", "mail", "7CC33"])).contains("no line of mail has 7CC33"));
     assert!(fails(logd().args(["grep", "x", "mail", "wbe"])).contains("there is no log wbe"));
+    assert!(fails(logd().args(["count", "x", "mail", "wbe"])).contains("there is no log wbe"));
+    assert!(fails(logd().args(["count", "x", "mail", "--by", "to"])).contains("no group named to"));
+    assert!(fails(logd().args(["count", "x", "mail", "--per=1s", "--since=9d"])).contains("100000 intervals"));
+    let hours = run("count status=sent mail --since 3h --per 1h");
+    let sums: Vec<u64> = hours.lines().map(|row| row.split_once('\t').unwrap().1.parse().unwrap()).collect();
+    assert_eq!((&sums[..2], sums.iter().sum::<u64>()), (&[0, 0][..], 2), "{hours}");
     // More than a page, with few different times.
     send(lab, "web", &(0..12_000).map(|number| format!("burst {number}\n")).collect::<String>());
     lab.wait_committed("n1", 12_007);
     assert!(run("grep burst web").lines().eq((0..12_000).map(|number| format!("burst {number}"))));
+    assert_eq!(run(r"count burst.(?<n>\d+) web --by n").lines().filter(|row| row.ends_with("\t1")).count(), 12_000);
+
+    send(lab, "mail", BOUNCE);
+    lab.wait_committed("n1", 12_012);
+    for address in ["ada@a.example", "bob@b.example", "<one@a.example>"] {
+        assert_eq!(run(&format!("trace mail {address}")).lines().count(), 5, "{address}");
+        let summary = run(&format!("trace mail {address} --summary"));
+        let row = "n1    5DD44     ada@a.example  bob@b.example  bounced (no such user); notification to ada@a.example sent\n";
+        assert!(summary.ends_with(row) && summary.lines().count() == 2, "{summary}");
+    }
+    let summary: serde_json::Value = serde_json::from_str(&run("trace mail 6EE55 --summary --json")).unwrap();
+    assert_eq!([&summary["message_id"], &summary["recipients"][0]["status"]], ["one@a.example", "bounced"]);
 }
 
 #[test]

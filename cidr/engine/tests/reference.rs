@@ -215,6 +215,8 @@ fn lists_select_rows_of_both_families() {
         ("all in spam order by count limit 3", "16 8 4"),
         ("all in spam cidrsize 24, 32", "1 6 24"),
         ("all in spam cidrsize 0, 0", "7 24"),
+        ("all in spam cidrsize 16", "7 24"),
+        ("all in spam cidrsize 33", "1 2 4 24"),
         ("2001:db8::1, 10.0.1.2, 10.0.0.1, 10.0.0.9 in spam", "1 4 8"),
         ("all in spam exclude lists", "1 4 8"),
         ("all in spam exclude lists order by count limit 1", "8"),
@@ -227,7 +229,7 @@ fn lists_select_rows_of_both_families() {
     }
     for (clauses, error) in [
         ("all in spam only list dorp", "there is no list \"dorp\"; expected: drop, six"),
-        ("all in spam cidrsize 24", "cidrsize 24, 48"),
+        ("all in spam cidrsize 24, 129", "longer than an address"),
         ("10.0.0.0/8, 10.1.0.0/16 in spam", "10.1.0.0/16 is inside 10.0.0.0/8"),
     ] {
         let found = ask(clauses).unwrap_err().to_string();

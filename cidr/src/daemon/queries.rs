@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cidr_engine::language::{Statement, parse};
+use cidr_engine::language::Statement;
 use cidr_engine::{Format, Networks, QueryError, QueryOptions, Store};
 use cluster_api::error::Chain;
 use cluster_api::sync::locked;
@@ -18,6 +18,7 @@ use cluster_daemon::control::Failure;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use crate::calendar::{LocalCalendar, parse_at};
 use crate::service::Service;
 
 /// Chunks of 64 KiB that wait for a slow client. When the channel is full, the query waits.
@@ -75,8 +76,10 @@ pub async fn start(
         // Other queries need not look for the files.
         let has_groups = text.split_whitespace().any(|word| word.eq_ignore_ascii_case("by"));
         let networks = if has_groups { service.databases.current() } else { None };
+        let calendar = LocalCalendar { now: service.wall_clock() };
         let options = QueryOptions {
-            now: service.wall_clock(),
+            now: calendar.now,
+            calendar: Some(&calendar),
             memory_bytes: service.limits.query_memory_mib << 20,
             max_rows: service.limits.query_rows,
             format,
@@ -99,7 +102,7 @@ pub async fn start(
                 if let Some(mut failure) = deadline.classify(&error, &text) {
                     // A series may be unknown only because its counts are missing.
                     if let QueryFailure::Invalid(invalid) = &mut failure
-                        && parse(&text).is_ok()
+                        && parse_at(&text, options.now).is_ok()
                         && let Some(since) = crate::coverage::complete_since(&store, &text, options.now)
                     {
                         invalid.message = format!("{}\nnote: {}", invalid.message, crate::coverage::note(&since));
@@ -132,7 +135,9 @@ const NEW_SERIES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stores the windows so far if the query names a series that is counted and not in the store yet: users try a
 /// query right after their first event. Returns true if the query should be repeated.
 fn store_new_series(service: &Service, store: &Store, text: &str) -> bool {
-    let Ok(Statement::Count(query) | Statement::Explain(query)) = parse(text) else { return false };
+    let Ok(Statement::Count(query) | Statement::Explain(query)) = parse_at(text, service.wall_clock()) else {
+        return false;
+    };
     let is_stored = |name: &str| store.available().iter().any(|(known, ..)| known == name);
     let logger = &service.settings().cidr.as_logger;
     let is_counted = |name: &str| service.with_counters(|counters, _| counters.has_series(name));

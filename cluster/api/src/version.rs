@@ -134,6 +134,12 @@ pub enum Feature {
     TokenCreators,
     /// Reports that say what an update has done, what the daemons have made of it, and when the agent stops.
     Verdicts,
+    /// logd's command `count`, sent by a server.
+    LogCounts,
+    /// The records of findings that have ended, and the route that lists them beside the commits.
+    Timeline,
+    /// The key `below` of an alarm in `cidr.toml`.
+    MissingLines,
 }
 
 impl Feature {
@@ -191,7 +197,7 @@ impl Feature {
             | Self::TeamDeployments
             | Self::Pools
             | Self::ContainerLogs => 5,
-            Self::TokenCreators | Self::Verdicts => 6,
+            Self::Timeline | Self::MissingLines | Self::TokenCreators | Self::LogCounts | Self::Verdicts => 6,
         }
     }
 }

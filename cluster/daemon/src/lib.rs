@@ -3,6 +3,7 @@
 //! The modules form layers without import rings. From the bottom:
 //!
 //! * [`os`], [`clock_leaps`], [`proxy`], [`own_address`], [`telemetry`]: the machine.
+//! * [`local_time`], [`typed_time`]: the calendar, and times as people type them.
 //! * [`identity`], `backup`: keys, certificates and TLS; the file of a backup.
 //! * [`client`]: requests to the servers.
 //! * [`control`], [`delegation`], [`usage`], [`command_line`]: commands for a program.
@@ -22,6 +23,7 @@ pub mod enroll;
 pub mod http_server;
 pub mod identity;
 pub mod invitation;
+pub mod local_time;
 pub mod os;
 pub mod own_address;
 pub mod program_trust;
@@ -29,6 +31,7 @@ pub mod proxy;
 pub mod relocation;
 pub mod subscription;
 pub mod telemetry;
+pub mod typed_time;
 pub mod usage;
 
 /// What former releases had in [`identity`], and what now lies above it. `identity` re-exports these names and

@@ -1,5 +1,6 @@
 //! Logs: how far their readers got, now and during the last hours.
 
+mod counts;
 mod json;
 mod lines;
 mod past;

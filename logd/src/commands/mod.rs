@@ -3,9 +3,11 @@
 pub mod accept_loss;
 pub mod check_mount;
 pub mod consume;
+pub mod count;
 pub mod former_files;
 pub mod grep;
 pub mod logs;
+mod patterns;
 mod print_lines;
 pub mod read;
 mod remote;

@@ -162,6 +162,13 @@ pub(super) fn make_visible(text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
+/// The same for a text.
+pub(super) fn visible(text: &str) -> String {
+    let mut out = Vec::new();
+    make_visible(text.as_bytes(), &mut out);
+    String::from_utf8_lossy(&out).into_owned()
+}
+
 /// Says on standard error from when on a manager has all lines of a log.
 pub(super) fn note_incomplete(manager: &str, log: &str, since: &str) {
     note(&format!("{manager} has all lines of {log} only since {since}; --manager asks another one"));

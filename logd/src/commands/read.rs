@@ -8,7 +8,7 @@ use cluster_daemon::command_line::Failure;
 
 use super::Login;
 pub use super::grep::Grep;
-use super::select::{Found, Manager, Output, Select};
+use super::select::{Format, Found, Manager, Output, Select};
 use crate::origin;
 use crate::read::{OwnedLine, files, newest, newest_until};
 
@@ -27,6 +27,8 @@ pub struct Cat {
     #[command(flatten)]
     select: Select,
     #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
     manager: Manager,
 }
 
@@ -41,6 +43,8 @@ pub struct Tail {
     log: String,
     #[command(flatten)]
     select: Select,
+    #[command(flatten)]
+    format: Format,
     /// Continue with new lines, also in new files
     #[arg(short = 'f', long, short_alias = 'F')]
     follow: bool,
@@ -54,7 +58,7 @@ impl Cat {
         let logs = std::slice::from_ref(&self.log);
         let archive = self.select.archive(logs, &self.manager, login).await?;
         let request = self.select.request(logs);
-        let mut output = Output::new(self.select.format(json));
+        let mut output = Output::new(self.format.for_archive(&archive, json)?);
         let unread = archive.search(&request, |found| output.print(found))?;
         output.finish(unread)
     }
@@ -65,7 +69,7 @@ impl Tail {
         let pattern = self.select.pattern(std::slice::from_ref(&self.log)).await?;
         let filter = self.select.filter(&self.log);
         let mut found = files(&pattern, &filter);
-        let mut output = Output::new(self.select.format(json));
+        let mut output = Output::new(self.format.for_local_files(json));
         let (mut lines, mut positions) = match filter.until_us {
             None => newest(found.clone(), self.lines)?,
             Some(_) => (newest_until(found.clone(), &filter, self.lines)?, newest(found.clone(), 0)?.1),

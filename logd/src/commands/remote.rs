@@ -10,26 +10,29 @@ use std::path::Path;
 use std::pin::Pin;
 use std::time::Duration;
 
-use cluster_api::daemons::logd::{Line as Row, Remainder};
+use cluster_api::daemons::logd::{CountAnswer, Counts, Line as Row, Remainder};
 use cluster_api::text::shell_word;
 use cluster_api::{ClientError, CommandInfo, CommandRequest, EffectiveDocument, NodeAnswer};
 use cluster_daemon::client::{ApiClient, Call, Incoming, escape};
 use cluster_daemon::command_line::Failure;
+use cluster_daemon::typed_time::Moment;
 use serde::Deserialize;
 
 use super::print_lines::{note, note_incomplete};
 use crate::control::messages::PROGRAM;
 use crate::path::{now_us, rfc3339_local};
+use crate::read::count::Question;
 use crate::read::known::hint;
 use crate::read::lacks::STALLED;
 use crate::read::matcher::Matcher;
 use crate::read::page::PAGE_LINES;
-use crate::read::times::Moment;
 use crate::read::{Filter, Line};
 
 /// How long a manager may take for a page. It ends one by itself after ten seconds, and its megabytes may
 /// have to cross two thin lines.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a manager may take for a count, which has no pages. It may have to read a year of logs.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// How long a manager may take to show that it runs, if there is another one.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the servers may take beyond a manager's timeout.
@@ -167,6 +170,46 @@ impl Remote {
         }
         missing.files.iter().for_each(|path| tracing::error!(manager = self.manager, path, "a file is skipped"));
         Ok(missing.files.len())
+    }
+
+    /// Has the manager count. `by` is the name of the question's value. Also returns the number of files that could
+    /// not be read.
+    pub(super) async fn count(
+        &self,
+        logs: &[String],
+        question: &Question<'_>,
+        by: Option<&str>,
+    ) -> Result<(Counts, usize), Failure> {
+        let Question { filter, matcher, origins, per_s, top, .. } = *question;
+        let nodes = nodes_of(&self.client, filter).await?;
+        if nodes.is_empty() {
+            return Ok((Counts::default(), 0));
+        }
+        let nodes: Vec<String> = nodes.into_iter().flatten().collect();
+        let origins: Vec<String> = origins.iter().map(ToString::to_string).collect();
+        let options = [
+            Some(format!("--nodes={}", nodes.join("\n"))),
+            Some(format!("--origins={}", origins.join("\n"))),
+            filter.since_us.map(|since| format!("--since={}", rfc3339_local(since))),
+            filter.until_us.map(|until| format!("--until={}", rfc3339_local(until))),
+            per_s.map(|per_s| format!("--per-seconds={per_s}")),
+            by.map(|by| format!("--by={by}")),
+            top.map(|top| format!("--top={top}")),
+            matcher.is_inverted().then(|| "--invert".into()),
+        ];
+        let mut words = vec!["count"];
+        words.extend(options.iter().flatten().map(String::as_str));
+        words.extend(["--", matcher.regex().as_str()]);
+        words.extend(logs.iter().map(String::as_str));
+        let answer = self.ask(&words, COUNT_TIMEOUT).await?;
+        let CountAnswer { counts, remainder } =
+            CountAnswer::read(&answer.parts, &answer.ok.unwrap_or_default()).map_err(malformed)?;
+        if let Some(since) = &remainder.complete_since {
+            note_incomplete(&self.manager, &logs.join(", "), since);
+        }
+        remainder.lacks.iter().for_each(|lack| note(&format!("{}: {lack}", self.manager)));
+        remainder.unread.iter().for_each(|path| tracing::error!(manager = self.manager, path, "a file is skipped"));
+        Ok((counts, remainder.unread.len()))
     }
 
     fn next_page(&self, stream: &mut Pages<'_>, missing: &mut Missing) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! What `cat`, `tail`, `grep` and `trace` share: the options that select lines, and where the lines come from.
+//! What `cat`, `tail`, `grep`, `count` and `trace` share: the options that select lines, and where the lines come from.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, StdoutLock, Write as _};
@@ -7,6 +7,7 @@ use std::path::Path;
 use clap::Args;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::control::{ControlError, call};
+use cluster_daemon::typed_time::Moment;
 use cluster_documents::schema::logd::{FilePattern, PathPattern, PathPiece};
 use serde_json::Value;
 
@@ -17,10 +18,9 @@ use crate::origin;
 use crate::read::context::{Context, Print};
 use crate::read::known::check_names;
 use crate::read::matcher::Matcher;
-use crate::read::times::Moment;
 use crate::read::{Filter, Line, Scan, files_of, lacks};
 
-/// Selects lines and their format.
+/// Selects lines.
 #[derive(Debug, Args)]
 pub(super) struct Select {
     /// Only lines of this node; repeatable
@@ -38,9 +38,20 @@ pub(super) struct Select {
     /// Before this time
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<Moment>,
+    /// The path pattern of the files to read, instead of this manager's `logfile` in logd.toml
+    #[arg(long, value_name = "PATTERN")]
+    logfile: Option<PathPattern>,
+    /// A filter with what the manager has said, once it was asked.
+    #[arg(skip)]
+    known: std::sync::OnceLock<Filter>,
+}
+
+/// How lines are printed.
+#[derive(Debug, Args)]
+pub(super) struct Format {
     /// Print node and time before each line
     #[arg(long, short = 'l')]
-    long: bool,
+    pub(super) long: bool,
     /// Print the aggregated file that each line is in
     #[arg(long, short = 'H')]
     with_filename: bool,
@@ -50,12 +61,6 @@ pub(super) struct Select {
     /// When to use colours and, on a terminal, to make control characters visible
     #[arg(long, value_name = "WHEN", value_enum, default_value_t = Color::Auto)]
     color: Color,
-    /// The path pattern of the files to read, instead of this manager's `logfile` in logd.toml
-    #[arg(long, value_name = "PATTERN")]
-    logfile: Option<PathPattern>,
-    /// A filter with what the manager has said, once it was asked.
-    #[arg(skip)]
-    known: std::sync::OnceLock<Filter>,
 }
 
 /// Whose files are read.
@@ -117,9 +122,6 @@ impl Select {
                 })?,
             },
         };
-        if self.with_filename {
-            return Err(Failure::new("the names of files are known only on their manager").usage());
-        }
         Ok(Archive::Remote(remote))
     }
 
@@ -177,8 +179,17 @@ impl Select {
         let filter = self.filter(&logs[0]);
         Request { logs, filter, matcher: None, context: (0, 0), origins: &self.origin, max_matches: u64::MAX }
     }
+}
 
-    pub(super) fn format(&self, json: bool) -> LineFormat {
+impl Format {
+    pub(super) fn for_archive(&self, archive: &Archive, json: bool) -> Result<LineFormat, Failure> {
+        if self.with_filename && matches!(archive, Archive::Remote(_)) {
+            return Err(Failure::new("the names of files are known only on their manager").usage());
+        }
+        Ok(self.for_local_files(json))
+    }
+
+    pub(super) fn for_local_files(&self, json: bool) -> LineFormat {
         let mut format = LineFormat::new(json, self.color);
         (format.long, format.file) = (self.long, self.with_filename);
         format.bare = self.bare;
@@ -294,10 +305,15 @@ impl Output {
     /// Flushes, and fails if files could not be read.
     pub(super) fn finish(&mut self, unread: usize) -> Result<(), Failure> {
         exit_on_closed_pipe(self.out.flush())?;
-        match unread {
-            0 => Ok(()),
-            unread => Err(Failure::new(format!("{unread} files could not be read"))),
-        }
+        fail_if_unread(unread)
+    }
+}
+
+/// A result without the lines of some files is a failure.
+pub(super) fn fail_if_unread(unread: usize) -> Result<(), Failure> {
+    match unread {
+        0 => Ok(()),
+        unread => Err(Failure::new(format!("{unread} files could not be read"))),
     }
 }
 

@@ -1,42 +1,56 @@
-//! `logd trace`: the lines of one mail on all nodes.
+//! `logd trace`: what became of mails, and their lines on all nodes.
 
-use std::io;
+use std::io::{self, IsTerminal as _};
 
 use clap::Args;
+use cluster_api::columns::table;
 use cluster_daemon::command_line::Failure;
 use regex::bytes::Regex;
 
 use super::Login;
-use super::select::{Found, Manager, Output, Request, Select};
-use crate::read::Filter;
+use super::print_lines::{note, visible};
+use super::select::{Archive, Format, Found, Manager, Output, Request, Select};
+use crate::read::mails::{MAX_MAILS, Mails, WORDS, is_address};
 use crate::read::matcher::{Matcher, Options};
+use crate::read::outcome::{Outcome, Status, Summary};
 use crate::read::trace::{MAX_IDS, trace};
+use crate::read::{Filter, OwnedLine};
 
-/// The lines of one id, which are held in memory. A word that has more is no id.
+/// The lines of one search, which are held in memory.
 const MAX_LINES: usize = 100_000;
 
-/// Print the path of one mail across nodes, with time and node of each line
+/// Show what became of the mails with a sender, a recipient, a Message-ID or a queue id
+///
+/// For an address or a Message-ID, a terminal gets one row for each mail. Otherwise, or with --long or --json, it prints
+/// the mails' lines from all nodes.
 ///
 /// It follows the lines in which Postfix, Exim or Sendmail name the queue id that the next relay has given the mail
-/// ("queued as"), forwards and backwards. On a machine that is not a log manager, you must be logged in with eccfg.
+/// ("queued as"), forwards and backwards. It also follows a bounce to its notification. On a machine that is not a log
+/// manager, you must be logged in with eccfg.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
+  logd trace mail bob@example.net --since yesterday
   logd trace mail 4F1A2B3C4D")]
 pub struct Trace {
     /// The log
     #[arg(value_name = "LOG")]
     log: String,
-    /// A queue id of the mail, on any node
+    /// A sender, a recipient, a Message-ID, or a queue id on any node
     #[arg(value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     id: String,
+    /// Print one row for each mail, with its outcome
+    #[arg(long, conflicts_with_all = ["pattern", "long", "with_filename", "bare"])]
+    summary: bool,
     /// For other programs: a regular expression whose group is the next id, such as 'handed on as (\w+)'
     #[arg(long, value_name = "REGEX")]
     pattern: Option<Regex>,
-    /// Follow at most this many ids
+    /// Follow at most this many ids of one mail
     #[arg(long, value_name = "NUMBER", default_value_t = MAX_IDS)]
     max_ids: usize,
     #[command(flatten)]
     select: Select,
+    #[command(flatten)]
+    format: Format,
     #[command(flatten)]
     manager: Manager,
 }
@@ -50,39 +64,109 @@ impl Trace {
         }
         let logs = std::slice::from_ref(&self.log);
         let archive = self.select.archive(logs, &self.manager, login).await?;
-        let filter = self.select.filter(&self.log);
-        let mut unread = 0;
-        let search = |id: &str, since_us: Option<u64>| {
-            let matcher = Matcher::new(id, Options { word: true, fixed: true, ..Options::default() });
-            let matcher = matcher.map_err(|error| Failure::new(error.to_string()))?;
-            let filter = Filter { since_us: filter.since_us.max(since_us), ..filter.clone() };
-            let mut lines = Vec::new();
-            let request = Request { filter, matcher: Some(&matcher), ..self.select.request(logs) };
-            let searched = archive.search(&request, |found| {
-                if let Found::Match(line) = found {
-                    lines.push(line.to_owned());
-                }
-                if lines.len() > MAX_LINES { Err(io::ErrorKind::OutOfMemory.into()) } else { Ok(()) }
-            });
-            if lines.len() > MAX_LINES {
-                return Err(Failure::new(format!("{id} is in more than {MAX_LINES} lines, and so is no queue id")));
-            }
-            unread = searched?.max(unread);
-            Ok(lines)
-        };
-        let found = trace(&self.id, self.pattern.as_ref(), self.max_ids, search)?;
-        let mut output = Output::new(self.select.format(json));
+        let mut output = Output::new(self.format.for_archive(&archive, json)?);
         output.format.long = true;
-        found.lines.iter().try_for_each(|line| output.print(Found::Match(line.as_line())))?;
+        let mut unread = 0;
+        let mut search = |words: &str, options: Options, since_us: Option<u64>| {
+            let (lines, files) = self.search(&archive, words, options, since_us)?;
+            unread = files.max(unread);
+            Ok::<_, Failure>(lines)
+        };
+        let is_address = self.pattern.is_none() && is_address(&self.id);
+        let mails = if is_address {
+            Mails::find(&self.id, self.max_ids, |words, options| search(words, options, None))?
+        } else {
+            Mails::of(trace(&self.id, self.pattern.as_ref(), self.max_ids, |id, since_us| search(id, WORDS, since_us))?)
+        };
+
+        let lines = mails.lines();
+        let is_for_people = io::stdout().is_terminal() && !json && !self.format.long;
+        if self.summary || (is_address && is_for_people) {
+            let summaries: Vec<Summary> = mails.traces.iter().filter_map(|mail| Summary::of(&mail.lines)).collect();
+            if summaries.is_empty() && !lines.is_empty() {
+                let failure = Failure::new(format!("no line with {} is that of a mail", self.id));
+                return Err(failure.hint("--long instead of --summary prints the lines"));
+            }
+            super::print(&render(&summaries, json)?)?;
+        } else {
+            lines.iter().try_for_each(|line| output.print(Found::Match(line.as_line())))?;
+        }
         output.finish(unread)?;
-        if !found.unfollowed.is_empty() {
-            let failure = Failure::new(format!("these ids were not followed: {}", found.unfollowed.join(", ")));
+        if mails.has_earlier {
+            note(&format!("only the newest {MAX_MAILS} mails were traced; --until selects earlier ones"));
+        }
+        if !mails.unfollowed().is_empty() {
+            let failure = Failure::new(format!("these ids were not followed: {}", mails.unfollowed().join(", ")));
             return Err(failure.hint("raise --max-ids"));
         }
-        if found.lines.is_empty() {
-            Err(Failure::new(format!("no line of {} has {}", self.log, self.id)))
-        } else {
-            Ok(())
+        if lines.is_empty() { Err(Failure::new(format!("no line of {} has {}", self.log, self.id))) } else { Ok(()) }
+    }
+
+    /// The lines that have one of some words, and the number of files that could not be read.
+    fn search(
+        &self,
+        archive: &Archive,
+        words: &str,
+        options: Options,
+        since_us: Option<u64>,
+    ) -> Result<(Vec<OwnedLine>, usize), Failure> {
+        let matcher = Matcher::new(words, options).map_err(|error| Failure::new(error.to_string()))?;
+        let all = self.select.request(std::slice::from_ref(&self.log));
+        let filter = Filter { since_us: all.filter.since_us.max(since_us), ..all.filter.clone() };
+        let mut lines = Vec::new();
+        let searched = archive.search(&Request { filter, matcher: Some(&matcher), ..all }, |found| {
+            if let Found::Match(line) = found {
+                lines.push(line.to_owned());
+            }
+            if lines.len() > MAX_LINES { Err(io::ErrorKind::OutOfMemory.into()) } else { Ok(()) }
+        });
+        if lines.len() > MAX_LINES {
+            let failure = Failure::new(format!("{} leads to more than {MAX_LINES} lines", self.id));
+            return Err(failure.hint("choose a shorter time with --since and --until"));
         }
+        Ok((lines, searched?))
+    }
+}
+
+fn render(mails: &[Summary], json: bool) -> Result<String, Failure> {
+    if json || mails.is_empty() {
+        let line = |mail| serde_json::to_string(mail).map(|text| text + "\n").map_err(|error| Failure::of(&error));
+        return mails.iter().map(line).collect();
+    }
+    Ok(table(&["TIME", "NODE", "QUEUE ID", "FROM", "TO", "OUTCOME"], mails.iter().map(row)))
+}
+
+fn row(mail: &Summary) -> Vec<String> {
+    let time = format!("{:.19}", mail.time.replace('T', " "));
+    let from = mail.from.as_deref().map_or("-", |from| if from.is_empty() { "<>" } else { from });
+    let to = match &mail.recipients[..] {
+        [] => "-".into(),
+        [one] => one.to.clone(),
+        [first, others @ ..] => format!("{} and {} more", first.to, others.len()),
+    };
+    let queue_id = mail.queue_id.as_deref().unwrap_or("-");
+    [&time, &mail.node, queue_id, from, &to, &outcome(mail)].map(visible).into()
+}
+
+/// Of several recipients, it names those that the mail has not reached.
+fn outcome(mail: &Summary) -> String {
+    let (sent, others): (Vec<&Outcome>, _) = mail.recipients.iter().partition(|one| one.status == Status::Sent);
+    let mut parts: Vec<String> = match &mail.recipients[..] {
+        [] => vec!["no attempt to deliver".into()],
+        [one] => vec![status(one)],
+        _ if others.is_empty() => vec![Status::Sent.word().into()],
+        _ => {
+            let sent = (!sent.is_empty()).then(|| format!("{} sent", sent.len()));
+            sent.into_iter().chain(others.iter().map(|one| format!("{} {}", one.to, status(one)))).collect()
+        }
+    };
+    parts.extend(mail.notifications.iter().map(|one| format!("notification to {} {}", one.to, status(one))));
+    parts.join("; ")
+}
+
+fn status(outcome: &Outcome) -> String {
+    match outcome.status {
+        Status::Sent | Status::Queued => outcome.status.word().into(),
+        status => format!("{} ({})", status.word(), outcome.detail),
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster_api::daemons::logd::Remainder;
 use cluster_api::sync::blocking;
 use cluster_daemon::control::{Failure, Parts};
+use cluster_daemon::typed_time::{Moment, TimeError};
 use cluster_documents::schema::logd::PathPattern;
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,7 +14,6 @@ use super::{Control, arguments, to_json};
 use crate::read::known::check_names;
 use crate::read::page::{PAGE_LINES, Row, Search, Selection};
 use crate::read::position::Cursor;
-use crate::read::times::{Moment, TimeError};
 use crate::read::{Filter, OwnedLine, files, newest};
 
 /// The interval at which files are checked for new lines.
@@ -23,7 +23,7 @@ const TAIL_LINES: usize = 10;
 /// Lines in one part of an answer, …
 const PART_LINES: usize = 500;
 /// … and about their size: a part that is too large for its way to the user would be lost.
-const PART_BYTES: usize = 1 << 20;
+pub(super) const PART_BYTES: usize = 1 << 20;
 /// The most lines before and after a match.
 const CONTEXT_LINES: usize = 1_000;
 

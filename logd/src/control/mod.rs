@@ -4,6 +4,7 @@
 //! none.
 
 mod archive;
+mod count;
 pub mod lag;
 mod lines;
 pub mod messages;
@@ -165,7 +166,7 @@ impl Control {
     /// The commands on the control socket.
     pub fn router(&self) -> Router {
         let [logs, lag, subscriber, files, inputs, probe, metrics] = std::array::from_fn(|_| self.clone());
-        let [tail, grep, trace, accept_loss, former_files] = std::array::from_fn(|_| self.clone());
+        let [tail, grep, count, trace, accept_loss, former_files] = std::array::from_fn(|_| self.clone());
         let [hold, records, acknowledge] = std::array::from_fn(|_| self.subscriptions.clone());
         let symptoms = self.symptoms.clone();
         let outcome = self.clone();
@@ -182,6 +183,10 @@ impl Control {
             .declare(&declared::GREP, move |args, parts| {
                 let control = grep.clone();
                 async move { control.grep(args, parts).await }
+            })
+            .declare(&declared::COUNT, move |args, parts| {
+                let control = count.clone();
+                async move { control.count(args, parts).await }
             })
             .declare(&declared::TRACE, move |args, parts| {
                 let control = trace.clone();

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::lines::{on_disk, range, send};
 use super::{Control, arguments, to_json};
+use crate::read::mails::{Mails, WORDS, is_address};
 use crate::read::matcher::Options;
 use crate::read::page::{PAGE_BYTES, PAGE_LINES, PAGE_TIMEOUT, Row, Selection};
 use crate::read::position::Position;
@@ -33,7 +34,7 @@ impl Control {
     pub(super) async fn trace(&self, args: Value, parts: Parts) -> Result<Value, Failure> {
         let TraceArgs { log, id, since, until, json } = arguments(args)?;
         if id.trim().is_empty() {
-            return Err(Failure::new("the queue id is empty").code("usage"));
+            return Err(Failure::new("the queue id or address is empty").code("usage"));
         }
         let (since_us, until_us) = range(since.as_deref(), until.as_deref())?;
         let mut filter = Filter { log, since_us, until_us, ..Filter::default() };
@@ -56,20 +57,31 @@ struct Tracer {
 
 impl Tracer {
     fn run(mut self, id: &str) -> Result<(Vec<Row>, Remainder), Failure> {
-        let found = trace(id, None, MAX_IDS, |id, since_us| self.lines_with(id, since_us))?;
-        if !found.unfollowed.is_empty() {
+        let found = if is_address(id) {
+            Mails::find(id, MAX_IDS, |words, options| self.lines_with(id, words, options, None))?
+        } else {
+            Mails::of(trace(id, None, MAX_IDS, |word, since_us| self.lines_with(word, word, WORDS, since_us))?)
+        };
+        if !found.unfollowed().is_empty() {
             return Err(too_large(format!("{id} leads to more than {MAX_IDS} queue ids")));
         }
         self.unread.sort();
         self.unread.dedup();
         let complete_since = lacks::complete_since(&self.pattern, &self.filter);
         let lacks = lacks::notes(&self.pattern, &self.filter);
-        let rows = found.lines.iter().map(|line| Row::of(line.time_us, &line.node, &line.text)).collect();
+        let rows = found.lines().iter().map(|line| Row::of(line.time_us, &line.node, &line.text)).collect();
         Ok((rows, Remainder { unread: self.unread, complete_since, lacks, ..Remainder::default() }))
     }
 
-    fn lines_with(&mut self, id: &str, since_us: Option<u64>) -> Result<Vec<OwnedLine>, Failure> {
-        let matcher = Selection::matcher(id, Options { word: true, fixed: true, ..Options::default() });
+    /// Errors name the search by `id`.
+    fn lines_with(
+        &mut self,
+        id: &str,
+        words: &str,
+        options: Options,
+        since_us: Option<u64>,
+    ) -> Result<Vec<OwnedLine>, Failure> {
+        let matcher = Selection::matcher(words, options);
         let matcher = matcher.map_err(|error| Failure::new(error.to_string()).code("usage"))?;
         let filter = Filter { since_us: self.filter.since_us.max(since_us), ..self.filter.clone() };
         let files = files(&self.pattern, &filter);

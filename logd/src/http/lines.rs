@@ -9,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use cluster_api::sync::blocking;
 use cluster_daemon::control::Failure;
 use cluster_daemon::http_server::HttpError;
+use cluster_daemon::typed_time::Moment;
 use cluster_documents::schema::logd::PathPattern;
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
@@ -20,7 +21,6 @@ use crate::read::known::{Files, check_names};
 use crate::read::matcher::Options;
 use crate::read::page::{PAGE_LINES, Selection};
 use crate::read::position::Cursor;
-use crate::read::times::Moment;
 
 /// The parameters of a request.
 #[derive(Debug)]

@@ -23,6 +23,7 @@ use tokio::process::{Child, ChildStderr, Command};
 use super::Feed;
 use super::container::{Containers, Part};
 use super::lines::{Lines, one_line};
+use crate::log::problems::LOSING_FOR;
 use crate::log::{Closed, JOURNALD_KEY, SourcePosition};
 use crate::path::{now_us, rfc3339_local};
 
@@ -36,6 +37,8 @@ const MAX_ENTRY_BYTES: usize = 1 << 20;
 const RETRY: Duration = Duration::from_secs(2);
 /// The input has read all entries if the last one is younger than this, or if none comes for so long.
 const CAUGHT_UP: Duration = Duration::from_secs(1);
+/// The `MESSAGE_ID` of journald's "Suppressed N messages from UNIT".
+const SUPPRESSED_ID: &str = "a596d6fe7bfa4994828e72309e95d61e";
 /// What the problem of this input concerns.
 const PROBLEM: &str = "journald";
 /// The same for missing rights, which entries of logd's own user do not end.
@@ -110,6 +113,11 @@ impl Start {
             );
         }
         Ok(Self { cursor: Some(cursor).filter(|_| is_there), read })
+    }
+
+    /// True for an old entry that a new log finds in the journal. Its losses are from before the log existed.
+    fn is_history(&self, time_us: u64) -> bool {
+        self.read.is_empty() && Duration::from_micros(now_us().saturating_sub(time_us)) > LOSING_FOR
     }
 
     fn was_read(&self, cursor: &str) -> bool {
@@ -214,6 +222,10 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
             if is_foreign || start.was_read(&entry.cursor) {
                 return;
             }
+            if let Some(notice) = entry.suppression.as_ref().filter(|_| !start.is_history(entry.time_us)) {
+                let advice = "raise LogRateLimitBurst in that unit, or RateLimitBurst in journald.conf";
+                feed.log.problems.may_be_missing(format!("journald has dropped lines (\"{notice}\"): {advice}"));
+            }
             if let Some(output) = entry.output {
                 containers.add(&output.source, &output.origin, &output.part, &mut batch);
             } else {
@@ -293,6 +305,8 @@ struct Entry {
     /// The machine that logged it.
     machine: Option<String>,
     output: Option<ContainerOutput>,
+    /// The message, if it is journald's notice of lines that its rate limit has dropped.
+    suppression: Option<String>,
 }
 
 /// What a container has written, in an entry of Docker or Podman.
@@ -340,7 +354,10 @@ fn parse(entry: &[u8], with_origin: bool, with_containers: bool) -> Option<Entry
     let origin = has_origin.then(|| crate::origin::of_unit(&unit.unwrap_or_default(), container.as_deref()));
     let data = origin.as_deref().unwrap_or("- ");
     let line = format!("<{priority}>1 {} {host} {app} {process} - {data}{message}", rfc3339_local(time_us));
+    // Any program can send the id, but only journald sets the transport.
+    let is_suppression = entry["MESSAGE_ID"] == SUPPRESSED_ID && entry["_TRANSPORT"] == "driver";
     Some(Entry {
+        suppression: is_suppression.then_some(message),
         cursor,
         line,
         time_us,
@@ -399,6 +416,16 @@ mod tests {
         let entry = br#"{"__CURSOR":"s=1;i=2","MESSAGE":"Hi","_PID":"9","_SYSTEMD_UNIT":"ssh.service","UNIT":"a"}"#;
         assert!(parse(entry, false, false).unwrap().line.ends_with(" 9 - - Hi"));
         assert!(parse(entry, true, false).unwrap().line.ends_with(r#" 9 - [origin@32473 unit="ssh.service"] Hi"#));
+    }
+
+    #[test]
+    fn only_journald_reports_a_suppression() {
+        for (transport, expected) in [("driver", Some("Suppressed 7")), ("journal", None)] {
+            let entry = serde_json::json!({
+                "__CURSOR": "s=1;i=2", "MESSAGE": "Suppressed 7", "MESSAGE_ID": SUPPRESSED_ID, "_TRANSPORT": transport,
+            });
+            assert_eq!(parse(entry.to_string().as_bytes(), false, false).unwrap().suppression.as_deref(), expected);
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use memchr::memmem::Finder;
 use memchr::{memchr, memrchr};
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::hir::{
@@ -31,6 +32,8 @@ pub struct Matcher {
     regex: Regex,
     /// The same for many lines at once; `None` if each has to be tested.
     across_lines: Option<Regex>,
+    /// A text within the pattern that is searched instead of `across_lines`.
+    inner_text: Option<Finder<'static>>,
     invert: bool,
     needles: Vec<Vec<u64>>,
 }
@@ -66,7 +69,8 @@ impl Matcher {
         let across_lines =
             expression.as_ref().and_then(within_a_line).and_then(|found| compile(&found.to_string()).ok());
         let needles = expression.as_ref().map(needles::of).unwrap_or_default();
-        Ok(Self { regex, across_lines, invert: options.invert, needles })
+        let inner_text = expression.as_ref().and_then(inner_text).map(|text| Finder::new(text).into_owned());
+        Ok(Self { regex, across_lines, inner_text, invert: options.invert, needles })
     }
 
     pub fn regex(&self) -> &Regex {
@@ -89,10 +93,13 @@ impl Matcher {
     /// The next selected one of some lines, without its break. `from` is the start of a line.
     pub(super) fn next_line(&self, text: &[u8], mut from: usize) -> Option<Range<usize>> {
         while from < text.len() {
-            if let Some(regex) = &self.across_lines {
-                let end = from + regex.shortest_match(&text[from..])?;
-                from += memrchr(b'\n', &text[from..end]).map_or(0, |before| before + 1);
-            }
+            let rest = &text[from..];
+            let candidate = match (&self.inner_text, &self.across_lines) {
+                (Some(finder), _) => finder.find(rest)?,
+                (None, Some(regex)) => regex.shortest_match(rest)?,
+                (None, None) => 0,
+            };
+            from += memrchr(b'\n', &rest[..candidate]).map_or(0, |before| before + 1);
             let line = next_line(text, from)?;
             if self.matches(&text[line.clone()]) {
                 return Some(line);
@@ -107,6 +114,21 @@ impl Matcher {
 pub(super) fn next_line(text: &[u8], from: usize) -> Option<Range<usize>> {
     let rest = text.get(from..).filter(|rest| !rest.is_empty())?;
     Some(from..from + memchr(b'\n', rest).unwrap_or(rest.len()))
+}
+
+/// A text that every match has, if it is much longer than the text with which matches begin. The library would stop at
+/// each `to=<` of `to=<.*status=bounced`, and the longer text is likely to be rarer.
+fn inner_text(expression: &Hir) -> Option<&[u8]> {
+    const MIN_BYTES: usize = 6;
+    let HirKind::Concat(parts) = expression.kind() else { return None };
+    let texts = parts.iter().map(|part| match part.kind() {
+        HirKind::Literal(literal) => &literal.0[..],
+        _ => &[],
+    });
+    let first_bytes = texts.clone().next()?.len();
+    // Without a text at the start, the library looks for an inner one itself.
+    let is_better = |text: &&[u8]| first_bytes > 0 && text.len() >= MIN_BYTES.max(2 * first_bytes);
+    texts.filter(is_better).max_by_key(|text| text.len())
 }
 
 /// An expression that matches in a text of many lines wherever the given one matches in one of them, and never
@@ -155,6 +177,13 @@ mod tests {
             assert!(matcher.matches(b"4AA11: sent") && matcher.matches(b"as 4BB22") && !matcher.matches(b"4AA110"));
             assert_eq!(matcher.needles().len(), 2);
         }
+    }
+
+    #[test]
+    fn lines_with_the_inner_text_are_tested() {
+        let matcher = Matcher::new("to=<.*status=bounced", Options::default()).unwrap();
+        assert_eq!(matcher.inner_text.as_ref().unwrap().needle(), b"status=bounced");
+        assert_eq!(matcher.next_line(b"to=<a\nstatus=bounced\nto=<b status=bounced\n", 0), Some(21..41));
     }
 
     #[test]

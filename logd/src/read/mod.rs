@@ -7,17 +7,19 @@
 //! Invariant: the result is that of testing every line of every file (`tests.rs`).
 
 pub mod context;
+pub mod count;
 pub mod known;
 pub mod lacks;
+pub mod mails;
 pub mod matcher;
 mod needles;
+pub mod outcome;
 pub mod page;
 pub mod position;
 mod source;
 mod tail;
 #[cfg(test)]
 mod tests;
-pub mod times;
 pub mod trace;
 
 use std::cmp::Reverse;
@@ -35,7 +37,7 @@ use crate::manager::scope::Scope;
 use lacks::Lacks;
 use matcher::Matcher;
 use position::{Cursor, Position, id_of};
-use source::{Source, Wanted};
+use source::{Part, Precision, Source, Wanted};
 
 pub use tail::{TailPositions, newest, newest_until};
 
@@ -90,7 +92,7 @@ pub struct Line<'a> {
 }
 
 /// An owned [`Line`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct OwnedLine {
     pub time_us: u64,
     pub log: String,
@@ -159,7 +161,7 @@ impl Scan<'_> {
         mut each: impl FnMut(Position, Option<Line<'_>>) -> io::Result<bool>,
         mut on_error: impl FnMut(&Path, io::Error),
     ) -> io::Result<()> {
-        let wanted = Wanted { filter: self.filter, matcher: self.matcher, from };
+        let wanted = Wanted { filter: self.filter, matcher: self.matcher, from, precision: Precision::Exact };
         let start = |(index, file): (usize, &AggregatedFile)| {
             // Why a file cannot be read is reported when it is reached.
             let latest_us = file.present().map_or(0, |(file, found)| Timeline::first_us(&file, &found));
@@ -180,9 +182,8 @@ impl Scan<'_> {
                     }
                     source.next_position()
                 }
-                None => {
-                    Source::new(file, position, wanted).and_then(|new| source.insert(Box::new(new)).next_position())
-                }
+                None => Part::of(file, position, wanted)
+                    .and_then(|whole| source.insert(Box::new(Source::new(whole, position))).next_position()),
             };
             match next.map_err(|error| on_error(&file.path, error)) {
                 Ok(Some(next)) => queue.push(Reverse(next)),

@@ -74,8 +74,9 @@ impl fmt::Display for Cursor {
 
 #[cfg(test)]
 mod tests {
+    use cluster_daemon::typed_time::Moment;
+
     use super::*;
-    use crate::read::times::Moment;
 
     #[test]
     fn cursors_round_trip_and_are_times() {

@@ -3,7 +3,12 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom};
+use std::num::NonZeroU32;
 use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use cluster_daemon::local_time::interval_around;
 
 use super::matcher::{Matcher, next_line};
 use super::position::Position;
@@ -17,6 +22,8 @@ use crate::manager::index::timeline::{Clock, Span, Timeline};
 const PIECE_BYTES: u64 = 128 << 10;
 /// The pieces that are read without a selected line before other files get their turn.
 const PIECES_IN_A_TURN: usize = 16;
+/// The text that a thread takes at once, so that a large file keeps all cores busy.
+const PART_BYTES: u64 = 4 << 20;
 const SHORTENED: &str = "the file is shorter than the manager has written it, and its last lines are missing";
 
 /// What is wanted of every file.
@@ -26,11 +33,29 @@ pub(super) struct Wanted<'a> {
     pub(super) matcher: Option<&'a Matcher>,
     /// Lines before it are left out.
     pub(super) from: Position,
+    pub(super) precision: Precision,
+}
+
+/// What the caller needs of a line's time. Reading the exact times of a span costs as much as searching it.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Precision {
+    Exact,
+    /// The interval of so many seconds that it is in.
+    Interval(NonZeroU32),
+    /// Only that it is in the filter's range.
+    Range,
+}
+
+/// Spans of a file that are to be read.
+pub(super) struct Part {
+    file: AggregatedFile,
+    timeline: Arc<Timeline>,
+    spans: Vec<Span>,
 }
 
 pub(super) struct Source {
     file: AggregatedFile,
-    timeline: Timeline,
+    timeline: Arc<Timeline>,
     /// Those that are still to be read; the first one may be begun.
     spans: VecDeque<Span>,
     /// Of the first span: its times, once a line needs them, and the number of its next line.
@@ -48,9 +73,23 @@ pub(super) struct Source {
     failure: Option<io::Error>,
 }
 
-impl Source {
+impl Wanted<'_> {
+    /// True if the earliest time of a span can stand for the times of all its lines.
+    fn needs_one_time(&self, span: &Span) -> bool {
+        let is_in_range = self.filter.in_time(span.earliest_us) && self.filter.in_time(span.latest_us);
+        match self.precision {
+            Precision::Exact => false,
+            Precision::Interval(per_s) => {
+                is_in_range && interval_around(span.earliest_us / 1_000_000, per_s).end > span.latest_us / 1_000_000
+            }
+            Precision::Range => is_in_range,
+        }
+    }
+}
+
+impl Part {
     /// Decides what to read of the file whose first line is at `start`. The file itself is not opened yet.
-    pub(super) fn new(file: &AggregatedFile, start: Position, wanted: Wanted<'_>) -> io::Result<Self> {
+    pub(super) fn of(file: &AggregatedFile, start: Position, wanted: Wanted<'_>) -> io::Result<Self> {
         let (file, found) = file.present()?;
         let timeline = Timeline::of(&file, &found);
         let is_wanted = |span: &Span| {
@@ -60,7 +99,33 @@ impl Source {
                 && wanted.filter.since_us.is_none_or(|since| span.latest_us >= since)
                 && wanted.filter.until_us.is_none_or(|until| span.earliest_us < until)
         };
-        let spans = timeline.select(is_wanted, wanted.matcher.map_or(&[], Matcher::needles)).into();
+        let spans = timeline.select(is_wanted, wanted.matcher.map_or(&[], Matcher::needles));
+        Ok(Self { file, timeline: Arc::new(timeline), spans })
+    }
+
+    /// Divides it into parts that can be read concurrently.
+    pub(super) fn split(self) -> Vec<Self> {
+        // The checksum of gzip is checked only if the file is read from its start to its end.
+        let is_gzip = self.file.path.extension().is_some_and(|extension| extension == "gz");
+        let has_entries = !is_gzip && self.spans.iter().all(|span| span.entry.is_some());
+        if self.file.compressed.is_some() && !has_entries {
+            return vec![self];
+        }
+        let parts = self.spans.chunk_by(|a, b| a.text.start / PART_BYTES == b.text.start / PART_BYTES);
+        parts
+            .map(|spans| Self { file: self.file.clone(), timeline: self.timeline.clone(), spans: spans.into() })
+            .collect()
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.file.path
+    }
+}
+
+impl Source {
+    /// Reads a part whose file has its first line at `start`.
+    pub(super) fn new(Part { file, timeline, spans }: Part, start: Position) -> Self {
+        let spans = spans.into();
         let (piece, found) = (Vec::new(), VecDeque::new());
         let mut source = Self {
             file,
@@ -76,7 +141,7 @@ impl Source {
             failure: None,
         };
         source.begin_span();
-        Ok(source)
+        source
     }
 
     /// The position of its next line, or one before that if it is not read yet. `None` at the end.
@@ -184,6 +249,13 @@ impl Source {
             None => next_line(&self.piece, from),
         };
         let mut from = 0;
+        if wanted.needs_one_time(span) {
+            while let Some(range) = next(from) {
+                from = range.end + 1;
+                self.found.push_back((self.bound, span.earliest_us, range));
+            }
+            return;
+        }
         while let Some(range) = next(from) {
             self.line += lines_in(&self.piece[from..range.start]);
             let offset = self.offset + range.start as u64;

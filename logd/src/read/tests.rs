@@ -1,10 +1,15 @@
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
+use std::num::NonZeroU32;
 
+use cluster_api::daemons::logd::Counts;
+use cluster_daemon::local_time::{interval_around, rfc3339_local};
 use proptest::prelude::*;
 use tokio_util::sync::CancellationToken;
 
+use super::count::{By, MAX_ROWS, Question};
 use super::matcher::Options;
 use super::*;
 use crate::manager::catalog::{find, with_extension};
@@ -197,6 +202,12 @@ impl Archive {
         (found, unread)
     }
 
+    fn count(&self, question: Question<'_>) -> Counts {
+        let counted = question.count(&files(&self.pattern, question.filter), &CancellationToken::new());
+        assert!(counted.unread.is_empty(), "{:?}", counted.unread);
+        counted.counts
+    }
+
     /// The texts of all pages, as a client gets them that passes `more` as `since`.
     fn pages(&self, filter: &Filter, matcher: &Matcher, limit: usize) -> Vec<String> {
         let (mut found, mut selection) = (Vec::new(), page::Selection::new(filter.clone(), limit, None).unwrap());
@@ -214,6 +225,32 @@ impl Archive {
 
 fn all() -> Filter {
     Filter { log: "main".into(), ..Filter::default() }
+}
+
+fn question<'a>(filter: &'a Filter, matcher: &'a Matcher) -> Question<'a> {
+    Question { filter, matcher, origins: &[], per_s: None, by: None, top: None }
+}
+
+#[test]
+fn intervals_without_lines_count_zero() {
+    let mut archive = Archive::new();
+    archive.add(0, "a", &[(61, "x".into()), (62, "x".into()), (180, "x".into())], Fate::Plain);
+    let filter = Filter { since_us: Some(0), until_us: Some(300_000_000), ..all() };
+    let counts = archive.count(Question { per_s: NonZeroU32::new(60), ..question(&filter, &word("x")) });
+    assert_eq!(counts.rows.iter().map(|row| row.count).collect::<Vec<_>>(), [0, 2, 0, 1, 0]);
+}
+
+#[test]
+fn rows_stay_exact_beyond_the_limit() {
+    let mut archive = Archive::new();
+    let values = MAX_ROWS as u64 + 500;
+    let lines: Vec<(u64, String)> = (0..values).map(|number| (1, number.to_string())).collect();
+    archive.add(0, "a", &lines, Fate::Plain);
+    archive.add(0, "b", &lines.into_iter().rev().collect::<Vec<_>>(), Fate::Plain);
+    let matcher = Matcher::new("(?<n>[0-9]+)", Options::default()).unwrap();
+    let counts = archive.count(Question { by: By::parse("n", &matcher).ok(), ..question(&all(), &matcher) });
+    assert_eq!((counts.total, counts.rows.len(), counts.overflow, counts.other), (2 * values, MAX_ROWS, 1_000, 1_000));
+    assert!(counts.rows.iter().all(|row| row.count == 2));
 }
 
 fn word(text: &str) -> Matcher {
@@ -277,6 +314,16 @@ proptest! {
             let filter = Filter { since_us, until_us, ..all() };
             let expected = archive.expected(&filter, &matcher);
             prop_assert_eq!(archive.search(&filter, &matcher), (expected.clone(), 0), "{:?} {:?}", pattern, options);
+            for per_s in [None, NonZeroU32::new(2)] {
+                let question = Question { per_s, ..question(&filter, &matcher) };
+                let mut sums = BTreeMap::new();
+                for (time_us, _) in &expected {
+                    let start_us = |per_s| interval_around(time_us / 1_000_000, per_s).start * 1_000_000;
+                    *sums.entry(per_s.map(start_us).map(rfc3339_local)).or_insert(0) += 1;
+                }
+                let rows = archive.count(Question { by: Some(By::Origin), ..question }).rows;
+                prop_assert_eq!(rows.into_iter().map(|row| (row.time, row.count)).collect::<BTreeMap<_, _>>(), sums);
+            }
             let texts: Vec<String> = expected.into_iter().map(|(_, text)| text).collect();
             prop_assert_eq!(archive.pages(&filter, &matcher, limit), texts, "{:?} {:?}", pattern, options);
         }
@@ -312,6 +359,17 @@ fn long_lines(blocks: u64) -> Vec<(u64, String)> {
 }
 
 #[test]
+fn parts_of_large_files_count_each_line_once() {
+    let mut archive = Archive::new();
+    archive.add(0, "a", &long_lines(5), Fate::Plain);
+    archive.add(0, "b", &long_lines(5), Fate::Compressed(".zst"));
+    let matcher = Matcher::new("id", Options::default()).unwrap();
+    let rows = archive.count(Question { by: Some(By::Node), ..question(&all(), &matcher) }).rows;
+    let rows: Vec<_> = rows.iter().map(|row| (row.value.as_deref().unwrap(), row.count)).collect();
+    assert_eq!(rows, [("a", 2_600), ("b", 2_600)]);
+}
+
+#[test]
 #[ignore = "release tier"]
 fn searches_begin_and_end_within_large_files() {
     let mut archive = Archive::new();
@@ -323,6 +381,7 @@ fn searches_begin_and_end_within_large_files() {
         let matcher = Matcher::new(pattern, Options { word: pattern != "x+", ..Options::default() }).unwrap();
         let expected = archive.expected(&filter, &matcher);
         assert!(!expected.is_empty() && archive.search(&filter, &matcher) == (expected.clone(), 0), "{pattern}");
+        assert_eq!(archive.count(question(&filter, &matcher)).total, expected.len() as u64, "{pattern}");
         assert!(archive.pages(&filter, &matcher, 300).iter().eq(expected.iter().map(|(_, text)| text)), "{pattern}");
     }
 }

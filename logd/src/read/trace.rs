@@ -3,7 +3,8 @@
 //! Each relay gives the mail a queue id of its own. The line in which it hands the mail on has both its own id and
 //! the next relay's, so the way can be followed in both directions. Short ids are used again, on other nodes and
 //! later on the same one. Therefore only the *stay* near the time of the handover counts: the lines of an id on one
-//! node, up to the one that removes the mail from the queue.
+//! node, up to the one that removes the mail from the queue. A notification, such as that of a bounce, is followed
+//! like a handover.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::LazyLock;
@@ -23,6 +24,14 @@ static NEXT_ID: LazyLock<Regex> = LazyLock::new(|| {
         r"(?-u)(?:queued[ _]as:?|forwarded as) ([0-9A-Za-z]{5,})\b|250 OK id=([0-9A-Za-z-]{16,})|250 2\.0\.0 (\w+) Message accepted",
     )
 });
+/// The id of a notification that a mail has caused, in a line of that mail: Postfix and Sendmail.
+static NOTIFICATION_ID: LazyLock<Regex> = LazyLock::new(|| {
+    known(r"(?-u): (?:sender|postmaster) [a-z -]+ notification: (\w{5,})\b|\w: (\w{8,}): (?:DSN|sender notify): ")
+});
+/// Exim names the mail in the first line of its notification instead.
+static CAUSE_ID: LazyLock<Regex> = LazyLock::new(|| known(r"(?-u) <= <> R=([0-9A-Za-z-]{16,})"));
+/// The ids that a line leads to.
+static LATER_ID: LazyLock<Regex> = LazyLock::new(|| known(&format!("{}|{}", *NEXT_ID, *NOTIFICATION_ID)));
 /// A line's own id: that of Exim, or the first word behind the tag or syslog header of an MTA.
 static OWN_ID: LazyLock<Regex> = LazyLock::new(|| {
     known(concat!(
@@ -31,7 +40,7 @@ static OWN_ID: LazyLock<Regex> = LazyLock::new(|| {
     ))
 });
 
-fn known(pattern: &str) -> Regex {
+pub(super) fn known(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is a constant, which a test compiles")
 }
 
@@ -59,11 +68,32 @@ pub fn trace<E>(
     id: &str,
     next_id: Option<&Regex>,
     max_ids: usize,
+    search: impl FnMut(&str, Option<u64>) -> Result<Vec<OwnedLine>, E>,
+) -> Result<Trace, E> {
+    follow(Hop { id: id.into(), from: None, is_backwards: false }, next_id, max_ids, search)
+}
+
+/// The same for the mail that a line belongs to. A line without a queue id is a trace by itself.
+pub(super) fn trace_from<E>(
+    line: &OwnedLine,
+    max_ids: usize,
+    search: impl FnMut(&str, Option<u64>) -> Result<Vec<OwnedLine>, E>,
+) -> Result<Trace, E> {
+    match own_id(line) {
+        Some(id) => follow(Hop { id, from: Some(line.clone()), is_backwards: true }, None, max_ids, search),
+        None => Ok(Trace { lines: vec![line.clone()], unfollowed: Vec::new() }),
+    }
+}
+
+fn follow<E>(
+    first: Hop,
+    next_id: Option<&Regex>,
+    max_ids: usize,
     mut search: impl FnMut(&str, Option<u64>) -> Result<Vec<OwnedLine>, E>,
 ) -> Result<Trace, E> {
-    let (is_known_format, next_id) = (next_id.is_none(), next_id.unwrap_or(&NEXT_ID));
-    let mut hops = VecDeque::from([Hop { id: id.into(), from: None, is_backwards: false }]);
-    let (mut seen, mut found) = (BTreeSet::from([id.to_owned()]), Vec::new());
+    let (is_known_format, next_id) = (next_id.is_none(), next_id.unwrap_or(&LATER_ID));
+    let (mut seen, mut found) = (BTreeSet::from([first.id.clone()]), Vec::new());
+    let mut hops = VecDeque::from([first]);
     for _ in 0..max_ids {
         let Some(hop) = hops.pop_front() else { break };
         let since_us =
@@ -80,6 +110,11 @@ pub fn trace<E>(
             let further = if is_former { own_id(line).filter(|_| is_known_format).into_iter().collect() } else { next };
             let new = further.into_iter().filter(|id| seen.insert(id.clone()));
             hops.extend(new.map(|id| Hop { id, from: Some(line.clone()), is_backwards: is_former }));
+            // This line of Exim has both ids as words, so it is among the lines of either.
+            if let Some(cause) = ids(&CAUSE_ID, line).next().filter(|_| is_known_format) {
+                let new = own_id(line).into_iter().chain([cause]).filter(|id| seen.insert(id.clone()));
+                hops.extend(new.map(|id| Hop { id, from: Some(line.clone()), is_backwards: true }));
+            }
         }
         // Of lines with one time, those of an earlier relay come first.
         found.insert(if hop.is_backwards { 0 } else { found.len() }, lines);
@@ -127,8 +162,18 @@ fn stays(lines: &[OwnedLine], is_own: impl Fn(&OwnedLine) -> bool) -> Vec<Vec<us
     ended
 }
 
-fn own_id(line: &OwnedLine) -> Option<String> {
+pub(super) fn own_id(line: &OwnedLine) -> Option<String> {
     ids(&OWN_ID, line).next()
+}
+
+/// The ids that the next relay has given the mail of a line.
+pub(super) fn next_ids(line: &OwnedLine) -> Vec<String> {
+    ids(&NEXT_ID, line).collect()
+}
+
+/// The id of the notification whose creation a line reports.
+pub(super) fn notification_id(line: &OwnedLine) -> Option<String> {
+    ids(&NOTIFICATION_ID, line).next().or_else(|| own_id(line).filter(|_| CAUSE_ID.is_match(&line.text)))
 }
 
 /// For each match in a line, the first group that has matched.
@@ -138,7 +183,7 @@ fn ids<'a>(pattern: &'a Regex, line: &'a OwnedLine) -> impl Iterator<Item = Stri
 }
 
 /// The lines of all searches in time order. One that has two ids is there once, one that was logged twice is twice.
-fn united(searches: Vec<Vec<OwnedLine>>) -> Vec<OwnedLine> {
+pub(super) fn united(searches: Vec<Vec<OwnedLine>>) -> Vec<OwnedLine> {
     let (mut all, mut taken) = (Vec::new(), HashMap::new());
     for lines in searches {
         let mut counts = HashMap::new();

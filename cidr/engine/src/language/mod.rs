@@ -21,7 +21,7 @@ pub use ast::{
     Aggregate, CountQuery, DateRange, GroupBy, ListClause, ListNames, Moment, Order, SeriesList, Spanned, Statement,
 };
 pub use error::{ParseError, nearest};
-pub use parser::{MAX_EXCLUDES, MAX_QUERY_BYTES, MAX_SERIES, parse};
+pub use parser::{Calendar, MAX_EXCLUDES, MAX_QUERY_BYTES, MAX_SERIES, parse, parse_with};
 
 /// What errors expect where a series belongs.
 pub(crate) const SERIES: &str = "a series";
@@ -32,9 +32,10 @@ show available                              series with their first and last win
 show count for CIDR in SERIES [, SERIES]    a column per series
 show count for CIDR in union(A, B)          one summed column
 show count for A, B, C in SERIES            several blocks of IPv4 and IPv6; all: every address
-  from D to D | on D | since D | last 30m   D: 20080423, 2008-04-23T12:00:00+02:00, 2h (before now)
+  from D to D | on D | since D | last 30m   D: 20080423 (UTC), 2008-04-23T12:00:00+02:00, 2h (before now),
+                                            or local, as in logd: 21:40, yesterday, 1 hour ago
   cidrsize N [to N]                         prefix lengths of the rows; default: single addresses
-  cidrsize N, M                             N for IPv4 and M for IPv6
+  cidrsize N, M                             N for IPv4 and M for IPv6; without M, IPv6 gets twice N
   exclude CIDR | list NAME | lists          exclude a block, or what a list or any list has
   only list NAME | lists                    only what a list or any list has
   mark list NAME | lists                    add the names of the lists that have a row

@@ -12,7 +12,7 @@ use super::ast::{
 use super::error::{ParseError, shortened};
 use super::moment::{self, parse_moment};
 use crate::names::{MAX_NAME_BYTES, is_name_byte};
-use crate::time::DAY_S;
+use crate::time::{DAY_S, MAX_TIMESTAMP, Timestamp};
 
 pub const MAX_QUERY_BYTES: usize = 1 << 20;
 /// Maximum number of queried blocks. Each takes microseconds per file of the period.
@@ -22,11 +22,25 @@ pub const MAX_SERIES: usize = 64;
 /// Maximum number of excluded blocks. Each can split the address range once more.
 pub const MAX_EXCLUDES: usize = 256;
 
+/// The longest time, such as `1 day and 2 hours and 30 minutes ago`.
+const MAX_TIME_WORDS: usize = 12;
+
+/// Reads the times that need a clock and a time zone, such as `yesterday` and `21:40`.
+pub trait Calendar {
+    /// The day that a text names, or an empty range at its point in time. The text ends a range that begins at `from`.
+    fn read(&self, text: &str, from: Option<Timestamp>) -> Option<Range<Timestamp>>;
+}
+
 pub fn parse(text: &str) -> Result<Statement, ParseError> {
+    parse_with(text, None)
+}
+
+/// The calendar gets only the times that the language itself does not have.
+pub fn parse_with(text: &str, calendar: Option<&dyn Calendar>) -> Result<Statement, ParseError> {
     if text.len() > MAX_QUERY_BYTES {
         return Err(ParseError::new(format!("a query has at most {MAX_QUERY_BYTES} bytes"), 0..0));
     }
-    Parser { text, words: words(text), position: 0 }.statement()
+    Parser { text, words: words(text), position: 0, calendar }.statement()
 }
 
 /// Splits the text into words, parentheses and commas.
@@ -58,6 +72,7 @@ struct Parser<'a> {
     text: &'a str,
     words: Vec<Range<usize>>,
     position: usize,
+    calendar: Option<&'a dyn Calendar>,
 }
 
 type Parsed<T> = Result<T, ParseError>;
@@ -345,29 +360,41 @@ impl<'a> Parser<'a> {
     fn range(&mut self) -> Parsed<DateRange> {
         let keyword = self.advance().value;
         if keyword.eq_ignore_ascii_case("on") {
-            let span = self.span();
+            let no_day = ParseError::new("\"on\" takes a day", self.span()).expecting(["a date such as 20080423"]);
+            if let Some(day) = self.calendar_time("", None) {
+                let range = DateRange::FromTo(Moment::At(day.start), Moment::At(day.end));
+                return if day.is_empty() { Err(no_day) } else { Ok(range) };
+            }
             return match self.moment()? {
-                Moment::Ago(_) => {
-                    Err(ParseError::new("\"on\" takes a day", span).expecting(["a date such as 20080423"]))
-                }
+                Moment::Ago(_) => Err(no_day),
                 moment => Ok(DateRange::On(moment)),
             };
         }
         if keyword.eq_ignore_ascii_case("last") {
             let span = self.span();
             let expected = "a duration such as 30m, 24h or 7d";
+            if let Some(time) = self.calendar_time(" ago", None) {
+                return Ok(DateRange::Since(Moment::At(time.start)));
+            }
             return match self.moment() {
                 Ok(moment @ Moment::Ago(_)) => Ok(DateRange::Since(moment)),
                 _ => Err(ParseError::new("\"last\" takes a duration", span).expecting([expected])),
             };
         }
-        let from = self.moment()?;
+        let from = match self.calendar_time("", None) {
+            Some(time) => Moment::At(time.start),
+            None => self.moment()?,
+        };
         if keyword.eq_ignore_ascii_case("since") {
             return Ok(DateRange::Since(from));
         }
         self.require("to")?;
         let span = self.span();
-        let to = self.moment()?;
+        let begin = Some(start_of(from)).filter(|_| !matches!(from, Moment::Ago(_)));
+        let to = match self.calendar_time("", begin) {
+            Some(time) => Moment::At(time.end),
+            None => self.moment()?,
+        };
         let backwards = match (from, to) {
             (Moment::Ago(from), Moment::Ago(to)) => to > from,
             (Moment::Ago(_), _) | (_, Moment::Ago(_)) => false,
@@ -379,6 +406,23 @@ impl<'a> Parser<'a> {
             return Err(ParseError::new("the range ends before it begins", span));
         }
         Ok(DateRange::FromTo(from, to))
+    }
+
+    /// Consumes the most words that are a time for the calendar, with `suffix` behind them.
+    fn calendar_time(&mut self, suffix: &str, from: Option<Timestamp>) -> Option<Range<Timestamp>> {
+        let calendar = self.calendar?;
+        let rest = self.words.get(self.position..)?;
+        // The calendar would take the clause `mark` for March.
+        let is_of_time = |word: &&Range<usize>| !self.text[(*word).clone()].eq_ignore_ascii_case("mark");
+        let most = rest.iter().take(MAX_TIME_WORDS).take_while(is_of_time).count();
+        let fewest = if parse_moment(self.word()).is_ok() { 2 } else { 1 };
+        let (count, time) = (fewest..=most).rev().find_map(|count| {
+            let text = self.text[rest[0].start..rest[count - 1].end].trim_matches(['"', '\'']);
+            let time = calendar.read(&format!("{text}{suffix}"), from)?;
+            (time.end <= MAX_TIMESTAMP).then_some((count, time))
+        })?;
+        self.position += count;
+        Some(time)
     }
 
     fn moment(&mut self) -> Parsed<Moment> {
@@ -396,13 +440,17 @@ impl<'a> Parser<'a> {
     fn cidrsize(&mut self, query: &mut CountQuery) -> Parsed<()> {
         let smallest = [Family::V4, Family::V6].map(|family| query.smallest(family));
         match smallest {
-            [Some(v4), Some(v6)] => {
-                query.sizes = Some(self.sizes(v4)?);
-                if !self.accept(",") {
-                    let hint = "IPv4 and IPv6 have a size each, such as cidrsize 24, 48";
-                    return Err(self.unexpected([","]).hinting(hint));
-                }
+            // No network of IPv4 has such a length.
+            [Some(_), Some(v6)] if self.word().parse::<u8>().is_ok_and(|size| size > Family::V4.bits()) => {
+                query.sizes = Some((Family::V4.bits(), Family::V4.bits()));
                 query.sizes_v6 = Some(self.sizes(v6)?);
+            }
+            [Some(v4), Some(v6)] => {
+                let (from, to) = self.sizes(v4)?;
+                // A site has a /24 of IPv4 and a /48 of IPv6, and a host has a /32 and a /64.
+                let doubled = ((2 * from).max(v6.length()), (2 * to).max(v6.length()));
+                query.sizes = Some((from, to));
+                query.sizes_v6 = Some(if self.accept(",") { self.sizes(v6)? } else { doubled });
             }
             [one, other] => query.sizes = Some(self.sizes(one.or(other).unwrap_or(query.block.value))?),
         }

@@ -18,7 +18,7 @@ use cidr_blocks::{Block, Family};
 
 use crate::context::ExecContext;
 use crate::error::Error;
-use crate::language::{Aggregate, CountQuery, HELP, Order, ParseError, SERIES, Statement, parse};
+use crate::language::{Aggregate, Calendar, CountQuery, HELP, Order, ParseError, SERIES, Statement, parse_with};
 use crate::lists::Lists;
 use crate::merge::Part;
 use crate::merge::RangeSums;
@@ -97,13 +97,15 @@ pub struct QueryOptions<'a> {
     pub lists: Option<&'a Lists>,
     /// The names for `by as` and `by country`.
     pub networks: Option<&'a dyn Networks>,
+    /// Reads times such as `yesterday`.
+    pub calendar: Option<&'a dyn Calendar>,
 }
 
 impl QueryOptions<'_> {
     /// Options for a query at a time: text format, 64 MiB, no row limit, no cancellation.
     pub fn at(now: Timestamp) -> Self {
         let (memory_bytes, max_rows, format) = (DEFAULT_MEMORY_BYTES, u64::MAX, Format::Text);
-        Self { now, memory_bytes, max_rows, format, stop: &|| false, lists: None, networks: None }
+        Self { now, memory_bytes, max_rows, format, stop: &|| false, lists: None, networks: None, calendar: None }
     }
 }
 
@@ -164,7 +166,7 @@ impl RowSink<'_> {
 impl Store {
     /// Parses a query, executes it, and writes the result to `out`.
     pub fn query(&self, text: &str, options: &QueryOptions<'_>, out: &mut dyn Write) -> Result<QueryStats, QueryError> {
-        match parse(text).map_err(|error| self.with_series(error))? {
+        match parse_with(text, options.calendar).map_err(|error| self.with_series(error))? {
             Statement::Count(query) if query.by.is_some() => {
                 let by = query.by.as_ref().expect("the guard has checked it");
                 self.grouped(&query, by, options, out)

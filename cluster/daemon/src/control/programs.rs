@@ -222,15 +222,35 @@ pub mod logd {
             flag("json"),
         ],
     );
+    /// The options `nodes` and `origins` have one element in each line.
+    #[doc(hidden)]
+    pub static COUNT: Declaration = read(
+        "count",
+        "the number of matching lines in the files of a manager, for each interval and by a value",
+        &[
+            required("regex", Text),
+            required("logs", Rest("\n")),
+            option("nodes", Text),
+            option("origins", Text),
+            SINCE,
+            UNTIL,
+            option("per_seconds", Number),
+            option("intervals", Number),
+            option("by", Text),
+            option("top", Number),
+            flag("ignore_case"),
+            flag("invert"),
+        ],
+    );
     pub static TRACE: Declaration = read(
         "trace",
-        "the lines of one mail on all nodes, from the files of a manager",
+        "the lines of the mails with a queue id, an address or a Message-ID, from the files of a manager",
         &[LOG, required("id", Text), SINCE, UNTIL, flag("json")],
     );
     /// Servers send it only for a client that has `control` over the whole repository: it gives up stored lines.
     pub static ACCEPT_LOSS: Declaration =
         change("accept-loss", "have a manager begin a new archive, because its files are lost for good", &[]);
-    pub(super) static ALL: &[&Declaration] = &[&LOGS, &LAG, &TAIL, &GREP, &TRACE, &ACCEPT_LOSS, &METRICS];
+    pub(super) static ALL: &[&Declaration] = &[&LOGS, &LAG, &TAIL, &GREP, &COUNT, &TRACE, &ACCEPT_LOSS, &METRICS];
 }
 
 const fn read(name: &'static str, help: &'static str, arguments: &'static [Argument]) -> Declaration {

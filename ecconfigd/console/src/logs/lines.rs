@@ -12,6 +12,7 @@ use ecconfigd_api::terms::OF_PAGE;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
+use super::counts::Matches;
 use super::search::{AROUND, LINES, MODES, Search, TRACE, trace_address};
 use super::{PROGRAM, managers};
 use crate::ask::{NodeReply, nodes_with};
@@ -38,6 +39,8 @@ struct Lines {
     /// The files that the manager could not read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unread: Vec<String>,
+    #[serde(flatten)]
+    matches: Matches,
     #[serde(skip)]
     can_trace: bool,
     #[serde(skip)]
@@ -106,6 +109,7 @@ impl Page for Lines {
             @if let Some(time) = &self.searched_until {
                 p.note { "The search took too long and ended at " (short(time)) ". Search a shorter time, or for whole words without context." }
             }
+            (self.matches.show(&self.search))
             @if self.problem.is_none() && self.lines.is_empty() { p.empty #nothing { (self.search.nothing()) } }
             @if let (true, Some(first)) = (self.has_earlier, self.lines.first()) {
                 p { a href=(self.search.before(&first.time)) { "Earlier lines" } }
@@ -167,6 +171,10 @@ impl Lines {
         self.complete_since = remainder.complete_since;
         self.lacks = remainder.lacks;
         self.manager.clone_from(&told.node);
+        // A count would take as long as a search that has timed out.
+        if self.searched_until.is_none() && visit.supports(Feature::LogCounts).await? {
+            self.matches = Matches::read(visit, &self.manager, &self.search, &self.log).await;
+        }
         Ok(())
     }
 

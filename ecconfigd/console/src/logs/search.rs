@@ -2,11 +2,16 @@
 
 use cluster_daemon::client::escape;
 use cluster_daemon::command_line::shell_word;
+use regex_syntax::hir::{Capture, Hir, HirKind};
 use serde::Deserialize;
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 pub(super) const LINES: usize = 200;
+/// About the most bars of a histogram.
+const BARS: usize = 60;
+/// The most frequent values that a page shows.
+const VALUES: usize = 10;
 /// As many as `follow.js` keeps.
 const FOLLOWED_LINES: usize = 5_000;
 
@@ -20,7 +25,7 @@ pub(super) const MODES: [(&str, &str); 4] = [
     (WORDS, "whole words (fastest)"),
     (TEXT, "any part of a line"),
     (REGEX, "regular expression"),
-    (TRACE, "queue id: trace a mail"),
+    (TRACE, "queue id or address: trace mail"),
 ];
 /// Longer than relays keep a mail in their queue.
 const TRACED_DAYS: i64 = 7;
@@ -107,21 +112,46 @@ impl Search {
         format!("logd grep --json --newest --ignore-case --lines={LINES}{around}{node}{time} -- {find} {log}")
     }
 
+    /// The command that counts the matches in each interval. The newest lines and a trace have no count.
+    pub(super) fn histogram_command(&self, log: &str) -> Option<String> {
+        let is_counted = !self.is_tail() && self.mode != TRACE;
+        is_counted.then(|| self.count_command(&format!("--intervals={BARS}"), log))
+    }
+
+    /// The first named group of a regular expression, and the command that counts its most frequent values.
+    pub(super) fn values_command(&self, log: &str) -> Option<(String, String)> {
+        let expression = regex_syntax::ParserBuilder::new().utf8(false).build().parse(&self.regex()).ok()?;
+        let group = first_group(&expression).filter(|_| self.mode != TRACE)?;
+        let command = self.count_command(&format!("--top={VALUES}{}", option("--by", &group)), log);
+        Some((group, command))
+    }
+
+    fn count_command(&self, options: &str, log: &str) -> String {
+        let selected = [option("--nodes", &self.node), option("--since", &self.since), option("--until", &self.until)];
+        let (find, log) = (shell_word(&self.regex()), shell_word(log));
+        format!("logd count --ignore-case {options}{} -- {find} {log}", selected.concat())
+    }
+
     /// The address of the same search with another end.
     pub(super) fn before(&self, until: &str) -> String {
-        let Self { manager, find, mode, around, node, .. } = self;
         let since = match self.since.trim() {
             // The newest lines of a quiet log may be older than a day.
             "" => days_before(until, 1).unwrap_or_else(|| SEARCHED.into()),
             since => since.to_owned(),
         };
+        self.between(&since, until)
+    }
+
+    /// The address of the same search in another time.
+    pub(super) fn between(&self, since: &str, until: &str) -> String {
+        let Self { manager, find, mode, around, node, .. } = self;
         let fields = [
             ("manager", manager.as_str()),
             ("find", find),
             ("mode", mode),
             ("around", around),
             ("node", node),
-            ("since", &since),
+            ("since", since),
             ("until", until),
         ];
         let given = fields.into_iter().filter(|(_, value)| !value.is_empty());
@@ -141,6 +171,13 @@ impl Search {
             }
             _ => "No line matches in that time.",
         }
+    }
+}
+
+fn first_group(expression: &Hir) -> Option<String> {
+    match expression.kind() {
+        HirKind::Capture(Capture { name: Some(name), .. }) => Some(name.to_string()),
+        kind => kind.subs().iter().find_map(first_group),
     }
 }
 

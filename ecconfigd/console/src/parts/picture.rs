@@ -26,6 +26,8 @@ struct Chart<'a> {
     /// The name of each color.
     legend: Vec<&'a str>,
     slots: Vec<Slot>,
+    /// Where a click on a slot leads, by the second at which the slot begins.
+    links: BTreeMap<i64, String>,
 }
 
 impl Chart<'_> {
@@ -38,12 +40,10 @@ impl Chart<'_> {
                         (self.time.labels())
                         (marks)
                         @for slot in &self.slots {
-                            rect.slot x=(percent(self.time.at(slot.begin))) width=(self.time.width(slot.begin, slot.end)) height="100%" {
-                                title {
-                                    "From " (utc(slot.begin))
-                                    @for (name, value) in self.columns.iter().zip(&slot.values) { "\n" (name) ": " (value) }
-                                }
-                            }
+                            // For the keyboard and for screen readers, the table has the same links.
+                            @if let Some(link) = self.links.get(&slot.begin) {
+                                a href=(link) tabindex="-1" aria-hidden="true" { (self.slot(slot)) }
+                            } @else { (self.slot(slot)) }
                         }
                     }
                 }
@@ -56,13 +56,30 @@ impl Chart<'_> {
         }
     }
 
+    fn slot(&self, slot: &Slot) -> Markup {
+        html! {
+            rect.slot x=(percent(self.time.at(slot.begin))) width=(self.time.width(slot.begin, slot.end)) height="100%" {
+                title {
+                    "From " (utc(slot.begin))
+                    @for (name, value) in self.columns.iter().zip(&slot.values) { "\n" (name) ": " (value) }
+                }
+            }
+        }
+    }
+
     fn table(&self) -> Markup {
         html! {
             table {
                 thead { tr { th { "From" } @for name in &self.columns { th { (name) } } } }
                 tbody {
                     @for slot in self.slots.iter().rev() {
-                        tr { th scope="row" { (utc(slot.begin)) } @for value in &slot.values { td { (value) } } }
+                        tr {
+                            th scope="row" {
+                                @if let Some(link) = self.links.get(&slot.begin) { a href=(link) { (utc(slot.begin)) } }
+                                @else { (utc(slot.begin)) }
+                            }
+                            @for value in &slot.values { td { (value) } }
+                        }
                     }
                 }
             }
@@ -79,10 +96,27 @@ pub(crate) fn bars(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, span: 
     let begin = counts.keys().copied().fold(span.0, i64::min);
     let end = counts.keys().copied().fold(span.1, i64::max);
     let time = TimeAxis::new(begin - begin % step_s, end - end % step_s + step_s);
+    bar_chart(title, "Events", time, counts, step_s, BTreeMap::new())
+}
+
+/// The same for the lines of a log. Each bar may lead to an address.
+pub(crate) fn histogram(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, links: BTreeMap<i64, String>) -> Markup {
+    let (Some(first), Some(last)) = (counts.keys().next(), counts.keys().next_back()) else { return html! {} };
+    bar_chart(title, "Lines", TimeAxis::new(*first, last + step_s), counts, step_s, links)
+}
+
+fn bar_chart(
+    title: &str,
+    unit: &str,
+    time: TimeAxis,
+    counts: &BTreeMap<i64, i64>,
+    step_s: i64,
+    links: BTreeMap<i64, String>,
+) -> Markup {
     let axis = ValueAxis::new(counts.values().copied().max().unwrap_or(0), 1);
     let gap = step_s / 10;
     let marks = html! {
-        (axis.labels("events"))
+        (axis.labels(&unit.to_lowercase()))
         @for (begin, count) in counts.iter().filter(|(_, count)| **count > 0) {
             @let top = axis.at(*count).min(99.0);
             rect.bar x=(percent(time.at(begin + gap))) width=(time.width(begin + gap, begin + step_s - gap))
@@ -92,7 +126,7 @@ pub(crate) fn bars(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, span: 
     let slot =
         |(begin, count): (&i64, &i64)| Slot { begin: *begin, end: begin + step_s, values: vec![count.to_string()] };
     let slots = counts.iter().map(slot).collect();
-    Chart { title, time, columns: vec!["Events"], legend: Vec::new(), slots }.show("values", &marks)
+    Chart { title, time, columns: vec![unit], legend: Vec::new(), slots, links }.show("values", &marks)
 }
 
 /// The owners of something, each with the second at which its turn began. The last turn lasts until `end`.
@@ -112,7 +146,7 @@ pub(crate) fn owners(title: &str, turns: &[(String, i64)], end: i64) -> Markup {
             rect.bar.(color(index)) x=(percent(time.at(slot.begin))) width=(time.width(slot.begin, slot.end)) height="100%" {}
         }
     };
-    Chart { title, time, columns: vec!["Owner"], legend, slots }.show("strip", &marks)
+    Chart { title, time, columns: vec!["Owner"], legend, slots, links: BTreeMap::new() }.show("strip", &marks)
 }
 
 /// A duration over time, with its name: when each step began, and the value until the next one. Both are seconds.
@@ -139,7 +173,8 @@ pub(crate) fn courses(title: &str, courses: &[TimeSeries<'_>], step_s: i64, end:
         }
     };
     let legend: Vec<&str> = courses.iter().map(|course| course.name).collect();
-    Chart { title, time, columns: legend.clone(), legend, slots: slots_of(courses, step_s) }.show("values", &marks)
+    let slots = slots_of(courses, step_s);
+    Chart { title, time, columns: legend.clone(), legend, slots, links: BTreeMap::new() }.show("values", &marks)
 }
 
 fn outline(course: &TimeSeries<'_>, step_s: i64, time: &TimeAxis, axis: &ValueAxis) -> String {

@@ -137,6 +137,58 @@ pub struct Remainder {
     pub lacks: Vec<String>,
 }
 
+/// The sums of `logd count`, as `--json` prints them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct Counts {
+    /// All matching lines.
+    pub total: u64,
+    /// By time, and then with the highest count first.
+    pub rows: Vec<CountRow>,
+    /// The lines that are in no row.
+    pub other: u64,
+    /// Those of them that were beyond the limit of different rows. Unless it is 0, a frequent value may be missing.
+    pub overflow: u64,
+    /// The length of an interval.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub per_s: Option<u32>,
+}
+
+/// The number of lines with one value in one interval. Each part of the answer to `count` is a list of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct CountRow {
+    /// When the interval begins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+    /// Empty for the lines that have no value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    pub count: u64,
+}
+
+/// The result of `count`. Its rows have come before, as parts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct CountAnswer {
+    pub counts: Counts,
+    pub remainder: Remainder,
+}
+
+impl CountAnswer {
+    /// Puts an answer together.
+    pub fn read(parts: &[serde_json::Value], result: &serde_json::Value) -> serde_json::Result<Self> {
+        let mut answer = Self::deserialize(result)?;
+        for part in parts {
+            answer.counts.rows.extend(Vec::<CountRow>::deserialize(part)?);
+        }
+        Ok(answer)
+    }
+}
+
 /// How a line of a followed file begins with `origin = true`. The file's path, perhaps the name of a container, and
 /// [`ORIGIN_END`] follow.
 #[doc(hidden)]

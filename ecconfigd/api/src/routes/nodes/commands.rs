@@ -310,6 +310,10 @@ impl App {
         if command.declaration == &programs::logd::TRACE {
             self.core.rollouts().require_plans()?;
         }
+        if command.declaration == &programs::logd::COUNT && !self.core.supports(Feature::LogCounts) {
+            let message = format!("this needs cluster version {}", Feature::LogCounts.version());
+            return Err(ApiError::new(Code::NotPossible, message).hint("run `logd count` on the manager"));
+        }
         let changes = command.declaration.changes;
         // A token or a limit may allow less than the account's role.
         let may = |role: &AccountRole| authorize(caller, Action::Command(*role)).is_ok();

@@ -3,6 +3,8 @@
 //! The zone is that of `TZ`, else of `/etc/localtime`, else UTC. It is read once. Conversions give what the C
 //! library's strftime gives in the C locale, because the names of existing files were made with it.
 
+use std::num::NonZeroU32;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use jiff::civil::{Date, Time};
@@ -44,7 +46,7 @@ pub fn local_time_of(
 }
 
 /// One conversion of strftime, such as `Y`. The modifiers `E` and `O` change nothing in the C locale.
-pub(crate) fn conversion(letter: char, seconds: u64) -> String {
+pub fn conversion(letter: char, seconds: u64) -> String {
     conversion_in(&ZONE, letter, seconds)
 }
 
@@ -54,6 +56,34 @@ pub(crate) fn conversion(letter: char, seconds: u64) -> String {
 /// from before the change, and so has one that it shows twice.
 pub(crate) fn seconds_of(date: (i32, u8, u8), clock: (u8, u8, u8)) -> Option<u64> {
     seconds_in(&ZONE, date, clock)
+}
+
+/// The interval of the local calendar that contains a time. All values are seconds. Intervals of whole days begin at
+/// midnight, also when the clocks change, and weeks begin on Monday.
+pub fn interval_around(seconds: u64, length_s: NonZeroU32) -> Range<u64> {
+    interval_in(&ZONE, seconds, length_s)
+}
+
+fn interval_in(zone: &TimeZone, seconds: u64, length_s: NonZeroU32) -> Range<u64> {
+    const HOUR_S: i64 = 3_600;
+    const WEEK_S: i64 = 7 * 24 * HOUR_S;
+    const FIRST_MONDAY_S: i64 = 4 * 24 * HOUR_S;
+    let time = timestamp(seconds);
+    let length_s = i64::from(length_s.get());
+    let offset_s = i64::from(zone.to_offset(time).seconds());
+    let origin_s = if length_s % WEEK_S == 0 { FIRST_MONDAY_S } else { 0 };
+    let start_of = |number: i64| {
+        let local_s = origin_s + number * length_s;
+        // The hour that the clock shows twice has intervals of its own.
+        let local = Timestamp::from_second(local_s).ok().filter(|_| length_s > HOUR_S);
+        let start = local.and_then(|local| zone.to_timestamp(TimeZone::UTC.to_datetime(local)).ok());
+        start.map_or(local_s - offset_s, Timestamp::as_second)
+    };
+    let mut number = (time.as_second() + offset_s - origin_s).div_euclid(length_s);
+    // The clock may have skipped or repeated the time at which an interval begins.
+    number -= i64::from(time.as_second() < start_of(number));
+    number += i64::from(time.as_second() >= start_of(number + 1));
+    start_of(number).max(0).unsigned_abs()..start_of(number + 1).max(0).unsigned_abs()
 }
 
 fn system_zone() -> TimeZone {
@@ -139,6 +169,24 @@ mod tests {
         assert_eq!(resolved((2026, 12, 31), (23, 59, 60)), "2027-01-01T00:00:00.000000+01:00");
         assert_eq!(resolved((2026, 2, 29), (0, 0, 0)), "2026-03-01T00:00:00.000000+01:00");
         assert_eq!(seconds_in(&berlin(), (1969, 12, 31), (0, 0, 0)), None);
+    }
+
+    #[test]
+    fn intervals_follow_the_local_calendar() {
+        let around = |time: &str, length_s: u32| {
+            let seconds = time.parse::<Timestamp>().unwrap().as_second().unsigned_abs();
+            let interval = interval_in(&berlin(), seconds, length_s.try_into().unwrap());
+            (rfc3339_in(&berlin(), interval.start * 1_000_000).replace(":00.000000", ""), interval.end - interval.start)
+        };
+        for (time, length_s, start, actual_s) in [
+            ("2026-10-25T23:30+01:00", 86_400, "2026-10-25T00:00+02:00", 90_000),
+            ("2026-03-29T12:00+02:00", 86_400, "2026-03-29T00:00+01:00", 82_800),
+            ("2026-10-25T02:30+02:00", 3_600, "2026-10-25T02:00+02:00", 3_600),
+            ("2026-10-25T02:30+01:00", 3_600, "2026-10-25T02:00+01:00", 3_600),
+            ("2026-12-18T21:45+01:00", 604_800, "2026-12-14T00:00+01:00", 604_800),
+        ] {
+            assert_eq!(around(time, length_s), (start.into(), actual_s), "{time}");
+        }
     }
 
     #[test]

@@ -2,13 +2,13 @@
 //! log line. Without a zone they are local.
 
 use std::str::FromStr;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use cluster_api::units::HumanDuration;
 use time::format_description::well_known::Rfc3339;
 use time::{Date, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset};
 
-use crate::local_time;
-use crate::path::{now_us, rfc3339_local};
+use crate::local_time::{self, rfc3339_local};
 
 const DAY_US: u64 = 86_400_000_000;
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
@@ -26,9 +26,21 @@ pub struct Moment {
     pub us: u64,
     /// Typed without a day: the last time that the clock showed this.
     is_clock: bool,
+    /// Typed without a time of day.
+    is_day: bool,
 }
 
 impl Moment {
+    /// Parses a text that is typed at `now_us`.
+    pub fn parse_at(text: &str, now_us: u64) -> Result<Self, TimeError> {
+        parse(text, now_us).ok_or(TimeError)
+    }
+
+    /// The end of the day, if a whole day was typed.
+    pub fn end_of_day_us(self) -> Option<u64> {
+        local(local_date(self.us).filter(|_| self.is_day)?.next_day()?, Time::MIDNIGHT)
+    }
+
     /// The time as the end of a range: behind its start, also if that was before midnight.
     pub fn after(self, since: Option<Self>) -> u64 {
         if self.is_clock && since.is_some_and(|since| since.us >= self.us) { self.us + DAY_US } else { self.us }
@@ -39,13 +51,14 @@ impl FromStr for Moment {
     type Err = TimeError;
 
     fn from_str(text: &str) -> Result<Self, TimeError> {
-        parse(text, now_us()).ok_or(TimeError)
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Self::parse_at(text, u64::try_from(now.as_micros()).unwrap_or(u64::MAX))
     }
 }
 
 fn parse(text: &str, now: u64) -> Option<Moment> {
     let text = text.trim();
-    let fixed = |us| Moment { us, is_clock: false };
+    let fixed = |us| Moment { us, is_clock: false, is_day: false };
     if let Ok(time) = OffsetDateTime::parse(text, &Rfc3339) {
         return us_of(time).map(fixed);
     }
@@ -192,7 +205,7 @@ impl Typed {
             self.clock?;
             let us = at(today)?;
             let us = if us > now { at(today.previous_day()?)? } else { us };
-            return Some(Moment { us, is_clock });
+            return Some(Moment { us, is_clock, is_day: false });
         }
         let (month, day) = (Month::try_from(self.month?).ok()?, self.day?);
         let of_year = |year| Date::from_calendar_date(year, month, day).ok().and_then(at);
@@ -201,7 +214,7 @@ impl Typed {
             // The last such day.
             None => of_year(today.year()).filter(|us| *us <= now).or_else(|| of_year(today.year() - 1))?,
         };
-        Some(Moment { us, is_clock })
+        Some(Moment { us, is_clock, is_day: self.clock.is_none() })
     }
 }
 
