@@ -451,6 +451,38 @@ fn second_reader_of_subscriber_is_refused() {
 }
 
 #[test]
+fn below_needs_lines_and_no_contradiction() {
+    for (pattern, alarm, expected) in [
+        ("sent", "below = 3", "accepted"),
+        ("sent", "below = 3, across = 'subcluster', report_only = true", "accepted"),
+        ("sent", "below = 0", "below must be 1 to 10000"),
+        ("sent", "below = 3, count = 9", "either count or below"),
+        ("sent", "below = 3, across = 'node'", "always counts across the subcluster"),
+        ("sent", "below = 3, report_only = false", "blocks nothing"),
+        ("(?P<ip>.+)", "below = 3", "below counts lines, and not addresses"),
+    ] {
+        let text = format!("[series.a]\nlog = 'mail'\npattern = '{pattern}'\nalarm = {{ {alarm} }}\n");
+        let found = findings(DocumentKind::Cidr, &text);
+        assert!(found.contains(expected), "{alarm}: {found}");
+        assert!(found == "accepted" || found.contains("default/cidr.toml:4:"), "{found}");
+    }
+}
+
+#[test]
+fn wrong_heartbeat_is_refused_without_its_url() {
+    for (keys, expected) in [
+        ("url = 'https://other.example/hush'", "other.example is not among the hosts"),
+        ("url = 'http://ping.example/hush'", "https:// only"),
+        ("url = 'https://ping.example/hush'\nevery = '0s'", "every must be at least 1s"),
+        ("every = '1m'", "url"),
+    ] {
+        let text = format!("[outbound]\nhosts = ['ping.example']\n[heartbeat]\n{keys}\n");
+        let error = parse_local::<Ecconfigd>("ecconfigd.toml", text.as_bytes()).unwrap_err().to_string();
+        assert!(error.contains(expected) && !error.contains("hush"), "{error}");
+    }
+}
+
+#[test]
 fn findings_about_cidr_toml() {
     let kind = DocumentKind::Cidr;
     insta::assert_snapshot!(findings(
@@ -620,7 +652,10 @@ fn every_key_is_documented_and_in_sample() {
         ),
         (DocumentKind::Boot, vec![""]),
         (DocumentKind::Agent, vec!["", "[[service]]", "[[service]]\n[[service.install]]"]),
-        (DocumentKind::Ecconfigd, vec!["", "[outbound]", "[webhook]", "[oidc]", "[backup]", "[console_certificate]"]),
+        (
+            DocumentKind::Ecconfigd,
+            vec!["", "[outbound]", "[webhook]", "[heartbeat]", "[oidc]", "[backup]", "[console_certificate]"],
+        ),
         (DocumentKind::Eccfg, vec![""]),
     ];
     for (kind, tables) in tables {

@@ -6,18 +6,14 @@ use cluster_api::Level;
 use cluster_api::diagnosis::ClusterFinding;
 use cluster_api::name_lists::many_names;
 use cluster_api::text::printable;
+use cluster_api::timeline::{TimelineCommit, TimelineEntry, TimelineFinding};
 
 use crate::output::{Style, Ui};
 
 /// The lines of findings of one kind. The first one stands for the others.
 pub(crate) fn lines(group: &[&ClusterFinding], ui: &Ui) -> Vec<String> {
     let Some((first, others)) = group.split_first() else { return Vec::new() };
-    let label = match first.level {
-        _ if first.silenced.is_some() => "mute".to_owned(),
-        Level::Ok => ui.styled(Style::Green, "ok  "),
-        Level::Warn => ui.styled(Style::Yellow, "warn"),
-        Level::Bad => ui.styled(Style::Red, "BAD "),
-    };
+    let label = label(first, ui);
     let mut lines = vec![format!("{label}  {}  {}: {}", place(first), first.check, printable(&first.message))];
     if !others.is_empty() {
         let others: Vec<&str> = others.iter().map(|other| other.node.as_deref().unwrap_or(&other.subject)).collect();
@@ -29,8 +25,7 @@ pub(crate) fn lines(group: &[&ClusterFinding], ui: &Ui) -> Vec<String> {
             Some(silence) => format!("Silenced by {} until {}: {}", silence.by, silence.until, silence.reason),
             None => first.remedy.clone(),
         };
-        let subject = if first.subject.is_empty() { String::new() } else { format!(" ({})", first.subject) };
-        lines.push(printable(&format!("      {}{subject} since {}", first.code, first.since)));
+        lines.push(printable(&format!("      {} since {}", code_and_subject(first), first.since)));
         lines.push(printable(&format!("      {advice}")));
     }
     lines
@@ -49,6 +44,35 @@ pub(crate) fn passed_line(passed: &[&ClusterFinding], ui: &Ui) -> Option<String>
     Some(format!("{}  {nodes}  {}: {messages}{more}", ui.styled(Style::Green, "ok  "), passed.first()?.check))
 }
 
+/// The line of a finding or a commit, which begins with its time.
+pub(crate) fn timeline_line(entry: &TimelineEntry, ui: &Ui) -> String {
+    let (label, text) = match entry {
+        TimelineEntry::Commit(TimelineCommit { repo, revision, pushed_by, title, .. }) => {
+            (format!("r{revision:<3}"), format!("{repo}  {pushed_by}: {title}"))
+        }
+        TimelineEntry::Finding(entry) => {
+            let TimelineFinding { finding, until } = &**entry;
+            let until = until.as_deref().unwrap_or("now");
+            let text = format!("{}  {} until {until}: {}", place(finding), code_and_subject(finding), finding.message);
+            (label(finding, ui), text)
+        }
+    };
+    format!("{}  {label}  {}", printable(entry.time()), printable(&text))
+}
+
 pub(crate) fn place(finding: &ClusterFinding) -> &str {
     finding.node.as_deref().unwrap_or("cluster")
+}
+
+fn label(finding: &ClusterFinding, ui: &Ui) -> String {
+    match finding.level {
+        _ if finding.silenced.is_some() => "mute".to_owned(),
+        Level::Ok => ui.styled(Style::Green, "ok  "),
+        Level::Warn => ui.styled(Style::Yellow, "warn"),
+        Level::Bad => ui.styled(Style::Red, "BAD "),
+    }
+}
+
+fn code_and_subject(finding: &ClusterFinding) -> String {
+    if finding.subject.is_empty() { finding.code.clone() } else { format!("{} ({})", finding.code, finding.subject) }
 }

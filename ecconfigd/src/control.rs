@@ -110,12 +110,14 @@ fn describe(file: PathBuf, args: &ConfigArgs, origins: bool) -> Result<Value, Fa
     Ok(without_secrets(document).to_toml(false).into())
 }
 
-/// The URL of a webhook is the login of some services, and every reader may send `config show`.
-fn without_secrets(document: Effective) -> Effective {
-    match document.origin(&KeyPath::keys(["webhook", "url"])) {
-        Some(secret) => document.only(&|location| *location != secret),
-        None => document,
+/// The URL of a webhook or a heartbeat is the login of some services, and every reader may send `config show`.
+fn without_secrets(mut document: Effective) -> Effective {
+    for table in ["webhook", "heartbeat"] {
+        if let Some(secret) = document.origin(&KeyPath::keys([table, "url"])) {
+            document = document.only(&|location| *location != secret);
+        }
     }
+    document
 }
 
 fn read(file: &Path) -> Result<Effective, Failure> {
@@ -139,6 +141,18 @@ fn readiness_name(readiness: &Readiness) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn url_of_the_heartbeat_is_not_shown() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(CONFIG_FILE);
+        let text =
+            "[webhook]\nurl = 'https://a.example/hush'\n[heartbeat]\nurl = 'https://b.example/hush'\nevery = '5m'\n";
+        std::fs::write(&file, text).unwrap();
+        let shown = describe(file, &ConfigArgs { file: Some(CONFIG_FILE.into()), key: None }, false).unwrap();
+        let shown = shown.as_str().unwrap();
+        assert!(shown.contains("5m") && !shown.contains("hush"), "{shown}");
+    }
 
     #[test]
     fn url_of_the_webhook_is_not_shown() {

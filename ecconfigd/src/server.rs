@@ -182,6 +182,7 @@ impl Server {
         reload.changed.extend((config.backup != fresh.backup).then_some("backup"));
         reload.changed.extend((config.outbound != fresh.outbound).then_some("outbound"));
         reload.changed.extend((config.webhook != fresh.webhook).then_some("webhook"));
+        reload.changed.extend((config.heartbeat != fresh.heartbeat).then_some("heartbeat"));
         reload.changed.extend((config.oidc != fresh.oidc).then_some("oidc"));
         reload
             .changed
@@ -191,6 +192,7 @@ impl Server {
         (config.limits, config.log, config.backup) = (limits, fresh.log, fresh.backup);
         (config.outbound, config.webhook) = (fresh.outbound, fresh.webhook);
         config.console_certificate = fresh.console_certificate;
+        config.heartbeat = fresh.heartbeat;
         config.oidc = fresh.oidc;
         self.app.reconfigure(&config);
         Ok(reload)

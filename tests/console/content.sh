@@ -66,3 +66,25 @@ begin_rollout_of_two() {
   put default/web/plain 'Follow it' <<<3
   eccfg rollout abort "$first"
 }
+
+# A line raises an alert, whose finding ends after some seconds. Two further lines get their client blocked.
+raise_alarms() {
+  put default/cidr.toml 'Watch the log' <<'END'
+[series.oom]
+log = "web"
+pattern = '^kernel: Out of memory'
+alarm = { count = 1, across = "node", report_only = true, block_for = "40s" }
+
+[series.guess]
+log = "web"
+pattern = 'wrong password from (?P<ip>\S+)'
+alarm = { count = 2, across = "node" }
+END
+  eccfg wait
+  log_line 'kernel: Out of memory: Killed process 7'
+  log_line 'wrong password from 203.0.113.99'
+  log_line 'wrong password from 203.0.113.9'
+  log_line 'wrong password from 203.0.113.9'
+}
+
+add_reader() { eccfg user add rita --password-stdin --role reader --path default:default/web <<<'a-long-password'; }

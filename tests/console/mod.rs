@@ -7,5 +7,6 @@
 pub mod browser;
 mod editing;
 mod operations;
+mod timeline;
 pub mod tour;
 mod unused;

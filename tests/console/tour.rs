@@ -10,7 +10,7 @@ use serde_json::json;
 use super::browser::{Browser, DESK, ESCAPE, PHONE, Screen};
 
 /// Pages that show a cluster after its first commits.
-const PAGES: [&str; 27] = [
+const PAGES: [&str; 28] = [
     "/",
     "/nodes",
     "/nodes/n1",
@@ -35,6 +35,7 @@ const PAGES: [&str; 27] = [
     "/logs/web",
     "/counters",
     "/commands",
+    "/timeline",
     "/accounts",
     "/accounts/users/admin",
     "/audit",
@@ -76,7 +77,7 @@ fn check_menus(browser: &Browser) {
     browser.choose("Nodes");
     eventually("the menu has led to the nodes", || browser.address().ends_with("/nodes").then_some(()));
     browser.show_on(DESK);
-    eventually("a wide screen shows all pages", || (browser.run(ROWS, &[]) == json!([13, 1])).then_some(()));
+    eventually("a wide screen shows all pages", || (browser.run(ROWS, &[]) == json!([14, 1])).then_some(()));
 }
 
 #[test]

@@ -4,7 +4,6 @@
 //! A read-only mount covers the directory, so files that a running program has open stay writable.
 
 use lab::network::in_own_network;
-use nix::sched::{CloneFlags, unshare};
 
 use super::fleet::{Fleet, SERIES, wait};
 
@@ -68,8 +67,6 @@ table! {
 }
 
 fn play(row: &Row, fault: Fault, codes: &[&str]) {
-    unshare(CloneFlags::CLONE_NEWNS).unwrap();
-    lab::ok(std::process::Command::new("mount").args(["--make-rprivate", "/"]));
     let mut fleet = start(row);
     (row.work)(&fleet, 1);
     wait_for(&mut fleet, row, "the first work", |fleet| (row.is_done)(fleet, 1));

@@ -38,6 +38,7 @@ pub const OF_SERVERS: &[Fault] = &[
     fault("server-down", |f| f.kill("n3", "ecconfigd"), NOTHING, "systemctl start"),
     fault("no-leader", |f| ["n2", "n3"].iter().for_each(|node| f.kill(node, "ecconfigd")), start_majority, "Start the voting servers"),
     fault("server-read-only", |f| f.configure("n2", FULL_DISK), |f| f.configure("n2", ""), "Free disk space on n2"),
+    fault("heartbeat-missing", |f| f.configure("n2", UNHEARD_HEARTBEAT), |f| f.configure("n2", ""), "Copy `[outbound]` and `[heartbeat]`"),
     fault("clock-wrong", set_clock_ahead, |f| f.restart("n3", "ecconfigd"), "the clock is not synchronized"),
 ];
 
@@ -53,6 +54,7 @@ pub const OF_SETTINGS: &[Fault] = &[
     fault("console-certificate-unusable", |f| f.configure("n1", MISSING_CERTIFICATE), |f| f.configure("n1", ""), "Correct or renew"),
     fault("webhook-key-plain", sh!("echo hush hush > secret"), sh!("echo whsec_aHVzaCBodXNo > secret"), "the key in base64"),
     fault("webhook-failing", refuse_alerts, accept_alerts, "systemctl reload"),
+    fault("heartbeat-failing", |f| f.configure("n1", UNHEARD_HEARTBEAT), |f| f.configure("n1", ""), "Fix the receiver"),
     fault("no-leader", |f| f.configure("n1", FULL_DISK), |f| f.configure("n1", ""), "free their disks"),
     fault("secret-expiring", |f| store_certificate(f, 1), |f| store_certificate(f, 90), "Renew the certificate"),
     fault("secret-expired", |f| store_certificate(f, 0), |f| store_certificate(f, 90), "Renew the certificate"),
@@ -84,6 +86,8 @@ pub const OF_SERVICES: &[Fault] = &[
     fault("agent-settings-refused", sh!("echo '[[' >> web/etc/agent.toml"), sh!("sed -i '$d' web/etc/agent.toml"), "Correct the file"),
     fault("facts-outdated", render_wrong_fact, NOTHING, "eccfg node facts"),
     fault("disk-full", sh!("cat /dev/zero > web/eccfg-agent/filler || true"), sh!("rm web/eccfg-agent/filler"), "web/eccfg-agent on web"),
+    fault("disk-low", sh!("mkdir spool; mount -t tmpfs -o size=1000k spool spool; head -c 930k /dev/zero > spool/queue"),
+        sh!("rm spool/queue; umount spool"), "spool on web"),
     fault("disk-read-only", sh!("mount --bind -o ro web/conf web/conf"), sh!("umount -l web/conf"), "web/conf for writing"),
 ];
 
@@ -133,6 +137,8 @@ pub const OF_BLOCKS: &[Fault] = &[
         |f| f.restart("web", "logd"), "and restart it"),
 ];
 
+/// Nothing listens at this port of the fleet's own network.
+const UNHEARD_HEARTBEAT: &str = "[heartbeat]\nurl = 'https://localhost:1/'\n";
 const FULL_DISK: &str = "[limits]\nmin_free_bytes = '1000TiB'\n";
 
 fn render_wrong_fact(fleet: &mut Fleet) {

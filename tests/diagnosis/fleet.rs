@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use lab::receiver::Receiver;
 use lab::{Program, eventually, ok};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -27,6 +28,8 @@ settle = "0s"
 pub struct Fleet {
     /// By node and unit. Before `dir`, so that they end first.
     programs: BTreeMap<(String, String), Program>,
+    /// By node and unit: where a daemon listens whose usual port another node has.
+    pub listen: BTreeMap<(String, String), String>,
     pub receiver: Receiver,
     events: Vec<Value>,
     _runtime: tokio::runtime::Runtime,
@@ -49,9 +52,19 @@ impl Fleet {
     /// Starts the servers `n1`, `n2`, … and the agent of `web`. The operator's working copy is `me`.
     pub fn start(servers: usize) -> Self {
         lab::needs(&[lab::Need::Tool("curl"), lab::Need::Tool("nft")]);
+        // Every agent that sees a file system would report it once a test has filled it.
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        ok(Command::new("mount").args(["--make-rprivate", "/"]));
         let (dir, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
         let receiver = runtime.block_on(Receiver::start(dir.path(), &["HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"]));
-        let mut fleet = Self { programs: BTreeMap::new(), receiver, events: Vec::new(), _runtime: runtime, dir };
+        let mut fleet = Self {
+            programs: BTreeMap::new(),
+            listen: BTreeMap::new(),
+            receiver,
+            events: Vec::new(),
+            _runtime: runtime,
+            dir,
+        };
         fleet.sh("echo whsec_aHVzaCBodXNo > secret");
         (1..=servers).for_each(|number| fleet.add_server(number));
         let newest = format!(r#""reached":{}"#, cluster_api::version::NEWEST);
@@ -176,6 +189,9 @@ impl Fleet {
         }
         if unit == "cidr" {
             command.arg("--logs").arg(home.join("logd/journal"));
+        }
+        if let Some(address) = self.listen.get(&(node.into(), unit.into())) {
+            command.args(["--listen", address]);
         }
         let log = fs::File::options().create(true).append(true).open(home.join(format!("{unit}.log"))).unwrap();
         command.arg("--data").arg(home.join(unit)).envs(environment.iter().copied()).stderr(log);

@@ -1,9 +1,11 @@
 //! One diagnosis: what breaks is named everywhere, its remedy works, and a healthy cluster has no finding.
 
+mod alerts;
 mod disks;
 mod faults;
 mod fleet;
 mod takeover;
+mod timeline;
 
 use std::time::{Duration, Instant};
 

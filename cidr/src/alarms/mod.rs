@@ -15,6 +15,7 @@
 //!   state.
 
 mod blocks;
+mod minimums;
 #[cfg(test)]
 mod model;
 mod node_addresses;
@@ -33,6 +34,7 @@ use serde::{Deserialize, Serialize};
 
 use self::blocks::{BlockList, MEMORY_S};
 pub use self::blocks::{BlockedEntry, Overflow};
+use self::minimums::Minimums;
 pub use self::node_addresses::NodeAddresses;
 use self::rates::Rates;
 pub use self::tally::{Cursor, Page};
@@ -49,6 +51,8 @@ pub const LIST: &str = "blocked";
 const ORDER_S: i64 = 2;
 /// How far the clock of another node may be ahead. Its later events would count for too long.
 const MAX_AHEAD_S: i64 = 600;
+/// The daemon reads the clock several times a second. After a larger step, it has not counted the lines in between.
+const MAX_STEP_S: u64 = 60;
 
 /// A threshold was reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +101,7 @@ pub struct Alarms {
     /// The addresses on the interfaces of all nodes.
     interfaces: NodeAddresses,
     rates: Rates,
+    minimums: Minimums,
     tally: Tally,
     blocked: BlockList,
     /// What alarms that only report would have blocked. It stays on this node.
@@ -117,6 +122,9 @@ pub struct SavedAlarms {
     reported: Vec<BlockedEntry>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     rates: Vec<BlockedEntry>,
+    /// The series that had too few lines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    below_minimum: Vec<String>,
 }
 
 impl SavedAlarms {
@@ -140,6 +148,7 @@ impl Alarms {
         }
         self.tally.max_watched = limits.max_watched as usize;
         self.rates.retain(&self.rules);
+        self.minimums.configure(&self.rules, now);
         self.forget_old(now);
         for (series, rule) in &self.rules {
             match (former.get(series).map(|former| former.across), rule.across) {
@@ -192,6 +201,9 @@ impl Alarms {
     /// Notices a clock that was set back by more than a day. Its blocks and events would count until their dates.
     pub fn follow_clock(&mut self, now: Timestamp) {
         let before = std::mem::replace(&mut self.last_now, now);
+        if before.abs_diff(now) > MAX_STEP_S {
+            self.minimums.interrupt_all(now);
+        }
         if before - now > MEMORY_S {
             self.blocked.set_back(before, now);
             self.reported.set_back(before, now);
@@ -307,6 +319,9 @@ impl Alarms {
             self.forget_old(now);
             self.tally.shrink();
         }
+        if rule.is_minimum {
+            return None;
+        }
         if rule.counts_lines {
             return self.rates.raise(key, rule, &reached?, now);
         }
@@ -368,6 +383,7 @@ impl Alarms {
             counted: self.counted.clone(),
             reported,
             rates: self.raised_rates(now),
+            below_minimum: self.below_minimum(now).into_iter().map(|(series, _)| series).collect(),
         }
     }
 
@@ -393,6 +409,7 @@ impl Alarms {
         }
         self.rates = Rates::restore(saved.rates);
         self.rates.retain(&self.rules);
+        saved.below_minimum.iter().for_each(|series| self.minimums.resume(series, now));
         self.counted = saved.counted;
     }
 
@@ -485,6 +502,23 @@ impl Alarms {
     /// The alarms that count lines, and whose findings last.
     pub fn raised_rates(&self, now: Timestamp) -> Vec<BlockedEntry> {
         self.rates.running(now).cloned().collect()
+    }
+
+    /// The series that have fewer lines than their alarms' `below`, with those that other nodes have sent.
+    pub fn below_minimum(&mut self, now: Timestamp) -> Vec<(String, Alarm)> {
+        let mut below = Vec::new();
+        for (series, rule) in self.minimums.due(now) {
+            let key = (series.clone(), NO_ADDRESS.into());
+            if self.tally.reached(&key, now - seconds(rule.within), rule.count.into()).is_none() {
+                below.push((series.to_string(), *rule));
+            }
+        }
+        below
+    }
+
+    /// Notes that the log of a series cannot be read, which is not the same as a log without lines.
+    pub fn interrupt(&mut self, series: &str, now: Timestamp) {
+        self.minimums.interrupt(series, now);
     }
 
     /// What alarms that only report would block now.

@@ -42,7 +42,7 @@ impl Rates {
         self.0.retain(|series, entry| {
             let Some(rule) = rules.get(series.as_str()) else { return false };
             entry.until = entry.until.min(entry.changed + seconds(rule.block_for));
-            rule.counts_lines
+            rule.counts_lines && !rule.is_minimum
         });
     }
 

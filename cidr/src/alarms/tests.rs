@@ -259,3 +259,50 @@ fn node_never_drops_its_own_network() {
     assert!(in_force(&alarms, 1_000).is_empty());
     assert_eq!(count(&mut alarms, "10.1.0.2", 5, 1_000).as_deref(), Some("10.1.0.2/32"));
 }
+
+/// A node that expects three lines in ten minutes, and has started at this time.
+fn expecting_lines(node: &str, started: Timestamp) -> Alarms {
+    let across = Across::Subcluster;
+    let rule = Alarm { count: 3, across, report_only: true, counts_lines: true, is_minimum: true, ..Alarm::default() };
+    let mut alarms = Alarms::new(node);
+    alarms.follow_clock(started);
+    alarms.configure(BTreeMap::from([("fail".into(), rule)]), Vec::new(), &Blocked::default(), started);
+    alarms
+}
+
+fn lacks_lines(alarms: &mut Alarms, now: Timestamp) -> bool {
+    !alarms.below_minimum(now).is_empty()
+}
+
+#[test]
+fn minimum_counts_the_lines_of_all_nodes() {
+    let mut busy = expecting_lines("n1", 1_000);
+    let mut spare = expecting_lines("n2", 1_000);
+    assert!(!lacks_lines(&mut spare, 1_599), "it has just started");
+    assert!(lacks_lines(&mut spare, 1_600));
+    assert_eq!(count(&mut busy, "0.0.0.0", 2, 1_700), None);
+    spare.merge_page("n1", &busy.page(Cursor::default(), 1_700), 1_700);
+    assert!(lacks_lines(&mut spare, 1_700));
+    assert_eq!(count(&mut spare, "0.0.0.0", 1, 1_800), None, "enough lines raise nothing");
+    assert!(!lacks_lines(&mut spare, 2_299));
+    assert!(lacks_lines(&mut spare, 2_300));
+}
+
+#[test]
+fn restart_neither_begins_nor_ends_a_shortage() {
+    for (stopped, was_short) in [(1_500, false), (1_700, true)] {
+        let saved = expecting_lines("n1", 1_000).saved(stopped);
+        let mut restarted = expecting_lines("n1", 9_000);
+        restarted.restore(saved, 9_000);
+        assert_eq!(lacks_lines(&mut restarted, 9_000), was_short);
+    }
+}
+
+#[test]
+fn time_without_counting_is_no_shortage() {
+    let mut alarms = expecting_lines("n1", 1_000);
+    alarms.interrupt("fail", 1_500);
+    assert!(!lacks_lines(&mut alarms, 2_099) && lacks_lines(&mut alarms, 2_100));
+    alarms.follow_clock(9_000);
+    assert!(!lacks_lines(&mut alarms, 9_599) && lacks_lines(&mut alarms, 9_600));
+}

@@ -113,6 +113,9 @@ fn follow_log(service: &Service, log: &str, dir: &Path, stop: &CancellationToken
                 last_error = message;
             }
             service.problems.set(LOG_UNREADABLE, log, Some(format!("the log {log} cannot be read: {last_error}")));
+            for rule in service.settings().rules.iter().filter(|rule| rule.log == log) {
+                service.with_alarms(|alarms, now| alarms.interrupt(&rule.series, now));
+            }
             let deadline = Instant::now() + RETRY_DELAY;
             while Instant::now() < deadline && !is_over() {
                 std::thread::sleep(Duration::from_millis(100));

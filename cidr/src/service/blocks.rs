@@ -11,15 +11,19 @@ use cluster_api::error::Chain;
 use cluster_api::sync::locked;
 use cluster_daemon::control::run_dir;
 use cluster_daemon::os::files;
+use cluster_documents::schema::cidr::Series;
 
 use super::Service;
 use crate::alarms::{self, Alarms, BlockRefused, BlockedEntry, Outcome, Page, Raised};
 use crate::counters::LineEvent;
 use crate::metrics::SeriesLabel;
 use crate::positions::LogPosition;
+use crate::settings::Settings;
 
 /// In the directory of the sockets: the list for other programs.
 const LIST_FILE: &str = "cidr-blocked";
+/// The time of a block is a little later than that of its last line, and clocks differ.
+const LINES_MARGIN_S: u64 = 60;
 
 /// The running blocks, for lookups and queries.
 pub struct Published {
@@ -122,9 +126,11 @@ impl Service {
 
     /// The running blocks, and those that alarms only report.
     pub fn block_infos(&self) -> Vec<BlockInfo> {
+        let settings = self.settings();
         self.with_alarms(|alarms, now| {
-            let reported = alarms.reported(now).map(|(_, entry)| BlockInfo { report_only: true, ..info(entry) });
-            alarms.running(now).map(|(_, entry)| info(entry)).chain(reported).collect()
+            let reported = alarms.reported(now);
+            let reported = reported.map(|(_, entry)| BlockInfo { report_only: true, ..with_lines(entry, &settings) });
+            alarms.running(now).map(|(_, entry)| with_lines(entry, &settings)).chain(reported).collect()
         })
     }
 
@@ -186,6 +192,16 @@ pub fn info(entry: &BlockedEntry) -> BlockInfo {
         nodes: entry.nodes.iter().map(plain).collect(),
         until: jiff::Timestamp::from_second(entry.until).unwrap_or(jiff::Timestamp::MAX).to_string(),
         by_hand: entry.by_hand,
-        report_only: false,
+        ..BlockInfo::default()
     }
+}
+
+/// Adds where the lines are that have led to a block, if this node knows its series.
+fn with_lines(entry: &BlockedEntry, settings: &Settings) -> BlockInfo {
+    let Some(Series { source: Some(source), alarm: Some(alarm), .. }) = settings.cidr.series.get(&entry.series) else {
+        return info(entry);
+    };
+    let since = entry.changed.saturating_sub_unsigned(alarm.within.get().as_secs() + LINES_MARGIN_S);
+    let lines_since = jiff::Timestamp::from_second(since).ok().map(|since| since.to_string());
+    BlockInfo { log: Some(source.log.clone()), lines_since, ..info(entry) }
 }

@@ -9,7 +9,7 @@ use cluster_api::symptoms::Symptom;
 use cluster_api::sync::locked;
 
 use super::Service;
-use crate::alarms::Usage;
+use crate::alarms::{Alarms, Usage};
 use crate::block_set::BlockSet;
 use crate::log_reports::LogReport;
 use crate::settings::Settings;
@@ -18,7 +18,7 @@ use crate::settings::Settings;
 const OVERFLOW_S: i64 = 86_400;
 
 /// The kinds of findings.
-pub const CODES: [&str; 16] = [
+pub const CODES: [&str; 17] = [
     REFUSED,
     BLOCKS_FULL,
     WATCHED_FULL,
@@ -35,12 +35,14 @@ pub const CODES: [&str; 16] = [
     PRIVATE_BLOCKED,
     NEVER_LIST_MISSING,
     LINES_MATCHED,
+    LINES_MISSING,
 ];
 pub(super) const ADDRESSES_UNPROTECTED: &str = "addresses-unprotected";
 pub(super) const ADDRESSES_EXEMPTED: &str = "addresses-exempted";
 const PRIVATE_BLOCKED: &str = "private-blocked";
 const NEVER_LIST_MISSING: &str = "never-list-missing";
 const LINES_MATCHED: &str = "lines-matched";
+const LINES_MISSING: &str = "lines-missing";
 pub(super) const BLOCKS_FULL: &str = "blocks-full";
 pub(super) const BLOCKS_LOST: &str = "blocks-lost";
 pub(super) const WATCHED_FULL: &str = "watched-full";
@@ -128,6 +130,12 @@ impl Service {
         for entry in self.with_alarms(|alarms, now| alarms.raised_rates(now)) {
             let Some(rule) = settings.rules.iter().find(|rule| rule.series == entry.series) else { continue };
             found.push(Symptom::new(LINES_MATCHED, &rule.series, format!("{} in the log {}", entry.reason, rule.log)));
+        }
+        for (series, alarm) in self.with_alarms(Alarms::below_minimum) {
+            let Some(rule) = settings.rules.iter().find(|rule| rule.series == series) else { continue };
+            let lines = if alarm.count == 1 { "no line".into() } else { format!("fewer than {} lines", alarm.count) };
+            let message = format!("{series}: {lines} within {} in the log {}", alarm.within, rule.log);
+            found.push(Symptom::new(LINES_MISSING, series, message));
         }
         found
     }

@@ -28,6 +28,7 @@ pub mod source;
 pub mod spec;
 pub mod sync;
 pub mod text;
+pub mod timeline;
 pub mod units;
 pub mod uptime;
 pub mod verdict;

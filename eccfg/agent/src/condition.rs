@@ -40,7 +40,7 @@ pub(super) async fn report(
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let lost = LostSecrets::new(&data);
     let mut address = AddressCheck::new(&node, &wc);
-    let mut probe = Probe::new(vec![data, wc]);
+    let mut probe = Probe::new(vec![data, wc]).with_free_space();
     let mut backoff = Backoff::new(Duration::from_millis(500), REPEAT_INTERVAL);
     let mut sent: Option<(Condition, Instant)> = None;
     let mut wrong_clock: Option<Symptom> = None;

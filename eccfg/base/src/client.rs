@@ -11,6 +11,7 @@ use cluster_api::hand_work::{HandWork, HandWorkQuery};
 use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::redo::OwnRevert;
 use cluster_api::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
+use cluster_api::timeline::Timeline;
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
 use cluster_api::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, RolloutSummary, Stop};
@@ -153,6 +154,14 @@ impl ConfigClient {
     /// The findings of this moment. `None` from a released server, which lacks the route.
     pub async fn findings(&self) -> Result<Option<Vec<ClusterFinding>>, ClientError> {
         match self.client.send(Call::get("/api/v1/findings").query("fresh", true)).await {
+            Err(ClientError::Api(error)) if error.status == 404 => Ok(None),
+            reply => reply?.json().await.map(Some),
+        }
+    }
+
+    /// The findings and commits since a time in the form of RFC 3339. `None` from a released server, which lacks the route.
+    pub async fn timeline(&self, since: &str) -> Result<Option<Timeline>, ClientError> {
+        match self.client.send(Call::get("/api/v1/timeline").query("since", since)).await {
             Err(ClientError::Api(error)) if error.status == 404 => Ok(None),
             reply => reply?.json().await.map(Some),
         }

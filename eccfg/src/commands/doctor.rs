@@ -6,6 +6,8 @@ use cluster_api::diagnosis::{ClusterFinding, DoctorEvent, grouped};
 use cluster_api::error::Chain;
 use cluster_api::text::printable;
 use cluster_api::{DoctorLine, Level};
+use cluster_daemon::local_time::rfc3339_local;
+use cluster_daemon::typed_time::Moment;
 
 use crate::connect::Access;
 use crate::context::Context;
@@ -22,9 +24,13 @@ use crate::output::Ui;
 /// clients. A server that finds damage stops serving and rebuilds itself from the others.
 ///
 /// Exits with 1 if a finding is BAD, otherwise with 0. Findings that `eccfg silence` covers do not count.
+///
+/// With --since, it examines nothing. It lists the findings and commits since that time, and exits with 0. The servers
+/// keep the last 1000 findings that have ended.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg doctor
+  eccfg doctor --since tuesday
   eccfg doctor --nagios")]
 pub struct Args {
     /// Read and verify every object on every server
@@ -36,9 +42,15 @@ pub struct Args {
     /// Answer as a monitoring plugin: exit with 0 OK, 1 WARNING, 2 CRITICAL or 3 UNKNOWN. Any account may do this
     #[arg(long, conflicts_with_all = ["deep", "all"])]
     nagios: bool,
+    /// List what has happened since this time, such as tuesday, 21:40, "2026-12-18 21:40" or 2h. Any account may do this
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["deep", "all", "nagios"])]
+    since: Option<Moment>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    if let Some(since) = args.since {
+        return show_timeline(since, cx).await;
+    }
     if args.nagios {
         let (status, text) = plugin_answer(read_findings(cx).await);
         cx.ui.line(text)?;
@@ -70,6 +82,31 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let cut_off =
         || CommandError::caused_by("the server's answer was cut off", std::io::Error::other("its end is missing"));
     end.map(|(bad, _)| u8::from(bad > 0)).ok_or_else(cut_off)
+}
+
+async fn show_timeline(since: Moment, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let timeline = cx.connect(wc.as_ref(), Access::Read).await?.timeline(&rfc3339_local(since.us)).await?;
+    let timeline =
+        timeline.ok_or_else(|| CommandError::failed("the server's release is too old to keep ended findings"))?;
+    if cx.ui.json() {
+        cx.ui.json_document(&timeline)?;
+        return Ok(0);
+    }
+    if let Some(time) = &timeline.complete_since {
+        cx.ui.note(format!("the servers no longer have the findings that ended before {}", printable(time)));
+    }
+    if timeline.entries.is_empty() {
+        cx.ui.line("No finding and no commit since then")?;
+    }
+    for entry in &timeline.entries {
+        let line = findings::timeline_line(entry, cx.ui);
+        cx.ui.line(line)?;
+    }
+    if let Some(time) = &timeline.more_since {
+        cx.ui.warning(format!("there is more; `eccfg doctor --since {}` lists it", printable(time)));
+    }
+    Ok(0)
 }
 
 fn show_at_once(event: &DoctorEvent, ui: &mut Ui) -> Result<(), CommandError> {

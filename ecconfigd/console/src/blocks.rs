@@ -1,5 +1,6 @@
 //! Blocked addresses. The nodes of a subcluster share one list.
 
+mod lines;
 mod orders;
 
 use axum::response::Response;
@@ -222,7 +223,11 @@ impl Blocks {
         html! {
             tr {
                 th scope="row" { a href={ "/counters?block=" (escape(&address)) } { (address) } }
-                td { (info.reason) @if info.report_only { " " (badge(Tone::Plain, "reported, not blocked")) } }
+                td {
+                    (info.reason)
+                    @if info.report_only { " " (badge(Tone::Plain, "reported, not blocked")) }
+                    @if let Some(lines) = lines::address(info) { " " a href=(lines) aria-label={ "Lines of " (address) } { "Lines" } }
+                }
                 td data-label="Raised on" { (names(&nodes)) }
                 td data-label="Ends" { (instant(&info.until)) }
                 td {

@@ -50,7 +50,11 @@ fn concern(group: &[&ClusterFinding]) -> Option<Concern> {
     })
 }
 
+/// The page that shows the most about so many findings of one kind.
 fn link(finding: &ClusterFinding, count: usize) -> String {
+    if let Some(lines) = &finding.link {
+        return lines.clone();
+    }
     let daemon = DAEMONS.iter().find(|(_, check, _)| *check == finding.check).filter(|_| !finding.hidden);
     match (daemon, &finding.node) {
         (Some((_, _, page)), _) => (*page).to_owned(),

@@ -36,13 +36,14 @@ pub(super) enum Section {
     Counters,
     Blocks,
     Commands,
+    Timeline,
     Accounts,
     Audit,
 }
 
 /// The sections after the overview, by the name of their group. A narrow screen shows each group as a menu.
 const GROUPS: [(&str, &[Section]); 4] = [
-    ("Cluster", &[Section::Nodes, Section::Services, Section::Commands]),
+    ("Cluster", &[Section::Nodes, Section::Services, Section::Commands, Section::Timeline]),
     ("Changes", &[Section::Configuration, Section::Rollouts, Section::Secrets]),
     ("Traffic", &[Section::Addresses, Section::Logs, Section::Counters, Section::Blocks]),
     ("Access", &[Section::Accounts, Section::Audit]),
@@ -68,6 +69,7 @@ impl Section {
             Self::Counters => "Counters",
             Self::Blocks => "Blocks",
             Self::Commands => "Commands",
+            Self::Timeline => "Timeline",
             Self::Accounts => "Accounts",
             Self::Audit => "Audit",
         }
@@ -86,6 +88,7 @@ impl Section {
             Self::Counters => "/counters",
             Self::Blocks => "/blocks",
             Self::Commands => "/commands",
+            Self::Timeline => "/timeline",
             Self::Accounts => "/accounts",
             Self::Audit => "/audit",
         }
@@ -95,9 +98,13 @@ impl Section {
     fn is_for(self, visit: &Visit) -> bool {
         let may = |action| authorize(&visit.caller, action).is_ok();
         match self {
-            Self::Overview | Self::Nodes | Self::Services | Self::Configuration | Self::Secrets | Self::Rollouts => {
-                true
-            }
+            Self::Overview
+            | Self::Nodes
+            | Self::Services
+            | Self::Configuration
+            | Self::Secrets
+            | Self::Rollouts
+            | Self::Timeline => true,
             Self::Addresses | Self::Logs | Self::Counters | Self::Blocks | Self::Commands => {
                 may(Action::Command(AccountRole::Reader))
             }

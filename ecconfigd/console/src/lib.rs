@@ -46,6 +46,7 @@ mod rollouts;
 mod secrets;
 mod services;
 mod submission;
+mod timeline;
 mod unused;
 mod visit;
 
@@ -124,6 +125,7 @@ fn routes(console: &Arc<Console>) -> Router<Arc<App>> {
         .route("/secrets", get(secrets::page))
         .route("/secrets/{repo}/{name}", get(secrets::one))
         .route("/services", get(services::page))
+        .route("/timeline", get(timeline::page))
         .route("/examination", get(examination::page))
         .route("/nodes/{node}", get(node::page))
         .route("/nodes/{node}/retry", post(node::retry))

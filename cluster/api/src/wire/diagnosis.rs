@@ -40,6 +40,9 @@ pub struct ClusterFinding {
     /// The caller may not see its subject, facts and remedy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
+    /// For an alert on lines, the path and query of the console's search for these lines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<String>,
 }
 
 /// Sorts findings, the worst first. Those that probably have one cause form a group, and each other one is alone.
@@ -130,6 +133,7 @@ impl DoctorEvent {
             remedy,
             silenced,
             hidden: false,
+            link: None,
         })
     }
 }

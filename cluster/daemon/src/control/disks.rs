@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::run_dir;
 use crate::os::{files, fstab, panics};
 
+pub(super) const FULL: &str = "disk-full";
 /// With less free space, a disk counts as full.
 const MIN_FREE_BYTES: u64 = 256 << 10;
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -30,9 +31,9 @@ pub(super) fn symptom_of(dir: &Path) -> Option<Symptom> {
     let (code, what) = if disk.flags().contains(FsFlags::ST_RDONLY) {
         ("disk-read-only", "is mounted read-only")
     } else if disk.blocks() > 0 && free_bytes < MIN_FREE_BYTES {
-        ("disk-full", "is full")
+        (FULL, "is full")
     } else if disk.files() > 0 && disk.files_available() == 0 {
-        ("disk-full", "has no free inodes")
+        (FULL, "has no free inodes")
     } else {
         return None;
     };

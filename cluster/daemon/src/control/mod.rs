@@ -13,6 +13,7 @@
 mod client;
 pub(crate) mod declaration;
 pub(crate) mod disks;
+mod free_space;
 pub mod probe;
 pub mod programs;
 mod reload;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use super::{ControlError, call, disks, run_dir};
+use super::{ControlError, call, disks, free_space, run_dir};
 use crate::os::panics::{self, Panic};
 use cluster_api::diagnosis::{Condition, DaemonState};
 use cluster_api::symptoms::{self, Symptom};
@@ -26,6 +26,7 @@ const MAX_PER_CODE: usize = 20;
 #[derive(Debug)]
 pub struct Probe {
     dirs: Vec<PathBuf>,
+    watches_free_space: bool,
     symptoms: Vec<Symptom>,
     changed: Instant,
 }
@@ -33,7 +34,13 @@ pub struct Probe {
 impl Probe {
     /// `dirs` have to be writable.
     pub fn new(dirs: Vec<PathBuf>) -> Self {
-        Self { dirs, symptoms: Vec::new(), changed: Instant::now() }
+        Self { dirs, watches_free_space: false, symptoms: Vec::new(), changed: Instant::now() }
+    }
+
+    /// Also reports every file system that is nearly full. For the agent, which no sandbox keeps from seeing them all.
+    #[doc(hidden)]
+    pub fn with_free_space(self) -> Self {
+        Self { watches_free_space: true, ..self }
     }
 
     /// Asks these programs, and adds their symptoms to those that the caller knows.
@@ -46,8 +53,18 @@ impl Probe {
         let dirs = self.dirs.clone();
         let programs: Vec<String> = daemons.keys().cloned().collect();
         symptoms.extend(blocking(move || of_machine(&dirs, &programs)).await.unwrap_or_default());
+        if self.watches_free_space {
+            symptoms.extend(self.low_disks(&symptoms).await);
+        }
         self.update(bounded(symptoms), Instant::now());
         Condition { daemons, symptoms: self.symptoms.clone(), ..Condition::default() }
+    }
+
+    async fn low_disks(&self, known: &[Symptom]) -> Vec<Symptom> {
+        let full = known.iter().filter(|symptom| symptom.code == disks::FULL);
+        let full: Vec<String> = full.map(|symptom| symptom.subject.clone()).collect();
+        let former = self.symptoms.clone();
+        blocking(move || free_space::symptoms(&full, &former)).await.unwrap_or_default()
     }
 
     fn update(&mut self, symptoms: Vec<Symptom>, now: Instant) {

@@ -7,6 +7,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::boot::{MIN_TEMPLATE_MEMORY, MIN_TEMPLATE_TIME, TEMPLATE_MEMORY, TEMPLATE_TIME};
 use super::console_certificate::{ConsoleCertificate, RawConsoleCertificate};
+use super::heartbeat::{Heartbeat, RawHeartbeat};
 use super::oidc::{Oidc, RawOidc};
 use super::outbound::{Outbound, RawOutbound, RawWebhook, Webhook};
 use super::values::{Host, HostPort, OneOrMany};
@@ -31,6 +32,7 @@ pub struct RawEcconfigd {
     pub backup: Option<RawBackup>,
     pub outbound: Option<RawOutbound>,
     pub webhook: Option<RawWebhook>,
+    pub heartbeat: Option<RawHeartbeat>,
     pub console_certificate: Option<RawConsoleCertificate>,
     pub oidc: Option<RawOidc>,
 }
@@ -65,6 +67,8 @@ pub struct Ecconfigd {
     pub outbound: Outbound,
     /// Where alerts are sent, if anywhere.
     pub webhook: Option<Webhook>,
+    /// What the leader calls regularly, if anything.
+    pub heartbeat: Option<Heartbeat>,
     /// The operator's own certificate, for browsers.
     pub console_certificate: Option<ConsoleCertificate>,
     /// The OpenID provider through which people log in, if any.
@@ -323,6 +327,7 @@ impl Schema for Ecconfigd {
             limits: Limits::resolve(raw.limits.unwrap_or_default(), check),
             backup: raw.backup.and_then(|backup| BackupSchedule::resolve(backup, check)),
             webhook: raw.webhook.map(|webhook| Webhook::resolve(webhook, &outbound, check)),
+            heartbeat: raw.heartbeat.map(|heartbeat| Heartbeat::resolve(heartbeat, &outbound, check)),
             oidc: raw.oidc.map(|oidc| Oidc::resolve(oidc, &outbound, check)),
             outbound,
             console_certificate: raw.console_certificate.map(|table| ConsoleCertificate::resolve(table, check)),

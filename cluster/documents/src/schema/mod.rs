@@ -13,6 +13,8 @@ pub mod console_certificate;
 pub mod duravip;
 pub mod eccfg;
 pub mod ecconfigd;
+#[doc(hidden)]
+pub mod heartbeat;
 pub mod log_input;
 pub mod log_sink;
 pub mod logd;

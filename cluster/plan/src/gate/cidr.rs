@@ -136,9 +136,9 @@ fn feeding_key(layer: &Table, effective: &Table) -> Option<Location> {
 }
 
 fn per_node_alarms(cidr: &Effective) -> impl Iterator<Item = Finding> {
-    let is_per_node = |series: &Table| {
-        !series.entries.contains_key("use")
-            && table(series, "alarm").is_some_and(|alarm| !alarm.entries.contains_key("across"))
+    let has_scope = |alarm: &Table| alarm.entries.contains_key("across") || alarm.entries.contains_key("below");
+    let is_per_node = move |series: &Table| {
+        !series.entries.contains_key("use") && table(series, "alarm").is_some_and(|alarm| !has_scope(alarm))
     };
     all_series(cidr.root()).filter(move |(_, series)| is_per_node(series)).map(|(name, _)| {
         cidr.finding(&KeyPath::keys(["series", name, "alarm"]), "this alarm counts per node")

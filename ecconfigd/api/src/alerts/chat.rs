@@ -1,7 +1,7 @@
 //! The default body of an alert, which programs read by `type` and `data`, and chats by `text` and `attachments`.
 //!
 //! ```text
-//! {"type":"node_silent","timestamp":"…","data":{"cluster":"…","subject":"web1","message":"…","finding":{…}},
+//! {"type":"node_silent","timestamp":"…","data":{"cluster":"…","subject":"web1","message":"…","finding":{…},"others":[…]},
 //!  "text":"…","attachments":[{"color":"…","fallback":"…","text":"…","mrkdwn_in":["text"]}]}
 //! ```
 //!
@@ -9,6 +9,7 @@
 //! the body has one.
 
 use cluster_api::Level;
+use cluster_api::diagnosis::ClusterFinding;
 use ecconfigd_replica::entry::rfc3339;
 use serde_json::{Value, json};
 
@@ -20,11 +21,16 @@ const RED: &str = "#c62828";
 const YELLOW: &str = "#f9a825";
 const GREEN: &str = "#2e7d32";
 const GREY: &str = "#757575";
+/// The further findings of a cause whose messages the text has. The others are counted.
+const MAX_QUOTED: usize = 5;
 
 pub(super) fn body(notice: &Notice) -> Value {
     let mut data = json!({ "cluster": notice.cluster, "subject": notice.subject, "message": notice.message });
     if let Some(finding) = &notice.finding {
         data["finding"] = json!(finding);
+    }
+    if !notice.others.is_empty() {
+        data["others"] = notice.others.iter().map(|other| identity(&other.finding)).collect();
     }
     json!({
         "type": notice.event,
@@ -35,11 +41,20 @@ pub(super) fn body(notice: &Notice) -> Value {
     })
 }
 
-/// The finding, its facts, its commits and the link, each on a line.
+/// Without the texts, which hundreds of nodes would repeat.
+fn identity(finding: &ClusterFinding) -> Value {
+    json!({ "code": finding.code, "node": finding.node, "subject": finding.subject })
+}
+
+/// The finding, its facts, the other findings of its cause, its commits and the link, each on a line.
 fn text(notice: &Notice) -> String {
     let mut lines = vec![headline(notice)];
     if notice.finding.is_some() {
         lines.push(plain(&one_line(&notice.message)));
+    }
+    lines.extend(notice.others.iter().take(MAX_QUOTED).map(|other| plain(&one_line(&other.message))));
+    if notice.others.len() > MAX_QUOTED {
+        lines.push(format!("and {} more", notice.others.len() - MAX_QUOTED));
     }
     lines.extend(notice.commits.iter().map(|commit| plain(&commit.line())));
     lines.push(notice.link());
@@ -79,6 +94,7 @@ fn state(notice: &Notice) -> (&'static str, &'static str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::alerts::conditions::Content;
     use crate::alerts::notice::samples;
 
     #[test]
@@ -91,6 +107,18 @@ mod tests {
         assert_eq!(body(&begun)["text"], expected);
         assert!(attachment(&begun)["text"].as_str().is_some_and(|text| text.starts_with("Correct the change")));
         assert!(text(&ended).starts_with("[prod] Ended: The cluster has stopped"), "{}", text(&ended));
+    }
+
+    #[test]
+    fn message_names_the_others_of_its_cause() {
+        let [mut notice, _] = samples::reverted_change("");
+        for number in 1..=7 {
+            let finding = ClusterFinding { node: Some(format!("web{number}")), ..notice.finding.clone().unwrap() };
+            notice.others.push(Content { message: format!("web{number}: it fails"), finding });
+        }
+        assert!(text(&notice).contains("\nweb4: it fails\nweb5: it fails\nand 2 more\n"), "{}", text(&notice));
+        let last = json!({"code": "change-reverted", "node": "web7", "subject": "default:r7"});
+        assert_eq!(body(&notice)["data"]["others"][6], last);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub struct Condition {
     pub is_news: bool,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Content {
     pub message: String,
     pub finding: ClusterFinding,
@@ -72,7 +72,7 @@ fn of_finding(tracked: &Tracked, wanted: &BTreeSet<AlertEvent>, is_detailed: boo
     Some((format!("{BEGUN}{}", found.id()), Condition { event, subject, message, is_news: true }))
 }
 
-/// Whether an alert goes on without a condition: its finding is silenced, or cannot be observed.
+/// Whether an alert goes on without a condition: its finding is silenced, was replaced, or cannot be observed.
 pub fn lasts(alert: &AlertRecord, diagnosis: &Diagnosis) -> bool {
     match alert.key.strip_prefix(BEGUN) {
         Some(id) => diagnosis.open.contains(id),

@@ -34,7 +34,7 @@ pub(super) async fn run(app: &Arc<App>) {
             repeats.send_if_due(app, &webhook, &alerts).await;
         }
         let Some(alert) = alerts.iter_mut().find(|alert| !alert.is_delivered && retry.is_due()) else { continue };
-        match send(app, &webhook, alert).await {
+        match send(app, &webhook, alert, &[]).await {
             Ok(()) => (alert.is_delivered, retry) = (true, Retry::default()),
             Err(error) => {
                 tracing::warn!("an alert waits for the webhook: {error}");

@@ -9,15 +9,17 @@
 //!
 //! A rollout that stops raises its alert itself, with the entry that stops it: its successor may begin at once.
 //!
-//! The body of a request is that of [`chat`] or of [`alertmanager`], which also needs [`repeats`].
+//! Alerts with one [cause](causes) share a request. The body of a request is that of [`chat`] or of [`alertmanager`], which also needs [`repeats`].
 //!
 //! Without `[webhook]` in `ecconfigd.toml` nothing else is written. The leader sends, so the section belongs into the
 //! file of every voter.
 
 mod addresses;
 mod alertmanager;
+mod causes;
 mod chat;
 mod conditions;
+pub(crate) mod heartbeat;
 mod leaderless;
 mod markup;
 mod notice;
@@ -47,12 +49,13 @@ use crate::app::App;
 use crate::findings::{Diagnosis, codes};
 use crate::outbound::{Answer, OutboundError};
 use addresses::Survey;
+use causes::Due;
 use conditions::{Condition, Content};
 use notice::Notice;
 use repeats::Repeats;
 use webhook::{Key, KeyError};
 
-/// Alerts that are sent between two checks: their marks share a log entry.
+/// Messages that are sent between two checks: their marks share a log entry.
 const BATCH: usize = 32;
 /// Alerts that wait for a receiver that fails. Of more, the oldest are dropped: it is down for good.
 const MAX_WAITING: usize = 10_000;
@@ -80,7 +83,7 @@ struct Attempts {
     receiver: Retry,
     /// It has refused these alerts, by their keys.
     refused: BTreeMap<String, Retry>,
-    /// The last failure, until no alert waits.
+    /// The last failure, until no alert waits for the receiver.
     failure: Option<String>,
     repeats: Repeats,
 }
@@ -123,11 +126,24 @@ impl Attempts {
         waiting.retain(|alert| self.refused.get(&alert.key).is_none_or(Retry::is_due));
         waiting.sort_by_key(|alert| (self.refused.contains_key(&alert.key), alert.time_ms));
     }
+
+    /// The alerts of a refused message are due again at the same time, so that they stay one message.
+    fn refuse(&mut self, alerts: &[AlertRecord]) {
+        let mut next = None;
+        for alert in alerts {
+            let retry = self.refused.entry(alert.key.clone()).or_default();
+            retry.failed();
+            next = next.or(retry.next);
+            retry.next = next;
+        }
+    }
 }
 
 /// Runs until the server stops.
 pub async fn run(app: Arc<App>) {
-    app.draining.run_until_cancelled(async { tokio::join!(lead(&app), leaderless::run(&app)) }).await;
+    app.draining
+        .run_until_cancelled(async { tokio::join!(lead(&app), leaderless::run(&app), heartbeat::run(&app)) })
+        .await;
 }
 
 /// What is wrong with this server's webhook. A key that cannot be read shows before an alert needs it.
@@ -247,23 +263,28 @@ fn changes(
 
 /// Sends the oldest alerts that wait, and marks those that arrived.
 async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Result<()> {
-    let mut waiting = app.core.alerts().all()?;
-    waiting.retain(|alert| !alert.is_delivered);
+    let (known, mut waiting): (Vec<_>, Vec<_>) =
+        app.core.alerts().all()?.into_iter().partition(|alert| alert.is_delivered);
     let count = waiting.len();
     attempts.select_due(&mut waiting);
+    let Due { messages, covered } = match webhook.format {
+        WebhookFormat::Alertmanager => Due::singly(waiting),
+        _ => Due::by_cause(waiting, &known, now_ms()),
+    };
     let (mut delivered, mut refusals, mut is_unsent) = (Vec::new(), 0_usize, false);
-    for alert in waiting.iter().take(BATCH) {
-        let sent = send(app, webhook, alert).await;
+    for alerts in messages.iter().take(BATCH) {
+        let Some((alert, others)) = alerts.split_first() else { continue };
+        let sent = send(app, webhook, alert, others).await;
         if let Err(error) = &sent {
             attempts.failure = Some(error.to_string());
         }
         match sent {
-            Ok(()) => delivered.push(alert.key.clone()),
+            Ok(()) => delivered.extend(alerts.iter().map(|alert| alert.key.clone())),
             Err(refusal @ SendError::Refused(_)) => {
                 if refusals == 0 {
                     tracing::warn!(alert = alert.key, "an alert waits for the webhook: {refusal}");
                 }
-                attempts.refused.entry(alert.key.clone()).or_default().failed();
+                attempts.refuse(alerts);
                 refusals += 1;
             }
             Err(error) => {
@@ -275,10 +296,12 @@ async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Resul
             break;
         }
     }
-    if delivered.len() == count {
+    attempts.refused.retain(|key, _| !delivered.contains(key));
+    if !is_unsent && attempts.refused.is_empty() && messages.len() <= BATCH {
         attempts.failure = None;
     }
     let has_delivered = !delivered.is_empty();
+    delivered.extend(covered);
     let marked = app.core.alerts().change(AlertChanges { delivered, ..AlertChanges::default() }).await;
     if has_delivered && marked.is_ok() {
         // Also after a failure: a receiver that takes a few at a time gets the next ones soon.
@@ -299,17 +322,28 @@ async fn load_key(app: &App, webhook: &Webhook) -> std::result::Result<Option<Ke
     Ok(Some(blocking(move || Key::load(file)).await??))
 }
 
-async fn send(app: &App, webhook: &Webhook, alert: &AlertRecord) -> std::result::Result<(), SendError> {
-    accepted(&attempt(app, webhook, alert).await?)
+async fn send(
+    app: &App,
+    webhook: &Webhook,
+    alert: &AlertRecord,
+    others: &[AlertRecord],
+) -> std::result::Result<(), SendError> {
+    accepted(&attempt(app, webhook, alert, others).await?)
 }
 
 fn accepted(answer: &Answer) -> std::result::Result<(), SendError> {
     if answer.status.is_success() { Ok(()) } else { Err(SendError::Refused(answer.status)) }
 }
 
-/// Sends one alert in the webhook's format, and returns the answer, whatever its status is.
-async fn attempt(app: &App, webhook: &Webhook, alert: &AlertRecord) -> std::result::Result<Answer, SendError> {
-    let notice = Notice::read(app, alert).await?;
+/// Sends one alert in the webhook's format, with the `others` of its cause. Returns the answer, whatever its status is.
+async fn attempt(
+    app: &App,
+    webhook: &Webhook,
+    alert: &AlertRecord,
+    others: &[AlertRecord],
+) -> std::result::Result<Answer, SendError> {
+    let mut notice = Notice::read(app, alert).await?;
+    notice.others = others.iter().filter_map(Content::of).collect();
     let body = match webhook.format {
         WebhookFormat::Alertmanager => alertmanager::body(std::slice::from_ref(&notice), now_ms()),
         _ => chat::body(&notice),

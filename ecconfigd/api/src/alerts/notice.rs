@@ -27,6 +27,8 @@ pub(super) struct Notice {
     /// `None` for an event that is no finding, and therefore has no end.
     pub finding: Option<ClusterFinding>,
     pub commits: Vec<Commit>,
+    /// The further findings of the same cause.
+    pub others: Vec<Content>,
     /// The URL of the console, without a path.
     console: String,
 }
@@ -59,6 +61,7 @@ impl Notice {
             time_ms: alert.time_ms,
             finding,
             commits: Vec::new(),
+            others: Vec::new(),
             console: console.to_owned(),
         }
     }
@@ -84,6 +87,9 @@ impl Notice {
 
     /// The page of the console that shows the most about it.
     pub fn link(&self) -> String {
+        if let Some(lines) = self.finding.as_ref().and_then(|finding| finding.link.as_ref()) {
+            return format!("{}{lines}", self.console);
+        }
         let node = self.finding.as_ref().and_then(|finding| finding.node.as_ref());
         match (self.commits.first(), node) {
             (Some(commit), _) => format!("{}/configuration/{}/commit/{}", self.console, commit.repo, commit.revision),

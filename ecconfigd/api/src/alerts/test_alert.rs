@@ -23,7 +23,7 @@ pub(crate) async fn send(app: &App, webhook: &Webhook, by: &str) -> TestAlert {
         time_ms: now_ms(),
         is_delivered: false,
     };
-    match attempt(app, webhook, &alert).await {
+    match attempt(app, webhook, &alert, &[]).await {
         Ok(answer) => {
             let shown = &answer.body[..answer.body.len().min(MAX_ANSWER_BYTES)];
             TestAlert {

@@ -7,6 +7,7 @@ pub(crate) mod certify;
 mod client_names;
 mod former_addresses;
 pub(crate) mod former_services;
+pub(crate) mod line_alerts;
 mod login_codes;
 pub mod metrics;
 pub(crate) mod newest_cluster;
@@ -28,6 +29,7 @@ use cluster_api::sync::blocking;
 use cluster_daemon::identity::ReloadingIdentity;
 use cluster_daemon::telemetry::Metrics as Registry;
 use cluster_documents::schema::ecconfigd::Ecconfigd;
+use cluster_documents::schema::heartbeat::Heartbeat;
 use cluster_documents::schema::outbound::{Outbound as OutboundSettings, Webhook};
 use ecconfigd_replica::core::{Certifier, Core};
 use ecconfigd_replica::entry::NodeName;
@@ -76,10 +78,13 @@ pub struct App {
     certified_addresses: Arc<certified_addresses::Cache>,
     pub(crate) newest_cluster: Arc<newest_cluster::Cache>,
     virtual_addresses: Arc<virtual_addresses::Cache>,
+    line_alerts: line_alerts::Cache,
     /// For requests to the outside.
     pub outbound: Outbound,
     /// Where alerts are sent.
     pub webhook: ArcSwapOption<Webhook>,
+    /// What this server calls regularly while it leads.
+    pub(crate) heartbeat: ArcSwapOption<Heartbeat>,
     /// The OpenID provider through which people log in.
     pub(crate) provider: ArcSwapOption<Provider>,
     code_throttles: login_codes::CodeThrottles,
@@ -116,8 +121,10 @@ impl App {
             certified_addresses: Arc::default(),
             newest_cluster: Arc::default(),
             virtual_addresses: Arc::default(),
+            line_alerts: line_alerts::Cache::default(),
             outbound,
             webhook: ArcSwapOption::from_pointee(config.webhook.clone()),
+            heartbeat: ArcSwapOption::from_pointee(config.heartbeat.clone()),
             provider: ArcSwapOption::empty(),
             code_throttles: login_codes::CodeThrottles::default(),
             events: Arc::default(),
@@ -150,6 +157,7 @@ impl App {
         self.backups.set(config.backup.clone());
         self.outbound.set(below(self.core.data_dir(), config.outbound.clone()));
         self.webhook.store(config.webhook.clone().map(Arc::new));
+        self.heartbeat.store(config.heartbeat.clone().map(Arc::new));
         self.set_provider(config);
         self.console_certificate.set(config.console_certificate.clone());
         self.limits.set(Limits::from(&config.limits));

@@ -38,6 +38,8 @@ pub(super) struct Stored {
     /// The daemons that have ever answered here.
     pub have_run: BTreeSet<String>,
     pub has_webhook: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_heartbeat: bool,
     /// The host name and address of the condition's agent.
     machine: String,
     /// The instances that have reported before, oldest first. One that has ended never reports again.
@@ -114,6 +116,7 @@ pub(super) async fn report_own(app: &App) {
             let message = "ecconfigd.toml is invalid: the server's log has the line and the reason";
             symptoms.push(Symptom::new(codes::SERVER_SETTINGS_REFUSED.code, "", message));
         }
+        symptoms.extend(crate::alerts::heartbeat::symptom(app));
         symptoms.extend(super::provider::symptom(app));
         symptoms.extend(damaged_ca_key(&app.core).await);
         if let Some(why) = app.console_certificate.failure() {
@@ -126,6 +129,7 @@ pub(super) async fn report_own(app: &App) {
         let condition = probe.observe(&daemons, symptoms).await;
         let change = |stored: &mut Stored| {
             stored.has_webhook = app.webhook.load().is_some();
+            stored.has_heartbeat = app.heartbeat.load().is_some();
             stored.take(condition);
         };
         if let Err(error) = update(&app.core, app.node_name(), OF_SERVER, change).await {

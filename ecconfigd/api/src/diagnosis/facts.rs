@@ -32,6 +32,7 @@ use crate::accounts::token_uses;
 use crate::app::App;
 use crate::app::authority::lacking_nodes;
 use crate::app::former_services::{self, FormerServices};
+use crate::app::line_alerts::LineAlerts;
 use crate::app::node_repos::NodeRepos;
 use crate::app::required_daemons::RequiredDaemons;
 use crate::app::virtual_addresses::AddressGroup;
@@ -73,6 +74,7 @@ pub(super) struct Facts {
     /// The silent members of pools that the servers do not remove.
     pub outages: BTreeMap<NodeName, Outage>,
     pub address_groups: std::result::Result<Arc<Vec<AddressGroup>>, String>,
+    pub line_alerts: Arc<LineAlerts>,
     /// The findings that have not ended.
     pub recorded: Vec<FindingRecord>,
 }
@@ -134,7 +136,7 @@ pub(super) struct NodeFacts {
 
 impl Facts {
     /// Blocks.
-    pub fn read(app: &App, contacts: &Contacts, needs: &RequiredDaemons) -> Result<Self> {
+    pub fn read(app: &App, contacts: &Contacts, needs: &Arc<RequiredDaemons>) -> Result<Self> {
         let core = &app.core;
         let repo = |(name, record)| {
             Ok(RepoFacts {
@@ -173,6 +175,7 @@ impl Facts {
             review: core.review().map_err(|error| error.to_string()),
             maintenance: maintenance_lock(core)?,
             address_groups: app.address_groups().map_err(|error| error.problem().detail.clone()),
+            line_alerts: app.line_alerts(needs),
             pools: core.pools().all(),
             outages: core.pools().outages(contacts),
             nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,

@@ -26,6 +26,8 @@ use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::core::Core;
+use ecconfigd_replica::entry::DiagnosisChange;
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::{Error, Result};
 use tokio::time::{Instant, sleep};
@@ -103,11 +105,17 @@ async fn record(app: &App) {
             continue;
         };
         let core = app.core.clone();
-        let Ok(Ok(records)) = blocking(move || core.diagnosis().findings()).await else { continue };
-        if let Some(change) = diagnosis.change_of(&records)
-            && let Err(error) = app.core.diagnosis().change(&Actor::Server, change).await
-        {
+        let Ok(Ok(Some(change))) = blocking(move || change_of_records(&core, &diagnosis)).await else { continue };
+        if let Err(error) = app.core.diagnosis().change(&Actor::Server, change).await {
             tracing::debug!(%error, "the findings are recorded later");
         }
     }
+}
+
+/// Blocks.
+fn change_of_records(core: &Core, diagnosis: &Diagnosis) -> Result<Option<DiagnosisChange>> {
+    if core.supports(Feature::Timeline) {
+        return Ok(diagnosis.change_of_timeline(&core.diagnosis().lasting_findings()?, now_ms()));
+    }
+    Ok(diagnosis.change_of(&core.diagnosis().findings()?))
 }

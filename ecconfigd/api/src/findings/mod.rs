@@ -5,6 +5,9 @@
 //! is shown a good state because it may not see the bad one.
 
 pub mod codes;
+pub(crate) mod episodes;
+pub(crate) mod lines;
+mod replacement;
 mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +24,7 @@ use ecconfigd_replica::entry::{NodeName, RepoName, Selector, SilenceRecord, rfc3
 use tokio::sync::watch;
 
 use self::codes::{Audience, Kind};
+use self::lines::LineSearch;
 pub(crate) use self::tracker::Tracker;
 use crate::accounts::{Action, Caller, authorize};
 
@@ -38,6 +42,8 @@ pub(crate) struct Board {
     pub has_refused_settings: AtomicBool,
     /// Why alerts do not arrive.
     pub webhook_failure: Mutex<Option<String>>,
+    /// Why this server's last heartbeat has not arrived.
+    pub heartbeat_failure: Mutex<Option<String>>,
 }
 
 /// What the servers last answered about themselves.
@@ -100,6 +106,8 @@ pub(crate) struct Found {
     pub event: Option<NamedEvent>,
     /// More precise than the remedy of its kind.
     pub own_remedy: Option<String>,
+    /// The lines that it is about.
+    pub lines: Option<LineSearch>,
 }
 
 /// The webhook's event for a kind of finding that has one of its own.
@@ -115,7 +123,16 @@ pub(crate) struct NamedEvent {
 impl Found {
     pub fn new(kind: &'static Kind, message: impl AsRef<str>) -> Self {
         let message = one_line(message.as_ref());
-        Self { kind, node: None, subject: String::new(), message, revision: None, event: None, own_remedy: None }
+        Self {
+            kind,
+            node: None,
+            subject: String::new(),
+            message,
+            revision: None,
+            event: None,
+            own_remedy: None,
+            lines: None,
+        }
     }
 
     pub fn on(self, node: &str) -> Self {
@@ -142,6 +159,14 @@ impl Found {
 
     pub fn id(&self) -> String {
         format!("{}/{}/{}", self.kind.code, self.node.as_deref().unwrap_or_default(), self.subject)
+    }
+
+    /// The finding with this [id](Self::id), without its facts. `None` for a code of a later release.
+    pub fn of_id(id: &str) -> Option<Self> {
+        let (code, rest) = id.split_once('/')?;
+        let (node, subject) = rest.split_once('/')?;
+        let found = Self::new(codes::by_code(code)?, "").about(subject);
+        Some(if node.is_empty() { found } else { found.on(node) })
     }
 
     /// Only plain words get into a command, because a node chooses some of them.
@@ -229,6 +254,7 @@ impl Tracked {
             remedy: self.found.own_remedy.clone().unwrap_or_else(|| self.found.remedy()),
             silenced: self.silence.as_ref().map(silence),
             hidden: false,
+            link: self.found.lines.as_ref().map(|lines| lines.link(self.since_ms)),
         }
     }
 
@@ -243,6 +269,7 @@ impl Tracked {
             remedy: "Ask an administrator to run `eccfg doctor`.".into(),
             silenced: finding.silenced.map(|silence| Silence { subject: None, reason: "hidden".into(), ..silence }),
             hidden: true,
+            link: None,
             ..finding
         }
     }
@@ -265,8 +292,10 @@ pub(crate) struct Diagnosis {
     pub findings: Vec<Tracked>,
     pub passed: Vec<Passed>,
     pub unobserved: BTreeSet<String>,
-    /// The ids of the findings that have not ended. Some have just vanished, or cannot be observed.
+    /// The ids of the findings that have not ended. Some have just vanished, were replaced, or cannot be observed.
     pub open: BTreeSet<String>,
+    /// When each finding has ended whose record still exists.
+    pub ended: BTreeMap<String, u64>,
 }
 
 #[cfg(test)]

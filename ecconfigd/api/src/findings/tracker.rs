@@ -8,6 +8,7 @@ use ecconfigd_replica::entry::{DiagnosisChange, FindingRecord, SilenceRecord};
 use tokio::time::Instant;
 
 use super::codes::{DIAGNOSIS_FAILED, Onset};
+use super::replacement::replaces;
 use super::{Diagnosis, Found, Tracked, Verdicts};
 
 /// How long a server looks for a finding that it knows only from its record.
@@ -16,8 +17,8 @@ const RECORD_ENDS_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
     open: BTreeMap<String, Open>,
-    /// Ended findings whose records the leader has not removed yet.
-    ended: BTreeSet<String>,
+    /// Ended findings whose records the leader has not removed yet, and when each was first missing.
+    ended: BTreeMap<String, u64>,
 }
 
 #[derive(Debug)]
@@ -57,8 +58,8 @@ impl Tracker {
 
         // A record knows of the time before this server started.
         let recorded: BTreeSet<&String> = records.iter().map(|record| &record.id).collect();
-        self.ended.retain(|id| recorded.contains(id) && !present.contains_key(id));
-        for record in records.iter().filter(|record| !self.ended.contains(&record.id)) {
+        self.ended.retain(|id, _| recorded.contains(id) && !present.contains_key(id));
+        for record in records.iter().filter(|record| !self.ended.contains_key(&record.id)) {
             let open = self.open.entry(record.id.clone()).or_insert_with(|| new(&record.node));
             if !is_of_the_future(record.since_ms, now_ms) {
                 open.since_ms = record.since_ms;
@@ -73,10 +74,20 @@ impl Tracker {
                 open.missing_since = None;
                 return true;
             }
+            // One that was not recorded was not sent either, and begins anew if it returns.
+            if open.is_recorded && is_replaced(id, &present) {
+                open.missing_since = None;
+                open.last = None;
+                return true;
+            }
             let ends_after = open.last.as_ref().map_or(RECORD_ENDS_AFTER, |last| last.kind.ends_after());
-            let has_ended = now >= *open.missing_since.get_or_insert(now) + ends_after;
-            self.ended.extend(has_ended.then(|| id.clone()));
-            !has_ended
+            let missing_for = now.saturating_duration_since(*open.missing_since.get_or_insert(now));
+            if missing_for < ends_after {
+                return true;
+            }
+            let missing_ms = u64::try_from(missing_for.as_millis()).unwrap_or(u64::MAX);
+            self.ended.insert(id.clone(), now_ms.saturating_sub(missing_ms).max(open.since_ms));
+            false
         });
 
         let mut findings = Vec::new();
@@ -94,20 +105,25 @@ impl Tracker {
                 findings.push(Tracked { found, since_ms: open.since_ms, is_established, silence });
             }
         }
-        Diagnosis { findings, passed, unobserved, open: self.open.keys().cloned().collect() }
+        Diagnosis { findings, passed, unobserved, open: self.open.keys().cloned().collect(), ended: self.ended.clone() }
+    }
+}
+
+fn is_replaced(id: &str, present: &BTreeMap<String, Found>) -> bool {
+    Found::of_id(id).is_some_and(|old| present.values().any(|new| replaces(new, &old)))
+}
+
+impl Tracked {
+    pub(super) fn record(&self) -> FindingRecord {
+        FindingRecord { id: self.found.id(), node: self.found.node.clone(), since_ms: self.since_ms }
     }
 }
 
 impl Diagnosis {
-    /// What the leader has to write so that the records agree with this diagnosis.
+    /// What the leader has to write so that the records agree with this diagnosis, below cluster version 6.
     pub fn change_of(&self, records: &[FindingRecord]) -> Option<DiagnosisChange> {
         let recorded: BTreeSet<&String> = records.iter().map(|record| &record.id).collect();
-        let record = |Tracked { found, since_ms, .. }: &Tracked| FindingRecord {
-            id: found.id(),
-            node: found.node.clone(),
-            since_ms: *since_ms,
-        };
-        let established = self.findings.iter().filter(|finding| finding.is_established).map(record);
+        let established = self.findings.iter().filter(|finding| finding.is_established).map(Tracked::record);
         let begun: Vec<_> = established.filter(|record| !recorded.contains(&record.id)).collect();
         let ended: Vec<_> = recorded.into_iter().filter(|id| !self.open.contains(*id)).cloned().collect();
         (!begun.is_empty() || !ended.is_empty()).then_some(DiagnosisChange::Findings { begun, ended })
@@ -117,7 +133,10 @@ impl Diagnosis {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::findings::codes::{DAEMON_DOWN, Kind, NODE_BEHIND, SERVICE_FAILING, SINK_FAILING, UPDATE_FAILED};
+    use crate::findings::codes::{
+        CERTIFICATE_EXPIRED, CERTIFICATE_EXPIRING, DAEMON_DOWN, Kind, NODE_BEHIND, SERVICE_FAILING, SINK_FAILING,
+        UPDATE_FAILED,
+    };
 
     /// A leader and its replicated state.
     struct Leader {
@@ -180,6 +199,21 @@ mod tests {
         leader.at(10, &[]);
         leader.at(900, &[]);
         assert_eq!(leader.records.len(), 1);
+    }
+
+    #[test]
+    fn replaced_finding_ends_with_its_successor() {
+        let mut leader = Leader::new();
+        leader.at(0, &[&CERTIFICATE_EXPIRING]);
+        leader.at(2, &[&CERTIFICATE_EXPIRED]);
+        leader.tracker = Tracker::default();
+        leader.at(60, &[&CERTIFICATE_EXPIRED]);
+        assert_eq!(leader.at(900, &[&CERTIFICATE_EXPIRED]), [2], "only the successor is shown");
+        assert_eq!(leader.records.len(), 2);
+        leader.at(902, &[]);
+        leader.at(906, &[]);
+        assert_eq!(leader.records, []);
+        assert_eq!(Vec::from_iter(leader.tracker.ended.into_values()), [902_000, 902_000]);
     }
 
     #[test]

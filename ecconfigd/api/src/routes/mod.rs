@@ -15,6 +15,7 @@ mod operations;
 mod repos;
 mod secrets;
 mod time_limit;
+mod timeline;
 
 use std::sync::Arc;
 
@@ -103,6 +104,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(continuity::routes())
         .merge(undo::routes())
         .merge(findings::routes())
+        .merge(timeline::routes())
         .merge(alerts::routes())
         .merge(login_links::routes())
         .merge(accounts::routes())

@@ -56,6 +56,7 @@ impl Concern {
                 b { (self.what) }
                 p { (self.why) }
                 p { (with_code(&self.remedy)) }
+                @if self.link.starts_with("/logs/") { p { a href=(self.link) { "Show the lines" } } }
             }
         }
     }

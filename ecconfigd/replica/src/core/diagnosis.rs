@@ -6,7 +6,7 @@ use super::Core;
 use super::replicated::Replicated;
 use crate::actor::Actor;
 use crate::entry::{
-    DiagnosisChange, FindingRecord, Moment, NodeName, Op, ReportRecord, SilenceLifetime, SilenceRecord,
+    DiagnosisChange, FindingEpisode, FindingRecord, Moment, NodeName, Op, ReportRecord, SilenceLifetime, SilenceRecord,
 };
 use crate::error::Result;
 
@@ -30,6 +30,21 @@ impl DiagnosisRecords<'_> {
 
     pub fn findings(self) -> Result<Vec<FindingRecord>> {
         Ok(self.replicated.state().findings()?)
+    }
+
+    /// Refuses while the cluster keeps no ended findings.
+    pub fn require_timeline(self) -> Result<()> {
+        self.replicated.require(Feature::Timeline)
+    }
+
+    /// The same as [`Self::findings`], with their descriptions.
+    pub fn lasting_findings(self) -> Result<Vec<FindingEpisode>> {
+        Ok(self.replicated.state().lasting_findings()?)
+    }
+
+    /// The latest findings that have ended, in that order.
+    pub fn ended_findings(self) -> Result<Vec<FindingEpisode>> {
+        Ok(self.replicated.state().ended_findings()?)
     }
 
     /// The silences that hold now.

@@ -363,6 +363,7 @@ impl Op {
             Op::SetWitnesses { .. } => Feature::Plans.version(),
             Op::SetCarried { .. } => Feature::ServiceVerdicts.version(),
             Op::JoinToken(_) | Op::Diagnosis(DiagnosisChange::TimedSilence { .. }) => Feature::Lifetimes.version(),
+            Op::Diagnosis(DiagnosisChange::Timeline { .. }) => Feature::Timeline.version(),
             Op::Diagnosis(_) => Feature::Diagnosis.version(),
             Op::PutReport(report) if report.is_condition() => Feature::Diagnosis.version(),
             _ => version::FIRST,

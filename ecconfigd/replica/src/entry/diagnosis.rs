@@ -10,6 +10,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Moment, NodeName, RepoName};
 
+/// The ended findings that are kept. Replicas must agree on it, so another number needs a new cluster version.
+pub const MAX_ENDED_FINDINGS: usize = 1000;
 /// The longest duration of a silence.
 pub const MAX_SILENCE_MS: u64 = 366 * 24 * 3600 * 1000;
 
@@ -36,6 +38,31 @@ pub enum DiagnosisChange {
         silence: SilenceRecord,
         lifetime: SilenceLifetime,
     },
+    /// Takes the place of [`DiagnosisChange::Findings`] from cluster version 6 on, and keeps the ended ones.
+    Timeline {
+        /// A finding that has a record or a description keeps it.
+        begun: Vec<(FindingRecord, FindingDescription)>,
+        /// The id of each finding, and when it ended.
+        ended: Vec<(String, u64)>,
+    },
+}
+
+/// What a finding said when it was recorded.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindingDescription {
+    pub message: String,
+    /// The repository that it is about, and a revision of it. They decide who may see the message.
+    pub revision: Option<(String, u64)>,
+}
+
+/// A finding that has lasted long enough to be recorded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindingEpisode {
+    pub record: FindingRecord,
+    /// `None` if no leader has seen the finding since the cluster reached version 6.
+    pub description: Option<FindingDescription>,
+    /// `None` while it lasts.
+    pub until_ms: Option<u64>,
 }
 
 /// For what a revision without `control` was judged. An empty record says that `control` has declared services.

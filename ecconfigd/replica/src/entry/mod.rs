@@ -39,7 +39,8 @@ pub use command::{
 };
 pub use delegation::CommandRecord;
 pub use diagnosis::{
-    DiagnosisChange, FindingRecord, MAX_SILENCE_MS, Selector, SilenceLifetime, SilenceRecord, VettingRecord,
+    DiagnosisChange, FindingDescription, FindingEpisode, FindingRecord, MAX_ENDED_FINDINGS, MAX_SILENCE_MS, Selector,
+    SilenceLifetime, SilenceRecord, VettingRecord,
 };
 pub use join_tokens::{JoinTokenChange, JoinTokenTerms};
 pub use maintenance::MaintenanceRecord;

@@ -29,6 +29,7 @@ mod rollouts;
 mod secrets;
 mod sources;
 mod subclusters;
+mod timeline;
 mod token_parents;
 mod token_uses;
 mod trust;

@@ -46,6 +46,8 @@
 //! report/<node>/<program>          the newest report, as JSON inside the record
 //! report/<node>/+<program>         the condition of the machine, as its agent or server has observed it
 //! finding/<id>  silence/<selector> since when a finding holds; a silence
+//! findingtext/<id>                 what that finding said when it was recorded
+//! endedfinding/<u64>               the latest findings that have ended, numbered in that order
 //! silencelife/<selector>           when a silence was set, and its end by the cluster clock
 //! alert/<key>                      until what it is about has ended
 //! command/<20 bytes>               a command that changed something on nodes; the id sorts by time
@@ -135,6 +137,7 @@ pub(super) const DESIRED_MEMBERS: &[u8] = b"member/";
 pub(super) const REPORTS: &[u8] = b"report/";
 pub(super) const ALERTS: &[u8] = b"alert/";
 pub(super) const FINDINGS: &[u8] = b"finding/";
+pub(super) const ENDED_FINDINGS: &[u8] = b"endedfinding/";
 pub(super) const SILENCES: &[u8] = b"silence/";
 pub(super) const COMMANDS: &[u8] = b"command/";
 
@@ -394,6 +397,14 @@ pub(super) fn alert(key: &str) -> Vec<u8> {
 
 pub(super) fn finding(id: &str) -> Vec<u8> {
     join(&[FINDINGS, id.as_bytes()])
+}
+
+pub(super) fn finding_description(id: &str) -> Vec<u8> {
+    join(&[b"findingtext/", id.as_bytes()])
+}
+
+pub(super) fn ended_finding(number: u64) -> Vec<u8> {
+    join(&[ENDED_FINDINGS, &number.to_be_bytes()])
 }
 
 pub(super) fn silence(selector: &Selector) -> Vec<u8> {

@@ -11,9 +11,10 @@ use super::apply::{IdempotentAnswer, Upload};
 use super::db::{State, StateError, TABLE};
 use super::keys;
 use crate::entry::{
-    AccountRecord, AddressRecord, AlertRecord, CommandRecord, EnrolmentRecord, FindingRecord, GrantRecord, Head,
-    JoinTokenTerms, MaintenanceRecord, NodeName, NodeTokenRecord, RepoName, ReportRecord, RevisionRecord, SecretId,
-    SecretRecord, Selector, SilenceLifetime, SilenceRecord, TokenRecord, UploadId, UserRecord, VettingRecord,
+    AccountRecord, AddressRecord, AlertRecord, CommandRecord, EnrolmentRecord, FindingEpisode, FindingRecord,
+    GrantRecord, Head, JoinTokenTerms, MaintenanceRecord, NodeName, NodeTokenRecord, RepoName, ReportRecord,
+    RevisionRecord, SecretId, SecretRecord, Selector, SilenceLifetime, SilenceRecord, TokenRecord, UploadId,
+    UserRecord, VettingRecord,
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -262,6 +263,20 @@ impl State {
 
     pub(crate) fn findings(&self) -> Result<Vec<FindingRecord>, StateError> {
         self.scan(keys::FINDINGS)
+    }
+
+    /// The findings that last, with their descriptions.
+    pub(crate) fn lasting_findings(&self) -> Result<Vec<FindingEpisode>, StateError> {
+        let mut episodes = Vec::new();
+        for record in self.findings()? {
+            let description = self.get(&keys::finding_description(&record.id))?;
+            episodes.push(FindingEpisode { record, description, until_ms: None });
+        }
+        Ok(episodes)
+    }
+
+    pub(crate) fn ended_findings(&self) -> Result<Vec<FindingEpisode>, StateError> {
+        self.scan(keys::ENDED_FINDINGS)
     }
 
     pub(crate) fn silences(&self) -> Result<Vec<SilenceRecord>, StateError> {

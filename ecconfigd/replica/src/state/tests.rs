@@ -4,6 +4,7 @@ mod audit;
 
 mod restored;
 
+mod timeline;
 mod tokens;
 
 use std::collections::BTreeMap;

@@ -18,7 +18,7 @@ use crate::setup::data_dir::{CONFIG_FILE, FORMER_SETTINGS_DIR};
 /// The command line gives these.
 const ADDRESSES: [&str; 2] = ["listen", "advertise"];
 /// The work that any server does for the whole cluster, each with the tables that it needs.
-const DUTIES: [&[&str]; 3] = [&["backup"], &["webhook", "outbound"], &["oidc", "outbound"]];
+const DUTIES: [&[&str]; 4] = [&["backup"], &["webhook", "outbound"], &["heartbeat", "outbound"], &["oidc", "outbound"]];
 /// The keys that name a file which no backup has.
 const FILES: [&str; 7] =
     ["passphrase_file", "secret_file", "ca", "extra_ca", "proxy_password_file", "certificate_file", "key_file"];
@@ -68,7 +68,8 @@ pub(super) fn restore(
         let path = data.join(CONFIG_FILE);
         let addresses = files::read_text(&path).map_err(|source| RestoreError::Io { path: path.clone(), source })?;
         let has_proxy = chosen.get("outbound").is_some_and(|outbound| outbound.get("proxy").is_some());
-        let mode = if chosen.contains_key("webhook") || has_proxy { 0o600 } else { 0o644 };
+        let has_secret_url = chosen.contains_key("webhook") || chosen.contains_key("heartbeat");
+        let mode = if has_secret_url || has_proxy { 0o600 } else { 0o644 };
         files::write_atomic(&path, format!("{addresses}\n{chosen}").as_bytes(), mode)?;
     }
     Ok(outcome)

@@ -88,6 +88,12 @@ pub struct BlockInfo {
     pub by_hand: bool,
     /// It is not blocked: its alarm only reports.
     pub report_only: bool,
+    /// The log whose lines have led to it. Absent if its events are not from a log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<String>,
+    /// None of these lines is older than this time, in the form of RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lines_since: Option<String>,
 }
 
 /// An element of `findings` in the answer to `status`: something that may let an offender pass.

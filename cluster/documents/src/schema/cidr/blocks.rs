@@ -16,6 +16,7 @@ use cluster_api::units::HumanDuration;
 #[serde(deny_unknown_fields)]
 pub struct RawAlarm {
     pub count: Option<u32>,
+    pub below: Option<u32>,
     pub within: Option<HumanDuration>,
     pub across: Option<Across>,
     pub prefix: Option<u8>,
@@ -128,6 +129,8 @@ pub struct Alarm {
     pub report_only: bool,
     /// The patterns of its series capture no address. All lines count together, and raise a finding.
     pub counts_lines: bool,
+    /// `count` is the value of the key `below`: the finding is raised while fewer lines arrive.
+    pub is_minimum: bool,
 }
 
 impl Default for Alarm {
@@ -142,6 +145,7 @@ impl Default for Alarm {
             max_block_for: None,
             report_only: false,
             counts_lines: false,
+            is_minimum: false,
         }
     }
 }
@@ -211,19 +215,26 @@ pub(super) fn resolve_blocked(raw: RawBlocked, check: &mut Checker<'_>) -> Block
 /// `across` applies unless the alarm has that key.
 pub(super) fn resolve_alarm(raw: RawAlarm, across: Across, path: &KeyPath, check: &mut Checker<'_>) -> Alarm {
     let default = Alarm::default();
+    let is_minimum = raw.below.is_some();
+    if is_minimum {
+        check_minimum(&raw, path, check);
+    }
+    let across = if is_minimum { Across::Subcluster } else { across };
     let alarm = Alarm {
-        count: raw.count.unwrap_or(default.count),
+        count: raw.below.or(raw.count).unwrap_or(default.count),
         within: raw.within.unwrap_or(default.within),
         across: raw.across.unwrap_or(across),
         prefix: raw.prefix.unwrap_or(default.prefix),
         prefix_v6: raw.prefix_v6.unwrap_or(default.prefix_v6),
         block_for: raw.block_for.unwrap_or(default.block_for),
         max_block_for: raw.max_block_for,
-        report_only: raw.report_only.unwrap_or(default.report_only),
+        report_only: raw.report_only.unwrap_or(is_minimum),
         counts_lines: false,
+        is_minimum,
     };
     if !(1..=10_000).contains(&alarm.count) {
-        check.refuse(&path.key("count"), "count must be 1 to 10000");
+        let key = if is_minimum { "below" } else { "count" };
+        check.refuse(&path.key(key), format!("{key} must be 1 to 10000"));
     }
     let year = HumanDuration::from_days(366);
     for (key, duration) in [("within", alarm.within), ("block_for", alarm.block_for)] {
@@ -243,4 +254,18 @@ pub(super) fn resolve_alarm(raw: RawAlarm, across: Across, path: &KeyPath, check
         check.refuse(&path.key("prefix_v6"), "prefix_v6 must be 32 to 128");
     }
     alarm
+}
+
+/// Refuses the keys that contradict `below`.
+fn check_minimum(raw: &RawAlarm, path: &KeyPath, check: &mut Checker<'_>) {
+    if raw.count.is_some() {
+        let hint = "for both alerts, define two series with the same pattern";
+        check.refuse_with_hint(&path.key("below"), "an alarm has either count or below", hint);
+    }
+    if raw.across == Some(Across::Node) {
+        check.refuse(&path.key("across"), "an alarm with below always counts across the subcluster");
+    }
+    if raw.report_only == Some(false) {
+        check.refuse(&path.key("report_only"), "an alarm with below blocks nothing, and always only reports");
+    }
 }

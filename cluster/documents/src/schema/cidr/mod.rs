@@ -353,6 +353,10 @@ fn resolve_series(raw: RawSeries, path: &KeyPath, check: &mut Checker<'_>) -> Se
     let alarm = raw.alarm.or_else(|| is_ready.then(RawAlarm::default));
     let alarm = alarm.map(|alarm| blocks::resolve_alarm(alarm, across, &path.key("alarm"), check));
     let counts_lines = source.as_ref().is_some_and(LogSource::counts_lines);
+    if !counts_lines && alarm.is_some_and(|alarm| alarm.is_minimum) {
+        let hint = "give the series a log, and a pattern without the group \"ip\"";
+        check.refuse_with_hint(&path.key("alarm").key("below"), "below counts lines, and not addresses", hint);
+    }
     let alarm = alarm.map(|alarm| Alarm { counts_lines, ..alarm });
     Series { source, monitor: raw.monitor.unwrap_or_default(), persist: raw.persist.unwrap_or(false), alarm }
 }

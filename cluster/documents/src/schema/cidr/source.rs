@@ -96,7 +96,7 @@ fn check_groups(raw: &RawSeries, path: &KeyPath, check: &mut Checker<'_>) {
         patterns.push((path.key("patterns").index(index), pattern));
     }
     let has_addresses = raw.ready.is_some() || patterns.iter().any(|(_, pattern)| captures_address(pattern));
-    let only_reports = raw.alarm.as_ref().is_some_and(|alarm| alarm.report_only == Some(true));
+    let only_reports = raw.alarm.as_ref().is_some_and(|alarm| alarm.report_only == Some(true) || alarm.below.is_some());
     let hint = match (has_addresses, only_reports) {
         (false, true) => return,
         (false, false) => {

@@ -23,6 +23,7 @@ pub(super) const NEW_KEYS: &[NewKey] = &[
     cluster_blocks(&["blocked", "ports"]),
     NewKey { document: DocumentKind::Cidr, path: &["blocked", "drop_open"], feature: Feature::WiderBlocks },
     NewKey { document: DocumentKind::Cidr, path: &["blocked", "drop_forwarded"], feature: Feature::WiderBlocks },
+    NewKey { document: DocumentKind::Cidr, path: &["series", "*", "alarm", "below"], feature: Feature::MissingLines },
 ];
 
 const fn cluster_blocks(path: &'static [&'static str]) -> NewKey {

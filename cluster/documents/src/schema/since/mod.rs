@@ -106,6 +106,17 @@ mod tests {
     }
 
     #[test]
+    fn below_waits_for_version_6() {
+        let document = Document::parse("default/cidr.toml", b"[series.a.alarm]\nbelow = 1\n").unwrap();
+        let at = |version| {
+            let findings = check(DocumentKind::Cidr, &document, &Reached { version, obstacle: None });
+            findings.into_iter().map(|finding| finding.key).collect::<Vec<_>>()
+        };
+        assert_eq!(at(5), ["series.a.alarm.below"]);
+        assert_eq!(at(6), [""; 0]);
+    }
+
+    #[test]
     fn wider_blocks_wait_for_version_4() {
         let text = "[series.a]\nuse = \"sshd-keys\"\n[series.b]\nuse = \"sshd\"\n[blocked]\ndrop_open = true\n";
         let document = Document::parse("default/cidr.toml", text.as_bytes()).unwrap();

@@ -45,12 +45,21 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
         daemons(node, *stored, &running, verdicts);
     }
     super::addresses::judge(facts, &observed, verdicts);
+    super::lines::judge(facts, &observed, verdicts);
     // A silent node or a stopped daemon has a finding of its own, which hundreds of its peers would only repeat.
-    let is_known = |node: &str, daemon: &str| match observed.get(node) {
-        Some((node, stored)) => is_absence_explained(daemon, state(*stored, daemon), &node.needs),
-        None => verdicts.unobserved.contains(node),
+    verdicts.found.retain(|found| !is_repetition(found, &observed, &verdicts.unobserved));
+}
+
+/// Whether a finding only says that a daemon misses a peer whose absence is known.
+fn is_repetition(found: &Found, observed: &Observed<'_>, unobserved: &BTreeSet<String>) -> bool {
+    let Some(daemon) = found.kind.peer else { return false };
+    let Some((peer, stored)) = observed.get(found.subject.as_str()) else {
+        return unobserved.contains(&found.subject);
     };
-    verdicts.found.retain(|found| !found.kind.peer.is_some_and(|daemon| is_known(&found.subject, daemon)));
+    // Counts wait for their server even if its layers give it no work.
+    let is_idle_server =
+        found.kind.code == codes::COUNTS_UNDELIVERED.code && peer.needs.iter().all(|needed| needed != daemon);
+    !is_idle_server && is_absence_explained(daemon, state(*stored, daemon), &peer.needs)
 }
 
 /// Whether a peer's report that it misses a daemon says nothing new. A member of DuraVIP counts for the majority even

@@ -8,6 +8,7 @@ mod continuity;
 mod daemons;
 mod files;
 mod hardware;
+mod lines;
 mod maintenance;
 mod nodes;
 mod pools;

@@ -7,6 +7,7 @@ use cluster_api::{Checkup, MemberState};
 use ecconfigd_replica::entry::rfc3339;
 
 use super::{DAY_MS, clocks, hardware};
+use crate::diagnosis::conditions::Stored;
 use crate::diagnosis::facts::Facts;
 use crate::findings::{Found, Verdicts, codes, one_line};
 
@@ -30,7 +31,8 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     voters(facts, verdicts);
     version(facts, verdicts);
     backups(facts, verdicts);
-    webhooks(facts, verdicts);
+    leaders_duty(facts, |stored| stored.has_webhook, &codes::WEBHOOK_MISSING, ["webhook", "alert"], verdicts);
+    leaders_duty(facts, |stored| stored.has_heartbeat, &codes::HEARTBEAT_MISSING, ["heartbeat", "heartbeat"], verdicts);
     verdicts.found.extend(facts.survey.audit_gaps.as_ref().map(|gaps| Found::new(&codes::AUDIT_INCOMPLETE, gaps)));
 }
 
@@ -172,15 +174,21 @@ fn backups(facts: &Facts, verdicts: &mut Verdicts) {
     }
 }
 
-/// The leader sends the alerts, and any voter may lead.
-fn webhooks(facts: &Facts, verdicts: &mut Verdicts) {
+/// The leader sends the alerts and the heartbeats, and any voter may lead. So all voters need a table that one has.
+fn leaders_duty(
+    facts: &Facts,
+    has_table: fn(&Stored) -> bool,
+    kind: &'static codes::Kind,
+    [table, sent]: [&str; 2],
+    verdicts: &mut Verdicts,
+) {
     let servers = facts.nodes.iter().filter(|node| answers(facts, node.name()));
     let (with, without): (Vec<_>, Vec<_>) =
-        servers.partition(|node| node.servers_condition.as_ref().is_some_and(|stored| stored.has_webhook));
+        servers.partition(|node| node.servers_condition.as_ref().is_some_and(has_table));
     let Some(model) = with.first() else { return };
     let voters = voter_names(facts);
     for node in without.iter().filter(|node| voters.contains(&node.name())) {
-        let message = format!("it lacks the webhook of {}: no alert is sent while it leads", model.name());
-        verdicts.add(Found::new(&codes::WEBHOOK_MISSING, message).on(node.name()));
+        let message = format!("it lacks the {table} of {}: no {sent} is sent while it leads", model.name());
+        verdicts.add(Found::new(kind, message).on(node.name()));
     }
 }

@@ -57,7 +57,7 @@ kinds! {
         "A member of duravip is unreachable",
         "Run `systemctl start duravip` on {SUBJECT}, or fix its network. If it should not be a member, give it \
          `duravip = false` in `global/cluster.toml`.")
-        .reported_by(Reporter::Group).missing_peer("duravip").sent_after(5);
+        .reported_by(Reporter::Group).missing_peer("duravip").sent_after(35);
     DURAVIP_NO_PRIORITY = warn("duravip-no-priority", topic::ADDRESSES,
         "duravip has no real-time priority, so load can move addresses",
         "Give duravip on {NODE} the capability CAP_SYS_NICE, and restart it.")

@@ -28,6 +28,15 @@ kinds! {
         "Read the log of the series {SUBJECT} on {NODE}. The finding clears automatically, after the alarm's \
          `block_for`.")
         .reported();
+    LINES_MISSING = warn("lines-missing", topic::BLOCKS,
+        "A log has fewer lines than you expect",
+        "Check the program that writes the lines of the series {SUBJECT}. The finding clears when enough lines arrive.")
+        .reported().shown_after(10);
+    LINES_UNCOUNTED = warn("lines-uncounted", topic::BLOCKS,
+        "It is unknown whether a log has as many lines as you expect",
+        "The lines of some nodes cannot be counted, and the others have too few. Remove the cause that the message \
+         names. `eccfg doctor` shows it as a finding of its own.")
+        .shown_after(10);
     BLOCKS_FULL = warn("blocks-full", topic::BLOCKS,
         "The list of blocks was full within the last day",
         "Raise `blocked.max_blocks` in `cidr.toml`, or shorten the blocks.")
@@ -40,7 +49,7 @@ kinds! {
         "Counts do not reach their server",
         "Start cidr on the servers of `cidr.toml`, and let {NODE} reach them. If the message names a disk, free space \
          on it or mount it.")
-        .reported();
+        .reported().missing_peer("cidr");
     SERIES_NEVER_MATCHED = warn("series-never-matched", topic::BLOCKS,
         "A series has matched no line in the hour since cidr started",
         "Try its patterns with `cidr test {SUBJECT} FILE` on {NODE}.")

@@ -45,7 +45,7 @@ kinds! {
     LOGD_UNREACHABLE = bad("logd-unreachable", topic::LOGS,
         "A manager cannot read the logs of a node",
         "Start logd on {SUBJECT}, and let {NODE} reach its port, 4802 by default.")
-        .reported().missing_peer("logd").sent_after(5);
+        .reported().missing_peer("logd");
     LOGD_WARNING = warn("logd-warning", topic::LOGS,
         "logd has another warning",
         "Fix the problem that the message names. `logd logs` on {NODE} shows all warnings.")

@@ -180,8 +180,10 @@ impl Kind {
         Self { reporter: Some(reporter), ..self }
     }
 
+    /// A daemon reports a peer after ten seconds. If the peer's machine is dead, `node-silent` comes within this further
+    /// time, and is the only alert.
     const fn missing_peer(self, daemon: &'static str) -> Self {
-        Self { peer: Some(daemon), ..self }
+        Self { peer: Some(daemon), ..self.sent_after(25) }
     }
 }
 

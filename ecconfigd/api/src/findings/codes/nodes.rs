@@ -7,7 +7,8 @@ kinds! {
         "The agent of a node is unreachable",
         "Run `systemctl restart eccfg-agent` on {NODE}, and read its log. Check that `servers` in its `boot.toml` \
          names a running server. If the log says that the certificate is refused, run `eccfg node enroll --replace` \
-         there. If the machine is gone, run `eccfg node remove {NODE}`.");
+         there. To replace a dead machine, do not remove its node. Run `eccfg node token --client --node {NODE}`, or \
+         `eccfg node replace {NODE}` for a server, and join a blank machine with that token.");
     NODE_UNKNOWN = warn("node-unknown", topic::TARGET,
         "It is unknown whether the agent of a node runs",
         "If this lasts, check with `systemctl status eccfg-agent` that {NODE} runs the current version.")
@@ -193,6 +194,10 @@ kinds! {
     DISK_NOT_MOUNTED = bad("disk-not-mounted", topic::DISK,
         "The file system with a daemon's data is not mounted",
         "Mount the file system of {SUBJECT} on {NODE}. The daemon then starts automatically.")
+        .reported();
+    DISK_LOW = warn("disk-low", topic::DISK,
+        "A file system is nearly full",
+        "Free space in {SUBJECT} on {NODE}, or enlarge it. `du -xh -d 2 {SUBJECT}` there shows what uses the space.")
         .reported();
     DISK_FULL = bad("disk-full", topic::DISK,
         "A directory that has to be written is full",

@@ -143,6 +143,16 @@ kinds! {
         "Copy `[outbound]` and `[webhook]` to `ecconfigd.toml` of {NODE}, and run `systemctl reload ecconfigd` \
          there.")
         .sent_after(60);
+    HEARTBEAT_FAILING = warn("heartbeat-failing", topic::WEBHOOK,
+        "Heartbeats do not reach their receiver",
+        "Fix the receiver, or `[heartbeat]` in `ecconfigd.toml` of {NODE}. The server tries again automatically.")
+        .reported_by(Reporter::Server)
+        .sent_after(30);
+    HEARTBEAT_MISSING = warn("heartbeat-missing", topic::WEBHOOK,
+        "Only some voters have a heartbeat",
+        "Copy `[outbound]` and `[heartbeat]` to `ecconfigd.toml` of {NODE}, and run `systemctl reload ecconfigd` \
+         there.")
+        .sent_after(60);
     DIAGNOSIS_FAILED = bad("diagnosis-failed", topic::READY,
         "A server cannot read the state of the cluster",
         "Ask another server, and read `journalctl -u ecconfigd` on {NODE}.");

@@ -19,6 +19,10 @@ impl Applying<'_, '_> {
                     self.table.remove(&keys::finding(id))?;
                 }
             }
+            DiagnosisChange::Timeline { begun, ended } => {
+                self.begin_findings(begun)?;
+                self.end_findings(ended)?;
+            }
             DiagnosisChange::Silence(silence) => self.put_silence(silence, None)?,
             DiagnosisChange::TimedSilence { silence, lifetime } => self.put_silence(silence, Some(lifetime))?,
             DiagnosisChange::EndSilence(selector) => {
