@@ -86,10 +86,16 @@ fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
     send(lab, "web", &(0..12_000).map(|number| format!("burst {number}\n")).collect::<String>());
     lab.wait_committed("n1", 12_007);
     assert!(run("grep burst web").lines().eq((0..12_000).map(|number| format!("burst {number}"))));
-    assert_eq!(run(r"count burst.(?<n>\d+) web --by n").lines().filter(|row| row.ends_with("\t1")).count(), 12_000);
 
+    // More rows than a count keeps, and than one part of an answer has.
+    send(lab, "web", &(0..100_010).map(|number| format!("id {number}\n")).collect::<String>());
     send(lab, "mail", BOUNCE);
-    lab.wait_committed("n1", 12_012);
+    lab.wait_committed("n1", 112_022);
+    let counted = logd().args(["count", "^id (?<n>.*)", "web", "--by", "n"]).output().unwrap();
+    let notes = String::from_utf8_lossy(&counted.stderr);
+    assert!(counted.status.success() && notes.contains("10 of 100010 lines are in none"), "{notes}");
+    assert_eq!(String::from_utf8_lossy(&counted.stdout).lines().count(), 100_000);
+
     for address in ["ada@a.example", "bob@b.example", "<one@a.example>"] {
         assert_eq!(run(&format!("trace mail {address}")).lines().count(), 5, "{address}");
         let summary = run(&format!("trace mail {address} --summary"));

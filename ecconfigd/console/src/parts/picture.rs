@@ -36,7 +36,7 @@ impl Chart<'_> {
             figure.chart.(kind) {
                 figcaption { (self.title) }
                 div.plot {
-                    svg role="img" aria-label=(self.title) {
+                    svg role=(if self.links.is_empty() { "img" } else { "group" }) aria-label=(self.title) {
                         (self.time.labels())
                         (marks)
                         @for slot in &self.slots {

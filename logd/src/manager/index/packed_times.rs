@@ -87,6 +87,19 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn get(&mut self, order: u32) -> Option<u64> {
+        self.get_within_word(order).or_else(|| self.get_bit_by_bit(order))
+    }
+
+    /// Nearly all codes end within the next eight bytes. `None` for the others.
+    fn get_within_word(&mut self, order: u32) -> Option<u64> {
+        const SURE_BITS: u32 = 64 - 7;
+        let word = u64::from_be_bytes(*self.bytes.get(self.at / 8..)?.first_chunk()?) << (self.at % 8);
+        let bits = order.checked_add(2 * word.leading_zeros() + 1).filter(|bits| *bits <= SURE_BITS)?;
+        self.at += bits as usize;
+        Some((word >> (64 - bits)) - (1 << order))
+    }
+
+    fn get_bit_by_bit(&mut self, order: u32) -> Option<u64> {
         let mut bits = order;
         while self.bit()? == 0 {
             bits = Some(bits + 1).filter(|bits| *bits <= 64)?;
