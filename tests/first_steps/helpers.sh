@@ -66,7 +66,7 @@ has_lines() {
 # Whether a command only looks at the cluster, so that it can be repeated until the cluster has caught up.
 only_reads() {
   local readers='eccfg (node list|service list|source show|status|log|doctor|unicast|broadcast)|eccfg (rollout|cluster version)$'
-  readers+='|logd (logs|cat|grep|trace)|cidr (count|query|lookup|blocks|status|test)|duravip (show|members|explain)'
+  readers+='|logd (logs|cat|grep|count|trace)|cidr (count|query|lookup|blocks|status|test)|duravip (show|members|explain)'
   readers+='|systemctl is-active|nft list|curl|ls |cat /'
   [[ $1 =~ ^($readers) ]]
 }
