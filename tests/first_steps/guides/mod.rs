@@ -46,6 +46,7 @@ fn mail_relay_loses_no_mail_and_no_secret() {
     let (mut site, mut guide) = Site::with_relays();
     guide.play_through(&site.machines, "Send a mail");
     site.check("first_mail_has_arrived");
+    eventually("the alert for stopped mail sees deliveries", || site.has_counted_delivery("mx2").then_some(()));
     guide.play_through(&site.machines, "Change a table");
     site.check("table_is_changed");
     guide.play_through(&site.machines, "Rotate the certificate");
@@ -153,6 +154,11 @@ impl Site {
         let printed = session(&self.machines, "admin", &format!("cd /root/test; . ./checks.sh; {call}"));
         println!("{call} ({} s)", begun.elapsed().as_secs());
         printed
+    }
+
+    fn has_counted_delivery(&self, relay: &str) -> bool {
+        let status: serde_json::Value = serde_json::from_str(&self.machines.run(relay, "cidr status --json")).unwrap();
+        status["logs"]["mail_sent"]["matched"].as_u64().unwrap() > 0
     }
 
     fn has_empty_queue(&self, relay: &str) -> bool {
