@@ -1,6 +1,6 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh` or
-//! `journals.sh`.
+//! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh`,
+//! `journals.sh` or `verdict.sh`.
 //!
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services/managed.md`.
 
@@ -15,7 +15,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,journals}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,journals,verdict}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -34,6 +34,21 @@ macro_rules! stories {
 }
 
 stories! {
+    all_agree_on_a_failed_check,
+    #[ignore = "release tier"]
+    all_agree_on_a_failed_verify,
+    #[ignore = "release tier"]
+    all_agree_on_a_failed_probe,
+    all_agree_on_an_edit,
+    commit_says_what_it_did,
+    #[ignore = "system tier"]
+    machine_that_is_off_fails_only_its_own_commits,
+    queued_commit_names_what_is_ahead,
+    commit_that_no_node_uses_has_no_hold,
+    redo_brings_the_whole_change_back,
+    revert_of_a_revert_is_checked,
+    #[ignore = "release tier"]
+    stopped_canary_keeps_its_commit,
     node_removes_itself_and_no_other,
     own_removal_waits_for_its_version,
     replaced_or_cut_off_machine_leaves_alone,

@@ -32,6 +32,7 @@ use super::effects::stored::LedgerFiles;
 use super::effects::{Effects, Shared};
 use super::report::Reporter;
 use super::servers::Cluster;
+use super::services::systemd;
 
 use super::{AgentError, Options, fault, follow, verify_node};
 
@@ -183,6 +184,8 @@ impl EventLoop {
             driver.effects.tree.finish_maintenance(maintenance).await;
             match event {
                 Wake::Target | Wake::CutOff | Wake::Health => {}
+                // A canary that is rebooted in its hold has not started all services yet.
+                Wake::Verify if systemd::is_booting().await => {}
                 Wake::Verify => {
                     // A hold may be shorter than a service's `health_interval`.
                     if let Some(machine) = &driver.effects.machine {

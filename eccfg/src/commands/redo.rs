@@ -3,7 +3,7 @@
 //! It computes the result first, then updates the working copy, and then writes the files of the revision. The update keeps
 //! all local edits, so an interruption loses none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use cluster_api::{CommitDetail, GLOBAL, RevisionSpec};
 use repos::worktree::{EditedFile, OnOverlap, StageOptions, WorkingCopy, WorktreeError};
@@ -19,10 +19,8 @@ use crate::{pulled, working_copy};
 
 /// Put the change of a reverted revision into the working copy again
 ///
-/// Updates the working copy, and then makes all changes of that revision again as local edits. Edits that you have
-/// made meanwhile stay on top of them. Nothing is committed.
-///
-/// If later revisions have changed the same lines, nothing is changed and the exit status is 3.
+/// Updates the working copy, and then makes all changes of that revision again as local edits. Where later
+/// revisions or your own edits have changed the same lines, those stay. Nothing is committed.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg redo 47")]
@@ -41,6 +39,15 @@ struct Part {
     before: Oid,
     after: Oid,
     newest: Oid,
+}
+
+/// What becomes of a [`Part`].
+struct Redone {
+    repo: String,
+    /// Those that stay reverted so far.
+    files: Vec<EditedFile>,
+    /// The files in which later revisions have changed the same lines.
+    overtaken: Vec<RepoPath>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -66,20 +73,22 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         parts.push(Part { repo, before, after, newest });
     }
     let shared = wc.clone();
-    let redo = move || parts.iter().map(|part| Ok((part.repo.clone(), redone_files(&shared, part)?))).collect();
-    let files: BTreeMap<String, Vec<EditedFile>> = blocking::<_, CommandError>(redo).await?;
+    let redo = move || parts.iter().map(|part| Redone::of(&shared, part)).collect();
+    let redone: Vec<Redone> = blocking::<_, CommandError>(redo).await?;
     let mut paths = BTreeSet::new();
-    for (repo, files) in &files {
+    for Redone { repo, files, overtaken } in &redone {
         paths.extend(files.iter().map(|file| shown(&wc, repo, &file.path)));
+        for path in overtaken {
+            cx.ui.warning(format!("{} keeps the lines that a later revision has changed", shown(&wc, repo, path)));
+        }
     }
     if paths.is_empty() {
-        let message =
-            format!("{} of {repo} is not reverted: the newest revision has all of its changes", args.revision);
+        let message = format!("nothing of {} of {repo} is left to redo", args.revision);
         return Err(CommandError::failed(message).or_hint("`eccfg rollout` names the reverted revisions"));
     }
 
     update_keeping(&paths, &client, &wc, cx).await?;
-    blocking(move || files.iter().try_for_each(|(repo, files)| wc.make_edits(repo, files))).await?;
+    blocking(move || redone.iter().try_for_each(|part| wc.make_edits(&part.repo, &part.files))).await?;
     if cx.ui.json() {
         cx.ui.json_document(&serde_json::json!({ "redone": paths }))?;
     } else {
@@ -106,40 +115,39 @@ async fn commits(
     Ok(commits)
 }
 
-/// Returns what the files that stay reverted have to become. Blocks.
-fn redone_files(wc: &WorkingCopy, part: &Part) -> Result<Vec<EditedFile>, CommandError> {
-    let (base, edits) = wc.local_changes(&part.repo, &mut |_| true)?;
-    let mut draft = Draft::new(&wc.objects(&part.repo)?).map_err(unreadable)?;
-    let before = draft.tree_of(part.before).map_err(unreadable)?;
-    let after = draft.tree_of(part.after).map_err(unreadable)?;
-    let newest = draft.tree_of(part.newest).map_err(unreadable)?;
-    let base = draft.tree_of(base.commit).map_err(unreadable)?;
+impl Redone {
+    /// Blocks.
+    fn of(wc: &WorkingCopy, part: &Part) -> Result<Self, CommandError> {
+        let (base, edits) = wc.local_changes(&part.repo, &mut |_| true)?;
+        let mut draft = Draft::new(&wc.objects(&part.repo)?).map_err(unreadable)?;
+        let before = draft.tree_of(part.before).map_err(unreadable)?;
+        let after = draft.tree_of(part.after).map_err(unreadable)?;
+        let newest = draft.tree_of(part.newest).map_err(unreadable)?;
+        let base = draft.tree_of(base.commit).map_err(unreadable)?;
 
-    // First the revision on top of the newest one.
-    let merge = draft.merge(Some(before), newest, after, &MergeMode::Refuse).map_err(unreadable)?;
-    let Some(redone) = merge.tree else {
-        return Err(CommandError::Conflict {
-            message: "later revisions have changed the same lines; nothing was changed".to_owned(),
-            paths: merge.conflicts.iter().map(|conflict| shown(wc, &part.repo, &conflict.path)).collect(),
-            hint: Some("`eccfg show REV` has the changes, to be made again by hand".to_owned()),
-        });
-    };
+        // First the revision on top of the newest one.
+        let merge = draft.merge(Some(before), newest, after, &MergeMode::Ours).map_err(unreadable)?;
+        let redone = merge.tree.expect("a merge that takes one side has a tree");
+        let overtaken = merge.conflicts.into_iter().map(|conflict| conflict.path).collect();
 
-    // Then the local edits on top of that.
-    let edited = draft.apply(base, &edits).map_err(|error| CommandError::caused_by("cannot read the edits", error))?;
-    let merge = draft.merge(Some(base), edited, redone, &MergeMode::Ours).map_err(unreadable)?;
-    let result = merge.tree.expect("a merge that takes one side has a tree");
+        // Then the local edits on top of that.
+        let edited =
+            draft.apply(base, &edits).map_err(|error| CommandError::caused_by("cannot read the edits", error))?;
+        let merge = draft.merge(Some(base), edited, redone, &MergeMode::Ours).map_err(unreadable)?;
+        let result = merge.tree.expect("a merge that takes one side has a tree");
 
-    let mut files = Vec::new();
-    for change in draft.changes(Some(newest), redone).map_err(unreadable)? {
-        let mut version = None;
-        if let Some(entry) = draft.entry(result, &change.path).map_err(unreadable)?.filter(|entry| entry.mode.is_blob())
-        {
-            version = Some((entry.mode, draft.blob(entry.id, u64::MAX).map_err(unreadable)?));
+        let mut files = Vec::new();
+        for change in draft.changes(Some(newest), redone).map_err(unreadable)? {
+            let mut version = None;
+            if let Some(entry) =
+                draft.entry(result, &change.path).map_err(unreadable)?.filter(|entry| entry.mode.is_blob())
+            {
+                version = Some((entry.mode, draft.blob(entry.id, u64::MAX).map_err(unreadable)?));
+            }
+            files.push(EditedFile { path: change.path, version });
         }
-        files.push(EditedFile { path: change.path, version });
+        Ok(Self { repo: part.repo.clone(), files, overtaken })
     }
-    Ok(files)
 }
 
 fn unreadable(error: repos::Error) -> CommandError {

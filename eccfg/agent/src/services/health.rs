@@ -174,8 +174,9 @@ impl Probe {
                 found.reason = Some(format!("health gave no answer within {}", self.watch.timeout));
             }
             let known = reporter.states().services.remove(&service).unwrap_or_default();
-            // A shutdown says nothing about the service.
-            let counts = is_result && !stop.is_requested();
+            // A shutdown says nothing about the service, and neither does a failure before the boot has ended.
+            let is_early = found.state == ServiceHealth::Failing && systemd::is_booting().await;
+            let counts = is_result && !stop.is_requested() && !is_early;
             if counts && streak.decides(&known, &found, &self.watch) && !systemd::is_stopping().await {
                 match found.state {
                     ServiceHealth::Failing => tracing::warn!(service, "the service is {found}"),
@@ -201,7 +202,7 @@ impl Probe {
             drop(guard);
             let is_on_probation = reporter.states().probations.get(&service).is_some_and(Probation::is_undecided);
             let interval = self.watch.interval.get();
-            let pause = if streak.count > 0 || is_on_probation { interval.min(RECHECK) } else { interval };
+            let pause = if streak.count > 0 || is_on_probation || is_early { interval.min(RECHECK) } else { interval };
             // A service that has begun to fail may be warming up, so a hold does not hasten its next probe.
             let is_due = async {
                 tokio::select! {

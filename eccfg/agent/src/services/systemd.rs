@@ -13,7 +13,8 @@ mod wrappers;
 
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use cluster_api::{ServiceHealth, ServiceState};
 use cluster_plan::reload::UnitReload;
@@ -61,8 +62,19 @@ pub(crate) async fn adapt(reload: &[String], past: Past) -> Adapted {
 
 /// True while the machine shuts down, which stops services before, after or with the agent.
 pub(crate) async fn is_stopping() -> bool {
+    is_in_state("stopping").await
+}
+
+/// True while the machine boots, so that a service may not have had its turn. A job that hangs keeps systemd in that state for
+/// ever, so it counts only for five minutes from the first question.
+pub(crate) async fn is_booting() -> bool {
+    static UNTIL: LazyLock<Instant> = LazyLock::new(|| Instant::now() + Duration::from_secs(300));
+    Instant::now() < *UNTIL && is_in_state("starting").await
+}
+
+async fn is_in_state(expected: &str) -> bool {
     let argv = ["systemctl", "is-system-running"].map(str::to_owned);
-    os::has_systemd() && output(&argv).await.is_some_and(|state| state.trim() == "stopping")
+    os::has_systemd() && output(&argv).await.is_some_and(|state| state == expected)
 }
 
 /// Whether the agent or the machine stops, so that a failure says nothing about a service.

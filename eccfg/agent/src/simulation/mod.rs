@@ -80,12 +80,16 @@ enum Promise {
     Entries,
     /// A commit that waits behind a failure on every node is not confirmed.
     Confirmed,
+    /// One orderly reboot within the ring's timeout, an edit by hand and a correction revert nothing.
+    Good,
+    /// A change that takes a canary down does not pass the first ring.
+    Deadly,
 }
 
 impl Promise {
     /// Whether the rollouts of cluster version 4 break it.
     fn needs_service_verdicts(self) -> bool {
-        matches!(self, Self::Stay | Self::Pause | Self::OwnWitness | Self::Bystander | Self::Probed)
+        matches!(self, Self::Stay | Self::Pause | Self::OwnWitness | Self::Bystander)
     }
 }
 
@@ -214,4 +218,37 @@ fn canary_never_returns_to_reverted_files() {
 #[test]
 fn first_ring_without_nodes_pauses_until_resumed() {
     assert_eq!(World::lose_the_first_ring(), Ok(()));
+}
+
+fn keep_good_commits(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
+        let mut world = World::with_rings(seed);
+        if let Err((promise, how)) = world.disturb_good_commits() {
+            panic!("seed {seed} breaks {promise:?}: {how}\n{}", world.story.join("\n"));
+        }
+    }
+}
+
+#[test]
+fn reboots_and_edits_revert_no_good_commit() {
+    keep_good_commits(0..3);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn good_commits_stay_for_many_seeds() {
+    keep_good_commits(3..60);
+}
+
+#[test]
+fn change_that_takes_the_canary_down_is_reverted() {
+    use world::Downfall::{CrashesAndReturns, NeverReturns, RebootsTwice, Vanishes};
+    for downfall in [Vanishes, CrashesAndReturns, NeverReturns, RebootsTwice] {
+        assert_eq!(World::with_rings(0).take_the_canary_down(downfall), Ok(()), "{downfall:?}");
+    }
+}
+
+#[test]
+fn queued_correction_joins_only_once() {
+    assert_eq!(World::with_rings(0).correct_twice(), Ok(()));
 }

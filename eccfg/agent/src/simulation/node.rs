@@ -54,6 +54,8 @@ pub(super) struct Node {
     pub(super) rescue: Rescue,
     outbox: watch::Receiver<Outbox>,
     pub(super) is_connected: bool,
+    /// Stands for the id of its boot.
+    pub(super) boots: u32,
     /// The last target that has reached it.
     pub(super) newest: Option<Followed>,
     /// The revisions of all targets that have reached it.
@@ -95,6 +97,7 @@ impl Node {
             rescue,
             outbox,
             is_connected: true,
+            boots: 0,
             newest: None,
             has_had: BTreeSet::new(),
             acknowledged: RefCell::default(),

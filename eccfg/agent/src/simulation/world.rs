@@ -1,5 +1,6 @@
 //! A cluster, its users, and the events that happen to it.
 
+mod good_commits;
 mod server_faults;
 mod stories;
 mod teams;
@@ -19,6 +20,7 @@ use ecconfigd_replica::in_process::Leader;
 use repos::{Content, RepoPath, TreeChange};
 use tokio::runtime::Runtime;
 
+pub(super) use self::good_commits::Downfall;
 use self::server_faults::Backup;
 use super::model::{
     Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, remembers_lost, require, revisions, tree,
@@ -702,6 +704,9 @@ impl World {
 
     fn store(&mut self, index: usize, mut report: Report) {
         report.progress.version = cluster_api::version::of_program();
+        if let Some(uptime) = &mut report.uptime {
+            uptime.boot = self.nodes[index].boots.to_string();
+        }
         self.leader.report(&self.nodes[index].name.parse().unwrap(), &report).unwrap();
         let progress = report.progress;
         let running = running(&self.nodes[index]);

@@ -526,6 +526,8 @@ fn equal_commits_are_reverted_apart() {
 fn conflicting_revert_waits_for_an_operator() {
     let mut world = World::new();
     world.commit(&["default"], vec![put("f", "bad\n")]).unwrap();
+    // Without the pause, the next commit would join as a correction.
+    world.apply(pause(&world.state.view(), &name("default"), "joe"), Vec::new());
     world.commit(&["default"], vec![put("f", "worse\n")]).unwrap();
     let before = world.nodes[&node("default", 3)].at.clone();
     world.act(&node("default", 0));

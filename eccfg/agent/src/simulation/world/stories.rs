@@ -11,7 +11,7 @@ use super::{CONFIRM_MS, Checked, Promise, USERS, Violation, World, change};
 
 /// Seeds whose worlds have no rings, have rings, and have a canary with its own `a/x`. `w1` is managed in all.
 const PLAIN: u64 = 0;
-const RINGS: u64 = 1;
+pub(super) const RINGS: u64 = 1;
 const OWN_FILE: u64 = 3;
 
 impl World {
@@ -93,6 +93,7 @@ impl World {
                 self.expect(0, "b/x", Some("rotated"), promise)?;
                 self.expect(0, "a/y", None, promise)?;
             }
+            Promise::Good | Promise::Deadly => unreachable!("they have stories of their own"),
             Promise::Probed => self.leave_a_probe_open()?,
             Promise::Entries => self.roll_global_back()?,
             Promise::Confirmed => {
@@ -245,7 +246,10 @@ impl World {
         self.attempt(0, None).unwrap();
         self.nodes[0].acknowledged.take();
         let mut report = self.nodes[0].take_report().unwrap();
-        report.probations.insert("b".into(), Probation { to: report.progress.repos.clone(), ..Probation::default() });
+        if self.broken != Some(Promise::Probed) {
+            let probation = Probation { to: report.progress.repos.clone(), ..Probation::default() };
+            report.probations.insert("b".into(), probation);
+        }
         self.store(0, report);
         self.leader.lead().unwrap();
         let active = self.rollout().map(|rollout| rollout.active());
@@ -293,7 +297,7 @@ impl World {
         self.report(0)
     }
 
-    fn expect(&self, index: usize, name: &str, text: Option<&str>, promise: Promise) -> Checked {
+    pub(super) fn expect(&self, index: usize, name: &str, text: Option<&str>, promise: Promise) -> Checked {
         let loaded = self.nodes[index].loaded();
         require(loaded.get(name).map(String::as_str) == text, promise, || format!("w{index} has loaded {loaded:?}"))
     }
@@ -308,7 +312,7 @@ impl World {
     }
 
     /// Commits one file to the layer `default`.
-    fn put(&mut self, user: &'static str, name: &str, text: &str, confirm: bool) -> Commit {
+    pub(super) fn put(&mut self, user: &'static str, name: &str, text: &str, confirm: bool) -> Commit {
         let names = vec![name.to_owned()];
         let commit = Commit { user, repo: 0, revision: 0, names, text: Some(text.to_owned()), is_revert: false };
         let changes = vec![change(&format!("default/{name}"), Some(text))];
