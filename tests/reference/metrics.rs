@@ -51,7 +51,7 @@ fn of_server_and_agent() -> (Vec<Metric>, Vec<Metric>) {
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let client = server.client();
-    let sources = ["ecconfigd/api/src/app/metrics.rs", "ecconfigd/replica/src/core/metrics.rs"];
+    let sources = ["ecconfigd/api/src/app/metrics.rs", "ecconfigd/replica/src/monitoring/metrics.rs"];
     let of_server = scrape(&sources, "ecconfigd_", || {
         let body = runtime.block_on(client.get_bytes("/metrics", 1 << 20)).ok()?;
         Some(String::from_utf8_lossy(&body).into_owned())

@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn service_is_unknown_while_an_update_loads() {
         for (state, expected) in [("applied", ServiceHealth::Unknown), ("healthy", ServiceHealth::Healthy)] {
-            let reports = json!([{ "program": AGENT, "serial": 1, "state": state }]);
+            let reports = json!([{ "program": ecconfigd_api::terms::AGENT, "serial": 1, "state": state }]);
             let mut node: NodeInfo =
                 serde_json::from_value(json!({ "name": "n1", "subcluster": "default", "reports": reports })).unwrap();
             node.services.entry("app".to_owned()).or_default().state = ServiceHealth::Healthy;

@@ -1,80 +1,38 @@
 //! The handle on the replicated core.
 //!
-//! [`Core`] itself starts and stops, commits, answers its peers, and says whether this server is ready. The rest
-//! belongs to parts, such as [`Accounts`], [`Members`] or [`Rollouts`], which [`Core`] lends out. A part has the
+//! [`Core`] reads the replicated state, writes through the leader, and answers its peers. Each other topic has a module
+//! above this one, such as [`crate::access`] or [`crate::fleet`], and [`Core`] lends it out as a part. A part has the
 //! operations on its records, and what it keeps in memory is private to its module.
 //!
 //! Invariants: every write goes through the Raft log and is answered after it was applied on this node; refs,
 //! heads and targets are read from one immutable snapshot that is replaced as a whole after each applied
 //! entry, so that no reader sees half of an update.
 
-mod accounts;
-mod alerts;
-pub mod audit;
-mod authority;
-mod backup;
-mod baselines;
-mod ca_key;
-mod catchup;
-mod certify;
-mod clearance;
-mod commits;
-mod connectivity;
-mod contacts;
-mod continuity;
-mod corrections;
-mod data_dir;
-mod delegation;
-mod diagnosis;
-mod disk;
-mod disk_probe;
-mod editions;
-mod epochs;
-mod first_facts;
+pub(crate) mod ca_key;
+pub(crate) mod catchup;
+pub(crate) mod certify;
+pub(crate) mod commits;
+pub(crate) mod connectivity;
+pub(crate) mod continuity;
+pub(crate) mod data_dir;
+pub(crate) mod disk;
 pub(crate) mod forward;
 pub(crate) mod health;
-mod idempotency;
-mod join_tokens;
-mod keeping_up;
-mod large_commit;
-mod last_heard;
-mod leadership;
-mod lifecycle;
-mod login_codes;
-mod maintenance;
-mod maintenance_lock;
-mod members;
-mod metrics;
-mod node_notes;
-mod nodes;
-mod options;
-mod peers;
-mod people;
-mod pools;
-mod rate;
-mod readiness;
-mod rebuild;
-pub(crate) mod reconciler;
-mod replicated;
-mod reports;
-mod repositories;
-mod restore;
-mod resumption;
-mod review;
-mod rollout_task;
-mod rollouts;
-mod runs;
-mod secrets;
-mod sources;
-mod subclusters;
+pub(crate) mod keeping_up;
+pub(crate) mod large_commit;
+pub(crate) mod leadership;
+pub(crate) mod options;
+pub(crate) mod peers;
+pub(crate) mod rate;
+pub(crate) mod rebuild;
+pub(crate) mod replicated;
+pub(crate) mod resumption;
 #[cfg(test)]
 pub(crate) mod test_group;
 #[cfg(test)]
 pub(crate) mod tests;
-mod trials;
-mod version;
-mod watches;
 
+use std::any::Any;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -83,44 +41,18 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use self::accounts::Accounts;
-pub use self::alerts::Alerts;
-pub use self::audit::Audit;
-pub use self::authority::{Advanced, Authority};
-pub use self::backup::Backups;
 pub use self::certify::Certifier;
 pub use self::connectivity::Quorum;
-pub use self::contacts::{AgentStream, Agents, OpenWatch, Retried};
 pub use self::continuity::Continuity;
 pub use self::data_dir::{BOOTSTRAP_MARKER, CONFIG_FILE};
-pub use self::delegation::{Commands, CoreUplink, Order};
-pub use self::diagnosis::DiagnosisRecords;
 pub use self::disk::{has_free_space, reports_full_disk};
-pub use self::epochs::Epochs;
 use self::forward::{RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};
-pub use self::idempotency::RequestKey;
-pub use self::join_tokens::{JoinTokens, UnusedToken};
-pub use self::lifecycle::FIRST_RAFT_ID;
-pub use self::login_codes::{CODE_LIFE, LoginCodes, WaitingLogin};
-pub use self::members::{JoinMember, Members};
-pub use self::nodes::Nodes;
 pub use self::options::{
     Bootstrap, CoreFigures, CoreLimits, CoreOptions, Group, Member, Readiness, RegisterNode, Resolved,
 };
 pub use self::peers::MemberAnswer;
-pub use self::people::People;
-pub use self::pools::Pools;
 pub use self::rate::RateLimit;
-pub use self::reports::Reports;
-pub use self::repositories::Repos;
-pub use self::review::{Remark, Review};
-pub use self::rollouts::Rollouts;
-pub use self::secrets::Secrets;
-pub use self::sources::Sources;
-pub use self::subclusters::Subclusters;
-pub use self::trials::Trials;
-pub use self::watches::Watches;
 pub use crate::commit::TemplateFile;
 use crate::commit::{CommitQueue, CommitterStats, Proposer};
 use crate::effects::{Effects, KnownEffects};
@@ -135,57 +67,52 @@ use crate::timing::Timing;
 /// A handle on the core. Clones share the core.
 #[derive(Clone)]
 pub struct Core {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
-struct Inner {
-    options: CoreOptions,
-    raft_id: u64,
-    proposer: Proposer,
-    log: LogStore,
-    committer_stats: Arc<CommitterStats>,
+pub(crate) struct Inner {
+    pub(crate) options: CoreOptions,
+    pub(crate) raft_id: u64,
+    pub(crate) proposer: Proposer,
+    pub(crate) log: LogStore,
+    pub(crate) committer_stats: Arc<CommitterStats>,
     /// `None` once the core stops.
-    queue: Mutex<Option<CommitQueue>>,
-    reports: reports::ReportQueue,
-    effects: KnownEffects,
-    planned_secrets: secrets::PlannedSecrets,
-    review: review::KnownReview,
-    readiness: watch::Sender<Readiness>,
-    stopping: CancellationToken,
+    pub(crate) queue: Mutex<Option<CommitQueue>>,
+    pub(crate) effects: KnownEffects,
+    pub(crate) readiness: watch::Sender<Readiness>,
+    pub(crate) stopping: CancellationToken,
     /// Calls other members; `None` without an identity.
-    client: Option<peer::Client>,
+    pub(crate) client: Option<peer::Client>,
     /// Answers other members' calls.
-    peers: peer::Server,
+    pub(crate) peers: peer::Server,
     /// Why this node refuses writes, while its disk is full.
-    disk_full: watch::Sender<Option<String>>,
+    pub(crate) disk_full: watch::Sender<Option<String>>,
     /// Issues certificates, once the server has set one.
-    certifier: std::sync::OnceLock<std::sync::Weak<dyn Certifier>>,
+    pub(crate) certifier: std::sync::OnceLock<std::sync::Weak<dyn Certifier>>,
     /// Compares this node's state and objects with the other members'.
-    health: health::Health,
+    pub(crate) health: health::Health,
     /// When this node last received entries or a heartbeat from a leader.
-    leader_contact: Arc<connectivity::LeaderContact>,
+    pub(crate) leader_contact: Arc<connectivity::LeaderContact>,
     /// Whether this node is isolated from the quorum or was removed from the group.
-    connectivity: connectivity::Connectivity,
-    keeping_up: keeping_up::KeepingUp,
+    pub(crate) connectivity: connectivity::Connectivity,
+    pub(crate) keeping_up: keeping_up::KeepingUp,
     /// Keeps servers that went back in time out of Raft.
-    guard: Arc<crate::continuity::Guard>,
-    /// When the nodes' agents were last heard.
-    contacts: contacts::ContactBook,
-    login_codes: login_codes::CodeBook,
-    /// Commands to nodes.
-    delegation: delegation::Delegation,
-    tasks: tokio::sync::Mutex<Option<lifecycle::Tasks>>,
+    pub(crate) guard: Arc<crate::continuity::Guard>,
+    pub(crate) memory: Memory,
 }
+
+/// What the parts keep in memory, one value of each type. So the core need not import its parts.
+pub(crate) type Memory = Vec<Box<dyn Any + Send + Sync>>;
 
 /// How long a request may wait until this node has applied what the leader had committed.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn stopping() -> Error {
+pub(crate) fn stopping() -> Error {
     Error::Unavailable("the server is stopping".into())
 }
 
 /// The result of an operation that is only ever done, not found, existing or refused.
-fn check_done(outcome: Outcome, kind: &'static str, name: &str) -> Result<()> {
+pub(crate) fn check_done(outcome: Outcome, kind: &'static str, name: &str) -> Result<()> {
     match outcome {
         Outcome::Done => Ok(()),
         Outcome::NotFound => Err(Error::NotFound { kind: kind.into(), name: name.to_owned() }),
@@ -202,6 +129,12 @@ impl From<StateError> for Error {
 }
 
 impl Core {
+    /// Returns what a part keeps in memory.
+    pub(crate) fn memory<T: Any>(&self) -> &T {
+        let found = self.inner.memory.iter().find_map(|value| value.downcast_ref());
+        found.expect("the start creates the memory of each part")
+    }
+
     pub fn effects(&self) -> Effects<'_> {
         Effects { state: self.replicated().state(), known: &self.inner.effects }
     }
@@ -334,7 +267,7 @@ impl Core {
         &self.inner.proposer.state
     }
 
-    fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<View> {
         self.inner.proposer.state.view()
     }
 
@@ -416,14 +349,14 @@ impl Core {
         self.continuity().outage().or_else(damage).or_else(|| self.quorum().removed())
     }
 
-    fn other_members(&self) -> Vec<Target> {
+    pub(crate) fn other_members(&self) -> Vec<Target> {
         let own = self.inner.raft_id;
         let members = self.inner.proposer.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.membership().nodes().filter(|(id, _)| **id != own);
         others.map(|(id, node)| peers::target(*id, node)).collect()
     }
 
-    fn health(&self) -> &health::Health {
+    pub(crate) fn health(&self) -> &health::Health {
         &self.inner.health
     }
 

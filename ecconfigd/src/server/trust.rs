@@ -11,7 +11,7 @@ use cluster_daemon::identity::{IdentityError, Trusted};
 use cluster_daemon::os::files;
 use cluster_daemon::program_trust;
 use ecconfigd_api::app::App;
-use ecconfigd_replica::core::Advanced;
+use ecconfigd_replica::access::Advanced;
 use tokio::time::Instant;
 
 use super::own_certificate::voter_urls;

@@ -16,10 +16,11 @@ use ecconfigd_api::accounts::password;
 use ecconfigd_api::accounts::password::Secret;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::certificate_record;
-use ecconfigd_replica::core::{Bootstrap, Core, CoreLimits, CoreOptions, FIRST_RAFT_ID, RegisterNode};
+use ecconfigd_replica::core::{Bootstrap, Core, CoreLimits, CoreOptions, RegisterNode};
 use ecconfigd_replica::entry::{NodeKind, NodeName, NodeRecord, RepoName, Role, UserRecord};
 use ecconfigd_replica::error::Error;
 use ecconfigd_replica::first_files::{self, FirstNode};
+use ecconfigd_replica::lifecycle::FIRST_RAFT_ID;
 use serde::Serialize;
 
 use crate::setup::data_dir::{self, InTheWay, NewDataDir};

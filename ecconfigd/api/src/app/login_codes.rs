@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use cluster_api::logins::LoginCode;
-use ecconfigd_replica::core::{CODE_LIFE, WaitingLogin};
+use ecconfigd_replica::access::{CODE_LIFE, WaitingLogin};
 
 use super::App;
 use crate::accounts::throttle::Throttle;

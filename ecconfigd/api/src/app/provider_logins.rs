@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_api::LOGIN_TOKEN_PREFIX;
+use ecconfigd_replica::access::WaitingLogin;
 use ecconfigd_replica::actor::Actor;
-use ecconfigd_replica::core::WaitingLogin;
 use ecconfigd_replica::entry::{Claim, PersonRecord, ProviderLogin, TokenRecord};
 use ecconfigd_replica::environment::now_ms;
 use http::request::Parts;

@@ -11,8 +11,9 @@ use cluster_api::version::{Feature, Reached};
 use cluster_api::{BlamedRevision, NodeFailure, NodeReport, SecretInfo, ServiceHealth, Stop, Target};
 use cluster_documents::Files as _;
 use cluster_plan::templates::RULES_FILE;
+use ecconfigd_replica::access::Review;
 use ecconfigd_replica::applied::{Contacts, NodeEvidence, parse_reports};
-use ecconfigd_replica::core::{Core, Group, Review};
+use ecconfigd_replica::core::{Core, Group};
 use ecconfigd_replica::entry::{
     BackupRecord, ConfirmationRecord, FindingRecord, NodeName, NodeRecord, PoolRecord, RepoName, RepoRecord,
     RevertRecord, Rollout, TokenRecord,

@@ -29,7 +29,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a node holds no key although it should, or holds one although it should not.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CaKeyError {
+pub(crate) enum CaKeyError {
     #[error("there is no other voter to fetch the CA's key from")]
     NoVoter,
     #[error("the CA's key could not be fetched")]
@@ -43,22 +43,22 @@ pub(super) enum CaKeyError {
 }
 
 /// A node's role as far as the key is concerned.
-pub(super) struct KeyHolder<'a> {
+pub(crate) struct KeyHolder<'a> {
     /// The data directory.
-    pub(super) data: &'a Path,
+    pub(crate) data: &'a Path,
     /// It is a voter, both in the group's configuration and by its record.
-    pub(super) is_voter: bool,
+    pub(crate) is_voter: bool,
     /// By its record it is no voter, or it has no record although other members have one.
-    pub(super) must_delete: bool,
+    pub(crate) must_delete: bool,
     /// The other voters.
-    pub(super) voters: Vec<Target>,
-    pub(super) authority: Option<&'a AuthorityRecord>,
+    pub(crate) voters: Vec<Target>,
+    pub(crate) authority: Option<&'a AuthorityRecord>,
 }
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Fetches or deletes the keys, whichever is due. Idempotent.
-pub(super) async fn reconcile(holder: &KeyHolder<'_>, client: &Client) -> Result<(), CaKeyError> {
+pub(crate) async fn reconcile(holder: &KeyHolder<'_>, client: &Client) -> Result<(), CaKeyError> {
     if holder.is_voter {
         complete(holder, client).await
     } else if holder.must_delete && key_files(holder.data).iter().any(|file| file.exists()) {
@@ -162,7 +162,7 @@ async fn on_disk<T: Send + 'static>(
 
 /// Answers [`Method::CA_KEY`]. `voters` are the Raft ids of the voters; `caller` is `None` unless it is a
 /// member.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     data: &Path,
     body: &[u8],
     caller: Option<u64>,

@@ -95,7 +95,7 @@ struct ObjectsRequest {
 }
 
 /// Fetches the objects that a snapshot's refs need and this node lacks. Tries the members in order.
-pub(super) async fn fetch_for_snapshot(
+pub(crate) async fn fetch_for_snapshot(
     state: &Arc<State>,
     client: &Client,
     from: &[Target],
@@ -110,7 +110,7 @@ pub(super) async fn fetch_for_snapshot(
 
 /// Fetches the objects that the refs of this node's own state need: after damage, or after an older build
 /// installed a snapshot.
-pub(super) async fn fetch_missing(state: &Arc<State>, client: &Client, from: &[Target]) -> Result<(), CatchUpError> {
+pub(crate) async fn fetch_missing(state: &Arc<State>, client: &Client, from: &[Target]) -> Result<(), CatchUpError> {
     for (repo, tips) in state.missing_objects() {
         fetch_needed(state, client, from, NeededObjects { repo, slices: vec![tips] }).await?;
     }
@@ -119,7 +119,7 @@ pub(super) async fn fetch_missing(state: &Arc<State>, client: &Client, from: &[T
 
 /// Fetches objects with everything that they reach, offering none as present: after damaged packs were
 /// quarantined, any object of a history may be missing.
-pub(super) async fn fetch_completely(
+pub(crate) async fn fetch_completely(
     state: &Arc<State>,
     client: &Client,
     from: &[Target],
@@ -269,7 +269,7 @@ async fn receive(
 }
 
 /// Answers [`Method::OBJECTS`], at most at this rate.
-pub(super) async fn serve_objects(
+pub(crate) async fn serve_objects(
     state: &Arc<State>,
     head: Bytes,
     stream: &mut BulkStream,
@@ -321,7 +321,7 @@ pub(super) async fn serve_objects(
 }
 
 /// Receives a stream into an unnamed file in this directory, of which nothing is left after a crash.
-pub(super) async fn receive_file(dir: &Path, stream: &mut BulkStream) -> Result<File, ReceiveError> {
+pub(crate) async fn receive_file(dir: &Path, stream: &mut BulkStream) -> Result<File, ReceiveError> {
     use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
     let mut file = tokio::fs::File::from_std(tempfile::tempfile_in(dir)?);
     while let Some(piece) = stream.next().await? {

@@ -60,7 +60,7 @@ impl Core {
     }
 
     /// Answers [`Method::CERTIFY`].
-    pub(super) async fn serve_certify(&self, caller: &Caller, request: Bytes) -> Result<Bytes, Refusal> {
+    pub(crate) async fn serve_certify(&self, caller: &Caller, request: Bytes) -> Result<Bytes, Refusal> {
         let certifier = self.inner.certifier.get().and_then(Weak::upgrade);
         let certifier =
             certifier.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, "this node is starting or stopping"))?;

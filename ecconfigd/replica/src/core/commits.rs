@@ -139,13 +139,13 @@ impl Core {
     }
 
     /// How long a write may take. The objects of an uploaded pack are checked, and stored by every server.
-    pub(super) fn write_timeout(&self, upload: Option<UploadId>) -> Duration {
+    pub(crate) fn write_timeout(&self, upload: Option<UploadId>) -> Duration {
         let bytes = upload.and_then(|id| self.inner.proposer.state.upload_bytes(id).ok()).unwrap_or(0);
         self.inner.options.limits.commit_timeout + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S)
     }
 
     /// Hands a job to the Committer and waits for its answer.
-    pub(super) async fn enqueue<T: Send>(
+    pub(crate) async fn enqueue<T: Send>(
         &self,
         actor: &Actor,
         job: impl FnOnce(oneshot::Sender<Result<T>>) -> Job,

@@ -21,19 +21,19 @@ use crate::error::{Error, Result};
 use crate::raft::TypeConfig;
 use crate::state::View;
 
-pub(super) type Metrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// A node without contact for this long is not ready. An election begins much earlier.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this a node counts as isolated and disconnects its watchers: longer than an election or the restart
 /// of a server takes.
-pub(super) const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node believes that it was removed after this many consecutive rounds in which every answer was a
 /// rejection.
 const REJECTED_ROUNDS: u32 = 3;
 
 /// When a member last sent entries or a heartbeat as the leader.
-pub(super) struct LeaderContact {
+pub(crate) struct LeaderContact {
     started: Instant,
     /// Milliseconds after `started`; 0: never.
     last_ms: AtomicU64,
@@ -51,17 +51,17 @@ impl LeaderContact {
     }
 
     /// Records entries or a heartbeat.
-    pub(super) fn record(&self) {
+    pub(crate) fn record(&self) {
         self.last_ms.store(self.now_ms().max(1), Ordering::Relaxed);
     }
 
     /// Whether there has been any contact since the start.
-    pub(super) fn is_established(&self) -> bool {
+    pub(crate) fn is_established(&self) -> bool {
         self.last_ms.load(Ordering::Relaxed) != 0
     }
 
     /// The time since the last contact; since the start if there was none.
-    pub(super) fn elapsed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         Duration::from_millis(self.now_ms().saturating_sub(self.last_ms.load(Ordering::Relaxed)))
     }
 }
@@ -104,7 +104,7 @@ struct Isolation {
 
 /// This node's connection to the group, as far as it can tell by itself.
 #[derive(Default)]
-pub(super) struct Connectivity {
+pub(crate) struct Connectivity {
     isolation: Mutex<Option<Isolation>>,
     /// Consecutive rounds in which every answer rejected this node as a stranger, and one of the rejections.
     rejections: Mutex<(u32, String)>,
@@ -132,13 +132,13 @@ impl Connectivity {
     }
 
     /// Whether enough rounds have rejected this node.
-    pub(super) fn is_rejected(&self) -> bool {
+    pub(crate) fn is_rejected(&self) -> bool {
         locked(&self.rejections).0 >= REJECTED_ROUNDS
     }
 
     /// Records a round of calls to all members: whether one of them accepted this node as a member, and a
     /// rejection if there was one. A round without answers says nothing.
-    pub(super) fn record_round(&self, accepted: bool, rejection: Option<String>) {
+    pub(crate) fn record_round(&self, accepted: bool, rejection: Option<String>) {
         let mut known = locked(&self.rejections);
         match rejection {
             Some(why) if !accepted => *known = (known.0 + 1, why),
@@ -177,21 +177,21 @@ impl Core {
 
 impl Quorum<'_> {
     /// Why this node cannot know what the cluster commits, if so.
-    pub(super) fn isolation(self, metrics: &Metrics) -> Option<String> {
+    pub(crate) fn isolation(self, metrics: &Metrics) -> Option<String> {
         let reported_by = |id| self.core.health().isolation_of(id);
         let timeout = self.core.timing().stretch(CONTACT_TIMEOUT);
         isolation(metrics, self.core.inner.raft_id, &self.core.inner.leader_contact, timeout, reported_by)
     }
 
     /// What this node reports to its followers: why it is a leader without a quorum, if so.
-    pub(super) fn lost_quorum(self) -> Option<String> {
+    pub(crate) fn lost_quorum(self) -> Option<String> {
         let metrics = self.core.inner.proposer.raft.metrics().borrow_watched().clone();
         if metrics.state.is_leader() { self.isolation(&metrics) } else { None }
     }
 
     /// Updates [`Connectivity`] and disconnects the watchers of a node that has become isolated or was
     /// removed. Called several times a second with the result of [`Quorum::isolation`].
-    pub(super) fn update(self, metrics: &Metrics, isolation: Option<String>) {
+    pub(crate) fn update(self, metrics: &Metrics, isolation: Option<String>) {
         let inner = &self.core.inner;
         let connectivity = &inner.connectivity;
         let leads = metrics.state.is_leader();

@@ -39,7 +39,7 @@ impl Core {
 }
 
 /// Runs until the core stops.
-pub(super) async fn run(core: Core) {
+pub(crate) async fn run(core: Core) {
     core.inner.stopping.run_until_cancelled(core.continuity().exchange().run()).await;
 }
 
@@ -65,12 +65,12 @@ impl Continuity<'_> {
     }
 
     /// Why this server serves nothing, if so.
-    pub(super) fn outage(self) -> Option<String> {
+    pub(crate) fn outage(self) -> Option<String> {
         self.core.inner.guard.trouble().map(|why| ServerTrouble::OutOfService.text(why))
     }
 
     /// Answers [`Method::CONTINUITY`].
-    pub(super) async fn serve(self, caller: &Caller, body: &[u8]) -> Result<Bytes, Refusal> {
+    pub(crate) async fn serve(self, caller: &Caller, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = serde_json::from_slice(body).map_err(Refusal::bad)?;
         let is_certified = seat_of(&self.core.view(), &caller.peer).is_some();
         let sender = Sender { raft_id: caller.raft_id, node: &caller.peer.node, is_certified };
@@ -128,7 +128,7 @@ impl From<Barred> for Refusal {
 
 impl PeerService {
     /// Whether the caller is a member's machine, with the Raft id that it had before a rebuild.
-    pub(super) fn is_superseded(&self, raft_id: u64, peer: &Peer) -> bool {
+    pub(crate) fn is_superseded(&self, raft_id: u64, peer: &Peer) -> bool {
         let view = self.state.view();
         view.rebuild_of(&peer.node).is_some() && seat_of(&view, peer).is_some_and(|present| raft_id < present)
     }
@@ -145,7 +145,7 @@ impl PeerService {
     }
 
     /// Decides about a call as far as the caller's history does. `None` leaves it to the caller's membership.
-    pub(super) fn admit_by_history(&self, caller: &Caller, method: Option<Method>) -> Option<Result<(), Refusal>> {
+    pub(crate) fn admit_by_history(&self, caller: &Caller, method: Option<Method>) -> Option<Result<(), Refusal>> {
         let is_superseded = self.is_superseded(caller.raft_id, &caller.peer);
         match method? {
             Method::CONTINUITY => {

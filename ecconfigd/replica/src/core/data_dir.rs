@@ -17,7 +17,7 @@ const IDENTITY: &str = "node.json";
 
 /// A command that fills a data directory.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Setup {
+pub(crate) enum Setup {
     Init,
     Restore,
 }
@@ -35,10 +35,10 @@ impl Setup {
 /// A node's identity in the Raft group: `node.json`, beside the log that it belongs to. Written once.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Identity {
-    pub(super) version: u32,
-    pub(super) raft_id: u64,
-    pub(super) node: String,
+pub(crate) struct Identity {
+    pub(crate) version: u32,
+    pub(crate) raft_id: u64,
+    pub(crate) node: String,
 }
 
 /// The fields that every version of `node.json` has.
@@ -54,13 +54,13 @@ fn io(action: &str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
 
 /// Prepares an empty data directory for bootstrap: removes what a killed one left, then writes marker and
 /// identity.
-pub(super) fn begin_bootstrap(data: &Path, identity: &Identity) -> Result<()> {
+pub(crate) fn begin_bootstrap(data: &Path, identity: &Identity) -> Result<()> {
     begin(data, Setup::Init)?;
     create_identity(&data.join("raft"), identity)
 }
 
 /// Removes what a killed bootstrap or restore left, and writes the marker, which names the command.
-pub(super) fn begin(data: &Path, command: Setup) -> Result<()> {
+pub(crate) fn begin(data: &Path, command: Setup) -> Result<()> {
     let marker = data.join(BOOTSTRAP_MARKER);
     let raft = data.join("raft");
     if marker.exists() {
@@ -78,25 +78,25 @@ pub(super) fn begin(data: &Path, command: Setup) -> Result<()> {
 }
 
 /// Whether this command has begun in the directory, and not finished.
-pub(super) fn is_unfinished(data: &Path, command: Setup) -> bool {
+pub(crate) fn is_unfinished(data: &Path, command: Setup) -> bool {
     std::fs::read_to_string(data.join(BOOTSTRAP_MARKER)).is_ok_and(|content| content == command.marker())
 }
 
 /// Removes the marker durably: from now on the directory holds a cluster.
-pub(super) fn finish_bootstrap(data: &Path) -> Result<()> {
+pub(crate) fn finish_bootstrap(data: &Path) -> Result<()> {
     let marker = data.join(BOOTSTRAP_MARKER);
     std::fs::remove_file(&marker).map_err(io("remove", &marker))?;
     std::fs::File::open(data).and_then(|dir| dir.sync_all()).map_err(io("sync", data))
 }
 
-pub(super) fn create_identity(raft: &Path, identity: &Identity) -> Result<()> {
+pub(crate) fn create_identity(raft: &Path, identity: &Identity) -> Result<()> {
     std::fs::create_dir_all(raft).map_err(io("create", raft))?;
     let json = serde_json::to_vec_pretty(identity).map_err(Error::internal)?;
     cluster_daemon::os::files::write_atomic(&raft.join(IDENTITY), &json, 0o600).map_err(Error::internal)
 }
 
 /// Writes the identity of a joining node. Idempotent; refuses a directory that belongs to another member.
-pub(super) fn write_identity(data: &Path, identity: &Identity) -> Result<()> {
+pub(crate) fn write_identity(data: &Path, identity: &Identity) -> Result<()> {
     let raft = data.join("raft");
     if raft.join(IDENTITY).exists() || has_state(data) {
         let present = read_identity(data)?;
@@ -117,7 +117,7 @@ fn ignore_missing(result: std::io::Result<()>) -> std::io::Result<()> {
 }
 
 /// Reads the identity of the member that a directory belongs to.
-pub(super) fn read_identity(data: &Path) -> Result<Identity> {
+pub(crate) fn read_identity(data: &Path) -> Result<Identity> {
     let path = data.join("raft").join(IDENTITY);
     if data.join(BOOTSTRAP_MARKER).exists() {
         let text = format!("{} holds an incomplete cluster: run init or restore again", data.display());

@@ -29,18 +29,18 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 const SLACK_BYTES: u64 = 32 << 20;
 
 /// The free space below which a node is read-only.
-pub(super) fn reserve_bytes(limits: &CoreLimits) -> u64 {
+pub(crate) fn reserve_bytes(limits: &CoreLimits) -> u64 {
     limits.min_free_bytes.as_ref().map_or(limits.segment_bytes + SLACK_BYTES, Adjustable::get)
 }
 
 /// The free space that this process may use.
-pub(super) fn free_bytes(path: &Path) -> std::io::Result<u64> {
+pub(crate) fn free_bytes(path: &Path) -> std::io::Result<u64> {
     let found = nix::sys::statvfs::statvfs(path)?;
     Ok(found.blocks_available().saturating_mul(found.fragment_size()))
 }
 
 /// A message if a full disk explains this failure, after which a pack of `to_store` bytes has to be stored.
-pub(super) async fn disk_full(data: &Path, limits: &CoreLimits, to_store: u64, failure: &str) -> Option<String> {
+pub(crate) async fn disk_full(data: &Path, limits: &CoreLimits, to_store: u64, failure: &str) -> Option<String> {
     let (path, reserve) = (data.to_owned(), reserve_bytes(limits));
     let free = blocking(move || free_bytes(&path)).await.ok()?.ok();
     let measured = free.is_some_and(|free| free < reserve);
@@ -74,7 +74,7 @@ fn message(free: u64, reserve: u64) -> String {
 }
 
 /// Monitors the free space until the core or Raft stops. `disk_full` holds the reason while the node is read-only.
-pub(super) async fn run(
+pub(crate) async fn run(
     proposer: Proposer,
     data: std::path::PathBuf,
     limits: CoreLimits,
@@ -91,7 +91,7 @@ pub(super) async fn run(
 
 /// Checks the free space once. A starting node does so before it serves its peers, which could otherwise send
 /// it a snapshot on a full disk.
-pub(super) async fn check(
+pub(crate) async fn check(
     proposer: &Proposer,
     data: &Path,
     limits: &CoreLimits,

@@ -41,7 +41,7 @@ const CHANGE_BYTES: usize = 100;
 const MAX_REQUEST_BYTES: usize = 160 << 20;
 /// How long a request waits for a leader: longer than an election takes.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A write. The order of the variants is part of the peer protocol.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -122,7 +122,7 @@ pub(crate) enum Leader {
 }
 
 impl Write {
-    pub(super) fn commit(mut request: CommitRequest) -> Self {
+    pub(crate) fn commit(mut request: CommitRequest) -> Self {
         match std::mem::take(&mut request.purpose) {
             Purpose::Direct => Write::Commit(Box::new(request)),
             Purpose::Deployment(deployment) if deployment.extension != DeploymentExtension::default() => {
@@ -590,7 +590,7 @@ impl Core {
     }
 
     /// Executes a write through the leader. Returns after its result is applied on this node.
-    pub(super) async fn write(&self, actor: &Actor, write: Write) -> Result<WriteResponse> {
+    pub(crate) async fn write(&self, actor: &Actor, write: Write) -> Result<WriteResponse> {
         // A read-only node would not apply the result, so its client could not read it here.
         self.ensure_writable()?;
         let client = actor.client().filter(|_| self.supports(Feature::Accounts));
@@ -638,7 +638,7 @@ impl Core {
     }
 
     /// Answers [`Method::FORWARD`].
-    pub(super) async fn serve_forwarded(&self, body: Bytes) -> Result<Bytes, Refusal> {
+    pub(crate) async fn serve_forwarded(&self, body: Bytes) -> Result<Bytes, Refusal> {
         if !self.inner.proposer.raft.is_leader() {
             let why = format!("{} is not the leader", self.inner.options.node);
             return Err(Refusal::new(RefusalCode::Unavailable, why));
@@ -674,7 +674,7 @@ impl Core {
     }
 
     /// Answers [`Method::FORWARD_PUSH`]: the same for a request that is too large for a call.
-    pub(super) async fn serve_forwarded_stream(&self, stream: &mut crate::peer::BulkStream) -> Result<(), Refusal> {
+    pub(crate) async fn serve_forwarded_stream(&self, stream: &mut crate::peer::BulkStream) -> Result<(), Refusal> {
         let body = stream.collect(MAX_REQUEST_BYTES).await.map_err(Refusal::failed)?;
         let response = self.serve_forwarded(body).await?;
         stream.send(response).await.map_err(Refusal::failed)?;

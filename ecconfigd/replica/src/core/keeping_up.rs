@@ -22,7 +22,7 @@ const MAX_MARKS: usize = 4096;
 const MANY_ENTRIES: u64 = 1000;
 
 #[derive(Default)]
-pub(super) struct KeepingUp {
+pub(crate) struct KeepingUp {
     /// Indexes that the leader has applied and this server has not, with the times when it learned of them.
     marks: Mutex<VecDeque<(u64, Duration)>>,
     /// The applied index, and when it was first seen.
@@ -34,7 +34,7 @@ pub(super) struct KeepingUp {
 
 impl KeepingUp {
     /// Records the index that the leader has applied.
-    pub(super) fn mark(&self, index: u64, now: Duration) {
+    pub(crate) fn mark(&self, index: u64, now: Duration) {
         let mut marks = locked(&self.marks);
         // A new leader may have applied less.
         marks.retain(|(marked, _)| *marked <= index);
@@ -46,7 +46,7 @@ impl KeepingUp {
         }
     }
 
-    pub(super) fn refusal(&self) -> Option<String> {
+    pub(crate) fn refusal(&self) -> Option<String> {
         locked(&self.refusal).clone()
     }
 
@@ -71,7 +71,7 @@ impl KeepingUp {
 
 impl Core {
     /// Why this server does not keep up, if so. Called several times a second; disconnects the watchers when it is time.
-    pub(super) fn check_keeping_up(&self) -> Option<String> {
+    pub(crate) fn check_keeping_up(&self) -> Option<String> {
         let (own, timing) = (&self.inner.keeping_up, self.timing());
         let (now, timeout) = (timing.now(), timing.stretch(timing.settings().lag_timeout));
         let applied = self.view().applied_index();
@@ -97,7 +97,7 @@ impl Core {
     }
 
     /// Why requests that need the log are left to other servers, if so: here they would only wait.
-    pub(super) fn stuck(&self) -> Option<String> {
+    pub(crate) fn stuck(&self) -> Option<String> {
         self.inner.keeping_up.refusal().filter(|_| self.timing().hung().is_some())
     }
 }

@@ -39,7 +39,7 @@ struct Stored {
 /// Finds the references that a crash has left. They do not say when they were made, so this remembers since when
 /// they have been here.
 #[derive(Default)]
-pub(super) struct LostContents {
+pub(crate) struct LostContents {
     since: HashMap<Stored, Instant>,
 }
 
@@ -64,7 +64,7 @@ fn keeps_contents(name: &RefName) -> bool {
 }
 
 impl Core {
-    pub(super) async fn commit_contents(&self, actor: &Actor, request: CommitRequest) -> Result<CommitAnswer> {
+    pub(crate) async fn commit_contents(&self, actor: &Actor, request: CommitRequest) -> Result<CommitAnswer> {
         // The idempotency key of a request also covers how its contents arrive, so older servers must do the same.
         if !needs_upload(request.content_bytes()) || !self.supports(Feature::DeltaPacks) {
             return self.write(actor, Write::commit(request)).await?.committed();
@@ -98,7 +98,7 @@ impl Core {
     }
 
     /// Deletes the references that were left, if this node is the leader.
-    pub(super) async fn remove_lost_contents(&self, lost: &mut LostContents) {
+    pub(crate) async fn remove_lost_contents(&self, lost: &mut LostContents) {
         if !self.inner.proposer.raft.is_leader() {
             return lost.since.clear();
         }

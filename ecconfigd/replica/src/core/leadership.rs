@@ -55,7 +55,7 @@ impl Transfers {
 }
 
 /// Transfers the leadership to the pinned node whenever this node leads instead. Runs until the core stops.
-pub(super) async fn follow_pin(
+pub(crate) async fn follow_pin(
     proposer: Proposer,
     raft_id: u64,
     client: Option<peer::Client>,
@@ -118,7 +118,7 @@ async fn problem_of(metrics: &Metrics, client: Option<&peer::Client>, to: u64) -
 /// Transfers the leadership, if this node has it, to the eligible voter with the most complete log, and to one that
 /// does not answer only if none does: in a cluster at rest their logs are equal. Returns the successor, or `None`
 /// if no transfer was started.
-pub(super) async fn transfer_away(proposer: &Proposer, why: &str, eligible: impl Fn(u64) -> bool) -> Option<u64> {
+pub(crate) async fn transfer_away(proposer: &Proposer, why: &str, eligible: impl Fn(u64) -> bool) -> Option<u64> {
     let metrics = proposer.raft.metrics().borrow_watched().clone();
     let own = *proposer.raft.node_id();
     if metrics.current_leader != Some(own) {

@@ -97,7 +97,7 @@ pub struct CoreLimits {
 
 impl CoreLimits {
     /// Takes over those settings of `fresh` that may change while the core runs.
-    pub(super) fn adjust(&self, fresh: &CoreLimits) {
+    pub(crate) fn adjust(&self, fresh: &CoreLimits) {
         if let (Some(setting), Some(fresh)) = (&self.min_free_bytes, &fresh.min_free_bytes) {
             setting.set(fresh.get());
         }

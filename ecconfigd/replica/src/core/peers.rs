@@ -34,7 +34,7 @@ use crate::entry::SnapshotFile;
 use crate::error::{Error, Result};
 use crate::peer::{BulkStream, Caller, Client, Method, PeerError, Refusal, RefusalCode, Service, Target};
 use crate::raft::election::{Election, Pulse};
-pub(super) use crate::raft::network::target;
+pub(crate) use crate::raft::network::target;
 use crate::raft::{RaftNode, wire};
 use crate::state::{Raft, State};
 use crate::timing::{Measurements, Timing};
@@ -46,18 +46,18 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a follower waits for the leader's read-index, and then for its own log to reach it.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-pub(super) const APPLIED_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const APPLIED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers the other members.
-pub(super) struct PeerService {
-    pub(super) raft: Raft,
-    pub(super) raft_id: u64,
-    pub(super) state: Arc<State>,
-    pub(super) guard: Arc<Guard>,
-    pub(super) data: PathBuf,
+pub(crate) struct PeerService {
+    pub(crate) raft: Raft,
+    pub(crate) raft_id: u64,
+    pub(crate) state: Arc<State>,
+    pub(crate) guard: Arc<Guard>,
+    pub(crate) data: PathBuf,
     /// The core, for everything beyond Raft's messages. Unset while the core starts, dangling after it
     /// stopped.
-    pub(super) core: std::sync::OnceLock<Weak<Inner>>,
+    pub(crate) core: std::sync::OnceLock<Weak<Inner>>,
     /// Why this node refuses writes, while its disk is full.
     disk_full: tokio::sync::watch::Receiver<Option<String>>,
     leader_contact: Arc<LeaderContact>,
@@ -68,7 +68,7 @@ pub(super) struct PeerService {
 
 /// The response to [`Method::STATUS`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Status {
+pub(crate) struct Status {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     measured: Option<Measurements>,
     /// The wall clock. Unlike a checkup, a status needs no new connection, which a wrong clock prevents.
@@ -76,14 +76,14 @@ pub(super) struct Status {
     wall_ms: Option<u64>,
     /// Why the node does not do everything that a member does, if so.
     #[serde(rename = "trouble", default, skip_serializing_if = "Option::is_none")]
-    pub(super) problem: Option<String>,
+    pub(crate) problem: Option<String>,
     #[serde(rename = "said", default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) addresses: Addresses,
+    pub(crate) addresses: Addresses,
 }
 
 /// Addresses by Raft id. A node only passes on addresses that members have announced themselves, so that an
 /// outdated one does not circulate forever.
-pub(super) type Addresses = BTreeMap<u64, String>;
+pub(crate) type Addresses = BTreeMap<u64, String>;
 
 /// The request of [`Method::STATUS`]. Builds that do not exchange addresses send an empty body.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -139,7 +139,7 @@ impl Core {
 }
 
 /// Asks a member for its status, and exchanges addresses. A build without this method counts as healthy.
-pub(super) async fn status(
+pub(crate) async fn status(
     client: &Client,
     target: &Target,
     addresses: Addresses,
@@ -156,7 +156,7 @@ pub(super) async fn status(
 
 /// Waits until this node has applied everything that was committed when the call began (Raft's ReadIndex). A
 /// follower asks the leader for the index.
-pub(super) async fn linearize(proposer: &Proposer, raft_id: u64, client: Option<&Client>) -> Result<()> {
+pub(crate) async fn linearize(proposer: &Proposer, raft_id: u64, client: Option<&Client>) -> Result<()> {
     let unavailable = |why: String| Error::Unavailable(why);
     let leader = proposer.raft.metrics().borrow_watched().current_leader;
     let leader = leader.ok_or_else(|| unavailable("there is no leader at the moment".into()))?;
@@ -187,7 +187,7 @@ fn is_alone_and_idle(proposer: &Proposer) -> bool {
 
 /// The leader's own ReadIndex: returns once a quorum has confirmed its leadership and everything committed
 /// before is applied here. The timeout is for a leader that is deposed meanwhile, which would wait forever.
-pub(super) async fn confirmed(proposer: &Proposer, timeout: Duration) -> Result<()> {
+pub(crate) async fn confirmed(proposer: &Proposer, timeout: Duration) -> Result<()> {
     let confirmed = while_able(&proposer.election, proposer.raft.ensure_linearizable(ReadPolicy::ReadIndex).boxed());
     match proposer.timing().within(timeout, confirmed).await {
         Ok(done) => done.map(drop).map_err(Error::Unavailable),
@@ -206,7 +206,7 @@ async fn while_able<T, E: ToString>(election: &Election, mut work: BoxFuture<'_,
 }
 
 /// Waits until this entry is applied and visible to readers on this node.
-pub(super) async fn wait_applied(proposer: &Proposer, index: u64, timeout: Duration) -> Result<()> {
+pub(crate) async fn wait_applied(proposer: &Proposer, index: u64, timeout: Duration) -> Result<()> {
     let mut progress = proposer.state.hub().progress();
     let reached = async {
         while proposer.state.view().applied_index() < index {
@@ -233,7 +233,7 @@ fn unknown_method(method: Method) -> Refusal {
 }
 
 impl PeerService {
-    pub(super) fn new(
+    pub(crate) fn new(
         Proposer { raft, state, election }: Proposer,
         raft_id: u64,
         guard: Arc<Guard>,

@@ -26,7 +26,7 @@ struct Order {
 }
 
 /// Returns where the data will be. Blocks.
-pub(super) fn order(data: &Path, raft_id: u64) -> Result<PathBuf> {
+pub(crate) fn order(data: &Path, raft_id: u64) -> Result<PathBuf> {
     let name = format!("rebuilt-{raft_id}");
     let dir = quarantine::create_dir(data, &name).map_err(Error::internal)?;
     // The diagnosis names this link, since it does not know the number of the incident.
@@ -39,7 +39,7 @@ pub(super) fn order(data: &Path, raft_id: u64) -> Result<PathBuf> {
 }
 
 /// Carries out the order, if there is one. Blocks.
-pub(super) fn finish(data: &Path, node: &NodeName) -> Result<()> {
+pub(crate) fn finish(data: &Path, node: &NodeName) -> Result<()> {
     let path = data.join(ORDER);
     let Some(json) = files::read_limited(&path, ORDER_LIMIT_BYTES).map_err(Error::internal)? else { return Ok(()) };
     let damaged = |error| Error::Internal(format!("{} is damaged: {error}", path.display()));

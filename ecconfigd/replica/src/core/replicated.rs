@@ -14,24 +14,24 @@ use crate::state::{State, View};
 
 /// A part that has only this reaches no other part, no peer and no task.
 #[derive(Clone, Copy)]
-pub(super) struct Replicated<'a>(&'a Core);
+pub(crate) struct Replicated<'a>(&'a Core);
 
 impl Core {
-    pub(super) fn replicated(&self) -> Replicated<'_> {
+    pub(crate) fn replicated(&self) -> Replicated<'_> {
         Replicated(self)
     }
 }
 
 impl<'a> Replicated<'a> {
-    pub(super) fn state(self) -> &'a State {
+    pub(crate) fn state(self) -> &'a State {
         &self.0.inner.proposer.state
     }
 
-    pub(super) fn view(self) -> Arc<View> {
+    pub(crate) fn view(self) -> Arc<View> {
         self.0.view()
     }
 
-    pub(super) fn now(self) -> Moment {
+    pub(crate) fn now(self) -> Moment {
         self.0.now()
     }
 
@@ -39,7 +39,7 @@ impl<'a> Replicated<'a> {
     ///
     /// Applying shortens a new token to its parent by the cluster clock alone. After the servers were off, the date of
     /// an ancestor may come first.
-    pub(super) fn date_of_token(self, id: &str, mut end: Moment) -> Result<Option<u64>> {
+    pub(crate) fn date_of_token(self, id: &str, mut end: Moment) -> Result<Option<u64>> {
         let mut child = id.to_owned();
         while let Some(parent) = self.state().token_parent(&child)? {
             if let Some(record) = self.state().token(&parent)? {
@@ -50,12 +50,12 @@ impl<'a> Replicated<'a> {
         Ok(end.date_if_after(self.now()))
     }
 
-    pub(super) fn supports(self, feature: Feature) -> bool {
+    pub(crate) fn supports(self, feature: Feature) -> bool {
         self.0.supports(feature)
     }
 
     /// Refuses what servers of a former release would not understand.
-    pub(super) fn require(self, feature: Feature) -> Result<()> {
+    pub(crate) fn require(self, feature: Feature) -> Result<()> {
         if self.supports(feature) {
             return Ok(());
         }
@@ -63,12 +63,12 @@ impl<'a> Replicated<'a> {
         Err(Error::NotPossible(format!("this needs cluster version {}{obstacle}", feature.version())))
     }
 
-    pub(super) fn writer(self, actor: &'a Actor) -> Writer<'a> {
+    pub(crate) fn writer(self, actor: &'a Actor) -> Writer<'a> {
         self.0.writer(actor)
     }
 
     /// Proposes an operation that is only ever done, not found, existing or refused.
-    pub(super) async fn propose_simple(self, actor: &Actor, op: Op, kind: &'static str, name: &str) -> Result<()> {
+    pub(crate) async fn propose_simple(self, actor: &Actor, op: Op, kind: &'static str, name: &str) -> Result<()> {
         check_done(self.0.writer(actor).propose_one(op).await?, kind, name)
     }
 }

@@ -10,30 +10,30 @@ use crate::peer::Refusal;
 
 /// The beginning of a stream that the receiver has. JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Prefix {
+pub(crate) struct Prefix {
     bytes: u64,
     sha256: [u8; 32],
 }
 
 /// The bytes of a stream so far.
 #[derive(Default)]
-pub(super) struct Position {
+pub(crate) struct Position {
     bytes: u64,
     hash: Sha256,
 }
 
 impl Position {
-    pub(super) fn advance(&mut self, piece: &[u8]) {
+    pub(crate) fn advance(&mut self, piece: &[u8]) {
         self.bytes += piece.len() as u64;
         self.hash.update(piece);
     }
 
-    pub(super) fn prefix(&self) -> Option<Prefix> {
+    pub(crate) fn prefix(&self) -> Option<Prefix> {
         (self.bytes > 0).then(|| Prefix { bytes: self.bytes, sha256: self.hash.clone().finalize().into() })
     }
 
     /// For the sender: the part of the next piece that is behind the receiver's prefix.
-    pub(super) fn skip(&mut self, prefix: Option<Prefix>, mut piece: Bytes) -> Result<Bytes, Refusal> {
+    pub(crate) fn skip(&mut self, prefix: Option<Prefix>, mut piece: Bytes) -> Result<Bytes, Refusal> {
         let Some(prefix) = prefix.filter(|prefix| self.bytes < prefix.bytes) else { return Ok(piece) };
         let left = usize::try_from(prefix.bytes - self.bytes).unwrap_or(usize::MAX);
         self.advance(&piece.split_to(left.min(piece.len())));

@@ -25,8 +25,8 @@ use super::run::run;
 use super::runtime::{Scheduler, SimConfig, now, sleep_us};
 use crate::commit::{Propose as _, Proposer};
 use crate::continuity::exchange::{Exchange, Request, Response, Sender, Transport};
-use crate::core::reconciler::{due_step, take_step};
 use crate::entry::{MemberRecord, Op, RepoName};
+use crate::lifecycle::reconciler::{due_step, take_step};
 use crate::peer::Target;
 
 const ROUNDS: usize = 2;

@@ -1,6 +1,6 @@
 //! Files that a service uses although no account with `control` has seen them, and files that it leaves out.
 
-use ecconfigd_replica::core::Remark;
+use ecconfigd_replica::access::Remark;
 
 use crate::diagnosis::facts::Facts;
 use crate::findings::{Found, Verdicts, codes};

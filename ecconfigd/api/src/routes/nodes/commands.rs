@@ -19,7 +19,7 @@ use cluster_api::{
 use cluster_daemon::control::Failure;
 use cluster_daemon::delegation::{self, ANSWER_LIMIT_BYTES, Declaration, PROGRAMS, Program, programs};
 use cluster_documents::hint::nearest;
-use ecconfigd_replica::core::Order;
+use ecconfigd_replica::commands::Order;
 use ecconfigd_replica::delegation::{CommandId, OF_PAGE, collect};
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use futures::Stream;

@@ -27,8 +27,9 @@ use cluster_api::{ClusterInfo, ClusterMember, ClusterVersion, MemberState, NodeH
 use cluster_documents::SearchPath;
 use cluster_documents::schema::cluster::{Cluster, Node};
 use ecconfigd_replica::applied::{Contacts, NodeEvidence, parse_reports};
-use ecconfigd_replica::core::{Core, Group, Retried};
+use ecconfigd_replica::core::{Core, Group};
 use ecconfigd_replica::entry::{Head, NodeKind, NodeName, NodeRecord, RepoName};
+use ecconfigd_replica::fleet::Retried;
 use ecconfigd_replica::verdict::health_with_target;
 use http::StatusCode;
 use serde::Deserialize;

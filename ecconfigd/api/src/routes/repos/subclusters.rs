@@ -6,8 +6,8 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::{CopyRepo, PinRequest, Problem, RepoInfo};
-use ecconfigd_replica::core::RequestKey;
 use ecconfigd_replica::entry::{BadName, Head, NodeName, RepoName};
+use ecconfigd_replica::repositories::RequestKey;
 use http::{HeaderMap, StatusCode};
 use utoipa_axum::router::OpenApiRouter;
 

@@ -14,8 +14,8 @@ use cluster_api::{AccountRole, CommandInfo, CommandRequest, Problem, TrialReques
 use cluster_daemon::delegation;
 use cluster_daemon::delegation::trial::{self, Revisions};
 use ecconfigd_replica::applied::{NodeEvidence, parse_reports};
+use ecconfigd_replica::commands::Order;
 use ecconfigd_replica::commit::{PushRequest, Trial};
-use ecconfigd_replica::core::Order;
 use ecconfigd_replica::delegation::CommandId;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use http::{StatusCode, header};

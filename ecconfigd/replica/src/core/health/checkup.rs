@@ -126,7 +126,7 @@ impl<'a> SelfCheck<'a> {
     }
 
     /// Answers [`Method::EXAMINE`].
-    pub(in crate::core) async fn serve_examination(self, head: Bytes, stream: &mut BulkStream) -> Result<(), Refusal> {
+    pub(crate) async fn serve_examination(self, head: Bytes, stream: &mut BulkStream) -> Result<(), Refusal> {
         let request: ExamineRequest = serde_json::from_slice(&head).map_err(Refusal::bad)?;
         let permit = self.examination_permit(request.deep);
         let _permit = permit.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;

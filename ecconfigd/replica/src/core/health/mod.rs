@@ -11,7 +11,7 @@
 
 mod checkup;
 pub(crate) mod objects;
-pub(super) mod state_transfer;
+pub(crate) mod state_transfer;
 pub(crate) mod verdict;
 
 use std::collections::BTreeMap;
@@ -195,7 +195,7 @@ pub(crate) struct Health {
     dispute: Mutex<Dispute>,
     /// Wakes [`objects::run`].
     scrub_requested: Notify,
-    pub(super) last_scrub: Mutex<Option<objects::ScrubReport>>,
+    pub(crate) last_scrub: Mutex<Option<objects::ScrubReport>>,
     healed: AtomicU64,
     /// One deep examination at a time: each reads everything.
     examination: Semaphore,
@@ -223,7 +223,7 @@ fn read_marker(json: &[u8]) -> Outage {
 
 impl Health {
     /// The health of the node with this data directory. An outage from before a restart continues.
-    pub(super) fn new(data: PathBuf) -> Health {
+    pub(crate) fn new(data: PathBuf) -> Health {
         let outage = std::fs::read(data.join(MARKER)).ok().map(|json| read_marker(&json));
         Health {
             data,
@@ -243,12 +243,12 @@ impl Health {
         self.outage.borrow().clone()
     }
 
-    pub(super) fn is_out_for(&self, component: Component) -> bool {
+    pub(crate) fn is_out_for(&self, component: Component) -> bool {
         self.outage.borrow().as_ref().is_some_and(|outage| outage.component == component)
     }
 
     /// Follows [`Health::outage`].
-    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Outage>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Outage>> {
         self.outage.subscribe()
     }
 
@@ -258,18 +258,18 @@ impl Health {
     }
 
     /// Why this member is a leader without a quorum, if it has reported that.
-    pub(super) fn isolation_of(&self, raft_id: u64) -> Option<String> {
+    pub(crate) fn isolation_of(&self, raft_id: u64) -> Option<String> {
         locked(&self.others).get(&raft_id).and_then(|other| other.lost_quorum.clone())
     }
 
     /// The reasons of members that have reported that they are out of service, by Raft id.
-    pub(super) fn members_out(&self) -> BTreeMap<u64, String> {
+    pub(crate) fn members_out(&self) -> BTreeMap<u64, String> {
         let others = locked(&self.others);
         others.iter().filter_map(|(id, other)| Some((*id, other.out_of_service.clone()?))).collect()
     }
 
     /// How replicas diverge without a majority for any, if they do.
-    pub(super) fn disputed(&self) -> Option<String> {
+    pub(crate) fn disputed(&self) -> Option<String> {
         let known = locked(&self.dispute);
         (known.rounds >= DISPUTED_ROUNDS).then(|| known.why.clone())
     }
@@ -294,12 +294,12 @@ impl Health {
     }
 
     /// How often this node has returned to service.
-    pub(super) fn healed(&self) -> u64 {
+    pub(crate) fn healed(&self) -> u64 {
         self.healed.load(Ordering::Relaxed)
     }
 
     /// Requests a scrub now.
-    pub(super) fn request_scrub(&self) {
+    pub(crate) fn request_scrub(&self) {
         self.scrub_requested.notify_one();
     }
 }
@@ -338,7 +338,7 @@ impl Core {
 impl SelfCheck<'_> {
     /// Takes this node out of service, unless it is already for this reason or a graver one: repairing the
     /// state includes the objects.
-    pub(super) async fn leave_service(self, component: Component, why: String) {
+    pub(crate) async fn leave_service(self, component: Component, why: String) {
         let outage = Outage { component, why };
         let transition = self.health.transition.lock().await;
         let before = self.health.outage();
@@ -381,7 +381,7 @@ impl SelfCheck<'_> {
     }
 
     /// Returns this node to service.
-    pub(super) async fn return_to_service(self) {
+    pub(crate) async fn return_to_service(self) {
         let _transition = self.health.transition.lock().await;
         self.update_marker(cluster_daemon::os::files::remove).await;
         self.health.outage.send_replace(None);
@@ -391,7 +391,7 @@ impl SelfCheck<'_> {
     }
 
     /// Answers [`Method::HASHES`].
-    pub(super) fn serve_hashes(self, body: &[u8]) -> std::result::Result<Bytes, Refusal> {
+    pub(crate) fn serve_hashes(self, body: &[u8]) -> std::result::Result<Bytes, Refusal> {
         let request: HashesRequest = serde_json::from_slice(body).map_err(Refusal::bad)?;
         serde_json::to_vec(&self.own_hashes(&request)).map(Bytes::from).map_err(Refusal::failed)
     }
@@ -403,7 +403,7 @@ impl SelfCheck<'_> {
     }
 
     /// Asks members for their hashes, concurrently. Those that time out are missing in the result.
-    pub(super) async fn fetch_hashes(
+    pub(crate) async fn fetch_hashes(
         self,
         request: &HashesRequest,
         targets: &[Target],
@@ -449,7 +449,7 @@ impl SelfCheck<'_> {
 
     /// Checks that the reachable members have the same state as this node, and that these include a majority
     /// of the voters.
-    pub(super) async fn replicas_agree(self) -> Result<(), Disagreement> {
+    pub(crate) async fn replicas_agree(self) -> Result<(), Disagreement> {
         let view = self.core.inner.proposer.state.view();
         let request = HashesRequest { hashes: vec![view.applied_index()], digests: Vec::new() };
         let (index, own) = (view.applied_index(), hex::encode(view.hash));
@@ -511,7 +511,7 @@ fn repair_backoff() -> Backoff {
 
 /// Compares this node with the other members, and replaces its state while that is wrong. Runs until the core
 /// stops.
-pub(super) async fn run(core: Core) {
+pub(crate) async fn run(core: Core) {
     let mut previous = HashesRequest::default();
     let mut backoff = repair_backoff();
     let mut wait = COMPARE_INTERVAL;

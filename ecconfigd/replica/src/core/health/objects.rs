@@ -60,14 +60,14 @@ impl ObjectsError {
 
 /// The result of a scrub.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::core) struct ScrubReport {
-    pub(in crate::core) objects: u64,
-    pub(in crate::core) bytes: u64,
+pub(crate) struct ScrubReport {
+    pub(crate) objects: u64,
+    pub(crate) bytes: u64,
     /// How the state's database is damaged, if it is.
     state: Option<String>,
     /// The first [`MAX_PROBLEMS`], the state's included.
-    pub(in crate::core) problems: Vec<String>,
-    pub(in crate::core) took: Duration,
+    pub(crate) problems: Vec<String>,
+    pub(crate) took: Duration,
 }
 
 impl ScrubReport {
@@ -96,7 +96,7 @@ fn describe(repo: &RepoName, problem: &Problem) -> String {
 impl SelfCheck<'_> {
     /// Reads the database, every pack, and every object that refs reach, and takes the node out of service if
     /// it finds damage. `progress` gets the totals so far and interrupts the scrub by returning false.
-    pub(in crate::core) async fn scrub(
+    pub(crate) async fn scrub(
         self,
         mut progress: impl FnMut(&RepoName, VerifyProgress) -> bool + Send + 'static,
     ) -> Result<ScrubReport, ObjectsError> {
@@ -154,7 +154,7 @@ impl SelfCheck<'_> {
 }
 
 /// Scrubs when due, and repairs damaged objects. Runs until the core stops.
-pub(in crate::core) async fn run(core: Core) {
+pub(crate) async fn run(core: Core) {
     let (health, state) = (core.health(), core.inner.proposer.state.clone());
     let stopping = core.inner.stopping.clone();
     let mut damaged_reads: BTreeMap<RepoName, u64> = BTreeMap::new();
@@ -232,7 +232,7 @@ async fn rewrite_damaged_snapshot(core: &Core) {
 }
 
 /// Quarantines damaged packs and fetches missing objects, until all repositories are complete.
-pub(in crate::core) async fn repair(core: &Core) -> Result<(), ObjectsError> {
+pub(crate) async fn repair(core: &Core) -> Result<(), ObjectsError> {
     let names: Vec<RepoName> = core.view().repos.keys().cloned().collect();
     for name in names {
         repair_repository(core, &name).await?;

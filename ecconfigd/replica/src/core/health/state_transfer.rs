@@ -90,7 +90,7 @@ pub(super) async fn replace_state(core: &Core) -> Result<(), StateTransferError>
 }
 
 /// Answers [`Method::FRESH_SNAPSHOT`].
-pub(in crate::core) async fn serve(core: &Core, head: Bytes, stream: &mut BulkStream) -> Result<(), Refusal> {
+pub(crate) async fn serve(core: &Core, head: Bytes, stream: &mut BulkStream) -> Result<(), Refusal> {
     let request: SnapshotRequest = serde_json::from_slice(&head).map_err(Refusal::bad)?;
     let not_now = |why: String| Refusal::new(RefusalCode::Unavailable, why);
     let proposer = &core.inner.proposer;

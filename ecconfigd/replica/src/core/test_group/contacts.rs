@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::applied::Contacts;
-use crate::core::Retried;
+use crate::fleet::Retried;
 
 /// Waits until a server knows this of the agents: a busy one may not answer the others in time.
 async fn wait_known(core: &Core, what: &str, is: impl Fn(&Contacts) -> bool) {

@@ -16,9 +16,10 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::tests::{first, name, put, request};
-use super::{Core, CoreLimits, CoreOptions, FIRST_RAFT_ID, JoinMember};
+use super::{Core, CoreLimits, CoreOptions};
 use crate::actor::Actor;
 use crate::entry::{JoinTokenTerms, NodeKind, NodeRecord, NodeTokenRecord};
+use crate::lifecycle::{FIRST_RAFT_ID, JoinMember};
 
 /// The timeout of every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,9 +3,9 @@
 
 use repos::{Oid, RefName};
 
-use super::super::tests::{BRANCH, author, push_branch, text_at};
 use super::*;
 use crate::commit::{PushCommand, PushRequest};
+use crate::core::tests::{BRANCH, author, push_branch, text_at};
 
 /// The log still has what a member missed while the others removed it.
 #[tokio::test(flavor = "multi_thread")]

@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::Readiness;
-use super::super::tests::{first, name, text_at};
 use super::*;
 use crate::commit::Propose as _;
+use crate::core::Readiness;
+use crate::core::tests::{first, name, text_at};
 use crate::entry::Op;
 
 /// The packs of the repository `default`.
@@ -178,7 +178,7 @@ async fn a_single_node_with_damage_stays_out_of_service() {
     assert!(!found.problems.is_empty());
     let why = core.out_of_service().unwrap();
     assert!(why.contains("this node is out of service: its objects are damaged"), "{why}");
-    let error = super::super::health::objects::repair(&core).await.unwrap_err();
+    let error = crate::core::health::objects::repair(&core).await.unwrap_err();
     assert!(error.to_string().contains("there is no other member to fetch it from"), "{error}");
     // Following the message is enough.
     core.shutdown().await;

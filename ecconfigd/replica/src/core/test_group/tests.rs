@@ -4,9 +4,9 @@
 use openraft::entry::RaftEntry as _;
 use openraft::{RaftLogReader, ReadPolicy};
 
-use super::super::Readiness;
-use super::super::tests::{name, text_at};
 use super::*;
+use crate::core::Readiness;
+use crate::core::tests::{name, text_at};
 use crate::entry::{NodeName, ReportRecord};
 use crate::raft::TypeConfig;
 use crate::raft::log::LogStore;
@@ -487,8 +487,8 @@ async fn a_removal_that_costs_the_quorum_waits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_under_a_key_create_and_copy_once() {
-    use super::super::RequestKey;
-    use super::super::tests::author;
+    use crate::core::tests::author;
+    use crate::repositories::RequestKey;
 
     let group = Group::start(3).await;
     let (admin, east, west, south) = (author(), name("east"), name("west"), name("south"));
@@ -619,7 +619,7 @@ async fn an_unapplied_join_is_not_reverted() {
         "the join is applied already, which makes the test void"
     );
     let reconcile =
-        super::super::reconciler::reconcile_group(&core.inner.proposer, core.inner.raft_id, &core.inner.options);
+        crate::lifecycle::reconciler::reconcile_group(&core.inner.proposer, core.inner.raft_id, &core.inner.options);
     let _ = tokio::join!(tokio::time::timeout(Duration::from_secs(2), reconcile), async { drop(held) });
     group.converge().await;
     drop(core);

@@ -1,0 +1,75 @@
+//! Following repositories and the targets of nodes.
+
+use std::sync::Arc;
+
+use cluster_api::Timers;
+use cluster_api::changes::Assignment;
+
+use crate::core::Core;
+use crate::entry::{NodeName, RepoName};
+use crate::error::{Error, Result};
+use crate::rollout;
+use crate::watch::{Globs, TargetEvent, TargetWatch, Watch};
+
+/// The watchers of this server.
+#[derive(Clone, Copy)]
+pub struct Watches<'a> {
+    core: &'a Core,
+}
+
+impl Core {
+    pub fn watches(&self) -> Watches<'_> {
+        Watches { core: self }
+    }
+}
+
+impl Watches<'_> {
+    /// Follows a repository from the first revision after `after` (`None`: from now on) whose paths match one
+    /// of the globs (none: all). `**` crosses directories, `*` and `?` do not; a directory's name matches
+    /// everything in it. For a long poll take the first event only.
+    pub fn repo(self, repo: &RepoName, after: Option<u64>, globs: &[String]) -> Result<Watch> {
+        self.core.repos().repo_view(repo)?;
+        let globs = Globs::new(globs).map_err(|error| Error::Invalid(error.to_string()))?;
+        let state = self.core.inner.proposer.state.clone();
+        Watch::new(state, repo.clone(), after, globs)
+            .map_err(|_| Error::Overloaded { queue: "the list of watchers".into() })
+    }
+
+    /// The node's target, for an agent that knows the target with this serial. If this node has only older
+    /// ones, it catches up first: an agent never returns to an older target because it switched servers.
+    pub async fn target_at_least(self, node: &NodeName, known: Option<u64>) -> Result<Arc<TargetEvent>> {
+        let target = self.target(node)?;
+        if known.is_none_or(|known| known <= target.record.serial) {
+            return Ok(target);
+        }
+        self.core.catch_up().await?;
+        self.target(node)
+    }
+
+    /// The target of a node.
+    pub fn target(self, node: &NodeName) -> Result<Arc<TargetEvent>> {
+        let view = self.core.view();
+        let subcluster = &view.nodes.get(node).ok_or_else(|| Error::no_node(node))?.subcluster;
+        let targets = view.targets_of(subcluster).ok_or_else(|| Error::no_repo(subcluster))?;
+        Ok(targets.of(node).clone())
+    }
+
+    /// The target of a node with its timers, both of one state. The second value is the same as before for as long as
+    /// only time passes.
+    pub fn timed_target(self, node: &NodeName) -> Result<(Assignment, Timers)> {
+        let view = self.core.view();
+        let subcluster = &view.nodes.get(node).ok_or_else(|| Error::no_node(node))?.subcluster;
+        let at =
+            |clock_ms| rollout::assignment(&view, subcluster, node, clock_ms).ok_or_else(|| Error::no_repo(subcluster));
+        Ok((at(view.clock_now_ms())?, at(0)?.timed.timers))
+    }
+
+    /// Follows a node's target: the current one at once unless its serial is `after`, then every newer one.
+    pub fn watch_target(self, node: &NodeName, after: u64) -> Result<TargetWatch> {
+        let subcluster = self.core.nodes().get(node)?.subcluster.clone();
+        let watch = TargetWatch::new(self.core.inner.proposer.state.hub(), &subcluster, node, after);
+        watch
+            .map_err(|_| Error::Overloaded { queue: "the list of watchers".into() })?
+            .ok_or_else(|| Error::no_repo(&subcluster))
+    }
+}

@@ -1,0 +1,90 @@
+//! Has agents probe their services before a rollout begins. Other subclusters' rollouts go on meanwhile.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_api::error::Chain;
+use cluster_api::maintenance::FailingServices;
+use cluster_api::{AccountRole, CommandEvent};
+use cluster_daemon::control::programs::agent::PROBE;
+use cluster_daemon::delegation::ParsedCommand;
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::actor::Actor;
+use crate::applied::AGENT;
+use crate::commands::delegation::Order;
+use crate::core::Core;
+use crate::delegation::OF_PAGE;
+use crate::entry::{NodeName, RepoName};
+use crate::error::Result;
+use crate::rollout::{self, Baseline, Outages};
+use crate::state::View;
+
+/// An agent gives its probes ten seconds.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(11);
+
+/// The leader's probes, by subcluster.
+#[derive(Default)]
+pub(crate) struct Baselines(BTreeMap<RepoName, watch::Receiver<Baseline>>);
+
+impl Baselines {
+    pub(crate) fn start(&mut self, core: Core, subcluster: RepoName, nodes: Vec<NodeName>) {
+        let (sender, receiver) = watch::channel(Baseline::Probing);
+        self.0.insert(subcluster, receiver);
+        let stopping = core.inner.stopping.clone();
+        tokio::spawn(stopping.run_until_cancelled_owned(async move {
+            let failed = probe(&core, nodes).await.unwrap_or_else(|error| {
+                tracing::warn!("a rollout begins without probes: {}", Chain(&error));
+                Outages::new()
+            });
+            sender.send_replace(Baseline::Probed { failed });
+        }));
+    }
+
+    /// Returns the baselines of the rollouts that are about to begin, and forgets all others.
+    pub(crate) fn refresh(&mut self, view: &View) -> BTreeMap<RepoName, Baseline> {
+        self.0.retain(|name, _| rollout::is_about_to_begin(view, name));
+        self.0.iter_mut().map(|(name, baseline)| (name.clone(), baseline.borrow_and_update().clone())).collect()
+    }
+
+    /// Whether there is a result, now or soon, that the last refresh did not have.
+    pub(crate) fn are_awaited(&self) -> bool {
+        self.0
+            .values()
+            .map(watch::Receiver::borrow)
+            .any(|baseline| *baseline == Baseline::Probing || baseline.has_changed())
+    }
+}
+
+/// A node that does not answer in time has no failed probes.
+async fn probe(core: &Core, nodes: Vec<NodeName>) -> Result<Outages> {
+    let order = Order {
+        // The mark keeps it out of the list of users' commands.
+        line: format!("{OF_PAGE}{AGENT} {} --quick", PROBE.name),
+        command: ParsedCommand { program: Some(AGENT), declaration: &PROBE, arguments: json!({ "quick": true }) },
+        user: Actor::Server.record().user,
+        role: AccountRole::Reader,
+        nodes,
+        timeout: ANSWER_TIMEOUT,
+    };
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let id = core.commands().send(&Actor::Server, order).await?;
+    let mut failed = Outages::new();
+    let mut position = 0;
+    loop {
+        let batch = core.commands().events(id, position, deadline.saturating_duration_since(Instant::now())).await?;
+        position = batch.next;
+        for (node, failing) in batch.events.into_iter().filter_map(read_answer) {
+            failed.extend(failing.into_keys().map(|service| (node.clone(), service)));
+        }
+        if batch.is_done || Instant::now() >= deadline {
+            return Ok(failed);
+        }
+    }
+}
+
+fn read_answer(event: CommandEvent) -> Option<(NodeName, FailingServices)> {
+    Some((event.node.parse().ok()?, serde_json::from_value(event.ok?).ok()?))
+}

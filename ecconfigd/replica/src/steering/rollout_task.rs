@@ -1,0 +1,161 @@
+//! The leader's task for rollouts: asks [`crate::rollout`] for the next step and takes it.
+//!
+//! Every step names the version of the records that it was decided on. So a leader that was deposed meanwhile, or an
+//! operator's command at the same time, cannot cause a wrong one: the later of the two is refused and decided again.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cluster_api::error::Chain;
+use cluster_api::sync::blocking;
+use cluster_api::version::Feature;
+use tokio::time::Instant;
+
+use super::baselines::Baselines;
+use super::rollouts::Rollouts;
+use crate::actor::Actor;
+use crate::applied::Contacts;
+use crate::commit::{CommitRequest, Propose as _};
+use crate::core::Core;
+use crate::entry::{Outcome, RepoName};
+use crate::error::{Error, Result};
+use crate::rollout::{self, Work};
+use crate::state::View;
+
+/// How often the leader looks for work without a running rollout.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest time between two steps: nodes that report at the same time are judged together.
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
+/// After a step that was taken: the next one may be due at once.
+const NEXT_STEP: Duration = Duration::from_millis(1);
+/// Silence and the time of a hold have no entry.
+const SILENCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the servers are asked which nodes they hear.
+const CONTACTS_INTERVAL: Duration = Duration::from_secs(3);
+/// After a step that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Nodes that have lost their server try again every ten seconds at the latest.
+const NODES_RETURN_WITHIN: Duration = Duration::from_secs(15);
+
+/// The leader's memory between two steps.
+#[derive(Default)]
+struct Memory {
+    leads_since: Option<Instant>,
+    contacts: Option<(Instant, Contacts)>,
+    baselines: Baselines,
+    /// The repositories that were searched for policies, and the cluster version then.
+    searched: Option<(u32, BTreeSet<RepoName>)>,
+}
+
+/// Runs until the core stops.
+pub(crate) async fn run(core: Core) {
+    let mut batches = core.applied_batches();
+    let started_ms = core.inner.proposer.state.environment().wall_ms();
+    let mut memory = Memory::default();
+    let mut pause = IDLE_INTERVAL;
+    while core.inner.stopping.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+        pause = IDLE_INTERVAL;
+        if !core.inner.proposer.raft.is_leader() || !core.supports(Feature::Rollouts) {
+            memory = Memory::default();
+            continue;
+        }
+        batches.borrow_and_update();
+        match core.inner.stopping.run_until_cancelled(core.rollouts().take_step(&mut memory, started_ms)).await {
+            Some(Ok(true)) => pause = NEXT_STEP,
+            // The answers to probes have no entry.
+            Some(Ok(false)) if memory.baselines.are_awaited() => pause = STEP_INTERVAL,
+            Some(Ok(false)) if rollout::is_due(&core.view()) => {
+                drop(tokio::time::timeout(SILENCE_INTERVAL, batches.changed()).await);
+                pause = STEP_INTERVAL;
+            }
+            Some(Ok(false)) | None => {}
+            Some(Err(error)) => {
+                tracing::warn!("a rollout waits: {}", Chain(&error));
+                pause = RETRY_INTERVAL;
+            }
+        }
+    }
+}
+
+impl Rollouts<'_> {
+    /// Takes the next step, and returns whether there was one.
+    async fn take_step(self, memory: &mut Memory, started_ms: u64) -> Result<bool> {
+        let led = memory.leads_since.get_or_insert_with(Instant::now).elapsed();
+        let unverified_before_ms = (led < self.core.timing().stretch(NODES_RETURN_WITHIN)).then_some(started_ms);
+        let view = self.core.view();
+        let repos: BTreeSet<RepoName> = view.repos.keys().cloned().collect();
+        if memory.searched.as_ref().is_none_or(|(version, known)| *version != view.version || *known != repos) {
+            let searched = view.clone();
+            let found = blocking(move || rollout::adopt(&searched)).await.map_err(Error::internal)??;
+            if !found.is_empty() {
+                self.core.inner.proposer.propose(found, Vec::new()).await?;
+            }
+            memory.searched = Some((view.version, repos));
+        }
+        let baselines = memory.baselines.refresh(&view);
+        if !rollout::is_due(&view) {
+            return Ok(false);
+        }
+        let contacts = self.recent_contacts(memory, &view).await;
+        let state = self.core.inner.proposer.state.clone();
+        let time_ms = self.core.now().time_ms;
+        let core = self.core.clone();
+        let next = blocking(move || {
+            let mut observed = rollout::observe(&state, &view, || core.agents().with_own_contacts(contacts))?;
+            observed.unverified_before_ms = unverified_before_ms;
+            observed.time_ms = Some(time_ms);
+            observed.baselines = baselines;
+            rollout::next(&state, &view, &observed)
+        });
+        match next.await.map_err(Error::internal)?? {
+            None => Ok(false),
+            Some(Work::Propose(ops)) => {
+                let outcomes = self.core.inner.proposer.propose(ops, Vec::new()).await?;
+                // After a refusal something has changed meanwhile, and it is decided again.
+                Ok(outcomes.iter().all(|outcome| *outcome == Outcome::Done))
+            }
+            Some(Work::Commit(request)) => self.commit_revert(request).await.map(|()| true),
+            Some(Work::Probe(subcluster, nodes)) => {
+                memory.baselines.start(self.core.clone(), subcluster, nodes);
+                Ok(true)
+            }
+        }
+    }
+
+    async fn commit_revert(self, request: CommitRequest) -> Result<()> {
+        tracing::warn!("{}", request.message.lines().next().unwrap_or_default());
+        match self.core.commit(&Actor::Server, request.clone()).await {
+            Err(error @ (Error::Refused { .. } | Error::TooLarge { .. } | Error::Invalid(_))) => {
+                let why = match &error {
+                    Error::Refused { findings } if !findings.is_empty() => findings[0].to_string(),
+                    error => error.to_string(),
+                };
+                tracing::error!("a revert is refused: {why}");
+                let state = self.core.inner.proposer.state.clone();
+                let recorded = blocking(move || rollout::record_obstacle(&state, &state.view(), &request, why));
+                let ops = recorded.await.map_err(Error::internal)??;
+                if !ops.is_empty() {
+                    self.core.inner.proposer.propose(ops, Vec::new()).await?;
+                }
+                Ok(())
+            }
+            // Another commit was faster: the next step is based on it.
+            Ok(_) | Err(Error::Conflict { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn recent_contacts(self, memory: &mut Memory, view: &View) -> Contacts {
+        if !rollout::needs_nodes(view) {
+            return Contacts::default();
+        }
+        match &memory.contacts {
+            Some((read, contacts)) if read.elapsed() < CONTACTS_INTERVAL => contacts.clone(),
+            _ => {
+                let contacts = self.core.agents().contacts().await;
+                memory.contacts = Some((Instant::now(), contacts.clone()));
+                contacts
+            }
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! What operators do with rollouts and confirmations, and what they read about them.
+//!
+//! Every change names the version of the records that it was decided on. So the later of two at the same time is refused
+//! and decided again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cluster_api::redo::OwnRevert;
+use cluster_api::sync::blocking;
+use cluster_api::units::HumanDuration;
+use cluster_api::version::Feature;
+use cluster_api::{Revert, RolloutAction, Stop, SubclusterRollout};
+
+use crate::actor::Actor;
+use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _, PushOutcome, PushRequest};
+use crate::core::Core;
+use crate::entry::{
+    AuditEvent, Author, ConfirmationRecord, Op, Outcome, RepoName, RevertRecord, RevisionRecord, Rollout,
+};
+use crate::error::{Error, Result};
+use crate::rollout::{self, Aborted, Confirmed, Pause, TakenAlong};
+use crate::state::View;
+
+/// How long an operator's command waits for the rollout of a commit that was just made.
+const BEGIN_TIMEOUT: Duration = super::baselines::ANSWER_TIMEOUT.saturating_add(Duration::from_secs(3));
+/// How often an operator's command is tried while something else changes the same records.
+const ATTEMPTS: usize = 20;
+
+/// The records of rollouts, reverts and confirmations.
+#[derive(Clone, Copy)]
+pub struct Rollouts<'a> {
+    pub(crate) core: &'a Core,
+}
+
+impl Core {
+    pub fn rollouts(&self) -> Rollouts<'_> {
+        Rollouts { core: self }
+    }
+}
+
+impl Rollouts<'_> {
+    /// Proposes operations that are made from the newest state, again if that changes meanwhile. `None`: there was
+    /// nothing to do. The record for the audit log is one of them: a caller may leave, and this server may end, right
+    /// after the change.
+    async fn change_records<T: Send + 'static>(
+        self,
+        actor: &Actor,
+        make: impl Fn(&Core, &View) -> Result<Option<(Vec<Op>, T)>> + Clone + Send + 'static,
+    ) -> Result<Option<T>> {
+        self.core.replicated().require(Feature::Rollouts)?;
+        self.core.catch_up().await?;
+        for _ in 0..ATTEMPTS {
+            let (core, make) = (self.core.clone(), make.clone());
+            let made = blocking(move || make(&core, &core.view())).await.map_err(Error::internal)??;
+            let Some((ops, result)) = made.filter(|(ops, _)| !ops.is_empty()) else { return Ok(None) };
+            if self.core.writer(actor).propose(ops, Vec::new()).await?.iter().all(|outcome| *outcome == Outcome::Done) {
+                return Ok(Some(result));
+            }
+        }
+        Err(Error::NotDone("the rollouts have changed during every attempt; try again".into()))
+    }
+
+    /// Executes an operator's command. False if there was no rollout that it could apply to.
+    pub async fn command(self, actor: &Actor, repo: &RepoName, action: RolloutAction, by: &str) -> Result<bool> {
+        self.await_beginning(repo).await?;
+        let (repo, by) = (repo.clone(), by.to_owned());
+        let recorded = match action {
+            RolloutAction::Pause => "rollout.pause",
+            RolloutAction::Resume => "rollout.resume",
+            RolloutAction::Abort => "rollout.abort",
+            RolloutAction::Promote => "rollout.promote",
+        };
+        let (recorded, client) = (Op::Audit(actor.event(recorded, repo.as_str())), actor.clone());
+        let make = move |core: &Core, view: &View| -> Result<_> {
+            let mut ops = match action {
+                RolloutAction::Pause => rollout::pause(view, &repo, &by),
+                RolloutAction::Resume => {
+                    let kept = rollout::kept_by_resume(&core.inner.proposer.state, view, &repo)?;
+                    core.rollouts().check_kept(&client, kept)?;
+                    rollout::resume(view, &repo)
+                }
+                RolloutAction::Promote => rollout::promote(view, &repo, &by)?,
+                RolloutAction::Abort => rollout::abort(&core.inner.proposer.state, view, &repo, None, &by)?.0,
+            };
+            if !ops.is_empty() {
+                ops.push(recorded.clone());
+            }
+            Ok(Some((ops, ())))
+        };
+        Ok(self.change_records(actor, make).await?.is_some())
+    }
+
+    /// Waits briefly until the leader has tried its reverts and begun the rollout that is due, so that a command finds
+    /// their results.
+    async fn await_beginning(self, repo: &RepoName) -> Result<()> {
+        self.core.catch_up().await?;
+        let mut batches = self.core.applied_batches();
+        let begun = batches.wait_for(|_| {
+            let view = self.core.view();
+            rollout::untried(&view).is_none() && !rollout::is_about_to_begin(&view, repo)
+        });
+        drop(self.core.timing().within(BEGIN_TIMEOUT, begun).await);
+        Ok(())
+    }
+
+    /// Has the cluster revert a revision, or what the user `by` means without one. `None` if there is nothing to abort.
+    pub async fn abort(
+        self,
+        actor: &Actor,
+        repo: &RepoName,
+        revision: Option<u64>,
+        by: &str,
+    ) -> Result<Option<Aborted>> {
+        if revision.is_none() {
+            self.await_beginning(repo).await?;
+        }
+        let (name, by, event) = (repo.clone(), by.to_owned(), actor.event("rollout.abort", repo.as_str()));
+        let make = move |core: &Core, view: &View| -> Result<_> {
+            let (mut ops, aborted) = rollout::abort(&core.inner.proposer.state, view, &name, revision, &by)?;
+            if !ops.is_empty() {
+                let named = aborted.iter().flat_map(|(repo, revisions)| revisions.iter().map(move |one| (repo, one)));
+                ops.push(Op::Audit(AuditEvent { detail: names_of(named), ..event.clone() }));
+            }
+            Ok(Some((ops, aborted)))
+        };
+        let aborted = self.change_records(actor, make).await?;
+        // So that the client can read whether the revert conflicts. The abort stands in any case.
+        drop(self.await_beginning(repo).await);
+        Ok(aborted)
+    }
+
+    /// Ends the holds of the rollouts that bring a revert. False if none does.
+    pub async fn skip_holds(self, actor: &Actor, repo: &RepoName, revision: u64) -> Result<bool> {
+        self.await_beginning(repo).await?;
+        let (event, repo) = (actor.event("rollout.skip-holds", format!("r{revision} of {repo}")), repo.clone());
+        let make = move |core: &Core, view: &View| -> Result<_> {
+            let mut ops = rollout::skip_holds(&core.inner.proposer.state, view, &repo, revision)?;
+            ops.extend((!ops.is_empty()).then(|| Op::Audit(event.clone())));
+            Ok(Some((ops, ())))
+        };
+        Ok(self.change_records(actor, make).await?.is_some())
+    }
+
+    /// Confirms the commit of a revision. Without one, that is the client's own commit in this repository, or else the
+    /// only one that waits there.
+    ///
+    /// Makes the change final, so the caller needs the rights that committing it needs.
+    pub async fn confirm(self, actor: &Actor, repo: &RepoName, revision: Option<u64>) -> Result<Option<Confirmed>> {
+        let Some(revision) = revision else { return self.confirm_among(actor, BTreeSet::from([repo.clone()])).await };
+        let repo = repo.clone();
+        self.confirm_found(actor, move |view| Ok(rollout::waiting_in(view, &repo, revision).cloned())).await
+    }
+
+    /// Confirms the client's own commit in these repositories, or else the only one that waits there.
+    pub async fn confirm_among(self, actor: &Actor, repos: BTreeSet<RepoName>) -> Result<Option<Confirmed>> {
+        let user = actor.record().user;
+        self.confirm_found(actor, move |view| Ok(rollout::meant(view, &user, |repo| repos.contains(repo))?.cloned()))
+            .await
+    }
+
+    async fn confirm_found(
+        self,
+        actor: &Actor,
+        find: impl Fn(&View) -> Result<Option<ConfirmationRecord>> + Clone + Send + 'static,
+    ) -> Result<Option<Confirmed>> {
+        let (client, event) = (actor.clone(), actor.event("commit.confirm", ""));
+        let contacts = self.core.agents().contacts().await;
+        let make = move |core: &Core, view: &View| -> Result<_> {
+            let Some(found) = find(view)? else { return Ok(None) };
+            let (op, confirmed) = rollout::confirm(view, &found)?;
+            core.rollouts().check_kept(&client, confirmed.revisions.clone())?;
+            core.effects().check_confirmable(&confirmed.revisions, &contacts)?;
+            let event = AuditEvent { on: names_of(&confirmed.revisions), ..event.clone() };
+            Ok(Some((vec![op, Op::Audit(event)], confirmed)))
+        };
+        self.change_records(actor, make).await
+    }
+
+    /// Whether a client may confirm a revision that waits for it. Blocks.
+    pub fn may_confirm(self, actor: &Actor, repo: &RepoName, revision: u64) -> bool {
+        let view = self.core.view();
+        rollout::waiting_in(&view, repo, revision)
+            .is_some_and(|found| self.check_kept(actor, found.revisions.clone()).is_ok())
+    }
+
+    /// Refuses to make revisions final that the client could not have committed. Blocks.
+    fn check_kept(self, actor: &Actor, revisions: impl IntoIterator<Item = (RepoName, u64)>) -> Result<()> {
+        let proposer = &self.core.inner.proposer;
+        let builder = BatchBuilder::new(
+            proposer.state.clone(),
+            self.core.inner.options.limits.gate,
+            proposer.wall_ms(),
+            actor.clone(),
+        )?;
+        revisions.into_iter().try_for_each(|(repo, revision)| builder.check_kept(&repo, revision))
+    }
+
+    /// Commits. The cluster reverts the commit unless it is confirmed within this time.
+    pub async fn commit_until_confirmed(
+        self,
+        actor: &Actor,
+        mut request: CommitRequest,
+        within: Duration,
+    ) -> Result<CommitAnswer> {
+        let key = match request.idempotency_key.take() {
+            Some(key) => key,
+            None => {
+                let random: [u8; 16] =
+                    self.core.inner.proposer.state.environment().random().map_err(Error::internal)?;
+                hex::encode(random)
+            }
+        };
+        request.idempotency_key = Some(key.clone());
+        let author = request.author.clone();
+        self.announce(actor, &author, &key, within).await?;
+        let result = self.core.commit(actor, request).await;
+        if !may_have_moved(&result, |answer| answer.repos.values().any(|committed| committed.changed)) {
+            self.withdraw(actor, author, key).await;
+        }
+        result
+    }
+
+    /// Pushes. The cluster reverts the revision unless it is confirmed within this time.
+    pub async fn push_until_confirmed(
+        self,
+        actor: &Actor,
+        request: PushRequest,
+        within: Duration,
+    ) -> Result<PushOutcome> {
+        self.core.replicated().require(Feature::Plans)?;
+        let main = self.core.repos().get(&request.repo)?.head_ref.clone();
+        let Some(command) = request.commands.iter().find(|command| command.name == main) else {
+            return Err(Error::Invalid(format!("only a push of {} can wait for a confirmation", main.short())));
+        };
+        let (author, key) = (request.author.clone(), rollout::key_of_push(&request.repo, command.new));
+        self.announce(actor, &author, &key, within).await?;
+        let result = self.core.push(actor, request).await;
+        if !may_have_moved(&result, |outcome| outcome.head.is_some()) {
+            self.withdraw(actor, author, key).await;
+        }
+        result
+    }
+
+    async fn announce(self, actor: &Actor, author: &Author, key: &str, within: Duration) -> Result<()> {
+        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+        let (author, key) = (author.clone(), key.to_owned());
+        let announce = move |core: &Core, view: &View| -> Result<_> {
+            // A repeated request that was committed before keeps its time.
+            let is_done = core.inner.proposer.state.idempotent_answer(&author.user, &key)?.is_some();
+            Ok((!is_done).then(|| (vec![rollout::announce(view, &author, &key, within_ms)], ())))
+        };
+        self.change_records(actor, announce).await.map(drop)
+    }
+
+    async fn withdraw(self, actor: &Actor, author: Author, key: String) {
+        let forget = move |_: &Core, view: &View| Ok(rollout::forget(view, &author, &key).map(|op| (vec![op], ())));
+        // Otherwise it expires.
+        drop(self.change_records(actor, forget).await);
+    }
+
+    /// The reverts among the revisions after the first number up to the second. Blocks.
+    pub fn reverts(self, repo: &RepoName, range: (u64, u64)) -> Result<Vec<Revert>> {
+        rollout::reverts(&self.core.inner.proposer.state, &self.core.view(), repo, range)
+    }
+
+    /// What the cluster has reverted since a user's commit last reached all nodes. Blocks.
+    pub fn stops(self, repo: &RepoName) -> Result<Vec<Stop>> {
+        Ok(rollout::stops(&self.core.inner.proposer.state, &self.core.view(), repo)?)
+    }
+
+    /// The revisions of an author that the cluster has reverted since that author's last commit, as of a revision. Blocks.
+    pub fn own_reverts(self, repo: &RepoName, author: &Author, upto: u64) -> Result<Vec<OwnRevert>> {
+        rollout::own_reverts(&self.core.inner.proposer.state, &self.core.view(), repo, &author.to_string(), upto)
+    }
+
+    /// Blocks.
+    pub fn revision(self, repo: &RepoName, revision: u64) -> Result<Option<RevisionRecord>> {
+        Ok(self.core.inner.proposer.state.revision(repo, revision)?)
+    }
+
+    /// Completes the reason of a stop by what the nodes have said. Blocks.
+    pub fn with_whole_reason(self, repo: &RepoName, stop: Stop) -> Result<Stop> {
+        let state = &self.core.inner.proposer.state;
+        let reason = rollout::whole_reason(state, &self.core.view(), repo, stop.revision, stop.reason)?;
+        Ok(Stop { reason, ..stop })
+    }
+
+    /// Refuses what needs the plans of nodes while servers or agents of a former release are in the cluster.
+    pub fn require_plans(self) -> Result<()> {
+        self.core.replicated().require(Feature::Plans)
+    }
+
+    /// How far a revision is, by subcluster. Blocks.
+    pub fn stages(self, repo: &RepoName, revision: u64) -> Result<BTreeMap<RepoName, SubclusterRollout>> {
+        rollout::stages(&self.core.inner.proposer.state, &self.core.view(), repo, revision)
+    }
+
+    /// What the cluster itself still has to revert.
+    pub fn owed_reverts(self) -> Vec<RevertRecord> {
+        self.core.view().reverts.reverts.clone()
+    }
+
+    /// The commits that wait for their confirmation.
+    pub fn confirmations(self) -> Vec<ConfirmationRecord> {
+        let view = self.core.view();
+        let mut all = view.reverts.confirmations.clone();
+        // The time of a commit does not run before its rollout begins.
+        for waiting in all.iter_mut().filter(|waiting| !waiting.is_paused() && !rollout::has_begun(&view, waiting)) {
+            waiting.deadline_clock_ms =
+                waiting.deadline_clock_ms.map(|_| view.clock_now_ms().saturating_add(waiting.within_ms));
+        }
+        all
+    }
+
+    /// The newest rollout of each subcluster that has rings.
+    pub fn newest(self) -> BTreeMap<RepoName, Rollout> {
+        let view = self.core.view();
+        view.rollouts.iter().filter_map(|(name, record)| Some((name.clone(), record.newest.clone()?))).collect()
+    }
+
+    /// The pauses by subcluster, also those that have outlasted their rollout.
+    pub fn pauses(self) -> BTreeMap<RepoName, Pause> {
+        rollout::pauses(&self.core.view())
+    }
+
+    /// The commits that were reverted together with a failed one, and have not been committed again. Blocks.
+    pub fn taken_along(self) -> Result<Vec<TakenAlong>> {
+        rollout::taken_along(&self.core.inner.proposer.state, &self.core.view())
+    }
+
+    /// How long a revision may still wait for its confirmation, if it does.
+    pub fn confirm_within(self, repo: &RepoName, revision: u64) -> Option<HumanDuration> {
+        rollout::confirm_within(&self.core.view(), repo, revision)
+    }
+
+    /// Whether a restore has stopped that time.
+    pub fn is_confirmation_paused(self, repo: &RepoName, revision: u64) -> bool {
+        rollout::waiting_in(&self.core.view(), repo, revision).is_some_and(|waiting| waiting.is_paused())
+    }
+
+    /// Whether the revision is confirmed, but only for the rings that have begun.
+    pub fn is_confirmed_so_far(self, repo: &RepoName, revision: u64) -> bool {
+        rollout::waiting_in(&self.core.view(), repo, revision)
+            .is_some_and(|waiting| waiting.deadline_clock_ms.is_none())
+    }
+}
+
+/// False if a write has certainly made no revision.
+fn may_have_moved<T>(result: &Result<T>, has_moved: impl Fn(&T) -> bool) -> bool {
+    result.as_ref().map_or_else(|error| matches!(error, Error::Unavailable(_)), has_moved)
+}
+
+/// `r4 of default, r2 of global`.
+fn names_of<'a>(revisions: impl IntoIterator<Item = (&'a RepoName, &'a u64)>) -> String {
+    revisions.into_iter().map(|(repo, revision)| format!("r{revision} of {repo}")).collect::<Vec<_>>().join(", ")
+}
