@@ -41,7 +41,7 @@ fn change_is_checked_and_thrown_away() {
 
     // The installed file is shown to the check, in its directory with the machine's own.
     edit("two\n");
-    assert_eq!(ok(&mut eccfg(&["try"])), "n1: ok; affected: app\n");
+    assert_eq!(ok(&mut eccfg(&["try"])), "n1: ok; would reload app\n");
     edit("bad-check\n");
     let (out, err) = text(&eccfg(&["try", "--node", "n1"]).output().unwrap());
     assert_eq!(out, "n1: rejected\nn1: refused: check of app failed: rejected\n", "{err}");
@@ -65,7 +65,7 @@ fn change_is_checked_and_thrown_away() {
     };
     let accepted = push("three\n");
     let (_, err) = text(&accepted);
-    assert!(accepted.status.success() && err.contains("n1: ok; affected: app"), "{err}");
+    assert!(accepted.status.success() && err.contains("n1: ok; would reload app"), "{err}");
     assert!(err.contains("nothing was pushed"), "{err}");
     let refused = push("bad-check\n");
     let (_, err) = text(&refused);

@@ -131,10 +131,11 @@ fn a_commit_that_darkens_is_not_healthy() {
         };
         let is_healthy = |said: &str| said.contains("is healthy on") && !said.contains("status 1");
 
-        let unserved = "warning: the virtual address 192.0.2.100 is not served now";
-        for (right, wrong, failure, is_dark) in
-            [("eth0", "eht0", "192.0.2.100  unowned", true), ("'test'", "'tset'", "web  fails the check", false)]
-        {
+        let unserved = "warning: web: duravip: the virtual address 192.0.2.100 is not served";
+        for (right, wrong, failure, is_dark) in [
+            ("eth0", "eht0", "192.0.2.100 is not served: it is unowned", true),
+            ("'test'", "'tset'", "has not passed, and is ignored", false),
+        ] {
             wait_until_safe();
             let said = commit(&format!("sed -i \"s/{right}/{wrong}/\" default/duravip.toml"));
             assert!(said.contains(failure) && said.contains("status 1"), "{said}");
@@ -151,12 +152,12 @@ fn a_commit_that_darkens_is_not_healthy() {
         let said = commit("sed -i s/20s/30s/ default/duravip.toml");
         assert!(is_healthy(&said), "{said}");
         let said = commit("sed -i -e '1i plumb = \"route\"' -e s/eth0/lo/ default/duravip.toml");
-        assert!(said.contains("warning: duravip on web: with this plumb"), "{said}");
+        assert!(said.contains("warning: web: duravip: with this plumb"), "{said}");
         let said = commit("echo 'witness = true' >> global/cluster.toml");
         assert!(said.contains("a running duravip on web refuses the change of witness"), "{said}");
         assert!(said.contains("requires a restart of duravip") && said.contains("status 1"), "{said}");
-        let said = fleet.sh("eccfg wait --repo global 2>&1");
-        assert!(said.contains("warning: duravip on web does not use its configuration"), "{said}");
+        let said = fleet.sh("eccfg wait --repo global 2>&1 || echo status $?");
+        assert!(said.contains("duravip: it refuses its configuration") && said.contains("status 1"), "{said}");
     });
 }
 

@@ -82,5 +82,5 @@ only_an_aborted_drain_is_a_finding() {
 
 first_commit_waits_for_its_members() {
   three_nodes
-  add_address eht0 2>&1 | has 'warning: the virtual address 10.77.1.1 is not served now'
+  add_address eht0 2>&1 | has 'duravip: the virtual address 10.77.1.1 is not served now'
 }

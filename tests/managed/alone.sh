@@ -1071,7 +1071,7 @@ overridden_variable_fails() {
   eccfg commit --wc me --add-all -m 'Override the word'
   bad=$(revision)
   put default/app/job.j2 '{{ vars.word }}'
-  put default/mail/conf three
+  put default/mail/more three
   last=$(revision)
   eccfg rollout promote
   eventually 'eccfg log --repo default --limit 1 | has Revert'
@@ -1081,7 +1081,7 @@ overridden_variable_fails() {
 partial_revert_activates_a_change_with_control() {
   overridden_variable_fails
   eccfg log --repo default --limit 1 | has "Revert revision ${bad#r} of default"
-  eventually "cat a/{web/conf,app/job,mail/conf} | xargs | has 'one hidden three'"
+  eventually "cat a/{web/conf,app/job,mail/more} | xargs | has 'one hidden three'"
 }
 
 change_without_control_makes_the_revert_whole() {

@@ -109,7 +109,7 @@ new_group_and_reverted_adoption_wait() {
   commit
   sed -i '/^\[node.n1\]/a groups = ["web"]' ~/conf/global/cluster.toml
   fails commit | has "would get the repository's /etc/systemd/system/local.service"
-  fails eccfg wait | has 'n1  failed'
+  fails eccfg wait | has 'n1  waits for a decision'
   # One commit ties both services.
   eccfg node retry n1 || :
   fails eccfg wait

@@ -33,7 +33,7 @@ failed_move_keeps_the_former_files() {
   echo BAD > me/default/web/conf
   eccfg commit --wc me -m Bad
   eccfg node move a east
-  is a failed
+  is a "waits for a decision"
   has one < a/web/conf
   put default/web/conf back
   eccfg node move a default

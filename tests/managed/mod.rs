@@ -46,6 +46,7 @@ stories! {
     queued_commit_names_what_is_ahead,
     commit_that_no_node_uses_has_no_hold,
     redo_brings_the_whole_change_back,
+    redo_keeps_a_colleagues_commit,
     revert_of_a_revert_is_checked,
     #[ignore = "release tier"]
     stopped_canary_keeps_its_commit,

@@ -86,11 +86,11 @@ own_file_in_a_ring_is_discarded_afterwards() {
   in_use old keep; is old healthy
   put .rollout.toml 'partial = true\n[[ring]]\nname = "first"\nnodes = ["old"]' --wait
   fails put default/web/site.conf committed --wait 2>&1 | has "own file $D/m/web/site.conf"
-  eventually "eccfg log | has Revert"; eccfg wait
-  eccfg node diff old | has '+by hand'
-  eccfg node discard old 2>&1 | has 'stays until a commit replaces it'
-  has 'by hand' < m/web/site.conf
-  put default/web/site.conf committed --wait
+  is old 'waits for a decision'
+  eccfg node diff old | has 'by hand'
+  eccfg node discard old
+  eventually 'eccfg wait --all-rings'
+  eccfg log | fails grep Revert
   has committed < m/web/site.conf
 }
 

@@ -132,7 +132,7 @@ trial_agrees_with_its_commit_beside_a_failure() {
   echo two > me/default/mail/conf
   eccfg try --wc me --node a > said
   has 'another change of web has failed' < said
-  has 'a: ok; affected: mail' < said
+  has 'a: ok; would reload mail' < said
   commit
 
   echo three | tee me/default/{mail/conf,web/more}
@@ -140,7 +140,7 @@ trial_agrees_with_its_commit_beside_a_failure() {
   echo four > me/default/mail/conf
   fails eccfg try --wc me --node a | has 'mail waits for web'
   echo corrected > me/default/web/conf
-  eccfg try --wc me --node a | grep 'a: ok; affected: ' | grep web | has mail
+  eccfg try --wc me --node a | grep 'a: ok; ' | grep web | has mail
   commit
 }
 
@@ -165,7 +165,7 @@ END
 
   eccfg bootstrap --clustername default --wc me
   echo two | tee me/default/app/{,sub/}conf
-  eccfg try --wc me --node a | has 'a: ok; affected: app'
+  eccfg try --wc me --node a | has 'a: ok; would reload app'
   echo BAD > me/default/app/sub/conf
   fails eccfg try --wc me --node a | has 'a/app/sub/conf:BAD'
   test ! -e a/logs/check

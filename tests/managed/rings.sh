@@ -257,10 +257,13 @@ corrected_commit_stops_in_all_subclusters() {
   eccfg commit --wc both --add-all -m 'Change web and mail'
   bad=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
   eventually 'has first < c/web/conf'
+  # Otherwise the fix would join the rollout there.
+  eccfg rollout pause --repo default
   echo fixed | tee both/global/web/conf > both/global/mail/more
   eccfg commit --wc both -m 'Correct both'
   agent a
   eventually 'has fixed < c/web/conf'
+  eccfg rollout resume --repo default
   eventually 'has fixed < b/mail/more'
   eccfg rollout "$bad" --repo global | has 'in second is replaced'
 }

@@ -43,11 +43,11 @@ only_managed_nodes_follow_the_layers() {
 wait_names_a_log_input_in_use() {
   server
   node a
-  put default/logd.toml '[log.app]' --wait 2>&1 | has 'warning: logd on a: it does not answer yet'
+  put default/logd.toml '[log.app]' --wait 2>&1 | has 'warning: a: logd does not run'
   ECCLUSTER_CONFIG=$D/a/etc ECCLUSTER_RUN=$D/a/run "$E" logd run --conf "$D/a/conf" --data "$D/a/logd" --listen 127.0.0.1:0 >> a/log 2>&1 &
   eventually "ECCLUSTER_RUN='$D/a/run' '$E' logd logs"
   put default/logd.toml "[log.app]\ninput = 'syslog:tcp://$LISTEN'" --wait > said 2>&1
-  has "warning: logd on a: app: the input tcp://$LISTEN cannot be opened" < said
+  has "warning: a: logd: app: the input tcp://$LISTEN cannot be opened" < said
 }
 
 gate_names_mistakes_of_declarations() {

@@ -183,12 +183,34 @@ D  default/web/old'
 
   eccfg pull --wc partial --mine 2>&1 | has "eccfg redo $bad"
   eccfg commit --wc partial -m Half 2>&1 | has 'default/web/added, default/web/old stay reverted'
-  eccfg redo "$bad" --wc partial 2>&1 | has 'default/web/conf keeps the lines that a later revision has changed'
+  eccfg redo "$bad" --wc partial 2>&1 | has 'default/web/conf keeps newer lines'
   diff -r me/default partial/default
   eccfg commit --wc me -m Whole
   eccfg wait --all-rings
   cat b/web/* | xargs | has 'new one good'
   test ! -e b/web/old
+}
+
+redo_keeps_a_colleagues_commit() {
+  web_and_mail
+  canary 1h
+  put default/web/conf wrong --wait
+  first=$(revision)
+  put default/web/conf better --wait
+  second=$(revision)
+  eccfg bootstrap --clustername default --wc me
+  eccfg rollout abort
+  eventually 'eccfg log --limit 1 | has Revert'
+  cp -a me stale
+  eccfg pull --wc me
+  fails eccfg redo "$second" --wc me | has 'redo that one first'
+  for redone in "$first" "$second"; do eccfg redo "$redone" --wc me; done
+  has better < me/default/web/conf
+
+  put default/web/conf 'of a colleague'
+  echo mine > stale/default/web/conf
+  fails eccfg redo "$second" --wc stale | has 'your edits overlap with later revisions'
+  has mine < stale/default/web/conf
 }
 
 revert_of_a_revert_is_checked() {
@@ -217,5 +239,5 @@ stopped_canary_keeps_its_commit() {
   agent a
   eventually "eccfg rollout | has '1 of 1 healthy'"
   stop a
-  eventually "eccfg rollout | has 'reverted: ring 1: a is silent'"
+  eventually "eccfg rollout | has 'reverted: ring ring1: a is silent'"
 }

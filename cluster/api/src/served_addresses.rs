@@ -62,6 +62,12 @@ impl AddressWatch {
         Self { before, troubled_since: None, is_settled: false }
     }
 
+    /// Begins again for a further change. What an unsettled change has broken stays a failure until it is corrected.
+    pub fn restart(&mut self, before: Shown) {
+        let unsettled = self.before.take().filter(|_| !self.is_settled);
+        *self = Self::new(unsettled.or(Some(before)));
+    }
+
     /// Judges the member's answer, `elapsed` after the change.
     pub fn judge(&mut self, now: &Shown, elapsed: Duration) -> DaemonReport {
         if now.is_deleted {
@@ -220,6 +226,15 @@ mod tests {
         assert_eq!(settled(Some(with_unpassed("a")), &with_unpassed("a")).state, Uptake::InForce);
         let changed = settled(Some(with_unpassed("a")), &with_unpassed("b"));
         assert_eq!(changed, DaemonReport::failed(vec!["the check web has not passed, and is ignored".into()]));
+    }
+
+    #[test]
+    fn wrong_fix_fails_like_the_change_before() {
+        let dark = with_candidates(&[]);
+        let mut watch = AddressWatch::new(Some(with_candidates(&["n1"])));
+        watch.restart(dark.clone());
+        watch.judge(&dark, Duration::ZERO);
+        assert_eq!(watch.judge(&dark, LOST_FOR).state, Uptake::Failed);
     }
 
     #[test]

@@ -3,13 +3,11 @@
 //! Non-goal: judging. The servers have decided the outcome of each node, and this module only counts and groups.
 
 use std::collections::BTreeMap;
-use std::fmt;
-
-use serde::{Deserialize, Serialize};
 
 use crate::name_lists::with_commas;
 use crate::text::printable;
 use crate::units::HumanDuration;
+pub use crate::wire::verdicts::{Lag, NodeOutcome, RunningCommit};
 use crate::{
     FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, Rollout, RolloutNode, RolloutStage, RolloutState,
     SubclusterRollout,
@@ -19,61 +17,6 @@ use crate::{
 pub const WAITS_FOR_DECISION: &str = "waits for a decision";
 /// The most lines of nodes, so that the result for hundreds fits on a screen.
 const MAX_LINES: usize = 10;
-
-/// What became of a revision on a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum NodeOutcome {
-    /// It changes no service and no daemon there.
-    Untouched,
-    /// The same, because the node has its own version of a changed file.
-    Overridden,
-    Pending,
-    /// The changed services and daemons work with it.
-    Proven,
-    Failed,
-    /// An earlier failure or an edit by hand keeps it from the node.
-    Blocked,
-    /// A changed service has it, but is down and has not tested it.
-    WasDown,
-    /// The node is unreachable, or is updated by hand.
-    #[serde(other)]
-    Unknown,
-}
-
-/// A commit in a running rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct RunningCommit {
-    pub repo: String,
-    pub revision: u64,
-    /// `Name <mail>`.
-    pub author: String,
-    /// The caller is its author.
-    #[serde(default)]
-    pub own: bool,
-}
-
-impl fmt::Display for RunningCommit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.author.split_once(" <").map_or(self.author.as_str(), |(name, _)| name);
-        write!(f, "r{} of {} by {}", self.revision, self.repo, printable(name))
-    }
-}
-
-/// What a service of a node lacks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct Lag {
-    /// The repository of the oldest revision that changes the service, and that the service does not run.
-    pub repo: String,
-    pub revision: u64,
-    pub reason: String,
-    /// The next step, with commands between backticks.
-    pub remedy: String,
-}
 
 /// The nodes of a rollout, by what they mean for a client that waits.
 #[derive(Debug, Default)]
@@ -282,8 +225,10 @@ pub fn to_come(stage: &SubclusterRollout) -> Option<String> {
 pub fn queue(stage: &SubclusterRollout) -> Option<String> {
     let ahead: Vec<String> = stage.running.iter().map(ToString::to_string).collect();
     let hold = stage.ahead_hold_left.map(|left| format!(", whose hold lasts another {left}")).unwrap_or_default();
-    let is_queued = stage.state == RolloutStage::Waiting && !ahead.is_empty();
-    is_queued.then(|| format!("it is queued behind {}{hold}", with_commas(&ahead)))
+    let is_queued = stage.state == RolloutStage::Waiting && !(ahead.is_empty() && hold.is_empty());
+    let ahead =
+        if ahead.is_empty() { "a commit that is hidden from this account".to_owned() } else { with_commas(&ahead) };
+    is_queued.then(|| format!("it is queued behind {ahead}{hold}"))
 }
 
 /// The same with both ways out, for the author of a revision that has to wait for a hold.

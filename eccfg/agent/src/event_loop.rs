@@ -185,7 +185,7 @@ impl EventLoop {
             match event {
                 Wake::Target | Wake::CutOff | Wake::Health => {}
                 // A canary that is rebooted in its hold has not started all services yet.
-                Wake::Verify if systemd::is_booting().await => {}
+                Wake::Verify if systemd::is_booting().await => self.verified = Instant::now(),
                 Wake::Verify => {
                     // A hold may be shorter than a service's `health_interval`.
                     if let Some(machine) = &driver.effects.machine {

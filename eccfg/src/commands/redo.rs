@@ -21,6 +21,8 @@ use crate::{pulled, working_copy};
 ///
 /// Updates the working copy, and then makes all changes of that revision again as local edits. Where later
 /// revisions or your own edits have changed the same lines, those stay. Nothing is committed.
+///
+/// If your edits overlap with a revision that you have not pulled, nothing is changed and the exit status is 3.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg redo 47")]
@@ -46,8 +48,8 @@ struct Redone {
     repo: String,
     /// Those that stay reverted so far.
     files: Vec<EditedFile>,
-    /// The files in which later revisions have changed the same lines.
-    overtaken: Vec<RepoPath>,
+    /// The files that keep other lines in the place of the revision's.
+    overtaken: BTreeSet<RepoPath>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -79,12 +81,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     for Redone { repo, files, overtaken } in &redone {
         paths.extend(files.iter().map(|file| shown(&wc, repo, &file.path)));
         for path in overtaken {
-            cx.ui.warning(format!("{} keeps the lines that a later revision has changed", shown(&wc, repo, path)));
+            cx.ui
+                .warning(format!("{} keeps newer lines in the place of those of the revision", shown(&wc, repo, path)));
         }
     }
     if paths.is_empty() {
         let message = format!("nothing of {} of {repo} is left to redo", args.revision);
-        return Err(CommandError::failed(message).or_hint("`eccfg rollout` names the reverted revisions"));
+        return Err(
+            CommandError::failed(message).or_hint("if it builds on another reverted revision, redo that one first")
+        );
     }
 
     update_keeping(&paths, &client, &wc, cx).await?;
@@ -125,29 +130,53 @@ impl Redone {
         let newest = draft.tree_of(part.newest).map_err(unreadable)?;
         let base = draft.tree_of(base.commit).map_err(unreadable)?;
 
-        // First the revision on top of the newest one.
-        let merge = draft.merge(Some(before), newest, after, &MergeMode::Ours).map_err(unreadable)?;
-        let redone = merge.tree.expect("a merge that takes one side has a tree");
-        let overtaken = merge.conflicts.into_iter().map(|conflict| conflict.path).collect();
-
-        // Then the local edits on top of that.
         let edited =
             draft.apply(base, &edits).map_err(|error| CommandError::caused_by("cannot read the edits", error))?;
-        let merge = draft.merge(Some(base), edited, redone, &MergeMode::Ours).map_err(unreadable)?;
-        let result = merge.tree.expect("a merge that takes one side has a tree");
 
+        // First the revision is made again, unless the working copy still has it.
+        let (redone_base, conflicts) = merge(&mut draft, before, base, after)?;
+        let still_has_it = redone_base == base && conflicts.is_empty();
+        let (redone_edits, mut overtaken) =
+            if still_has_it { (edited, Vec::new()) } else { merge(&mut draft, before, edited, after)? };
+        let (redone_newest, conflicts) = merge(&mut draft, before, newest, after)?;
+        if base != newest {
+            overtaken.extend(conflicts);
+        }
+
+        // Then come the revisions that the working copy lacks, without the revert.
+        let (result, conflicts) = merge(&mut draft, redone_base, redone_edits, redone_newest)?;
+        if !conflicts.is_empty() {
+            return Err(CommandError::Conflict {
+                message: "your edits overlap with later revisions; nothing was changed".to_owned(),
+                paths: conflicts.iter().map(|path| shown(wc, &part.repo, path)).collect(),
+                hint: Some(
+                    "run `eccfg pull` with --mine, --theirs or --manual, and then this command again".to_owned(),
+                ),
+            });
+        }
+
+        let own: BTreeSet<RepoPath> = changed_paths(&draft, before, after)?;
         let mut files = Vec::new();
-        for change in draft.changes(Some(newest), redone).map_err(unreadable)? {
+        for path in &own & &changed_paths(&draft, newest, result)? {
             let mut version = None;
-            if let Some(entry) =
-                draft.entry(result, &change.path).map_err(unreadable)?.filter(|entry| entry.mode.is_blob())
-            {
+            if let Some(entry) = draft.entry(result, &path).map_err(unreadable)?.filter(|entry| entry.mode.is_blob()) {
                 version = Some((entry.mode, draft.blob(entry.id, u64::MAX).map_err(unreadable)?));
             }
-            files.push(EditedFile { path: change.path, version });
+            files.push(EditedFile { path, version });
         }
-        Ok(Self { repo: part.repo.clone(), files, overtaken })
+        Ok(Self { repo: part.repo.clone(), files, overtaken: overtaken.into_iter().collect() })
     }
+}
+
+/// Returns the merged tree, and the files in which `ours` has won a conflict.
+fn merge(draft: &mut Draft, base: Oid, ours: Oid, theirs: Oid) -> Result<(Oid, Vec<RepoPath>), CommandError> {
+    let merge = draft.merge(Some(base), ours, theirs, &MergeMode::Ours).map_err(unreadable)?;
+    let paths = merge.conflicts.into_iter().map(|conflict| conflict.path).collect();
+    Ok((merge.tree.expect("a merge that takes one side has a tree"), paths))
+}
+
+fn changed_paths(draft: &Draft, from: Oid, to: Oid) -> Result<BTreeSet<RepoPath>, CommandError> {
+    Ok(draft.changes(Some(from), to).map_err(unreadable)?.into_iter().map(|change| change.path).collect())
 }
 
 fn unreadable(error: repos::Error) -> CommandError {

@@ -5,6 +5,7 @@ pub(super) mod older_clusters;
 mod underway;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cluster_api::backoff::Backoff;
 use cluster_api::name_lists::with_commas;
@@ -30,6 +31,7 @@ use crate::error::CommandError;
 
 /// The default of `--timeout`, here and in `eccfg commit`.
 pub const DEFAULT_TIMEOUT: &str = "2m";
+const LAST_ANSWER: Duration = Duration::from_secs(5);
 
 /// Wait for a revision, and show what it did on each node
 ///
@@ -160,10 +162,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         daemons = Daemons::during(&changes, &user).await;
         login = Some(user);
     }
-    let of_global = match global {
-        Some(newest) => follow_global(&client, &repo, &newest, until, cx).await?,
-        None => None,
-    };
+    let of_global = Extent { whole: false, subcluster: Some(&repo), ..extent };
+    if let Some(newest) = &global
+        && !is_on_its_way(&client, newest, of_global).await
+    {
+        global = None;
+    }
     let mut rollout = until_done(&client, &repo, &revision, until, cx).await?;
     if let Some(earlier) = underway.first()
         && Tally::of(&rollout).unhealthy.is_empty()
@@ -176,30 +180,21 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if cx.ui.json() {
         cx.ui.json_document(&rollouts[0])?;
     }
+    if let Some(newest) = global.filter(|_| Tally::of(&rollouts[0]).unhealthy.is_empty()) {
+        rollouts.push(until_done(&client, GLOBAL, &newest, Until { extent: of_global, ..until }, cx).await?);
+    }
     for commits in &underway {
         commits.require_kept(&client).await?;
     }
-    rollouts.extend(of_global);
     conclude(rollouts, args.all_rings, cx)?;
     Ok(0)
 }
 
-/// Follows the newest revision of `global` in one subcluster, if it is on its way there.
-async fn follow_global(
-    client: &ConfigClient,
-    subcluster: &str,
-    newest: &RevisionSpec,
-    until: Until<'_>,
-    cx: &mut Context<'_>,
-) -> Result<Option<Rollout>, CommandError> {
-    let extent = Extent { whole: false, subcluster: Some(subcluster), ..until.extent };
+/// Whether a revision of `global` is pending in the subcluster of this extent.
+async fn is_on_its_way(client: &ConfigClient, revision: &RevisionSpec, extent: Extent<'_>) -> bool {
     // An account may lack the right to follow it. Servers before 0.6 would answer for all subclusters.
-    let Ok(now) = client.rollout_in(GLOBAL, newest, extent).await else { return Ok(None) };
-    let is_pending = |stage: &SubclusterRollout| !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted);
-    if !matches!(now.subclusters.as_slice(), [stage] if is_pending(stage)) {
-        return Ok(None);
-    }
-    until_done(client, GLOBAL, newest, Until { extent, ..until }, cx).await.map(Some)
+    let Ok(now) = client.rollout_in(GLOBAL, revision, extent).await else { return false };
+    matches!(now.subclusters.as_slice(), [stage] if !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted))
 }
 
 /// A server that lags behind would name an earlier revision, which may well be healthy.
@@ -243,9 +238,12 @@ pub async fn until_done(
     let (mut newest, mut last_error) = (None::<Rollout>, None);
     let mut activity = Activity::new();
     let mut printed = BTreeMap::new();
+    // An earlier revision may have used all of the time. The state of this one is still wanted.
+    let first_deadline = if until.deadline <= Instant::now() { Instant::now() + LAST_ANSWER } else { until.deadline };
     while newest.as_ref().is_none_or(|rollout| !until.is_reached(rollout)) {
         let next = activity.show_until(events.next(), newest.as_ref(), cx.ui);
-        let event = match tokio::time::timeout_at(until.deadline, next).await {
+        let deadline = if newest.is_none() { first_deadline } else { until.deadline };
+        let event = match tokio::time::timeout_at(deadline, next).await {
             Err(_) => break,
             Ok(Err(error)) => return Err(refusal(error)),
             Ok(Ok(Incoming::Connected)) => continue,

@@ -40,6 +40,7 @@ pub mod symptoms;
 mod trials;
 mod trust;
 mod undo;
+pub(crate) mod verdicts;
 mod watch;
 
 pub use accounts::*;

@@ -6,10 +6,10 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use super::verdicts::Lag;
 use super::{Head, INSTALLS_STEP, NodeFailure, NodeHealth, ServiceState, Target, WENT_BACK_STEP};
 use crate::pools::PoolMembership;
 use crate::units::HumanDuration;
-use crate::verdict::Lag;
 
 /// The role of a node in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]

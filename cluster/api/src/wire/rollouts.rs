@@ -6,8 +6,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::NodeFailure;
+use super::verdicts::{NodeOutcome, RunningCommit};
 use crate::units::HumanDuration;
-use crate::verdict::{NodeOutcome, RunningCommit};
 
 /// How a node is doing with its target, or with a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

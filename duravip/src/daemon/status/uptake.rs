@@ -30,7 +30,9 @@ impl ControlService {
     /// Call it before a new configuration is applied or refused. Without the leader's answer, every address has to be served.
     pub async fn note_change(&self) {
         let before = timeout(BASELINE_TIMEOUT, self.shown()).await.ok().and_then(Result::ok);
-        *locked(&self.uptake.0) = (AddressWatch::new(Some(before.unwrap_or_default())), Instant::now());
+        let (watch, since) = &mut *locked(&self.uptake.0);
+        watch.restart(before.unwrap_or_default());
+        *since = Instant::now();
     }
 }
 

@@ -252,3 +252,8 @@ fn change_that_takes_the_canary_down_is_reverted() {
 fn queued_correction_joins_only_once() {
     assert_eq!(World::with_rings(0).correct_twice(), Ok(()));
 }
+
+#[test]
+fn list_that_silences_the_canary_is_reverted() {
+    assert_eq!(World::with_rings(0).block_the_servers(), Ok(()));
+}

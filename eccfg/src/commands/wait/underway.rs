@@ -66,7 +66,9 @@ impl Underway {
         Err(CommandError::Unhealthy {
             message: format!("the nodes do not get all commits of {repo} that were on their way"),
             nodes: lines,
-            hint: format!("`eccfg rollout REV --repo {repo}` shows more; commit a change again if you need it"),
+            hint: format!(
+                "`eccfg rollout REV --repo {repo}` shows more, and `eccfg redo REV --repo {repo}` brings a change back"
+            ),
         })
     }
 }

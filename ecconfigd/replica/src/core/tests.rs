@@ -443,7 +443,10 @@ async fn a_panic_stops_the_node() {
         let core = started(dir.path()).await;
         match what {
             "Raft" => core.inner.proposer.raft.external_request(|_| panic!("a bug")).await.unwrap(),
-            _ => drop(readiness::spawn_essential(&core.inner.readiness, Box::pin(async { panic!("a bug") }))),
+            _ => drop(crate::lifecycle::readiness::spawn_essential(
+                &core.inner.readiness,
+                Box::pin(async { panic!("a bug") }),
+            )),
         }
         assert_eq!(failed(&core).await, format!("{what} has panicked"));
         core.shutdown().await;

@@ -13,7 +13,7 @@ mod services;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use cluster_api::changes::{ChangesRequest, CommitEffect, NodeChanges};
 use cluster_api::spec::Declarations;
@@ -57,16 +57,19 @@ impl Effects<'_> {
     /// Returns what the step between two targets means for each of these nodes of one subcluster.
     fn impacts(self, nodes: &[&NodeRecord], from: &Heads, to: &Heads) -> Result<Vec<Arc<Impact>>> {
         let view = self.state.view();
-        let mut results = self.known.impacts.of(&view);
-        if results.known.values().map(HashMap::len).sum::<usize>() > REMEMBERED {
-            results.known.clear();
+        let mut results = locked(&self.known.impacts);
+        if results.values().map(HashMap::len).sum::<usize>() > REMEMBERED {
+            results.clear();
         }
-        let known = results.known.entry((compact(from), compact(to))).or_default();
-        let new: Vec<&NodeRecord> = nodes.iter().copied().filter(|node| !known.contains_key(&node.name)).collect();
+        let known = results.entry((compact(from), compact(to))).or_default();
+        let declarations = |node: &NodeRecord| view.declarations.get(&node.name).cloned();
+        let is_known =
+            |node: &NodeRecord| known.get(&node.name).is_some_and(|own| own.declarations == declarations(node));
+        let new: Vec<&NodeRecord> = nodes.iter().copied().filter(|node| !is_known(node)).collect();
         for (node, impact) in new.iter().zip(rollout::impacts(&view, &new, from, to)?) {
-            known.insert(node.name.clone(), Arc::new(impact));
+            known.insert(node.name.clone(), KnownImpact { declarations: declarations(node), impact: Arc::new(impact) });
         }
-        Ok(nodes.iter().map(|node| Arc::clone(&known[&node.name])).collect())
+        Ok(nodes.iter().map(|node| Arc::clone(&known[&node.name].impact)).collect())
     }
 
     /// Returns the commits that tie services of a node to a failed one.
@@ -201,10 +204,16 @@ type Held = (NodeName, String, Vec<(String, CompactHeads)>, CompactHeads);
 
 #[derive(Default)]
 pub(crate) struct KnownEffects {
-    impacts: Memo<(CompactHeads, CompactHeads), HashMap<NodeName, Arc<Impact>>>,
+    impacts: Mutex<HashMap<(CompactHeads, CompactHeads), HashMap<NodeName, KnownImpact>>>,
     blamed: Memo<Failed, Vec<BlamedRevision>>,
     ties: Memo<Held, Ties>,
     used: Memo<(CompactHeads, CompactHeads), bool>,
+}
+
+/// It holds for as long as its own node declares the same. A commit may change the declarations of one node after the other.
+struct KnownImpact {
+    declarations: Option<Arc<Declarations>>,
+    impact: Arc<Impact>,
 }
 
 /// Results by what was compared.
@@ -225,21 +234,15 @@ impl<K, T> Default for Memo<K, T> {
 impl<K: Eq + Hash, T: Clone> Memo<K, T> {
     /// Concurrent callers wait for the first: most of them want the same.
     fn get(&self, view: &View, key: K, compare: impl FnOnce() -> Result<T>) -> Result<T> {
-        let mut results = self.of(view);
+        let mut results = locked(&self.0);
+        if !Arc::ptr_eq(&results.services, &view.declarations) || results.known.len() > REMEMBERED {
+            *results = Results { services: Arc::clone(&view.declarations), known: HashMap::new() };
+        }
         if let Some(known) = results.known.get(&key) {
             return Ok(known.clone());
         }
         let result = compare()?;
         results.known.insert(key, result.clone());
         Ok(result)
-    }
-
-    /// Returns the results that hold for the declarations of this view.
-    fn of(&self, view: &View) -> MutexGuard<'_, Results<K, T>> {
-        let mut results = locked(&self.0);
-        if !Arc::ptr_eq(&results.services, &view.declarations) || results.known.len() > REMEMBERED {
-            *results = Results { services: Arc::clone(&view.declarations), known: HashMap::new() };
-        }
-        results
     }
 }

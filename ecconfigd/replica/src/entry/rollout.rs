@@ -54,6 +54,20 @@ pub enum Phase {
     },
 }
 
+impl Phase {
+    /// The reason of a rollout that stops only to begin again with a correction.
+    pub(crate) fn why_joined(repo: &RepoName, revision: u64, correction: u64) -> String {
+        format!("{JOINED}r{revision} of {repo} is corrected by r{correction}")
+    }
+
+    pub(crate) fn is_joined(&self) -> bool {
+        matches!(self, Self::Stopped { why } if why.starts_with(JOINED))
+    }
+}
+
+/// No other reason begins so, whatever nodes and subclusters are called.
+const JOINED: &str = "it begins again, because ";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingRecord {
     pub name: String,

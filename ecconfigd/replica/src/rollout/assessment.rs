@@ -112,7 +112,8 @@ pub(super) fn assess(
     let since_ms = held_ms.unwrap_or(rollout.ring_clock_ms).max(rollout.ring_clock_ms);
     let has_timed_out = |since_ms: u64| !is_early && clock_ms.saturating_sub(since_ms) >= ring.timeout_ms;
     // The ring's time begins again when a stopped node is back.
-    let is_late = has_timed_out(since_ms) && nodes.values().all(|node| node.stopped_clock_ms().is_none());
+    let is_late =
+        has_timed_out(since_ms) && nodes.values().all(|node| node.stopped_clock_ms().is_none_or(has_timed_out));
     let is_paused = matches!(rollout.phase, Phase::Paused { .. });
     let mut counts: Vec<Count> = (0..=newest).map(|_| Count::default()).collect();
     for (name, node) in nodes {

@@ -142,16 +142,19 @@ impl Case<'_> {
             return Ok(None);
         }
         let mut found = None;
+        let mut all_brought = Vec::new();
         for repo in rollout.target.repos.keys() {
             let (after, upto) = rollout.range(repo);
             let brought = open_changes(state, view, repo, (after, upto))?;
-            let queued = open_changes(state, view, repo, (upto, u64::MAX))?;
-            if brought.iter().any(|record| confirm::confirm_within(view, repo, record.revision).is_some())
-                || self.first_correction(&brought, &brought)?.is_some()
-            {
+            found = found.or(self.first_correction(&brought, &open_changes(state, view, repo, (upto, u64::MAX))?)?);
+            all_brought.push(brought);
+        }
+        for brought in all_brought.iter().filter(|_| found.is_some()) {
+            let is_unconfirmed =
+                |record: &RevisionRecord| confirm::confirm_within(view, &record.repo, record.revision).is_some();
+            if brought.iter().any(is_unconfirmed) || self.first_correction(brought, brought)?.is_some() {
                 return Ok(None);
             }
-            found = found.or(self.first_correction(&brought, &queued)?);
         }
         Ok(found)
     }
@@ -162,8 +165,7 @@ impl Case<'_> {
             let earlier = records.iter().filter(|record| record.revision < correction.revision);
             for record in earlier.filter(|record| share_a_path(record, correction)) {
                 if corrections::corrects(self.state, self.view, correction, record.revision)? {
-                    let RevisionRecord { repo, revision, .. } = record;
-                    return Ok(Some(format!("r{} corrects r{revision} of {repo}, and joins it", correction.revision)));
+                    return Ok(Some(Phase::why_joined(&record.repo, record.revision, correction.revision)));
                 }
             }
         }

@@ -9,7 +9,7 @@ use cluster_api::{FailureCause, NodeHealth, ServiceHealth};
 use time::OffsetDateTime;
 
 use super::step::{Observed, needs_nodes, running};
-use super::{pools, witnesses};
+use super::{changes, pools, witnesses};
 use crate::ahead::AheadRecord;
 use crate::applied::{Contacts, NodeEvidence};
 use crate::entry::{NodeName, NodeRecord, RepoName, Rollout, TargetRecord, WitnessRecord};
@@ -150,6 +150,23 @@ impl Observed {
     }
 }
 
+/// Judges the tested nodes again that are or were away, and that the change affects although they are no witnesses. That holds
+/// for a list of cidr, and for the daemons of a node without services. Blocks.
+pub(super) fn add_daemons(view: &View, rollout: &Rollout, nodes: &mut Observations) -> Result<()> {
+    let absent = &rollout.rings[rollout.active() - 1].absent;
+    for (name, seen) in nodes.iter_mut().filter(|(_, seen)| seen.change.is_tested && !seen.change.is_affecting()) {
+        let node = &seen.node.evidence;
+        let is_away = node.is_silent() || node.uptime().is_some_and(|uptime| uptime.is_stopping);
+        let may_have_change = if seen.node.reports_fetch { seen.node.has_fetched } else { !absent.contains(name) };
+        let matters = (is_away && may_have_change) || verdict::absences(node, &seen.change).next().is_some();
+        let Some(record) = view.nodes.get(name).filter(|_| matters) else { continue };
+        let changed = changes::changed_services(view, record, &rollout.from, &rollout.target.repos)?;
+        let subjects = changed.iter().map(|name| Subject::named(name)).collect();
+        *seen = Observation::new(seen.node.clone(), Change { subjects, ..seen.change.clone() });
+    }
+    Ok(())
+}
+
 /// Returns what a rollout means for a node that has this target.
 pub(super) fn change_on(
     node: &NodeName,
@@ -169,6 +186,7 @@ pub(super) fn change_on(
         target: Some(target.api(&[])),
         subjects: changed.iter().map(|name| Subject::named(name)).collect(),
         includes_all: witnesses.is_none(),
+        counts_all_refusals: true,
         had_failed: rollout.is_some_and(|rollout| was_failing(rollout, node)),
         is_tested: rollout.is_some_and(|rollout| rollout.ring_of(node) + 1 == rollout.active()),
         ..Change::default()

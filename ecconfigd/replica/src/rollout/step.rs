@@ -19,7 +19,7 @@ use super::revert::{self, Prepared};
 use super::staying::Staying;
 use super::stopping::{Decided, stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
-use super::{arrivals, carried, confirm, deployments, doubts, outages, plan, pools, silence, witnesses};
+use super::{arrivals, carried, confirm, deployments, doubts, observation, outages, plan, pools, silence, witnesses};
 use crate::entry::{
     NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
     WitnessRecord,
@@ -188,6 +188,7 @@ fn proceed(
 ) -> Result<Option<Vec<Op>>> {
     let witnesses = witnesses::of(view, name, rollout);
     let mut nodes = observed.of(view, name, witnesses);
+    observation::add_daemons(view, rollout, &mut nodes)?;
     if let Some(witnesses) = witnesses {
         let mut noted = carried::of(view, name);
         outages::settle_probes(rollout, &mut noted, &nodes, observed.clock_ms);
@@ -460,7 +461,7 @@ fn begin(
     }
     // A hold can show nothing about a change that no node uses.
     let affects_no_node = view.supports_plans() && services.is_empty() && together.is_empty();
-    if affects_no_node && !witnesses::changes_layers(view, name, &present.repos, &target.repos)? {
+    if affects_no_node && !witnesses::may_be_used(view, name, &present.repos, &target.repos)? {
         rings.iter_mut().for_each(|ring| ring.hold_ms = 0);
     }
     let witnesses = view.supports_plans().then(|| WitnessRecord {

@@ -136,15 +136,21 @@ pub(crate) fn is_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) ->
     Ok(false)
 }
 
-/// Whether a node's layers differ between two targets in more than the cluster's own documents. A program that no service
-/// declares may read such a file. Blocks.
-pub(super) fn changes_layers(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<bool> {
-    let mut changed = trees::changed_paths(view, from, to)?;
-    changed.retain(|path| !path.split_once('/').is_some_and(|(_, name)| is_document(name)));
+/// Whether what differs between two targets matters on a node that is no witness: to a daemon, or to a program that no service
+/// declares. Such a program may read any file of its layers but the cluster's own documents. Blocks.
+pub(super) fn may_be_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<bool> {
+    let changed = trees::changed_paths(view, from, to)?;
+    let mut others = changed.clone();
+    others.retain(|path| !path.split_once('/').is_some_and(|(_, name)| is_document(name)));
     let before = trees::files(view, name, from)?;
     let after = trees::files(view, name, to)?;
-    let Ok(change) = Change::new(&before, &after, &changed) else { return Ok(true) };
-    Ok(view.specs(name).into_iter().any(|spec| change.is_in_layers(&spec)))
+    let (Ok(change), Ok(of_others)) = (Change::new(&before, &after, &changed), Change::new(&before, &after, &others))
+    else {
+        return Ok(true);
+    };
+    let is_untouched =
+        |spec: &NodeSpec| !of_others.is_in_layers(spec) && change.services_on(spec).is_ok_and(|all| all.is_empty());
+    Ok(!view.specs(name).iter().all(is_untouched))
 }
 
 /// The nodes of a subcluster that can be witnesses, with the services whose names their agents report.

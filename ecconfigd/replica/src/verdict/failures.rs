@@ -6,19 +6,26 @@ use cluster_api::report::HeldService;
 use cluster_api::{FailureCause, Head, NodeFailure, ReportState};
 
 use super::arrival::{activity, is_outdated};
-use super::{Awaited, Change, Failure, Obstacle, Outcome, Subject};
+use super::{Awaited, Change, Failure, Obstacle, Outcome, Subject, revision_in};
 use crate::applied::{NodeEvidence, failure, first_line};
 
 /// A program that watches the servers itself reports by itself. Nothing says which files it reads.
 pub(super) fn refused_by_program(node: &NodeEvidence, change: &Change, subject: &Subject) -> Option<Outcome> {
-    let target =
-        change.target.as_ref().filter(|target| *subject == Subject::WorkingCopy && change.is_in(&target.repos))?;
-    let report = node.refusal_of(target)?;
+    let target = change.target.as_ref().filter(|_| *subject == Subject::WorkingCopy)?;
+    // The refusal of a later target says nothing about this change.
+    let is_its = |(repo, (_, upto)): (&String, &(u64, u64))| revision_in(&target.repos, repo) == *upto;
+    let report = node.refusal_of(target).filter(|_| change.ranges.iter().all(is_its))?;
     let failure = Failure {
         reason: first_line(&format!("{}: {}", report.program, report.detail)),
         ..Failure::concluded(Some(subject.name()), format!("{} refused its configuration", report.program))
     };
     Some(if change.had_failed { Outcome::Blocked(Obstacle::Node, failure) } else { Outcome::Failed(failure) })
+}
+
+/// A subject that could not try a change stays blocked if its machine is then switched off or reset.
+pub(super) fn blocked_in_ring(node: &NodeEvidence, change: &Change, subject: &Subject) -> Option<Outcome> {
+    node.tried().filter(|tried| change.is_tested && change.is_in(tried))?;
+    not_accepted(node, change, subject).filter(|outcome| matches!(outcome, Outcome::Blocked(..)))
 }
 
 /// `None` if the subject has accepted the change.

@@ -42,6 +42,7 @@ pub fn judge(node: &NodeEvidence, change: &Change) -> Verdict {
 fn judge_changed(node: &NodeEvidence, change: &Change, subject: &Subject) -> Outcome {
     arrival::stopped(change)
         .or_else(|| failures::refused_by_program(node, change, subject))
+        .or_else(|| failures::blocked_in_ring(node, change, subject))
         .or_else(|| arrival::away(node, change, subject))
         .or_else(|| arrival::unheard(node))
         .or_else(|| arrival::not_fetched(node, change))
@@ -53,7 +54,9 @@ fn judge_changed(node: &NodeEvidence, change: &Change, subject: &Subject) -> Out
 fn judge_rest(node: &NodeEvidence, change: &Change) -> Outcome {
     let may_be_read = change.is_affecting() || (change.is_in_layers && !node.is_managed());
     arrival::stopped(change)
-        .or_else(|| failures::refused_by_program(node, change, &Subject::WorkingCopy))
+        .or_else(|| {
+            failures::refused_by_program(node, change, &Subject::WorkingCopy).filter(|_| change.counts_all_refusals)
+        })
         .or_else(|| (node.is_silent() && !may_be_read).then_some(Outcome::Untouched))
         .or_else(|| arrival::unheard(node))
         .or_else(|| arrival::not_fetched(node, change))
@@ -115,6 +118,8 @@ pub struct Change {
     pub subjects: BTreeSet<Subject>,
     /// All other subjects count too: the caller answers for the whole node, or cannot tell what changes.
     pub includes_all: bool,
+    /// The refusal of a subscribed program counts even if no document changes. Nothing says which files such a program reads.
+    pub counts_all_refusals: bool,
     /// By service: a file of the node that takes the place of a changed one.
     pub overridden: BTreeMap<String, String>,
     /// It changes a file in one of the node's layers.

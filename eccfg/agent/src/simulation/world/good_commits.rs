@@ -70,6 +70,15 @@ impl World {
         require(self.reverts().len() == 1, Promise::Deadly, || format!("the reverts are {:?}", self.reverts()))
     }
 
+    /// No service reads a list of cidr, so no node is its witness.
+    pub(in crate::simulation) fn block_the_servers(&mut self) -> Checked {
+        self.commit_file(USERS[0], 0, "default/cidr/deadly.txt", "192.0.2.0/24\n");
+        self.deliver(0)?;
+        self.switch(0);
+        self.lead()?;
+        require(self.reverts().len() == 1, Promise::Deadly, || self.story.join("\n"))
+    }
+
     pub(in crate::simulation) fn correct_twice(&mut self) -> Checked {
         for text in ["wrong", "better", "right"] {
             self.put(USERS[0], "b/base", text, false);

@@ -60,6 +60,8 @@ impl World {
             Promise::Stop => {
                 let commit = self.put(alice, "b/x", "new", false);
                 self.lead()?;
+                // Otherwise a disguised revert would join as a correction.
+                self.pause();
                 self.undo(alice, commit)?;
             }
             Promise::Stay => {

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::rollouts::{authorize_following, authorize_reports};
+use super::rollouts::{authorize_following, authorize_reports, show_running};
 use super::undo::Range;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
@@ -57,6 +57,7 @@ async fn list(
     let is_counted = details.counts && authorize_reports(&app, &caller, &repo, None).is_ok();
     let contacts = if is_counted { Some(app.core.agents().contacts().await) } else { None };
     let core = app.core.clone();
+    let shared = Arc::clone(&app);
     app.blocking(move || {
         let followers = contacts.map(|contacts| core.effects().followers(&repo, &contacts)).transpose()?;
         let mut summaries = Vec::new();
@@ -71,6 +72,7 @@ async fn list(
             let mut subclusters: Vec<_> = stages.into_values().collect();
             for stage in &mut subclusters {
                 stage.rings.clear();
+                show_running(&shared, &caller, stage);
                 stage.reason = stage.reason.take().filter(|_| sees_reasons);
             }
             let unconfirmed = core.rollouts().confirm_within(&repo, revision).is_some();

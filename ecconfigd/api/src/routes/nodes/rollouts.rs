@@ -265,8 +265,11 @@ fn nodes_of(
     }
     let mut stages = app.core.rollouts().stages(repo, revision)?;
     stages.retain(|name, _| only.is_none_or(|only| name == only));
-    let author = caller.author(app.cluster()).to_string();
-    stages.values_mut().flat_map(|stage| &mut stage.running).for_each(|commit| commit.own = commit.author == author);
+    stages.values_mut().for_each(|stage| show_running(app, caller, stage));
+    // A reason may quote a node of any subcluster.
+    if only.is_some() && authorize_reports(app, caller, repo, None).is_err() {
+        stages.values_mut().for_each(|stage| hide(&mut stage.reason));
+    }
 
     let effects = app.core.effects();
     let followers = effects.followers(only.unwrap_or(repo), contacts)?;
@@ -331,9 +334,19 @@ fn nodes_of(
     Ok(rollout)
 }
 
+/// Marks the caller's own commits, and leaves out those of repositories that the caller may not follow.
+pub(crate) fn show_running(app: &App, caller: &Caller, stage: &mut SubclusterRollout) {
+    let author = caller.author(app.cluster()).to_string();
+    stage.running.retain(|commit| commit.repo.parse().is_ok_and(|repo| authorize_following(caller, &repo).is_ok()));
+    stage.running.iter_mut().for_each(|commit| commit.own = commit.author == author);
+}
+
+fn hide(text: &mut Option<String>) {
+    *text = text.as_ref().map(|_| HIDDEN.to_owned());
+}
+
 /// Leaves the states, and removes all that nodes have written.
 fn hide_texts(rollout: &mut Rollout) {
-    let hide = |text: &mut Option<String>| *text = text.as_ref().map(|_| HIDDEN.to_owned());
     for node in rollout.nodes.values_mut() {
         hide(&mut node.reason);
         if !node.warnings.is_empty() {

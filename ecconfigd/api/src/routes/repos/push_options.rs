@@ -12,7 +12,7 @@ use ecconfigd_replica::entry::RepoName;
 
 use crate::accounts::Caller;
 use crate::app::App;
-use crate::routes::nodes::rollouts::until_done;
+use crate::routes::nodes::rollouts::{show_running, until_done};
 use crate::routes::repos::commits::hand_edit_notes;
 
 /// How long `wait` waits without a value, and at most.
@@ -80,7 +80,7 @@ impl PushOptions {
                 Err(error) => lines.push(format!("cannot follow r{revision} on the nodes: {}", error.problem().detail)),
             }
         } else {
-            lines.extend(queue_notes(app, repo, revision).await);
+            lines.extend(queue_notes(app, caller, repo, revision).await);
         }
         lines.into_iter().map(|line| format!("{NOTE}{line}")).collect()
     }
@@ -115,14 +115,13 @@ async fn way_back(app: &App, repo: &RepoName, rollout: &Rollout) -> Option<Strin
 }
 
 /// Says whose commits a pushed revision waits for. A failure only costs the notes.
-async fn queue_notes(app: &App, repo: &RepoName, revision: u64) -> Vec<String> {
+async fn queue_notes(app: &App, caller: &Caller, repo: &RepoName, revision: u64) -> Vec<String> {
     let core = app.core.clone();
-    let repo = repo.clone();
-    let find = move || {
-        let stages: Vec<_> = core.rollouts().stages(&repo, revision)?.into_values().collect();
-        Ok(verdict::queue_notes(repo.as_str(), revision, &stages))
-    };
-    app.blocking(find).await.unwrap_or_default()
+    let name = repo.clone();
+    let stages = app.blocking(move || Ok(core.rollouts().stages(&name, revision)?)).await.unwrap_or_default();
+    let mut stages: Vec<_> = stages.into_values().collect();
+    stages.iter_mut().for_each(|stage| show_running(app, caller, stage));
+    verdict::queue_notes(repo.as_str(), revision, &stages)
 }
 
 /// Whether the user may have meant `try` or `confirm`, as with `try=n2`, `wait,confirm=1m` or `confrim=1m`. Ignoring that

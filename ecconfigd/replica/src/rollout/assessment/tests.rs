@@ -436,6 +436,22 @@ fn ring_waits_for_a_stopped_node() {
 }
 
 #[test]
+fn tolerated_stop_of_the_only_witness_ends_the_rollout() {
+    let mut world = World::new(RingRecord { max_failed: 1, ..ring("a b") }).changing("a c");
+    world.in_states(&[Healthy; 3]).with("a", &Node::healthy().stopped_at(0).silent());
+    assert!(world.stop_at(1000).0.ends_with("has accepted the change of web"));
+}
+
+#[test]
+fn blocked_node_may_be_switched_off() {
+    let edited = Node::healthy().holding("web", FailureCause::Edits);
+    for away in [edited.clone().silent(), edited.clone().stopped_at(0), edited.back_from(AbsenceKind::Crash, 0)] {
+        let mut world = World::new(ring("a b")).changing("a b");
+        assert_eq!(world.with("a", &away).with("b", &Node::healthy()).at(5000), Hold, "{away:?}");
+    }
+}
+
+#[test]
 fn hold_ends_only_with_connected_nodes() {
     for (unheard_s, clock_ms, expected) in [(5, 100, Wait), (0, 100, Pass), (5, 100 + AWAITED_MS, Pass)] {
         let mut world = World::new(ring("a"));

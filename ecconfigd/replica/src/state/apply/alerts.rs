@@ -1,6 +1,7 @@
 //! Alerts that the leader raises, delivers and ends.
 
 use cluster_api::released_texts::StoppedRollout;
+use cluster_api::version::Feature;
 use cluster_documents::schema::outbound::AlertEvent;
 
 use super::Applying;
@@ -44,7 +45,9 @@ impl Applying<'_, '_> {
         let was_stopped = |before: &Rollout| {
             before.target.serial == rollout.target.serial && matches!(before.phase, Phase::Stopped { .. })
         };
-        if before.is_some_and(was_stopped) {
+        // Released servers raise that alert, and all servers have to apply an entry alike.
+        let is_harmless = rollout.phase.is_joined() && self.view.version >= Feature::Verdicts.version();
+        if is_harmless || before.is_some_and(was_stopped) {
             return Ok(());
         }
         let bringing = rollout.target.repos.iter().filter(|(repo, head)| rollout.brings(repo, head.revision));
