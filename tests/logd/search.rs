@@ -79,6 +79,7 @@ fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
     assert!(fails(logd().args(["count", "x", "mail", "wbe"])).contains("there is no log wbe"));
     assert!(fails(logd().args(["count", "x", "mail", "--by", "to"])).contains("no group named to"));
     assert!(fails(logd().args(["count", "x", "mail", "--per=1s", "--since=9d"])).contains("100000 intervals"));
+    assert!(run("count -i (?<id>4aa11) mail --by id").starts_with("4aa11\t"));
     let hours = run("count status=sent mail --since 3h --per 1h");
     let sums: Vec<u64> = hours.lines().map(|row| row.split_once('\t').unwrap().1.parse().unwrap()).collect();
     assert_eq!((&sums[..2], sums.iter().sum::<u64>()), (&[0, 0][..], 2), "{hours}");

@@ -106,6 +106,7 @@ note: c  c/web/conf overrides the change'
   eccfg commit --wc me -m Two --wait | has_lines 'a, b  healthy: reloaded web
 c  unchanged: c/web/conf overrides the change
 Revision 9 of default is healthy on 2 nodes'
+  eccfg wait | has 'c     unchanged: c/web/conf overrides'
   rm me/default/web/old
   eccfg commit --wc me --delete-all -m Old --wait | has "healthy: reloaded web, removed $D/a/web/old"
 
@@ -186,6 +187,8 @@ D  default/web/old'
   eccfg redo "$bad" --wc partial 2>&1 | has 'default/web/conf keeps newer lines'
   diff -r me/default partial/default
   eccfg commit --wc me -m Whole
+  eccfg pull --wc me
+  git -C me fsck
   eccfg wait --all-rings
   cat b/web/* | xargs | has 'new one good'
   test ! -e b/web/old

@@ -162,7 +162,8 @@ impl Redone {
             if let Some(entry) = draft.entry(result, &path).map_err(unreadable)?.filter(|entry| entry.mode.is_blob()) {
                 version = Some((entry.mode, draft.blob(entry.id, u64::MAX).map_err(unreadable)?));
             }
-            files.push(EditedFile { path, version });
+            let stored = draft.entry(after, &path).map_err(unreadable)?.filter(|entry| entry.mode.is_blob());
+            files.push(EditedFile { path, version, stored: stored.map(|entry| (entry.mode, entry.id)) });
         }
         Ok(Self { repo: part.repo.clone(), files, overtaken: overtaken.into_iter().collect() })
     }

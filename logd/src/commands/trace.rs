@@ -73,7 +73,9 @@ impl Trace {
             Ok::<_, Failure>(lines)
         };
         let is_address = self.pattern.is_none() && is_address(&self.id);
-        let mails = if is_address {
+        // A word such as a domain, or a queue id that was used twice, names several mails. Digits may be a process too.
+        let has_rows = self.summary && !self.id.bytes().all(|byte| byte.is_ascii_digit());
+        let mails = if is_address || has_rows {
             Mails::find(&self.id, self.max_ids, |words, options| search(words, options, None))?
         } else {
             Mails::of(trace(&self.id, self.pattern.as_ref(), self.max_ids, |id, since_us| search(id, WORDS, since_us))?)

@@ -267,7 +267,9 @@ impl<'a> Worker<'a> {
             Some(By::Origin) => Origin::of(line.text).map(|origin| origin.container.unwrap_or(origin.name)),
             Some(By::Group(index)) => {
                 let found = self.question.matcher.regex().captures_read(&mut self.groups, line.text);
-                found.and_then(|_| self.groups.get(index)).map(|(start, end)| line.text[start..end].into())
+                let text = found.and_then(|_| self.groups.get(index)).map(|(start, end)| &line.text[start..end]);
+                let is_folded = self.question.matcher.ignores_case();
+                text.map(|text| if is_folded { text.to_ascii_lowercase().into() } else { text.into() })
             }
         };
         value.unwrap_or_default()

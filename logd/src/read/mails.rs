@@ -41,7 +41,9 @@ impl Mails {
         max_ids: usize,
         mut search: impl FnMut(&str, Options) -> Result<Vec<OwnedLine>, E>,
     ) -> Result<Self, E> {
-        let address = address.strip_prefix('<').and_then(|rest| rest.strip_suffix('>')).unwrap_or(address);
+        // `<>` is the sender of notifications, and `@example.org` stands for all addresses of a domain.
+        let within = address.strip_prefix('<').and_then(|rest| rest.strip_suffix('>'));
+        let address = within.or(address.strip_prefix('@')).filter(|rest| !rest.is_empty()).unwrap_or(address);
         let mut named = search(address, Options { ignore_case: true, ..WORDS })?;
         let lowercase = address.to_ascii_lowercase();
         named.retain(|line| has_whole(&line.text.to_ascii_lowercase(), &lowercase, is_of_address));

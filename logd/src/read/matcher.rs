@@ -35,6 +35,7 @@ pub struct Matcher {
     /// A text within the pattern that is searched instead of `across_lines`.
     inner_text: Option<Finder<'static>>,
     invert: bool,
+    ignore_case: bool,
     needles: Vec<Vec<u64>>,
 }
 
@@ -70,7 +71,7 @@ impl Matcher {
             expression.as_ref().and_then(within_a_line).and_then(|found| compile(&found.to_string()).ok());
         let needles = expression.as_ref().map(needles::of).unwrap_or_default();
         let inner_text = expression.as_ref().and_then(inner_text).map(|text| Finder::new(text).into_owned());
-        Ok(Self { regex, across_lines, inner_text, invert: options.invert, needles })
+        Ok(Self { regex, across_lines, inner_text, invert: options.invert, ignore_case: options.ignore_case, needles })
     }
 
     pub fn regex(&self) -> &Regex {
@@ -79,6 +80,10 @@ impl Matcher {
 
     pub fn is_inverted(&self) -> bool {
         self.invert
+    }
+
+    pub fn ignores_case(&self) -> bool {
+        self.ignore_case
     }
 
     pub fn matches(&self, line: &[u8]) -> bool {

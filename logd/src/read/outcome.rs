@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn sender_recipient_and_message_id_find_one_mail() {
-        for address in ["Ada@a.example", "eve@c.example", "<one@a.example>", "bounce@mx2"] {
+        for address in ["Ada@a.example", "eve@c.example", "@c.example", "eve", "9BB22", "<one@a.example>", "bounce@mx2"]
+        {
             assert_eq!(summaries(address), [BOUNCED], "{address}");
         }
         assert!(summaries("ada@a.exam").is_empty());

@@ -141,7 +141,7 @@ impl Inner {
             let path = PathKey::from(file.path.as_bytes());
             edit.put(mount, &path, Leaf { mode: *mode, oid: blob_oid(data) }, data)?;
             if edit.survey.manifests[mount].base(&path).is_none() {
-                edit.intend_to_add(mount, &path, *mode);
+                edit.stage(mount, &path, file.stored.map(|(mode, oid)| Leaf { mode, oid }));
             }
         }
         edit.finish()
@@ -340,14 +340,6 @@ impl Edit<'_> {
         if head != leaf {
             staged.push(Staged { path: PathKey::clone(path), leaf, intent_to_add: false });
             staged.sort_by(|a, b| a.path.cmp(&b.path));
-        }
-    }
-
-    /// Makes a new file tracked, as `git add --intent-to-add` does.
-    fn intend_to_add(&mut self, mount: usize, path: &PathKey, mode: crate::Mode) {
-        self.stage(mount, path, Some(Leaf { mode, oid: blob_oid(b"") }));
-        for staged in self.survey.manifests[mount].staged.iter_mut().filter(|staged| staged.path == *path) {
-            staged.intent_to_add = true;
         }
     }
 

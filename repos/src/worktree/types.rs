@@ -270,4 +270,6 @@ pub struct EditedFile {
     pub path: RepoPath,
     /// `None` deletes it.
     pub version: Option<(crate::Mode, Vec<u8>)>,
+    /// Any version that the mount's objects have. If the file is new, git's index gets that one.
+    pub stored: Option<(crate::Mode, Oid)>,
 }

@@ -22,7 +22,7 @@ pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, rep
         degraded: node.is_degraded(),
         warnings: node.down().map(|(name, service)| format!("{name} is {service}")).collect(),
         failure: None,
-        outcome: Some(kind(outcome)),
+        outcome: Some(kind(outcome, change)),
         actions: Vec::new(),
         overridden_by: change.overridden.values().cloned().collect(),
         absent: false,
@@ -42,8 +42,10 @@ pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, rep
     shown
 }
 
-fn kind(outcome: &Outcome) -> NodeOutcome {
+fn kind(outcome: &Outcome, change: &Change) -> NodeOutcome {
     match outcome {
+        // All other services of the node were judged too.
+        Outcome::Proven if change.subjects.is_empty() && !change.overridden.is_empty() => NodeOutcome::Overridden,
         Outcome::Untouched => NodeOutcome::Untouched,
         Outcome::Overridden => NodeOutcome::Overridden,
         Outcome::Pending(_) => NodeOutcome::Pending,

@@ -5,7 +5,8 @@ use super::{Kind, bad, kinds, topic, warn};
 kinds! {
     NODE_SILENT = bad("node-silent", topic::TARGET,
         "The agent of a node is unreachable",
-        "Run `systemctl restart eccfg-agent` on {NODE}, and read its log. Check that `servers` in its `boot.toml` \
+        "Check that {NODE} is switched on and reachable. Run `systemctl restart eccfg-agent` there, and read its log. \
+         Check that `servers` in its `boot.toml` \
          names a running server. If the log says that the certificate is refused, run `eccfg node enroll --replace` \
          there. To replace a dead machine, do not remove its node. Run `eccfg node token --client --node {NODE}`, or \
          `eccfg node replace {NODE}` for a server, and join a blank machine with that token.");
