@@ -52,7 +52,8 @@ fn judge_changed(node: &NodeEvidence, change: &Change, subject: &Subject) -> Out
 
 /// The working copy has to move even if no service or daemon changes, because a program that nothing declares may read it.
 fn judge_rest(node: &NodeEvidence, change: &Change) -> Outcome {
-    let may_be_read = change.is_affecting() || (change.is_in_layers && !node.is_managed());
+    // The silence of a managed node matters only to what changes there, and that has an outcome of its own.
+    let may_be_read = change.is_in_layers && !node.is_managed();
     arrival::stopped(change)
         .or_else(|| {
             failures::refused_by_program(node, change, &Subject::WorkingCopy).filter(|_| change.counts_all_refusals)
