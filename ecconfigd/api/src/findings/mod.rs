@@ -30,6 +30,8 @@ use crate::accounts::{Action, Caller, authorize};
 
 /// Texts come from nodes, and a diagnosis may have thousands.
 const MAX_CHARS: usize = 500;
+/// The daemons notice a closed port within so long of each other, each with its own timeouts.
+pub(crate) const SAME_OUTAGE_MS: u64 = 60 * 1000;
 
 /// What this server has diagnosed.
 #[derive(Default)]

@@ -44,6 +44,8 @@ pub enum DiagnosisChange {
         begun: Vec<(FindingRecord, FindingDescription)>,
         /// The id of each finding, and when it ended.
         ended: Vec<(String, u64)>,
+        /// The ids of findings that have ended and are not kept, because another one stands for them.
+        repeated: Vec<String>,
     },
 }
 

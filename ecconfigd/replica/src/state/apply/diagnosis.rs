@@ -19,9 +19,10 @@ impl Applying<'_, '_> {
                     self.table.remove(&keys::finding(id))?;
                 }
             }
-            DiagnosisChange::Timeline { begun, ended } => {
+            DiagnosisChange::Timeline { begun, ended, repeated } => {
                 self.begin_findings(begun)?;
                 self.end_findings(ended)?;
+                repeated.iter().try_for_each(|id| self.remove_finding(id))?;
             }
             DiagnosisChange::Silence(silence) => self.put_silence(silence, None)?,
             DiagnosisChange::TimedSilence { silence, lifetime } => self.put_silence(silence, Some(lifetime))?,

@@ -31,8 +31,7 @@ impl Applying<'_, '_> {
         for (id, until_ms) in ended {
             let Some(record) = self.table.get::<FindingRecord>(&keys::finding(id))? else { continue };
             let description = self.table.get(&keys::finding_description(id))?;
-            self.table.remove(&keys::finding(id))?;
-            self.table.remove(&keys::finding_description(id))?;
+            self.remove_finding(id)?;
             number += 1;
             let key = keys::ended_finding(number);
             self.table.put_record(&key, &FindingEpisode { record, description, until_ms: Some(*until_ms) })?;
@@ -41,6 +40,12 @@ impl Applying<'_, '_> {
         for key in &kept[..kept.len().saturating_sub(MAX_ENDED_FINDINGS)] {
             self.table.remove(key)?;
         }
+        Ok(())
+    }
+
+    pub(super) fn remove_finding(&mut self, id: &str) -> Result<(), StateError> {
+        self.table.remove(&keys::finding(id))?;
+        self.table.remove(&keys::finding_description(id))?;
         Ok(())
     }
 }

@@ -15,12 +15,12 @@ fn description(message: &str) -> FindingDescription {
 
 fn begin(numbers: impl Iterator<Item = u64>, message: &str) -> Op {
     let begun = numbers.map(|number| (record(number), description(message))).collect();
-    Op::Diagnosis(DiagnosisChange::Timeline { begun, ended: Vec::new() })
+    Op::Diagnosis(DiagnosisChange::Timeline { begun, ended: Vec::new(), repeated: Vec::new() })
 }
 
 fn end(numbers: impl Iterator<Item = u64>) -> Op {
     let ended = numbers.map(|number| (record(number).id, number + 5)).collect();
-    Op::Diagnosis(DiagnosisChange::Timeline { begun: Vec::new(), ended })
+    Op::Diagnosis(DiagnosisChange::Timeline { begun: Vec::new(), ended, repeated: Vec::new() })
 }
 
 #[test]
@@ -34,6 +34,10 @@ fn last_thousand_ended_findings_are_kept_once() {
     // A former leader may repeat a beginning or an end. The last finding was recorded without a description.
     let undescribed = Op::Diagnosis(DiagnosisChange::Findings { begun: vec![record(1200)], ended: Vec::new() });
     ops.extend([begin(0..1200, "first"), begin(0..1200, "second"), undescribed, end(1..700), end(1..=1200)]);
+    // A repetition leaves nothing behind.
+    let repeated = vec![record(2000).id];
+    let repetition = DiagnosisChange::Timeline { begun: Vec::new(), ended: Vec::new(), repeated };
+    ops.extend([begin(2000..2001, "repetition"), Op::Diagnosis(repetition)]);
     for (index, op) in (1..).zip(ops) {
         assert_eq!(apply(&state, entry(index, vec![op], vec![])).last(), Some(&Outcome::Done));
     }
