@@ -343,7 +343,7 @@ async fn attempt(
     others: &[AlertRecord],
 ) -> std::result::Result<Answer, SendError> {
     let mut notice = Notice::read(app, alert).await?;
-    notice.others = others.iter().filter_map(Content::of).collect();
+    notice.add_others(alert, others);
     let body = match webhook.format {
         WebhookFormat::Alertmanager => alertmanager::body(std::slice::from_ref(&notice), now_ms()),
         _ => chat::body(&notice),

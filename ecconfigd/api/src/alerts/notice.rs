@@ -51,9 +51,8 @@ impl Notice {
             Some(content) => (content.message, Some(content.finding)),
             None => (alert.message.clone(), None),
         };
-        let digest = Sha256::digest(format!("{cluster}\0{}\0{}", alert.key, alert.time_ms));
         Self {
-            id: format!("msg_{}", hex::encode(&digest[..16])),
+            id: id_of(cluster, alert, &[]),
             cluster: cluster.to_owned(),
             event: alert.event.clone(),
             subject: alert.subject.clone(),
@@ -78,6 +77,12 @@ impl Notice {
             notice.commits = blocking(move || read_commits(&core, revisions)).await?;
         }
         Ok(notice)
+    }
+
+    /// Lets the notice of the alert `first` stand for further alerts.
+    pub fn add_others(&mut self, first: &AlertRecord, others: &[AlertRecord]) {
+        self.id = id_of(&self.cluster, first, others);
+        self.others = others.iter().filter_map(Content::of).collect();
     }
 
     /// Whether it says that its finding has ended.
@@ -125,6 +130,15 @@ impl Commit {
     }
 }
 
+/// A message with one more alert has another id, or its receiver would discard it as a duplicate.
+fn id_of(cluster: &str, first: &AlertRecord, others: &[AlertRecord]) -> String {
+    let mut digest = Sha256::new_with_prefix(cluster);
+    for alert in std::iter::once(first).chain(others) {
+        digest.update(format!("\0{}\0{}", alert.key, alert.time_ms));
+    }
+    format!("msg_{}", hex::encode(&digest.finalize()[..16]))
+}
+
 fn read_commits(core: &Core, revisions: Vec<(RepoName, u64)>) -> Vec<Commit> {
     revisions.into_iter().filter_map(|(repo, revision)| Commit::read(core, repo, revision)).collect()
 }
@@ -167,5 +181,30 @@ pub(super) mod samples {
         let commit = Commit { repo, revision, title: title.into(), author: "Ann".into(), pushed_by: "ci".into() };
         [begun, ended]
             .map(|alert| Notice { commits: vec![commit.clone()], ..Notice::new(&alert, "prod", "https://n1:2027") })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn alert(key: &str) -> AlertRecord {
+        AlertRecord {
+            key: key.into(),
+            event: "finding".into(),
+            subject: String::new(),
+            message: String::new(),
+            time_ms: 5,
+            is_delivered: false,
+        }
+    }
+
+    #[test]
+    fn id_depends_on_every_alert_of_a_message() {
+        let mut notice = Notice::new(&alert("a"), "prod", "");
+        notice.add_others(&alert("a"), &[]);
+        assert_eq!(notice.id, "msg_548cd5222b5812191e0daa4dd0df6562", "as released");
+        notice.add_others(&alert("a"), &[alert("b")]);
+        assert_eq!(notice.id, "msg_65fbec1e29654275429766e18eb56eed");
     }
 }
