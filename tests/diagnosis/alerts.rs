@@ -111,6 +111,22 @@ fn stopped_mail_is_one_finding_for_all_relays() {
 
 #[test]
 #[ignore = "release tier"]
+fn outage_of_logd_is_no_silence_afterwards() {
+    in_own_network(|| {
+        let mut fleet = relays(STOPPED_MAIL);
+        log(&fleet, "mx", "sent");
+        fleet.kill("mx", "logd");
+        wait_for(&mut fleet, "lines-uncounted", false);
+
+        fleet.restart("mx", "logd");
+        let restarted = std::time::Instant::now();
+        wait_for(&mut fleet, "lines-missing", false);
+        assert!(restarted.elapsed().as_secs() >= 20, "the lines were counted for only {:?}", restarted.elapsed());
+    });
+}
+
+#[test]
+#[ignore = "release tier"]
 fn deferred_mail_links_to_its_lines() {
     in_own_network(|| {
         let mut fleet = relays(DEFERRED_MAIL);

@@ -37,7 +37,7 @@ use crate::app::line_alerts::LineAlerts;
 use crate::app::node_repos::NodeRepos;
 use crate::app::required_daemons::RequiredDaemons;
 use crate::app::virtual_addresses::AddressGroup;
-use crate::findings::Survey;
+use crate::findings::{CountingGaps, Survey};
 
 pub(super) struct Facts {
     /// The server that judges.
@@ -76,6 +76,7 @@ pub(super) struct Facts {
     pub outages: BTreeMap<NodeName, Outage>,
     pub address_groups: std::result::Result<Arc<Vec<AddressGroup>>, String>,
     pub line_alerts: Arc<LineAlerts>,
+    pub counting_gaps: CountingGaps,
     /// The findings that have not ended.
     pub recorded: Vec<FindingRecord>,
 }
@@ -150,6 +151,7 @@ impl Facts {
         };
         let node = |record| NodeFacts::read(core, record, contacts, needs);
         let survey = locked(&app.findings.survey).clone();
+        let counting_gaps = locked(&app.findings.counting_gaps).clone();
         Ok(Self {
             own: core.node_name().to_string(),
             removed: core.quorum().removed(),
@@ -177,6 +179,7 @@ impl Facts {
             maintenance: maintenance_lock(core)?,
             address_groups: app.address_groups().map_err(|error| error.problem().detail.clone()),
             line_alerts: app.line_alerts(needs),
+            counting_gaps,
             pools: core.pools().all(),
             outages: core.pools().outages(contacts),
             nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,

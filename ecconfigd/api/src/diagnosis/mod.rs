@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use cluster_api::sync::{blocking, locked};
 use cluster_api::version::Feature;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
@@ -82,7 +82,9 @@ async fn diagnose(app: &Arc<App>) -> Arc<Diagnosis> {
     let shared = app.clone();
     let judge = move || -> Result<_> {
         let facts = Facts::read(&shared, &contacts, &needs)?;
-        Ok((rules::judge(&facts), facts.recorded, shared.core.diagnosis().silences()?))
+        let verdicts = rules::judge(&facts);
+        locked(&shared.findings.counting_gaps).clone_from(&verdicts.counting_gaps);
+        Ok((verdicts, facts.recorded, shared.core.diagnosis().silences()?))
     };
     let judged = blocking(judge).await.map_err(Error::internal).and_then(|judged| judged);
     let (verdicts, records, silences) = judged.unwrap_or_else(|error| {

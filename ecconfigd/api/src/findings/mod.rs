@@ -46,7 +46,13 @@ pub(crate) struct Board {
     pub webhook_failure: Mutex<Option<String>>,
     /// Why this server's last heartbeat has not arrived.
     pub heartbeat_failure: Mutex<Option<String>>,
+    /// Of the last round.
+    pub counting_gaps: Mutex<CountingGaps>,
 }
+
+/// By subcluster and series: until when, by the cluster clock, an alarm looks back on a time in which lines could not
+/// be counted.
+pub(crate) type CountingGaps = BTreeMap<String, u64>;
 
 /// What the servers last answered about themselves.
 #[derive(Debug, Clone, Default)]
@@ -73,6 +79,8 @@ pub(crate) struct Verdicts {
     pub unobserved: BTreeSet<String>,
     /// Nodes and codes whose last verdict stands, as while a node tries an update again, or its daemon is down.
     pub undecided: BTreeSet<(String, &'static str)>,
+    /// For the next round.
+    pub counting_gaps: CountingGaps,
 }
 
 #[derive(Debug, Clone)]

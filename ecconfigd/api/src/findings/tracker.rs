@@ -41,7 +41,7 @@ impl Tracker {
         silences: &[SilenceRecord],
         (now, now_ms): (Instant, u64),
     ) -> Diagnosis {
-        let Verdicts { found, passed, unobserved, undecided } = verdicts;
+        let Verdicts { found, passed, unobserved, undecided, .. } = verdicts;
         let is_blind = found.iter().any(|found| found.kind.code == DIAGNOSIS_FAILED.code);
         let stands = |last: &&Found| undecided.contains(&(last.node.clone().unwrap_or_default(), last.kind.code));
         let last = self.open.values().filter(|open| open.missing_since.is_none()).filter_map(|open| open.last.as_ref());

@@ -37,12 +37,43 @@ struct Counter {
 /// The nodes of a subcluster that have a series, by their names.
 type Counters<'a> = BTreeMap<&'a str, Counter>;
 
+/// What the nodes together know about the lines of a series.
+#[derive(Debug)]
+enum Sum<'a> {
+    /// A working node reports no shortage.
+    Enough,
+    /// A working node that hears all other working nodes reports this shortage.
+    Short(&'a str),
+    /// Each node that reports this shortage lacks the lines of another node, or its own.
+    Partial(&'a str),
+    /// No node works, and none reports a shortage.
+    Unknown,
+}
+
+/// What former rounds have found about a series.
+#[derive(Debug, Clone, Copy, Default)]
+struct History {
+    /// `lines-missing` has not ended.
+    is_missing: bool,
+    /// `lines-uncounted` has not ended.
+    is_uncounted: bool,
+    /// Within the alarm's time, the lines of a node could not be counted.
+    has_gap: bool,
+}
+
 /// Runs after the symptoms have been added, and before those about absent peers are dropped.
 pub(super) fn judge(facts: &Facts, observed: &Observed<'_>, verdicts: &mut Verdicts) {
     let mut merged = Vec::new();
     for ((subcluster, series), counters) in counters_by_series(facts, observed, &verdicts.found) {
         let subject = format!("{subcluster}/{series}");
-        let Some(found) = verdict(&counters, is_recorded(facts, &subject)) else { continue };
+        let gap_end_ms = gap_end_ms(facts, &counters, &series, &subject);
+        verdicts.counting_gaps.extend(gap_end_ms.map(|end_ms| (subject.clone(), end_ms)));
+        let history = History {
+            is_missing: is_recorded(facts, &codes::LINES_MISSING, &subject),
+            is_uncounted: is_recorded(facts, &codes::LINES_UNCOUNTED, &subject),
+            has_gap: gap_end_ms.is_some(),
+        };
+        let Some(found) = verdict(&counters, history) else { continue };
         let lines = counters.keys().find_map(|node| search(facts, node, &series));
         merged.push(Found { lines, ..found.about(subject) });
     }
@@ -57,9 +88,18 @@ fn search(facts: &Facts, node: &str, series: &str) -> Option<LineSearch> {
     facts.line_alerts.get(node)?.get(series)?.search(node)
 }
 
-fn is_recorded(facts: &Facts, subject: &str) -> bool {
-    let ids = [&codes::LINES_MISSING, &codes::LINES_UNCOUNTED].map(|kind| Found::new(kind, "").about(subject).id());
-    facts.recorded.iter().any(|record| ids.contains(&record.id))
+fn is_recorded(facts: &Facts, kind: &'static Kind, subject: &str) -> bool {
+    let id = Found::new(kind, "").about(subject).id();
+    facts.recorded.iter().any(|record| record.id == id)
+}
+
+/// When the alarm's time will no longer include a moment in which lines could not be counted. `None` if it has none.
+fn gap_end_ms(facts: &Facts, counters: &Counters<'_>, series: &str, subject: &str) -> Option<u64> {
+    if counters.values().all(|counter| counter.obstacle.is_none()) {
+        return facts.counting_gaps.get(subject).copied().filter(|end_ms| facts.clock_ms < *end_ms);
+    }
+    let alert = counters.keys().find_map(|node| facts.line_alerts.get(*node)?.get(series))?;
+    Some(facts.clock_ms.saturating_add(alert.alarm.within.get().as_secs().saturating_mul(1000)))
 }
 
 /// By subcluster and series.
@@ -115,23 +155,39 @@ fn obstacle(own: &[&Found], series: &str, log: Option<&str>) -> Option<String> {
     own.iter().find(|found| is_obstacle(found)).map(|found| found.message.clone())
 }
 
-/// A node's sum is never too high. So a node with enough lines refutes those that lack the sums of others.
-fn verdict(counters: &Counters<'_>, is_recorded: bool) -> Option<Found> {
-    let working = || counters.values().filter(|counter| counter.obstacle.is_none());
-    let works = |node: &String| counters.get(node.as_str()).is_some_and(|counter| counter.obstacle.is_none());
-    let informed = working().filter(|counter| !counter.unheard.iter().any(works)).find_map(|c| c.shortage.as_ref());
-    let any_shortage = counters.values().find_map(|counter| counter.shortage.as_ref());
-
-    let uncounted = match (informed, obstacles(counters)) {
-        (Some(shortage), None) => return Some(Found::new(&codes::LINES_MISSING, shortage)),
-        (Some(shortage), Some(obstacles)) => format!("{shortage}, but {obstacles}"),
-        (None, _) if working().any(|counter| counter.shortage.is_none()) => return None,
-        (None, None) => format!("{}, but the nodes cannot add up their lines", any_shortage?),
+fn verdict(counters: &Counters<'_>, history: History) -> Option<Found> {
+    let uncounted = match (sum(counters), obstacles(counters)) {
+        (Sum::Enough, _) | (Sum::Unknown, None) => return None,
+        // A shortage that was known before the gap is still one.
+        (Sum::Short(shortage), None) if history.has_gap && !history.is_missing => {
+            format!("{shortage}, but some lines could not be counted in that time")
+        }
+        (Sum::Short(shortage), None) => return Some(Found::new(&codes::LINES_MISSING, shortage)),
+        (Sum::Short(shortage), Some(obstacles)) => format!("{shortage}, but {obstacles}"),
+        (Sum::Partial(shortage), None) => format!("{shortage}, but the nodes cannot add up their lines"),
+        (Sum::Partial(_), Some(obstacles)) => obstacles,
         // While no node counts, a finding neither begins nor ends. The nodes have findings of their own.
-        (None, Some(obstacles)) if is_recorded || any_shortage.is_some() => obstacles,
-        (None, Some(_)) => return None,
+        (Sum::Unknown, Some(obstacles)) => (history.is_missing || history.is_uncounted).then_some(obstacles)?,
     };
     Some(Found::new(&codes::LINES_UNCOUNTED, uncounted))
+}
+
+/// A node's sum is never too high. So a node with enough lines refutes those that lack the sums of others.
+fn sum<'a>(counters: &'a Counters<'_>) -> Sum<'a> {
+    let working: Vec<&Counter> = counters.values().filter(|counter| counter.obstacle.is_none()).collect();
+    let mut informed = working.iter().filter(|counter| hears_all_working(counter, counters));
+    if let Some(shortage) = informed.find_map(|counter| counter.shortage.as_deref()) {
+        return Sum::Short(shortage);
+    }
+    if working.iter().any(|counter| counter.shortage.is_none()) {
+        return Sum::Enough;
+    }
+    counters.values().find_map(|counter| counter.shortage.as_deref()).map_or(Sum::Unknown, Sum::Partial)
+}
+
+fn hears_all_working(counter: &Counter, counters: &Counters<'_>) -> bool {
+    let mut unheard = counter.unheard.iter().filter_map(|node| counters.get(node.as_str()));
+    unheard.all(|other| other.obstacle.is_some())
 }
 
 /// Names the nodes whose lines are not counted, and the reason of the first one.
@@ -148,13 +204,17 @@ mod tests {
 
     /// The nodes are `a`, `b` and so on. Each has `short` and `blind` or not, and the nodes that it does not hear.
     fn code_of(nodes: &[&str], is_recorded: bool) -> Option<&'static str> {
+        code_after(nodes, History { is_uncounted: is_recorded, ..History::default() })
+    }
+
+    fn code_after(nodes: &[&str], history: History) -> Option<&'static str> {
         let counter = |words: &&str| Counter {
             shortage: words.contains("short").then(|| "no line".to_owned()),
             obstacle: words.contains("blind").then(|| "logd does not answer".to_owned()),
             unheard: words.split(' ').filter_map(|word| word.strip_prefix('-')).map(str::to_owned).collect(),
         };
         let counters = ["a", "b", "c"].into_iter().zip(nodes.iter().map(counter)).collect();
-        verdict(&counters, is_recorded).map(|found| found.kind.code)
+        verdict(&counters, history).map(|found| found.kind.code)
     }
 
     #[test]
@@ -172,6 +232,14 @@ mod tests {
     fn node_with_enough_lines_refutes_the_others() {
         assert_eq!(code_of(&["short -b", "-a"], true), None);
         assert_eq!(code_of(&["", "blind"], true), None);
+    }
+
+    #[test]
+    fn shortage_after_an_outage_is_uncounted() {
+        let history = History { has_gap: true, ..History::default() };
+        assert_eq!(code_after(&["short", "short"], history), Some("lines-uncounted"));
+        assert_eq!(code_after(&["", ""], history), None);
+        assert_eq!(code_after(&["short", "short"], History { is_missing: true, ..history }), Some("lines-missing"));
     }
 
     #[test]
