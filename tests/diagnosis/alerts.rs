@@ -188,15 +188,22 @@ fn closed_port_is_one_message_and_outlasts_death() {
 fn nearly_full_disk_of_any_program_is_reported() {
     in_own_network(|| {
         let mut fleet = Fleet::start(1);
+        let foreign = tempfile::tempdir().unwrap();
+        let foreign = foreign.path().display();
+        fleet.sh(&format!("mount -t tmpfs -o size=1000k foreign {foreign}; head -c 990k /dev/zero > {foreign}/filler"));
         fleet.sh("mkdir spool chroot; mount -t tmpfs -o size=1000k spool spool; mount --bind spool chroot
             head -c 928k /dev/zero > spool/queue");
         let spool = fleet.path("spool").display().to_string();
         let message = wait_for(&mut fleet, "disk-low", false);
         assert_eq!(message["data"]["message"], format!("web: the file system of {spool} is 93% full"));
-        assert_eq!(codes(&fleet), ["disk-low", "no-backup"], "two mounts of a file system are one finding");
+        assert_eq!(
+            codes(&fleet),
+            ["disk-low", "no-backup"],
+            "two mounts are one finding, and that of another test is none"
+        );
         fleet.sh("rm spool/queue");
         wait_for(&mut fleet, "disk-low", true);
-        fleet.sh("umount spool chroot");
+        fleet.sh(&format!("umount spool chroot {foreign}"));
     });
 }
 

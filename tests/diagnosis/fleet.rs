@@ -52,7 +52,7 @@ impl Fleet {
     /// Starts the servers `n1`, `n2`, … and the agent of `web`. The operator's working copy is `me`.
     pub fn start(servers: usize) -> Self {
         lab::needs(&[lab::Need::Tool("curl"), lab::Need::Tool("nft")]);
-        // Every agent that sees a file system would report it once a test has filled it.
+        // What a test mounts ends with its process.
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         ok(Command::new("mount").args(["--make-rprivate", "/"]));
         let (dir, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
@@ -179,6 +179,7 @@ impl Fleet {
         self.kill(node, unit);
         let home = self.path(node);
         let mut command = lab::eccluster(&home);
+        command.env("ECCLUSTER_MOUNTS_BELOW", self.dir.path());
         match unit {
             "ecconfigd" => command.args([unit, "run"]),
             "eccfg-agent" => command.args(["eccfg", "agent", "--wc"]).arg(home.join("conf")),

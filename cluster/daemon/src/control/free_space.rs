@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cluster_api::symptoms::Symptom;
 use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
@@ -12,6 +12,8 @@ use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
 use crate::os::mounts::{self, Mount};
 
 const CODE: &str = "disk-low";
+/// Names the directory of a test, to which the scan is limited.
+const TOP_VARIABLE: &str = "ECCLUSTER_MOUNTS_BELOW";
 const LOCAL_TYPES: [&str; 11] =
     ["bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "tmpfs", "vfat", "xfs", "zfs"];
 /// The kernel and the service manager size the file systems below these directories for their content.
@@ -37,8 +39,11 @@ struct Usage {
 /// Returns a symptom for each nearly full file system, except for those of the `full` directories, which have a symptom
 /// already. `former` are the symptoms of the last call. Blocks.
 pub(super) fn symptoms(full: &[String], former: &[Symptom]) -> Vec<Symptom> {
+    let Some(top) = top_dir(std::env::var_os(TOP_VARIABLE).map(PathBuf::from), cfg!(debug_assertions)) else {
+        return Vec::new();
+    };
     let mut mounts = mounts::read().unwrap_or_default();
-    mounts.retain(is_watched);
+    mounts.retain(|mount| is_watched(mount) && Path::new(&mount.path).starts_with(&top));
     // Of several mounts of a file system, the shortest path names it.
     mounts.sort_by_key(|mount| mount.path.len());
     let mut seen: BTreeSet<u64> = full.iter().filter_map(|dir| device_of(dir)).collect();
@@ -55,6 +60,12 @@ pub(super) fn symptoms(full: &[String], former: &[Symptom]) -> Vec<Symptom> {
         }
     }
     symptoms
+}
+
+/// The directory whose mounts are scanned. The build of the tests scans only one that a test names, because the other
+/// mounts belong to the machine and to other tests.
+fn top_dir(named: Option<PathBuf>, is_test_build: bool) -> Option<PathBuf> {
+    named.or_else(|| (!is_test_build).then(|| PathBuf::from("/")))
 }
 
 /// The root counts with any type, because that of a container is an overlay.
@@ -127,6 +138,13 @@ mod tests {
     fn few_free_inodes_are_a_shortage() {
         let found = shortage(Usage { used: 1, free: 99 }, Usage { used: 950, free: 50 }, &BEGINS);
         assert_eq!(found.as_deref(), Some("uses 95% of its inodes"));
+    }
+
+    #[test]
+    fn only_a_release_scans_the_whole_machine() {
+        assert_eq!(top_dir(None, false), Some("/".into()));
+        assert_eq!(top_dir(None, true), None);
+        assert_eq!(top_dir(Some("/tmp/test".into()), false), Some("/tmp/test".into()));
     }
 
     #[test]

@@ -189,8 +189,10 @@ impl Machines {
         if self.planned[number - 1].1.has_podman {
             prepare_for_podman(&dir, &mut container);
         }
+        // The root of a container is as full as the disk of its host.
+        std::fs::create_dir_all(dir.join("upper/etc/systemd/system.conf.d")).unwrap();
+        write("systemd/system.conf.d/mounts.conf", "[Manager]\nDefaultEnvironment=ECCLUSTER_MOUNTS_BELOW=/srv\n");
         if let Some((variable, file)) = tiers::panic_log() {
-            std::fs::create_dir_all(dir.join("upper/etc/systemd/system.conf.d")).unwrap();
             let settings = format!("[Manager]\nDefaultEnvironment={variable}={PANIC_LOG}\n");
             write("systemd/system.conf.d/panics.conf", &settings);
             container.arg(format!("--bind={}:{PANIC_LOG}", file.display()));
