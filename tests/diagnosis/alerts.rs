@@ -134,9 +134,34 @@ fn deferred_mail_links_to_its_lines() {
             log(&fleet, node, "deferred");
         }
         let message = wait_for(&mut fleet, "lines-matched", false);
-        assert_eq!(message["data"]["others"].as_array().map(Vec::len), Some(1), "{message}");
+        wait("a message of each relay", || (messages(&mut fleet, &["blocks"]) == ["lines-matched"; 2]).then_some(()));
         link_shows(&fleet, &message, "status=deferred (by mx)");
         link_shows(&fleet, &message, "status=deferred (by web)");
+    });
+}
+
+/// Two relays whose cidr daemons do not reach each other, which is five findings.
+fn relays_with_closed_port(format: &str) -> Fleet {
+    let counts = "[servers]\nnodes = ['web', 'mx']\n[as_logger]\nlog_interval = '1s'";
+    let fleet = relays(&format!("{DEFERRED_MAIL}\n{counts}"));
+    fleet.configure("n1", &format!("format = '{format}'\n"));
+    fleet.sh("nft 'add table inet closed; add chain inet closed input { type filter hook input priority 0; }
+        add rule inet closed input tcp dport { 9000, 9010 } reject with tcp reset'
+        for node in web mx; do export ECCLUSTER_RUN=$PWD/$node/run; $E cidr add spam 198.51.100.1 1; done
+        $E cidr block 198.51.100.2");
+    wait("five findings", || (codes(&fleet).len() == 6).then_some(()));
+    fleet
+}
+
+#[test]
+#[ignore = "release tier"]
+fn programs_get_each_finding_singly() {
+    in_own_network(|| {
+        let mut fleet = relays_with_closed_port("default");
+        wait("five beginnings", || (messages(&mut fleet, &["blocks"]).len() == 5).then_some(()));
+        fleet.sh("nft delete table inet closed");
+        wait("five ends", || (messages(&mut fleet, &["blocks"]).len() == 10).then_some(()));
+        assert!(fleet.events().iter().all(|event| event["data"]["others"].is_null()));
     });
 }
 
@@ -144,13 +169,7 @@ fn deferred_mail_links_to_its_lines() {
 #[ignore = "release tier"]
 fn closed_port_is_one_message_and_outlasts_death() {
     in_own_network(|| {
-        let counts = "[servers]\nnodes = ['web', 'mx']\n[as_logger]\nlog_interval = '1s'";
-        let mut fleet = relays(&format!("{DEFERRED_MAIL}\n{counts}"));
-        fleet.sh("nft 'add table inet closed; add chain inet closed input { type filter hook input priority 0; }
-            add rule inet closed input tcp dport { 9000, 9010 } reject with tcp reset'
-            for node in web mx; do export ECCLUSTER_RUN=$PWD/$node/run; $E cidr add spam 198.51.100.1 1; done
-            $E cidr block 198.51.100.2");
-        wait("five findings", || (codes(&fleet).len() == 6).then_some(()));
+        let mut fleet = relays_with_closed_port("chat");
         let first = wait("a message", || messages(&mut fleet, &["blocks"]).pop());
 
         // The findings about `mx` give way to that of its machine. None of them has ended.

@@ -140,6 +140,8 @@ pub enum Feature {
     Timeline,
     /// The key `below` of an alarm in `cidr.toml`.
     MissingLines,
+    /// One message to a chat for several alerts.
+    SharedAlerts,
 }
 
 impl Feature {
@@ -197,7 +199,12 @@ impl Feature {
             | Self::TeamDeployments
             | Self::Pools
             | Self::ContainerLogs => 5,
-            Self::Timeline | Self::MissingLines | Self::TokenCreators | Self::LogCounts | Self::Verdicts => 6,
+            Self::Timeline
+            | Self::MissingLines
+            | Self::TokenCreators
+            | Self::LogCounts
+            | Self::SharedAlerts
+            | Self::Verdicts => 6,
         }
     }
 }

@@ -106,6 +106,8 @@ pub enum WebhookFormat {
     Default,
     /// Version 2 of the API of Prometheus Alertmanager.
     Alertmanager,
+    /// Like the default, but the findings about unreachable peers share a request.
+    Chat,
 }
 
 impl std::fmt::Debug for Webhook {

@@ -1,36 +1,23 @@
-//! One cause sends one message: which waiting alerts are sent together, and when.
+//! One closed port sends one message to a chat: which waiting alerts are sent together, and when.
 //!
 //! Each finding keeps its own alert in the replicated state. Only the delivery joins them, from nothing but those
 //! records, so a new leader continues where the former one has stopped.
 //!
-//! Invariant: an alert that no message names is about a link between daemons whose failure the receiver already knows.
+//! Invariant: an alert that no message names is about a peer whose failure the receiver already knows.
 //!
-//! Non-goal: Alertmanager, which groups alerts itself, and routes each by its labels.
+//! Non-goal: the other formats. Programs rely on one request for each event, and Alertmanager groups alerts itself.
 
 use std::collections::BTreeMap;
 
 use cluster_api::Level;
 use cluster_api::diagnosis::ClusterFinding;
-use ecconfigd_replica::entry::AlertRecord;
+use ecconfigd_replica::entry::{AlertRecord, SilenceRecord};
 
-use super::conditions::{Content, delivered_finding, key_ended_by};
-use crate::findings::codes;
+use super::conditions::{Content, begun_ms, key_ended_by};
+use crate::findings::{SAME_OUTAGE_MS, codes, is_silenced};
 
 /// Agents report every two seconds, and each at its own time. An alert waits so long for those of the other nodes.
 const GATHER_MS: u64 = 5000;
-/// The daemons notice a closed port within so long of each other, each with its own timeouts.
-const SAME_OUTAGE_MS: u64 = 60 * 1000;
-
-/// What the findings have in common that share a message.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Cause {
-    /// The daemons of this name do not reach each other.
-    Peers(&'static str),
-    /// The disks of this node fill up. Several mounts may share their space.
-    Space(String),
-    /// Nodes have the same finding about one service, revision, log or series.
-    Subject { code: String, subject: String },
-}
 
 /// What is to be done with the waiting alerts now. The others wait for more alerts of their causes.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,11 +28,11 @@ pub(super) struct Due {
     pub covered: Vec<String>,
 }
 
-/// A delivered alert about a missing peer, whose finding lasts.
-struct KnownOutage {
-    cause: Cause,
+/// A finding that a daemon does not reach its peer, which is the subject.
+struct Outage {
+    daemon: &'static str,
     finding: ClusterFinding,
-    time_ms: u64,
+    begun_ms: u64,
 }
 
 impl Due {
@@ -54,27 +41,32 @@ impl Due {
         Self { messages: waiting.into_iter().map(|alert| vec![alert]).collect(), covered: Vec::new() }
     }
 
-    /// A message for each cause, in the order of the waiting alerts.
-    pub fn by_cause(waiting: Vec<AlertRecord>, delivered: &[AlertRecord], now_ms: u64) -> Self {
-        let outages: Vec<KnownOutage> = delivered.iter().filter_map(KnownOutage::of).collect();
+    /// A message for the outages of each daemon, and one for each other alert, in the order of the waiting alerts.
+    pub fn by_cause(
+        waiting: Vec<AlertRecord>,
+        delivered: &[AlertRecord],
+        silences: &[SilenceRecord],
+        now_ms: u64,
+    ) -> Self {
+        let beginnings = delivered.iter().filter(|alert| key_ended_by(alert).is_none());
+        let mut lasting: Vec<Outage> = beginnings.filter_map(Outage::of).collect();
+        lasting.retain(|outage| !is_silenced(&outage.finding, silences));
+
         let mut due = Self::default();
-        let mut positions: BTreeMap<(String, Cause), usize> = BTreeMap::new();
+        let mut positions: BTreeMap<(String, &str), usize> = BTreeMap::new();
         for alert in waiting {
-            let Some((cause, finding)) = cause_of(&alert) else {
+            let Some(outage) = Outage::of(&alert) else {
                 due.messages.push(vec![alert]);
                 continue;
             };
-            let mut known = outages.iter().filter(|outage| outage.cause == cause);
-            if key_ended_by(&alert).is_some() {
-                // An outage ends with its last finding.
-                if known.next().is_some() {
-                    continue;
+            if lasting.iter().any(|known| known.is_related_to(&outage)) {
+                // A beginning says nothing new. An end waits for the last finding of its outage.
+                if key_ended_by(&alert).is_none() {
+                    due.covered.push(alert.key);
                 }
-            } else if known.any(|outage| outage.covers(&finding, alert.time_ms)) {
-                due.covered.push(alert.key);
                 continue;
             }
-            let position = *positions.entry((alert.event.clone(), cause)).or_insert(due.messages.len());
+            let position = *positions.entry((alert.event.clone(), outage.daemon)).or_insert(due.messages.len());
             match due.messages.get_mut(position) {
                 Some(message) => message.push(alert),
                 None => due.messages.push(vec![alert]),
@@ -86,40 +78,30 @@ impl Due {
     }
 }
 
-impl KnownOutage {
+impl Outage {
+    /// `None` for an alert about anything else.
     fn of(alert: &AlertRecord) -> Option<Self> {
-        let finding = delivered_finding(alert)?;
+        let finding = Content::of(alert)?.finding;
         let daemon = codes::by_code(&finding.code)?.peer?;
-        Some(Self { cause: Cause::Peers(daemon), finding, time_ms: alert.time_ms })
+        Some(Self { daemon, finding, begun_ms: begun_ms(alert) })
     }
 
-    /// Some findings begin much later, as when the first block has to be delivered.
-    fn covers(&self, new: &ClusterFinding, time_ms: u64) -> bool {
-        let known = &self.finding;
-        let is_way_back = new.node.as_ref() == Some(&known.subject) && known.node.as_ref() == Some(&new.subject);
-        new.subject == known.subject || is_way_back || time_ms.abs_diff(self.time_ms) < SAME_OUTAGE_MS
+    /// Between two nodes, some findings begin much later, as when the first block has to be delivered. But the finding
+    /// of a third node counts only if it is about as old: one node that reaches no peer must not hide their failures.
+    fn is_related_to(&self, other: &Self) -> bool {
+        let own = &self.finding;
+        let its = &other.finding;
+        let is_same_peer = own.subject == its.subject;
+        let is_same_way = is_same_peer && own.node == its.node;
+        let is_way_back = own.node.as_ref() == Some(&its.subject) && its.node.as_ref() == Some(&own.subject);
+        let is_same_time = self.begun_ms.abs_diff(other.begun_ms) < SAME_OUTAGE_MS;
+        self.daemon == other.daemon && (is_same_way || is_way_back || (is_same_peer && is_same_time))
     }
-}
-
-/// `None` for an alert that is a cause of its own. Two silent nodes, for example, need not have the same one.
-fn cause_of(alert: &AlertRecord) -> Option<(Cause, ClusterFinding)> {
-    let finding = Content::of(alert)?.finding;
-    let of_space = [&codes::DISK_LOW, &codes::DISK_FULL, &codes::SERVER_DISK_LOW];
-    let cause = if let Some(daemon) = codes::by_code(&finding.code)?.peer {
-        Cause::Peers(daemon)
-    } else if of_space.iter().any(|kind| kind.code == finding.code) {
-        Cause::Space(finding.node.clone()?)
-    } else if finding.node.is_some() && !finding.subject.is_empty() {
-        Cause::Subject { code: finding.code.clone(), subject: finding.subject.clone() }
-    } else {
-        return None;
-    };
-    Some((cause, finding))
 }
 
 /// An alert from a clock that was ahead does not wait until its date.
 fn is_gathering(alert: &AlertRecord, now_ms: u64) -> bool {
-    now_ms.abs_diff(alert.time_ms) < GATHER_MS && cause_of(alert).is_some()
+    now_ms.abs_diff(alert.time_ms) < GATHER_MS && Outage::of(alert).is_some()
 }
 
 fn is_error(alert: &AlertRecord) -> bool {
@@ -129,10 +111,13 @@ fn is_error(alert: &AlertRecord) -> bool {
 #[cfg(test)]
 mod tests {
     use cluster_documents::schema::outbound::AlertEvent;
+    use ecconfigd_replica::entry::Selector;
 
     use super::*;
     use crate::alerts::conditions::{end_of, of_findings};
     use crate::findings::{Found, Tracked};
+
+    const LATER_MS: u64 = 9_000_000;
 
     fn alert(id: &str, second: u64) -> AlertRecord {
         let findings = [Tracked { found: Found::of_id(id).unwrap(), since_ms: 0, is_established: true, silence: None }];
@@ -157,37 +142,55 @@ mod tests {
                 alerts.push(alert(&format!("{code}/{pair}"), 100));
             }
         }
-        assert_eq!(Due::by_cause(alerts.clone(), &[], 104_000), Due::default());
-        assert_eq!(sizes(&Due::by_cause(alerts.clone(), &[], 105_000)), [18]);
+        assert_eq!(Due::by_cause(alerts.clone(), &[], &[], 104_000), Due::default());
+        assert_eq!(sizes(&Due::by_cause(alerts.clone(), &[], &[], 105_000)), [18]);
 
         let ends: Vec<AlertRecord> = alerts.iter().map(|alert| end_of(alert, 200_000).unwrap()).collect();
-        assert_eq!(Due::by_cause(ends[1..].to_vec(), &[delivered(&alerts[0])], 300_000), Due::default());
-        assert_eq!(sizes(&Due::by_cause(ends, &[], 300_000)), [18]);
+        assert_eq!(sizes(&Due::by_cause(ends, &[], &[], 300_000)), [18]);
     }
 
     #[test]
     fn only_the_known_outage_covers_later_findings() {
         let known = [delivered(&alert("blocks-undelivered/a/b", 100))];
-        let covered = [("cidr-node-silent/c/b", 900), ("cidr-node-silent/b/a", 900), ("cidr-node-silent/c/d", 130)];
-        let news = [("cidr-node-silent/a/c", 900), ("logd-unreachable/a/b", 130)];
+        let covered = [("cidr-node-silent/a/b", 900), ("cidr-node-silent/b/a", 900), ("cidr-node-silent/c/b", 130)];
+        let news = [("cidr-node-silent/a/c", 130), ("cidr-node-silent/d/b", 900), ("logd-unreachable/a/b", 130)];
         let waiting = covered.iter().chain(&news).map(|(id, second)| alert(id, *second)).collect();
-        let due = Due::by_cause(waiting, &known, 1_000_000);
+        let due = Due::by_cause(waiting, &known, &[], LATER_MS);
         assert_eq!(due.covered, covered.map(|(id, _)| format!("finding/{id}")));
-        assert_eq!(sizes(&due), [1, 1]);
+        assert_eq!(sizes(&due), [2, 1]);
     }
 
     #[test]
-    fn other_findings_are_never_left_out() {
-        let known = [delivered(&alert("service-failing/a/nginx", 100))];
-        let ids = ["service-failing/b/nginx", "node-silent/d/", "node-silent/e/", "service-failing/c/nginx"];
-        let waiting = ids.iter().chain(&["service-failing/c/postfix"]).map(|id| alert(id, 110)).collect::<Vec<_>>();
-        assert_eq!(sizes(&Due::by_cause(waiting.clone(), &known, 110_000)), [1, 1], "a silent node waits for nothing");
-        assert_eq!(sizes(&Due::by_cause(waiting, &known, 115_000)), [2, 1, 1, 1]);
+    fn end_waits_only_for_its_own_outage() {
+        let end = end_of(&alert("logd-unreachable/m1/web7", 1000), 5_000_000).unwrap();
+        let sent = |id: &str, second, silences: &[SilenceRecord]| {
+            let due = Due::by_cause(vec![end.clone()], &[delivered(&alert(id, second))], silences, LATER_MS);
+            assert!(due.covered.is_empty(), "no end is dropped");
+            due.messages.len()
+        };
+        assert_eq!(sent("logd-unreachable/m2/web7", 1010, &[]), 0);
+        assert_eq!(sent("logd-unreachable/m1/dmz1", 1010, &[]), 1);
+        assert_eq!(sent("logd-unreachable/m2/web7", 100, &[]), 1);
+
+        let selector = Selector { code: None, node: Some("m2".parse().unwrap()), subject: None };
+        let silence = SilenceRecord { selector, until_ms: u64::MAX, reason: String::new(), by: String::new() };
+        assert_eq!(sent("logd-unreachable/m2/web7", 1010, &[silence]), 1);
+    }
+
+    #[test]
+    fn other_findings_are_sent_singly_at_once() {
+        let ids = ["service-failing/b/nginx", "service-failing/c/nginx", "disk-low/a//boot", "disk-full/a//var"];
+        let waiting = ids.map(|id| alert(id, 110)).to_vec();
+        assert_eq!(sizes(&Due::by_cause(waiting, &[], &[], 110_000)), [1, 1, 1, 1]);
     }
 
     #[test]
     fn most_severe_finding_leads_the_message() {
-        let waiting = vec![alert("disk-low/a//boot", 1), alert("disk-full/a//var", 2)];
-        assert_eq!(Due::by_cause(waiting, &[], 9000).messages[0][0].key, "finding/disk-full/a//var");
+        let warning = alert("cidr-node-silent/a/b", 1);
+        let mut error = alert("cidr-node-silent/a/c", 2);
+        let mut content = Content::of(&error).unwrap();
+        content.finding.level = Level::Bad;
+        error.message = serde_json::to_string(&content).unwrap();
+        assert_eq!(Due::by_cause(vec![warning.clone(), error.clone()], &[], &[], 9000).messages, [[error, warning]]);
     }
 }

@@ -102,6 +102,12 @@ pub fn end_of(alert: &AlertRecord, now_ms: u64) -> Option<AlertRecord> {
     })
 }
 
+/// When the finding of an alert, or of an end, was raised.
+pub fn begun_ms(alert: &AlertRecord) -> u64 {
+    let of_end = alert.key.strip_prefix(ENDED).and_then(|rest| rest.rsplit_once('/'));
+    of_end.and_then(|(_, time_ms)| time_ms.parse().ok()).unwrap_or(alert.time_ms)
+}
+
 /// The key of the alert whose end this one is.
 pub fn key_ended_by(end: &AlertRecord) -> Option<String> {
     let (id, _) = end.key.strip_prefix(ENDED)?.rsplit_once('/')?;

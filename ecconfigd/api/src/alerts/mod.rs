@@ -9,7 +9,8 @@
 //!
 //! A rollout that stops raises its alert itself, with the entry that stops it: its successor may begin at once.
 //!
-//! Alerts with one [cause](causes) share a request. The body of a request is that of [`chat`] or of [`alertmanager`], which also needs [`repeats`].
+//! The body of a request is that of [`chat`] or of [`alertmanager`], which also needs [`repeats`]. With the format
+//! `chat`, alerts with one [cause](causes) share a request.
 //!
 //! Without `[webhook]` in `ecconfigd.toml` nothing else is written. The leader sends, so the section belongs into the
 //! file of every voter.
@@ -268,8 +269,10 @@ async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Resul
     let count = waiting.len();
     attempts.select_due(&mut waiting);
     let Due { messages, covered } = match webhook.format {
-        WebhookFormat::Alertmanager => Due::singly(waiting),
-        _ => Due::by_cause(waiting, &known, now_ms()),
+        WebhookFormat::Chat if app.core.supports(Feature::SharedAlerts) => {
+            Due::by_cause(waiting, &known, &app.core.diagnosis().silences()?, now_ms())
+        }
+        _ => Due::singly(waiting),
     };
     let (mut delivered, mut refusals, mut is_unsent) = (Vec::new(), 0_usize, false);
     for alerts in messages.iter().take(BATCH) {
