@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroUsize};
+use std::time::Duration;
 
 use cluster_api::daemons::logd::{CountAnswer, CountRow, Remainder};
 use cluster_daemon::control::{Failure, Parts};
 use cluster_documents::schema::logd::{FilePattern, PathPattern};
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
 use super::lines::{PART_BYTES, on_disk, range};
@@ -21,9 +22,14 @@ use crate::read::matcher::Options;
 use crate::read::page::Selection;
 use crate::read::{Filter, files_of, lacks};
 
+static QUEUE: Queue = Queue::new();
 /// Each count uses all cores, and a page of the console asks for two. Further ones wait, so that the manager keeps
 /// up with its nodes.
-static RUNNING: Semaphore = Semaphore::const_new(2);
+const MAX_RUNNING: usize = 2;
+/// Enough for four pages that are opened together. Further counts get the error "busy".
+const MAX_WAITING: usize = 8;
+/// A count that has waited so long gets that error, too, because a page shows its lines only after its counts.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The lengths of intervals that the manager chooses from. Beyond the last one, they are whole weeks.
 const ROUND_LENGTHS_S: [u32; 12] = [1, 5, 15, 60, 300, 900, 1_800, 3_600, 10_800, 21_600, 43_200, 86_400];
 const WEEK_S: u64 = 604_800;
@@ -53,6 +59,11 @@ struct CountArgs {
     invert: bool,
 }
 
+struct Queue {
+    running: Semaphore,
+    waiting: Semaphore,
+}
+
 impl Control {
     /// The parts are the rows, and the result has the totals.
     pub(super) async fn count(&self, args: Value, parts: Parts) -> Result<Value, Failure> {
@@ -71,7 +82,7 @@ impl Control {
         // A client that disconnects drops this future, which ends the threads.
         let stop = CancellationToken::new();
         let _stop_on_drop = stop.clone().drop_guard();
-        let permit = RUNNING.acquire().await.map_err(|error| Failure::of(&error))?;
+        let permit = QUEUE.enter().await?;
         let counting = on_disk(move || {
             let _permit = permit;
             args.answer(&pattern, &logs, &filter, &stop)
@@ -79,6 +90,21 @@ impl Control {
         let mut answer = counting.await??;
         send(&parts, &std::mem::take(&mut answer.counts.rows)).await?;
         to_json(answer)
+    }
+}
+
+impl Queue {
+    const fn new() -> Self {
+        Self { running: Semaphore::const_new(MAX_RUNNING), waiting: Semaphore::const_new(MAX_WAITING) }
+    }
+
+    /// Returns the permit to run a count.
+    async fn enter(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        let Ok(_waiting) = self.waiting.try_acquire() else { return Err(busy()) };
+        match tokio::time::timeout(WAIT_TIMEOUT, self.running.acquire()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(busy()),
+        }
     }
 }
 
@@ -141,4 +167,35 @@ async fn send(parts: &Parts, mut rows: &[CountRow]) -> Result<(), Failure> {
 
 fn usage(why: impl ToString) -> Failure {
     Failure::new(why.to_string()).code("usage")
+}
+
+fn busy() -> Failure {
+    Failure::new("the manager is busy with other counts").hint("try again in a moment").code("busy")
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// The seconds until a count is refused.
+    async fn refusal_s(queue: &Queue) -> u64 {
+        let start = Instant::now();
+        let failure = queue.enter().await.unwrap_err();
+        assert_eq!(failure.code, "busy");
+        start.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn counts_behind_two_long_ones_are_refused() {
+        let queue = Queue::new();
+        let first = queue.enter().await.unwrap();
+        let _second = queue.enter().await.unwrap();
+        assert_eq!(join_all((0..10).map(|_| refusal_s(&queue))).await, [1, 1, 1, 1, 1, 1, 1, 1, 0, 0]);
+
+        let (third, ()) = tokio::join!(biased; queue.enter(), async { drop(first) });
+        assert!(third.is_ok(), "a waiting count gets the permit of one that ends");
+    }
 }
