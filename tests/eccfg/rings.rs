@@ -131,7 +131,7 @@ fn skip_holds_names_what_is_in_the_way() {
     let node = node_with_ring("n1", "1h");
     let running = node.commit(&[("web", "second")]);
     node.wait_healthy(running);
-    let other = node.commit(&[("web", "third")]);
+    let other = node.server.commit("default", "Other", &[("default/other", "one\n")]).unwrap().revision;
     let bad = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
     let revert = ["revert", "--commit", &bad.to_string(), "--skip-holds", "--wait", "--timeout", "1s"];
     let said = fails(&mut eccfg(&node, &revert));

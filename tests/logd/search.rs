@@ -98,10 +98,16 @@ fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
     assert_eq!(String::from_utf8_lossy(&counted.stdout).lines().count(), 100_000);
 
     for address in ["ada@a.example", "bob@b.example", "<one@a.example>"] {
-        assert_eq!(run(&format!("trace mail {address}")).lines().count(), 5, "{address}");
         let summary = run(&format!("trace mail {address} --summary"));
         let row = "n1    5DD44     ada@a.example  bob@b.example  bounced (no such user); notification to ada@a.example sent\n";
         assert!(summary.ends_with(row) && summary.lines().count() == 2, "{summary}");
+    }
+    // A pipe gets the lines that 0.5.0 prints, and the outcome goes to standard error.
+    for (id, lines) in [("ada@a.example", 2), ("bob@b.example", 1), ("one@a.example", 1), ("5DD44", 4)] {
+        let traced = logd().args(["trace", "mail", id]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&traced.stdout).lines().count(), lines, "{id}");
+        let notes = String::from_utf8_lossy(&traced.stderr);
+        assert_eq!(notes.contains("the newest mail: bounced (no such user)"), id.contains('@'), "{id}: {notes}");
     }
     let summary: serde_json::Value = serde_json::from_str(&run("trace mail 6EE55 --summary --json")).unwrap();
     assert_eq!([&summary["message_id"], &summary["recipients"][0]["status"]], ["one@a.example", "bounced"]);

@@ -13,7 +13,7 @@ use super::select::{Archive, Format, Found, Manager, Output, Request, Select};
 use crate::read::mails::{MAX_MAILS, Mails, WORDS, is_address};
 use crate::read::matcher::{Matcher, Options};
 use crate::read::outcome::{Outcome, Status, Summary};
-use crate::read::trace::{MAX_IDS, trace};
+use crate::read::trace::{MAX_IDS, trace, trace_handovers};
 use crate::read::{Filter, OwnedLine};
 
 /// The lines of one search, which are held in memory.
@@ -21,12 +21,15 @@ const MAX_LINES: usize = 100_000;
 
 /// Show what became of the mails with a sender, a recipient, a Message-ID or a queue id
 ///
-/// For an address or a Message-ID, a terminal gets one row for each mail. Otherwise, or with --long or --json, it prints
-/// the mails' lines from all nodes.
+/// On a terminal, it prints one row for each mail of an address or a Message-ID. For a queue id, or with --long, it
+/// prints the mails' lines from all nodes.
 ///
 /// It follows the lines in which Postfix, Exim or Sendmail name the queue id that the next relay has given the mail
 /// ("queued as"), forwards and backwards. It also follows a bounce to its notification. On a machine that is not a log
 /// manager, you must be logged in with eccfg.
+///
+/// In a pipe or with --json, it prints only the lines that have ID, and those of the next and former relays. Add
+/// --summary to get the rows there.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   logd trace mail bob@example.net --since yesterday
@@ -75,15 +78,19 @@ impl Trace {
         let is_address = self.pattern.is_none() && is_address(&self.id);
         // A word such as a domain, or a queue id that was used twice, names several mails. Digits may be a process too.
         let has_rows = self.summary && !self.id.bytes().all(|byte| byte.is_ascii_digit());
-        let mails = if is_address || has_rows {
+        // Scripts rely on the lines that released versions print.
+        let is_for_scripts = !self.summary && (json || !io::stdout().is_terminal());
+        let mails = if is_for_scripts {
+            let search = |id: &str, since_us| search(id, WORDS, since_us);
+            Mails::of(trace_handovers(&self.id, self.pattern.as_ref(), self.max_ids, search)?)
+        } else if is_address || has_rows {
             Mails::find(&self.id, self.max_ids, |words, options| search(words, options, None))?
         } else {
             Mails::of(trace(&self.id, self.pattern.as_ref(), self.max_ids, |id, since_us| search(id, WORDS, since_us))?)
         };
 
         let lines = mails.lines();
-        let is_for_people = io::stdout().is_terminal() && !json && !self.format.long;
-        if self.summary || (is_address && is_for_people) {
+        if self.summary || (is_address && !is_for_scripts && !self.format.long) {
             let summaries: Vec<Summary> = mails.traces.iter().filter_map(|mail| Summary::of(&mail.lines)).collect();
             if summaries.is_empty() && !lines.is_empty() {
                 let failure = Failure::new(format!("no line with {} is that of a mail", self.id));
@@ -94,6 +101,9 @@ impl Trace {
             lines.iter().try_for_each(|line| output.print(Found::Match(line.as_line())))?;
         }
         output.finish(unread)?;
+        if is_address && is_for_scripts && !lines.is_empty() {
+            self.note_outcome(&archive);
+        }
         if mails.has_earlier {
             note(&format!("only the newest {MAX_MAILS} mails were traced; --until selects earlier ones"));
         }
@@ -102,6 +112,16 @@ impl Trace {
             return Err(failure.hint("raise --max-ids"));
         }
         if lines.is_empty() { Err(Failure::new(format!("no line of {} has {}", self.log, self.id))) } else { Ok(()) }
+    }
+
+    /// Says on standard error what has become of the newest mail of an address, because its lines may not show that.
+    /// A failure only leaves out the note.
+    fn note_outcome(&self, archive: &Archive) {
+        let search = |words: &str, options| self.search(archive, words, options, None).map(|(lines, _)| lines);
+        let Ok(mails) = Mails::find(&self.id, self.max_ids, search) else { return };
+        if let Some(newest) = mails.traces.iter().rev().find_map(|mail| Summary::of(&mail.lines)) {
+            note(&format!("the newest mail: {}. --summary prints the outcome of each mail", outcome(&newest)));
+        }
     }
 
     /// The lines that have one of some words, and the number of files that could not be read.

@@ -70,7 +70,23 @@ pub fn trace<E>(
     max_ids: usize,
     search: impl FnMut(&str, Option<u64>) -> Result<Vec<OwnedLine>, E>,
 ) -> Result<Trace, E> {
-    follow(Hop { id: id.into(), from: None, is_backwards: false }, next_id, max_ids, search)
+    follow(
+        Hop { id: id.into(), from: None, is_backwards: false },
+        next_id.map_or(Way::WithNotifications, Way::Pattern),
+        max_ids,
+        search,
+    )
+}
+
+/// The same without the mail's notifications.
+pub fn trace_handovers<E>(
+    id: &str,
+    next_id: Option<&Regex>,
+    max_ids: usize,
+    search: impl FnMut(&str, Option<u64>) -> Result<Vec<OwnedLine>, E>,
+) -> Result<Trace, E> {
+    let way = next_id.map_or(Way::Handovers, Way::Pattern);
+    follow(Hop { id: id.into(), from: None, is_backwards: false }, way, max_ids, search)
 }
 
 /// The same for the mail that a line belongs to. A line without a queue id is a trace by itself.
@@ -80,18 +96,34 @@ pub(super) fn trace_from<E>(
     search: impl FnMut(&str, Option<u64>) -> Result<Vec<OwnedLine>, E>,
 ) -> Result<Trace, E> {
     match own_id(line) {
-        Some(id) => follow(Hop { id, from: Some(line.clone()), is_backwards: true }, None, max_ids, search),
+        Some(id) => {
+            follow(Hop { id, from: Some(line.clone()), is_backwards: true }, Way::WithNotifications, max_ids, search)
+        }
         None => Ok(Trace { lines: vec![line.clone()], unfollowed: Vec::new() }),
     }
 }
 
+/// Which ids a line leads to.
+#[derive(Clone, Copy)]
+enum Way<'a> {
+    Handovers,
+    WithNotifications,
+    /// The user's expression for the lines of another program.
+    Pattern(&'a Regex),
+}
+
 fn follow<E>(
     first: Hop,
-    next_id: Option<&Regex>,
+    way: Way<'_>,
     max_ids: usize,
     mut search: impl FnMut(&str, Option<u64>) -> Result<Vec<OwnedLine>, E>,
 ) -> Result<Trace, E> {
-    let (is_known_format, next_id) = (next_id.is_none(), next_id.unwrap_or(&LATER_ID));
+    let is_known_format = !matches!(way, Way::Pattern(_));
+    let next_id: &Regex = match way {
+        Way::Handovers => &NEXT_ID,
+        Way::WithNotifications => &LATER_ID,
+        Way::Pattern(pattern) => pattern,
+    };
     let (mut seen, mut found) = (BTreeSet::from([first.id.clone()]), Vec::new());
     let mut hops = VecDeque::from([first]);
     for _ in 0..max_ids {
@@ -111,7 +143,7 @@ fn follow<E>(
             let new = further.into_iter().filter(|id| seen.insert(id.clone()));
             hops.extend(new.map(|id| Hop { id, from: Some(line.clone()), is_backwards: is_former }));
             // This line of Exim has both ids as words, so it is among the lines of either.
-            if let Some(cause) = ids(&CAUSE_ID, line).next().filter(|_| is_known_format) {
+            if let Some(cause) = ids(&CAUSE_ID, line).next().filter(|_| matches!(way, Way::WithNotifications)) {
                 let new = own_id(line).into_iter().chain([cause]).filter(|id| seen.insert(id.clone()));
                 hops.extend(new.map(|id| Hop { id, from: Some(line.clone()), is_backwards: true }));
             }
