@@ -77,7 +77,7 @@ fn rollout_names_the_changes_behind_a_revert() {
     let second = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
     let shows =
         |words: String| eventually(&words, || ok(&mut eccfg(&node, &["rollout"])).contains(&words).then_some(()));
-    let third = node.commit(&[("web", "third")]);
+    let third = node.server.commit("default", "Waits", &[("default/third", "one\n")]).unwrap().revision;
     let fourth = node.server.commit("default", "Waits", &[("default/issue", "one\n")]).unwrap().revision;
     ok(&mut eccfg(&node, &["rollout", "promote"]));
     shows(format!("brings r{second}, r{third}, r{fourth}\n"));

@@ -227,9 +227,13 @@ revert_of_a_revert_is_checked() {
   clone
   git -C clone revert --no-edit HEAD
   git -C clone push -o wait 2>&1 | tee said | has 'check of web failed'
-  has 'git cherry-pick -n' < said
+  range=$(grep -oP 'git cherry-pick -n \K[0-9a-f.]+' said)
   curl --silent --fail --cacert "$ECCFG_CA" --user "admin:$(cat n1/data/admin-password)" \
     "https://$LISTEN/api/v1/repos/default/reverts" | fails grep "$(git -C clone rev-parse HEAD)\",\"replaced"
+
+  eventually "eccfg log --limit 1 | has 'Revert revision'"
+  (cd clone; git pull --quiet; git cherry-pick -n "$range")
+  has TYPO < clone/default/web/conf
 }
 
 stopped_canary_keeps_its_commit() {

@@ -64,16 +64,12 @@ pub(super) fn not_fetched(node: &NodeEvidence, change: &Change) -> Option<Outcom
     if node.is_manual() {
         return Some(Outcome::Unknown(Doubt::ByHand));
     }
-    if change.target.as_ref().is_some_and(|target| target.frozen.contains(repo)) && !has_in_target(change) {
+    if change.target.as_ref().is_some_and(|target| target.frozen.contains(repo)) {
         let at = at(repo).map(|at| format!(" at revision {at}")).unwrap_or_default();
         let failure = Failure::concluded(None, format!("{repo} is in CONFLICT: the node stays{at}"));
         return Some(Outcome::Blocked(Obstacle::Conflict, failure));
     }
     pending(at(repo).map_or_else(|| format!("it does not have {repo} yet"), |at| format!("it is at revision {at}")))
-}
-
-fn has_in_target(change: &Change) -> bool {
-    change.target.as_ref().is_some_and(|target| change.is_in(&target.repos))
 }
 
 /// A stopped rollout takes revisions back, and a restore may give their numbers to other commits.

@@ -62,7 +62,7 @@ fn judge_rest(node: &NodeEvidence, change: &Change) -> Outcome {
         .or_else(|| arrival::unheard(node))
         .or_else(|| arrival::not_fetched(node, change))
         .or_else(|| failures::rest_not_accepted(node, change))
-        .unwrap_or(Outcome::Untouched)
+        .unwrap_or(if may_be_read { Outcome::Proven } else { Outcome::Untouched })
 }
 
 pub type Verdict = BTreeMap<Subject, Outcome>;

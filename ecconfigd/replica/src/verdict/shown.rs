@@ -44,7 +44,7 @@ pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, rep
 
 fn kind(outcome: &Outcome, change: &Change) -> NodeOutcome {
     match outcome {
-        // All other services of the node were judged too.
+        // That is the outcome of what the change leaves alone.
         Outcome::Proven if change.subjects.is_empty() && !change.overridden.is_empty() => NodeOutcome::Overridden,
         Outcome::Untouched => NodeOutcome::Untouched,
         Outcome::Overridden => NodeOutcome::Overridden,
