@@ -137,7 +137,7 @@ machine_that_is_off_fails_only_its_own_commits() {
 queued_commit_names_what_is_ahead() {
   web_and_mail
   canary 1h
-  add_dev
+  eccfg user add dev --role admin --password-stdin <<< 'a long password'
   as_dev put default/web/conf two --wait
   first=$(revision)
   put default/mail/conf two > said 2>&1
@@ -176,13 +176,14 @@ redo_brings_the_whole_change_back() {
   printf 'one\ngood\n' > me/default/web/conf
   fails commit_all | has "eccfg redo $bad"
   fails eccfg pull --wc me | has "the cluster has reverted your r$bad"
-  cp -a me partial
   eccfg redo "$bad" --wc me
   eccfg status --wc me --local | has_lines 'A  default/web/added
 M  default/web/conf
 D  default/web/old'
 
-  eccfg pull --wc partial --mine 2>&1 | has "eccfg redo $bad"
+  eccfg bootstrap --clustername default --wc partial
+  cp me/default/web/conf partial/default/web/conf
+  eccfg pull --wc partial 2>&1 | has "eccfg redo $bad"
   eccfg commit --wc partial -m Half 2>&1 | has 'default/web/added, default/web/old stay reverted'
   eccfg redo "$bad" --wc partial 2>&1 | has 'default/web/conf keeps newer lines'
   diff -r me/default partial/default
@@ -201,10 +202,9 @@ redo_keeps_a_colleagues_commit() {
   first=$(revision)
   put default/web/conf better --wait
   second=$(revision)
-  eccfg bootstrap --clustername default --wc me
+  for copy in me stale; do eccfg bootstrap --clustername default --wc $copy; done
   eccfg rollout abort
   eventually 'eccfg log --limit 1 | has Revert'
-  cp -a me stale
   eccfg pull --wc me
   fails eccfg redo "$second" --wc me | has 'redo that one first'
   for redone in "$first" "$second"; do eccfg redo "$redone" --wc me; done

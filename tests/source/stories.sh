@@ -396,11 +396,14 @@ corrected_deployment_is_never_healthy() {
   eventually 'has Committed < said'
   bad=$(committed < said)
   eventually "eccfg rollout $bad | has 'is running'"
+  # Otherwise the correction would join that rollout.
+  eccfg rollout pause
   write default/web/conf mended
   save Correction
   correction=$(fails eccfg deploy project --repo default --timeout 100ms | committed)
   agent a
   fails wait $job
+  eccfg rollout resume
   verdict="revision $bad of default has failed, and the nodes get revision $correction instead"
   has "$verdict" < said
 

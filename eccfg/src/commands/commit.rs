@@ -195,7 +195,7 @@ pub(super) async fn deliver(
     };
     uploads.remove(client).await;
     let answer = match (answer, wc.filter(|_| is_of_edits)) {
-        (Err(error), Some(wc)) => return Err(own_reverts::explain(error, client, wc).await),
+        (Err(error), Some(wc)) => return Err(own_reverts::explain(error, client, wc, cx).await),
         (answer, _) => answer?,
     };
     show_notes(wc, &answer, cx);

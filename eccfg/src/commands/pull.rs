@@ -64,10 +64,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let before = update::bases(&wc)?;
     let summary = match update::pull(&client, &wc, &follow, &options).await {
         Ok(summary) => summary,
-        Err(error) => return Err(own_reverts::explain(error.into(), &client, &wc).await),
+        Err(error) => return Err(own_reverts::explain(error.into(), &client, &wc, cx).await),
     };
     if !args.auto {
-        own_reverts::note(&own_reverts::of(&client, &wc).await, cx.ui);
+        own_reverts::note(&own_reverts::of(&client, &wc, cx).await, cx.ui);
     }
     if !summary.changes.is_empty() && summary.conflicts.is_empty() {
         local_agent::wake().await;

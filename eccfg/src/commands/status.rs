@@ -175,7 +175,7 @@ async fn add_remote_state(
         report.heads.insert(mount.name.clone(), client.head(&mount.name).await?);
     }
     if let Some(wc) = wc {
-        report.reverted = own_reverts::of(&client, wc).await;
+        report.reverted = own_reverts::of(&client, wc, cx).await;
     }
     let named = args.node.is_some();
     let node = match &args.node {

@@ -7,8 +7,8 @@ use cluster_api::{NodeHealth, RolloutNode};
 
 use super::arrival::BY_HAND;
 use super::failures::{has_accepted_earlier, reported_failure};
-use super::{Awaited, Change, Doubt, Outcome, Subject, Verdict, decisive, health};
-use crate::applied::NodeEvidence;
+use super::{Awaited, Change, Doubt, Failure, Outcome, Subject, Verdict, decisive, health};
+use crate::applied::{NodeEvidence, first_line};
 
 /// Returns the verdict on a revision of a repository. No revision is blamed for its failure yet.
 pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, repo: &str, revision: u64) -> RolloutNode {
@@ -17,7 +17,7 @@ pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, rep
     let mut shown = RolloutNode {
         state: health(node, verdict),
         revision: at,
-        reason: reason(node, outcome, at),
+        reason: reason(node, verdict, at),
         heard: node.heard(),
         degraded: node.is_degraded(),
         warnings: node.down().map(|(name, service)| format!("{name} is {service}")).collect(),
@@ -58,9 +58,9 @@ fn kind(outcome: &Outcome, change: &Change) -> NodeOutcome {
 }
 
 /// `at` is the revision that the node has reported about.
-fn reason(node: &NodeEvidence, outcome: &Outcome, at: Option<u64>) -> Option<String> {
-    match outcome {
-        Outcome::Failed(failure) | Outcome::Blocked(_, failure) => Some(failure.reason.clone()),
+fn reason(node: &NodeEvidence, verdict: &Verdict, at: Option<u64>) -> Option<String> {
+    match decisive(verdict) {
+        Outcome::Failed(first) | Outcome::Blocked(_, first) => Some(all_reasons(first, verdict)),
         _ if node.is_silent() => node.failure().map(|_| reported_failure(node).reason),
         Outcome::Pending(Awaited::Update(why)) | Outcome::Unknown(Doubt::Uncertain(why)) => Some(why.clone()),
         Outcome::Pending(Awaited::Probe(service)) => Some(format!("the health check of {service} is pending")),
@@ -70,6 +70,19 @@ fn reason(node: &NodeEvidence, outcome: &Outcome, at: Option<u64>) -> Option<Str
         Outcome::Unknown(_) => Some("its agent is stopped".to_owned()),
         Outcome::Untouched | Outcome::Overridden | Outcome::Proven | Outcome::WasDown => None,
     }
+}
+
+/// Several services may have failed, each for a reason of its own.
+fn all_reasons(first: &Failure, verdict: &Verdict) -> String {
+    let mut reasons = vec![first.reason.as_str()];
+    for outcome in verdict.values() {
+        if let Outcome::Failed(other) | Outcome::Blocked(_, other) = outcome
+            && !reasons.contains(&other.reason.as_str())
+        {
+            reasons.push(&other.reason);
+        }
+    }
+    first_line(&reasons.join("; "))
 }
 
 /// One update can bring several revisions, which change different services.
