@@ -187,11 +187,12 @@ D  default/web/old'
   eccfg commit --wc partial -m Half 2>&1 | has 'default/web/added, default/web/old stay reverted'
   eccfg redo "$bad" --wc partial 2>&1 | has 'default/web/conf keeps newer lines'
   diff -r me/default partial/default
+  echo newer > me/default/web/added
   eccfg commit --wc me -m Whole
   eccfg pull --wc me
   git -C me fsck
   eccfg wait --all-rings
-  cat b/web/* | xargs | has 'new one good'
+  cat b/web/* | xargs | has 'newer one good'
   test ! -e b/web/old
 }
 

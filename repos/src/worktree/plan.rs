@@ -479,7 +479,8 @@ impl Planner<'_> {
             let in_conflict = plan.conflicts.iter().any(|c| c.path_bytes() == **path);
             let leaf = if old_head == new_head {
                 staged.leaf
-            } else if in_conflict {
+            } else if in_conflict || on_disk.is_some_and(|leaf| self.committed.contains(&leaf.oid)) {
+                // A commit of the working file supersedes what was staged before it.
                 new_head
             } else if staged.leaf == on_disk {
                 planned.and_then(|p| p.want.as_ref()).and_then(|w| w.leaf)
