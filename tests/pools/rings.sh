@@ -45,13 +45,13 @@ service_that_stays_gets_entries() {
   # These two wait, and form the next rollout.
   put lb/backends/limit good
   good=$(revision)
-  put lb/other/conf three
+  put lb/other/more three
   aborted=$(revision)
   eccfg rollout promote
   eccfg wait "$aborted"
   eccfg rollout pause
   eccfg rollout abort "$aborted"
-  eventually 'has two < lb/other/conf'
+  eventually 'test ! -e lb/other/more'
 
   arrive y
   backends x y
