@@ -25,6 +25,7 @@ const COMMANDS: &[&[&str]] = &[
     &["diff"],
     &["revert"],
     &["rollback"],
+    &["redo"],
     &["adopt"],
     &["resolve"],
     &["delete"],

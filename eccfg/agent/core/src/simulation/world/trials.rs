@@ -1,6 +1,7 @@
 //! Trial runs beside a failure, each compared with what its commit then does.
 
 use cluster_api::Timers;
+use cluster_api::actions::Verb;
 
 use super::World;
 use crate::simulation::history::{Flaw, Part, Text, heads};
@@ -60,16 +61,15 @@ fn refusal(result: TrialResult) -> String {
     why
 }
 
-fn reloading(services: &[&str], failed: Vec<String>) -> TrialResult {
-    use cluster_api::actions::{Action, Verb};
-    let actions = services.iter().map(|service| Action::new(service, Verb::Reload, Vec::new())).collect();
+fn accepted(verb: Verb, services: &[&str], failed: Vec<String>) -> TrialResult {
+    let actions = services.iter().map(|service| cluster_api::actions::Action::new(service, verb, Vec::new())).collect();
     TrialResult::Accepted { actions, failed }
 }
 
 #[test]
 fn edit_beside_a_failure_is_accepted() {
     for failure in [BAD_CHECK, BAD_VERIFY] {
-        assert_eq!(tried(true, &[failure], &[("a", None)]), reloading(&["a"], vec!["b".into()]));
+        assert_eq!(tried(true, &[failure], &[("a", None)]), accepted(Verb::Start, &["a"], vec!["b".into()]));
     }
 }
 
@@ -87,7 +87,7 @@ fn edit_that_would_wait_is_refused() {
 
 #[test]
 fn correction_affects_the_waiting_services() {
-    let expected = reloading(&["b", "c"], Vec::new());
+    let expected = accepted(Verb::Reload, &["b", "c"], Vec::new());
     assert_eq!(tried(true, &[BAD_VERIFY, &[("c", None)]], &[("b", None)]), expected);
 }
 
