@@ -432,7 +432,7 @@ fn run_printed_commands(user: &User, summary: &Summary) {
     let healthy = format!("of default is healthy on {} node", summary.nodes.len());
     let (before, after) = output.split_once("\nstatus 1\n").expect(&output);
     assert!(before.contains(&format!("Revision 3 {healthy}")) && before.contains("<p>Hello</p>"), "{output}");
-    assert!(before.contains("n1  failed: ") && before.contains("unknown key \"colour\""), "{output}");
+    assert!(before.contains("  failed: check of web") && before.contains("unknown key \"colour\""), "{output}");
     assert!(after.starts_with("<p>Hello</p>") && after.contains(&format!("Revision 5 {healthy}")), "{output}");
     assert_eq!(output.matches("\nstatus ").count(), 1, "{output}");
 }

@@ -119,12 +119,12 @@ fn bad_nginx_configuration_stops_in_the_first_ring() {
     let bar = "canary  [####################]  1 of 1 healthy\n  others  [....................]  3 to come\n";
     let stop = "Revision 3 of default was stopped and reverted: ring canary: n1: check of nginx failed";
     let shown = world.eccfg(&["rollout"]);
-    assert!(shown.starts_with(&format!("Revision 5 of default is running\n  {bar}{stop}")), "{shown}");
+    assert!(shown.starts_with(&format!("Revision 5 of default is running\n  {bar}n1  healthy\n{stop}")), "{shown}");
     let json: serde_json::Value = serde_json::from_str(&world.eccfg(&["rollout", "--json"])).expect("one document");
     assert_eq!((&json["state"], &json["subcluster"]), (&"running".into(), &"default".into()), "{json:#}");
     assert_eq!((json["rings"].as_array().map(Vec::len), &json["nodes"]["n1"]["state"]), (Some(2), &"healthy".into()));
 
-    let later = world.commit(&[("default/motd", "two\n")], &["--wait", "--timeout", "1s"]);
+    let later = world.commit(&[("default/issue", "two\n")], &["--wait", "--timeout", "1s"]);
     assert_eq!(later.status.code(), Some(1), "{}", text(&later));
     // A busy server may need longer for its first answer.
     eventually("the next revision waits", || {

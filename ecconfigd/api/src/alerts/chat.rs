@@ -105,7 +105,7 @@ mod tests {
                         r7 of default by Ann, pushed by ci: Raise the workers\n\
                         https://n1:2027/configuration/default/commit/7";
         assert_eq!(body(&begun)["text"], expected);
-        assert!(attachment(&begun)["text"].as_str().is_some_and(|text| text.starts_with("Correct the change")));
+        assert!(attachment(&begun)["text"].as_str().is_some_and(|text| text.contains("Correct it, and commit it.")));
         assert!(text(&ended).starts_with("[prod] Ended: The cluster has stopped"), "{}", text(&ended));
     }
 
