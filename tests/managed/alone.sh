@@ -209,6 +209,18 @@ waiting_correction_gets_its_own_try() {
   eccfg log --repo default --limit 1 | has 'Change default/web/conf'
 }
 
+neighbouring_variable_joins_no_rollout() {
+  web_and_mail
+  put default/vars.toml 'x = 1\ny = 1'
+  put default/web/vars.j2 '{{ x }} {{ y }}' --wait
+  canary 10m
+  put default/vars.toml 'x = 2\ny = 1' --wait
+  fails put default/vars.toml 'x = 2\ny = 2' --wait --timeout 3s
+  has '2 1' < a/web/vars
+  put default/vars.toml 'x = 3\ny = 2'
+  eventually "has '3 2' < a/web/vars"
+}
+
 blocked_canary_is_replaced_as_a_witness() {
   web_and_mail "$(service app a)\nafter = ['web']"
   put b/services.toml "$(service web b)\n$(service app b)"

@@ -119,6 +119,7 @@ stories! {
     killed_agent_finishes_a_partial_update,
     stopped_rollout_reverts_only_the_failed_service,
     waiting_correction_gets_its_own_try,
+    neighbouring_variable_joins_no_rollout,
     #[ignore = "system tier"]
     blocked_canary_is_replaced_as_a_witness,
     #[ignore = "release tier"]

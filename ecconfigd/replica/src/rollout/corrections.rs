@@ -124,6 +124,12 @@ fn overwritten_paths(
     let without = tree_at(state, &draft, repo, revision - 1)?;
     let with = tree_at(state, &draft, repo, revision)?;
     let present = tree_at(state, &draft, repo, later)?;
+    // Lines that a revert can take out and put back are intact, even if a neighbouring variable has changed.
+    if let Ok(undone) = super::revert::undo(&mut draft, repo, present, (with, without))?
+        && super::revert::undo(&mut draft, repo, undone, (without, with))?.is_ok_and(|redone| redone == present)
+    {
+        return Ok(BTreeSet::new());
+    }
     let merge = draft.merge(Some(without), present, with, &MergeMode::Theirs).map_err(Error::internal)?;
     let merged = merge.tree.expect("a merge that takes one side has a tree");
     let changes = draft.changes(Some(present), merged).map_err(Error::internal)?;
