@@ -142,6 +142,10 @@ pub enum Feature {
     MissingLines,
     /// One message to a chat for several alerts.
     SharedAlerts,
+    /// The keys `edits`, `links`, `removes` and `leave`, the recipe `scripts`, and `groups` and `absent` in `logins`.
+    MachineFiles,
+    /// Invitations of people, and the route that tells the holder of a join token its name.
+    Invitations,
 }
 
 impl Feature {
@@ -204,6 +208,8 @@ impl Feature {
             | Self::TokenCreators
             | Self::LogCounts
             | Self::SharedAlerts
+            | Self::MachineFiles
+            | Self::Invitations
             | Self::Verdicts => 6,
         }
     }
