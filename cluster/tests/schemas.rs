@@ -538,7 +538,7 @@ fn findings_about_node_local_files() {
         .map(drop),
         parse_local::<Ecconfigd>("ecconfigd.toml", b"listen = \"2027\"\nlimits = { watcher = 3, file_size = 3 }").map(drop),
         parse_local::<Ecconfigd>("ecconfigd.toml", b"listen = \"[::]:0\"\nadvertise = \"n1:0\"\nlimits = { watchers = 0, file_size = \"3B\" }").map(drop),
-        parse_local::<Eccfg>("eccfg.toml", b"server = \"n1\"\ntoken = \"secret\"\npassword_file = \"/p\"").map(drop),
+        parse_local::<Eccfg>("eccfg.toml", b"server = \"n1/path\"\ntoken = \"secret\"\npassword_file = \"/p\"").map(drop),
     ];
     let lines: Vec<String> = all.into_iter().map(|outcome| outcome.unwrap_err().to_string()).collect();
     insta::assert_snapshot!(lines.join("\n\n"));

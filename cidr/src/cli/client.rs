@@ -9,6 +9,7 @@ use clap::Args;
 use cluster_daemon::client::{ApiClient, Call, ClientError, Credentials, Payload, ServerUrl};
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::control;
+use cluster_documents::schema::cluster::Ports;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
@@ -25,8 +26,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Remote daemon")]
 pub struct ClientOptions {
-    /// Use this daemon over HTTPS instead of the one on this machine, such as https://n1:9000
-    #[arg(long, value_name = "URL", global = true, requires = "ca")]
+    /// Use this daemon over HTTPS instead of the one on this machine: HOST, HOST:PORT or a URL such as https://n1:9000
+    #[arg(long, value_name = "URL", global = true, requires = "ca", value_parser = daemon_url)]
     server: Option<ServerUrl>,
     /// The cluster's CA certificate
     #[arg(long, value_name = "FILE", global = true, env = "ECCFG_CA")]
@@ -52,6 +53,12 @@ pub enum Client {
     Local(&'static str),
     /// Over HTTPS.
     Remote(ApiClient),
+}
+
+/// A host without scheme and port means cidr's port, not that of ecconfigd.
+fn daemon_url(text: &str) -> Result<ServerUrl, ClientError> {
+    let is_host_alone = text.ends_with(']') || !text.contains([':', '/', '#']);
+    if is_host_alone { format!("{text}:{}", Ports::default().cidr).parse() } else { text.parse() }
 }
 
 fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {

@@ -12,7 +12,7 @@ use super::ClientError;
 pub const DEFAULT_PORT: u16 = 2027;
 
 /// `https://host:port` without user, password or query. Also parses `host` and `host:port`; without
-/// scheme and port, the port is 2027.
+/// scheme and port, the port is 2027. The URL of a repository, such as `https://host:port/default.git`, names its server.
 ///
 /// With `#NODE` at its end, the server's certificate has to be that of this node, and need not contain the host.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ impl FromStr for ServerUrl {
         let bad = |why: String| ClientError::Setup { what: "server URL", why };
         let text = text.trim();
         let full = if text.contains("://") { text.to_owned() } else { with_scheme(text) };
-        let url = Url::parse(&full).map_err(|error| bad(error.to_string()))?;
+        let mut url = Url::parse(&full).map_err(|error| bad(error.to_string()))?;
         if !url.username().is_empty() || url.password().is_some() {
             return Err(bad("must not have a user or password".into()));
         }
@@ -93,6 +93,9 @@ impl FromStr for ServerUrl {
         if url.fragment().and_then(crate::names::node_name_error).is_some() {
             return Err(bad(format!("{text:?} must have the name of a node after #")));
         }
+        if url.path().trim_end_matches('/').ends_with(".git") {
+            url.set_path("/");
+        }
         Ok(Self(url))
     }
 }
@@ -100,6 +103,9 @@ impl FromStr for ServerUrl {
 fn with_scheme(text: &str) -> String {
     if let Some((address, node)) = text.split_once('#') {
         return format!("{}#{node}", with_scheme(address));
+    }
+    if let Some((address, path)) = text.split_once('/') {
+        return format!("{}/{path}", with_scheme(address));
     }
     let after_host = text.rsplit_once(']').map_or(text, |(_, rest)| rest);
     if after_host.contains(':') { format!("https://{text}") } else { format!("https://{text}:{DEFAULT_PORT}") }
@@ -142,6 +148,9 @@ mod tests {
             ("https://n1:2027", "https://n1:2027"),
             ("https://n1:2027/", "https://n1:2027"),
             ("n1", "https://n1:2027"),
+            ("n1/", "https://n1:2027"),
+            ("n1/default.git", "https://n1:2027"),
+            ("https://n1:99/default.git/", "https://n1:99"),
             ("10.0.0.1:99", "https://10.0.0.1:99"),
             ("10.0.0.1#n1", "https://10.0.0.1:2027/#n1"),
             ("[::1]", "https://[::1]:2027"),

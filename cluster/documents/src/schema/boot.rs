@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use cluster_api::ServerUrl;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::values::FileMode;
@@ -216,16 +217,12 @@ pub(super) fn check_proxy(url: Option<&str>, password_file: Option<&Path>, check
     }
 }
 
-/// Servers must be https URLs, since clients send them passwords.
+/// Servers have the same forms as on the command line. All of them mean HTTPS, since clients send passwords.
 #[doc(hidden)]
 pub fn check_servers(key: &str, servers: &[String], check: &mut Checker<'_>) {
+    let has_no_path = |url: ServerUrl| !url.without_node().trim_start_matches("https://").contains('/');
     for (index, server) in servers.iter().enumerate() {
-        let url = match server.split_once('#') {
-            Some((url, node)) if cluster_api::names::node_name_error(node).is_none() => url,
-            _ => server,
-        };
-        let host = url.strip_prefix("https://").map(|rest| rest.trim_end_matches('/'));
-        if host.is_none_or(|host| host.is_empty() || host.contains(['/', '@', ' ', '?', '#'])) {
+        if !server.parse().is_ok_and(has_no_path) {
             let path = KeyPath::keys([key]).index(index);
             let shown = crate::location::shortened(server);
             check.refuse(&path, format!("\"{shown}\" is not a server such as \"https://n1.example:2027\""));
