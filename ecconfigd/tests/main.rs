@@ -15,6 +15,7 @@ mod enrolment;
 mod git;
 mod hostile;
 mod init;
+mod invitations;
 mod join;
 mod limits;
 mod node_entries;

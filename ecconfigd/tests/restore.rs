@@ -144,3 +144,16 @@ async fn restored_backup_counts_after_a_rotation() {
     assert!(said.contains("the newest is of"), "{said}");
     assert!(!said.contains("backup-has-old-ca") && !said.contains("no-backup"), "{said}");
 }
+
+/// It may have been used since the backup.
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_revives_no_invitation() {
+    use crate::invitations::{INVITATION, accept, created};
+    let lost = TestServer::start().await;
+    lost.add_account("ann", json!({"role": "reader"})).await;
+    let invitation = created(lost.request(Method::POST, INVITATION)).await;
+    let backup = back_up(&lost).await;
+    let server = restored(lost, backup, RestoredCa::OfBackup).await;
+    assert_eq!(accept(&server, &invitation).await, 403);
+    assert_eq!(server.json("/api/v1/tokens").await, json!([]));
+}

@@ -14,6 +14,7 @@ pub mod columns;
 pub mod daemon_report;
 pub mod error;
 pub mod hand_work;
+pub mod invitations;
 pub mod maintenance;
 pub mod name_lists;
 pub mod names;

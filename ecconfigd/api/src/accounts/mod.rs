@@ -9,6 +9,8 @@
 //! repository, because they replicate them all anyway. No node commits in its own name.
 
 pub mod cache;
+mod invitation;
+pub(crate) mod join_names;
 mod key_uses;
 mod known;
 pub mod login;

@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client_names::{MAX_NAMES, host};
 use super::{App, former_services};
+use crate::accounts::join_names::{wrong_name, wrong_token};
 use crate::problem::{ApiError, Code};
 
 /// A request for a certificate. Sent between nodes as JSON.
@@ -407,15 +408,10 @@ async fn find_join_token<'a>(app: &App, name: &'a NodeName, text: &str) -> Resul
     find_token(app, name, text).await
 }
 
-/// Finds the live token. Every kind of invalid token gets the same error, so that guessing reveals nothing. A
-/// token that is unknown here may have been created on another node a moment ago, so this node catches up
-/// before it rejects one.
+/// Finds the live token. A token that is unknown here may have been created on another node a moment ago, so this node
+/// catches up before it rejects one.
 async fn find_token<'a>(app: &App, node: &'a NodeName, text: &str) -> Result<ValidToken<'a>, ApiError> {
-    let wrong = || {
-        ApiError::new(Code::Forbidden, "the token is unknown, for another node, was used already, or has expired")
-            .hint("eccfg node token makes a fresh one")
-    };
-    let token: JoinToken = text.parse().map_err(|_| wrong())?;
+    let token: JoinToken = text.parse().map_err(|_| wrong_token())?;
     let mut record = app.core.nodes().token(&token.id())?;
     if record.is_none() {
         app.core.catch_up().await?;
@@ -425,8 +421,8 @@ async fn find_token<'a>(app: &App, node: &'a NodeName, text: &str) -> Result<Val
         let message = format!("the token is that of the pool {}, and admits no server and no chosen name", pool.name);
         return Err(ApiError::new(Code::Forbidden, message).hint("use it with `eccluster join --token-file`"));
     }
-    let record = record.ok_or_else(wrong)?;
-    let scope = token.scope_for(node.as_str(), &record.secret_sha256).ok_or_else(wrong)?;
+    let record = record.ok_or_else(wrong_token)?;
+    let scope = token.scope_for(node.as_str(), &record.secret_sha256).ok_or_else(|| wrong_name(&app.core, &token))?;
     Ok(ValidToken { id: record.id, subcluster: record.subcluster, scope })
 }
 

@@ -11,7 +11,7 @@ use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::core::Core;
 use crate::core::replicated::Replicated;
-use crate::entry::{AccountRecord, GrantRecord, Op, TokenRecord, TrustChange, UserRecord};
+use crate::entry::{AccountRecord, GrantRecord, InvitationChange, Op, TokenRecord, TrustChange, UserRecord};
 use crate::error::{Error, Result};
 use crate::state::Rights;
 
@@ -177,6 +177,26 @@ impl Accounts<'_> {
         self.replicated.require(Feature::Accounts)?;
         let user = token.user.clone();
         self.replicated.propose_simple(actor, Op::PutLimitedToken { token, limit }, "user", &user).await
+    }
+
+    /// Refuses invitations while programs of a former release are in the cluster.
+    pub fn require_invitations(self) -> Result<()> {
+        self.replicated.require(Feature::Invitations)
+    }
+
+    /// Stores an invitation for the token's account, in place of an earlier one.
+    pub async fn invite(self, actor: &Actor, token: TokenRecord) -> Result<()> {
+        self.require_invitations()?;
+        let user = token.user.clone();
+        self.replicated.propose_simple(actor, Op::Invitation(InvitationChange::Create(token)), "user", &user).await
+    }
+
+    /// Uses up an invitation, and sets the password of its account. Of concurrent callers, one succeeds.
+    pub async fn accept_invitation(self, actor: &Actor, invitation: &TokenRecord, password_hash: String) -> Result<()> {
+        self.require_invitations()?;
+        let TokenRecord { id, user, .. } = invitation;
+        let change = InvitationChange::Accept { user: user.clone(), id: id.clone(), password_hash };
+        self.replicated.propose_simple(actor, Op::Invitation(change), "invitation", id).await
     }
 
     /// Revokes a token.

@@ -326,6 +326,8 @@ pub enum Op {
         id: String,
         day: u64,
     },
+    /// Creates an invitation, or sets a password with one.
+    Invitation(super::InvitationChange),
 }
 
 impl Op {
@@ -340,6 +342,7 @@ impl Op {
             Op::People(_) => Feature::ProviderLogins.version(),
             Op::SetMaintenance { .. } => Feature::Maintenance.version(),
             Op::MoveNode { .. } => Feature::NodeMoves.version(),
+            Op::Invitation(_) => Feature::Invitations.version(),
             Op::Pool(_) => Feature::Pools.version(),
             Op::Source(super::SourceChange::Dated { .. } | super::SourceChange::HealthyWithout { .. })
             | Op::SetFilesOnly { .. }

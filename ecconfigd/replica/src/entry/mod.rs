@@ -11,6 +11,7 @@ mod backup;
 mod command;
 mod delegation;
 mod diagnosis;
+mod invitations;
 mod join_tokens;
 mod maintenance;
 mod model;
@@ -42,6 +43,7 @@ pub use diagnosis::{
     DiagnosisChange, FindingDescription, FindingEpisode, FindingRecord, MAX_ENDED_FINDINGS, MAX_SILENCE_MS, Selector,
     SilenceLifetime, SilenceRecord, VettingRecord,
 };
+pub use invitations::{INVITATION_LETTER, InvitationChange, InvitationRecord};
 pub use join_tokens::{JoinTokenChange, JoinTokenTerms};
 pub use maintenance::MaintenanceRecord;
 pub use model::{

@@ -18,6 +18,7 @@ mod continuity;
 mod delegation;
 mod diagnosis;
 mod files_only;
+mod invitations;
 mod join_tokens;
 mod maintenance;
 mod node_keys;
@@ -316,6 +317,7 @@ impl Applying<'_, '_> {
             Op::DeleteToken { id } => self.revoke_token(id),
             Op::PutNodeToken(token) => self.put_node_token(token),
             Op::JoinToken(change) => self.change_join_token(change),
+            Op::Invitation(change) => self.change_invitation(change),
             Op::Pool(change) => self.change_pool(change),
             Op::RegisterNode { record, token } => self.register_node(record, token.as_deref()),
             Op::AddCertificate { node, certificate } => self.add_certificate(node, certificate),

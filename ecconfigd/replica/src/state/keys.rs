@@ -26,6 +26,7 @@
 //! person/<name>                    the issuer and subject of a provider's account, and the claims that gave it rights
 //! mapping/<kind> <value>           the rights that a claim or a mail address gives
 //! maker/<name>                     who has created a local account, and who has set its password
+//! invitation/<name>                the id of the account's latest invitation among the tokens, and who has created it
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
 //! tokenuse/<id>                    the day of an API token's last use
 //! ntokenterms/<id>                 the date and the scope of a one-time token
@@ -146,6 +147,9 @@ pub(super) const ACCOUNT_RECORDS: &[u8] = b"account/";
 pub(super) const GROUPS: &[u8] = b"group/";
 pub(super) const PEOPLE: &[u8] = b"person/";
 pub(super) const MAPPINGS: &[u8] = b"mapping/";
+pub(super) const INVITATIONS: &[u8] = b"invitation/";
+/// The records under [`TOKENS`] that are invitations.
+pub(super) const INVITATION_TOKENS: &[u8] = b"token/i";
 pub(super) const MAKERS: &[u8] = b"maker/";
 /// The only accounts that may log in with a password. Without this record, all local accounts may.
 pub(super) const PASSWORD_ACCOUNTS: &[u8] = b"m/passwordaccounts";
@@ -288,6 +292,10 @@ pub(super) fn mapping(claim: &Claim) -> Vec<u8> {
 
 pub(super) fn maker(account: &str) -> Vec<u8> {
     join(&[MAKERS, account.as_bytes()])
+}
+
+pub(super) fn invitation(user: &str) -> Vec<u8> {
+    join(&[INVITATIONS, user.as_bytes()])
 }
 
 pub(super) fn group(name: &str) -> Vec<u8> {

@@ -221,8 +221,16 @@ impl OldState {
     fn changed(&self, key: &[u8], value: &[u8], server: &FirstServer, epoch: u64) -> Result<Change, StateError> {
         let written_anew =
             [keys::APPLIED, keys::MEMBERS, keys::RAFT_IDS, keys::CLOCK, keys::RESTORES, keys::PIN, keys::AUDIT];
-        let dropped =
-            [keys::DESIRED_MEMBERS, keys::NODE_TOKENS, keys::UPLOADS, keys::BACKUP, keys::REBUILDS, keys::MAINTENANCE];
+        let dropped = [
+            keys::DESIRED_MEMBERS,
+            keys::NODE_TOKENS,
+            keys::INVITATIONS,
+            keys::INVITATION_TOKENS,
+            keys::UPLOADS,
+            keys::BACKUP,
+            keys::REBUILDS,
+            keys::MAINTENANCE,
+        ];
         if written_anew.contains(&key) || dropped.iter().any(|prefix| key.starts_with(prefix)) {
             return Ok(Change::Drop);
         }

@@ -4,6 +4,7 @@ pub(super) mod audit;
 mod auditors;
 mod effective;
 mod files_only;
+mod invitations;
 mod login_codes;
 pub(super) mod login_links;
 mod made;
@@ -44,6 +45,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(reset_password))
         .merge(auditors::routes())
         .merge(effective::routes())
+        .merge(invitations::routes())
         .merge(login_codes::routes())
         .merge(made::routes())
         .merge(mappings::routes())

@@ -1,25 +1,30 @@
 //! Listing and revoking the join tokens that are not used yet, and those of pools. [`super::trust`] and
-//! [`super::pools`] create and redeem them.
+//! [`super::pools`] create and redeem them. The holder of a token may ask for its name.
 
 use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
+use cluster_api::invitations::{JoinName, JoinNameRequest};
 use cluster_api::{Admits, NodeTokenInfo, Problem};
+use cluster_daemon::identity::JoinToken;
 use ecconfigd_replica::access::UnusedToken;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::rfc3339;
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 
+use crate::accounts::join_names::{name_of, wrong_token};
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::extract::Path;
+use crate::extract::{Json, Path, Payload};
 use crate::problem::ApiError;
 use crate::routes::erased::routes;
 
+impl Payload for JoinNameRequest {}
+
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new().routes(routes!(list)).routes(routes!(revoke))
+    OpenApiRouter::new().routes(routes!(list)).routes(routes!(revoke)).routes(routes!(join_name))
 }
 
 /// Lists the one-time tokens that are neither used nor expired, and the tokens of pools, without their secrets.
@@ -54,6 +59,27 @@ async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<Stri
     }
     tracing::info!(by = caller.name(), %id, "a node token was revoked");
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns the name that a one-time token is bound to, and leaves the token valid. Needs no credentials besides the
+/// token, and cluster version 6.
+#[utoipa::path(post, path = "/api/v1/join-name", tag = "trust", operation_id = "getJoinName", security(()),
+    request_body = JoinNameRequest, responses(
+    (status = 200, description = "The name, if the token has one", body = JoinName),
+    (status = 403, description = "The token is not valid", body = Problem, content_type = "application/problem+json"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn join_name(
+    State(app): State<Arc<App>>,
+    Json(request): Json<JoinNameRequest>,
+) -> Result<JsonBody<JoinName>, ApiError> {
+    app.core.accounts().require_invitations()?;
+    let token: JoinToken = request.token.parse().map_err(|_| wrong_token())?;
+    // Another server may have created the token a moment ago.
+    if name_of(&app.core, &token)?.is_none() {
+        app.core.catch_up().await?;
+    }
+    name_of(&app.core, &token)?.map(JsonBody).ok_or_else(wrong_token)
 }
 
 /// Blocks.

@@ -77,11 +77,22 @@ impl Applying<'_, '_> {
     }
 
     pub(super) fn set_password(&mut self, user: &str, password_hash: &str) -> Result<Outcome, StateError> {
+        self.set_password_as(self.maker(), user, password_hash)
+    }
+
+    /// `setter` is the account that may know the new password.
+    pub(super) fn set_password_as(
+        &mut self,
+        setter: Option<String>,
+        user: &str,
+        password_hash: &str,
+    ) -> Result<Outcome, StateError> {
         let Some(before) = self.table.get::<UserRecord>(&keys::user(user))? else { return Ok(Outcome::NotFound) };
         if is_provider_account(user) {
             return Ok(not_local(user));
         }
-        self.record_password_setter(user)?;
+        self.end_invitations(|invitation| invitation.user == user)?;
+        self.record_password_setter(user, setter)?;
         self.put_user(&UserRecord { password_hash: password_hash.to_owned(), ..before })
     }
 
@@ -117,6 +128,7 @@ impl Applying<'_, '_> {
                 self.remove_token_limit(&token.id)?;
             }
         }
+        self.end_invitations(|invitation| invitation.user == name)?;
         self.end_join_tokens(name)?;
         self.end_orphans()?;
         self.accounts_changed()?;

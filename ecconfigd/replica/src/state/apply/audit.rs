@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Applying;
 use crate::entry::{
-    ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, JoinTokenChange, Limits, Op,
-    Outcome, PeopleChange, PoolChange, Role, SecretChange, SourceChange, TokenRecord, TrustChange, rfc3339,
+    ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, InvitationChange, JoinTokenChange,
+    Limits, Op, Outcome, PeopleChange, PoolChange, Role, SecretChange, SourceChange, TokenRecord, TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -272,6 +272,14 @@ fn describe(op: &Op) -> Option<Description> {
             Some(Description { action: "user.set", on: user.name.clone(), detail })
         }
         Op::SetPassword { user, .. } => description("password.set", user),
+        Op::Invitation(InvitationChange::Create(token)) => Some(Description {
+            action: "user.invite",
+            on: token.user.clone(),
+            detail: format!("invitation {}", token.id),
+        }),
+        Op::Invitation(InvitationChange::Accept { user, id, .. }) => {
+            Some(Description { action: "password.set", on: user.clone(), detail: format!("with the invitation {id}") })
+        }
         Op::DeleteUser { name } => description("user.remove", name),
         Op::PutGroup { name, grant } => {
             let detail = describe_rights(grant.role, &grant.limits, &[]);

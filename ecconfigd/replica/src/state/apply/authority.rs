@@ -102,6 +102,7 @@ impl Applying<'_, '_> {
         for key in self.table.keys(keys::NODE_TOKENS)? {
             self.table.remove(&key)?;
         }
+        self.end_invitations(|_| true)?;
         self.end_pool_tokens()
     }
 }

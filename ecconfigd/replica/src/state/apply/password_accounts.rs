@@ -48,8 +48,9 @@ impl Applying<'_, '_> {
         Ok(users.filter(|user| !is_provider_account(&user.name)).collect())
     }
 
-    /// Ends the sessions and the tokens of `eccfg login`. The tokens of programs stay.
+    /// Ends the invitation, the sessions and the tokens of `eccfg login`. The tokens of programs stay.
     fn end_password_logins(&mut self, user: &UserRecord) -> Result<(), StateError> {
+        self.end_invitations(|invitation| invitation.user == user.name)?;
         // The new generation also ends the sessions that a server has only in its memory.
         self.put_user(user)?;
         for (_, token) in self.table.scan::<TokenRecord>(keys::TOKENS)? {

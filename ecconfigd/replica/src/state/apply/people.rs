@@ -49,8 +49,8 @@ impl Applying<'_, '_> {
     }
 
     /// An account's own change keeps the record, because the one who had set the password may have made it.
-    pub(super) fn record_password_setter(&mut self, account: &str) -> Result<(), StateError> {
-        let Some(setter) = self.maker().filter(|setter| setter != account) else { return Ok(()) };
+    pub(super) fn record_password_setter(&mut self, account: &str, setter: Option<String>) -> Result<(), StateError> {
+        let Some(setter) = setter.filter(|setter| setter != account) else { return Ok(()) };
         let MakerRecord { created_by, password_by, mut former_setters, .. } =
             self.table.get::<MakerRecord>(&keys::maker(account))?.unwrap_or_default();
         let mut tokens = BTreeSet::new();
@@ -81,7 +81,7 @@ impl Applying<'_, '_> {
     }
 
     /// The account that causes this operation, if the cluster records that.
-    fn maker(&self) -> Option<String> {
+    pub(super) fn maker(&self) -> Option<String> {
         if self.view.version < Feature::ProviderLogins.version() {
             return None;
         }

@@ -3,7 +3,7 @@
 //! The parent is the token of the operation's actor, so no route can forget to name it. This holds for API tokens and
 //! for the one-time tokens of nodes. A token of `eccfg login` is no parent: it stands for a person, whose next login
 //! must not end the tokens of programs. A login through the provider is a parent, also as a session: what it creates
-//! must not outlast the provider's word.
+//! must not outlast the provider's word. Every token is the parent of its invitations.
 //!
 //! Only its name marks a token of `eccfg login`, and any client can choose that name. So such a token is recorded as the
 //! *creator* of its tokens. They outlast its expiry and its logout, in which it revokes itself, but no other revocation.
@@ -15,7 +15,7 @@ use cluster_api::version::Feature;
 use cluster_api::{AuditResult, LOGIN_TOKEN_PREFIX};
 
 use super::Applying;
-use crate::entry::{NodeTokenRecord, Outcome, TokenRecord};
+use crate::entry::{INVITATION_LETTER, NodeTokenRecord, Outcome, TokenRecord};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -27,7 +27,7 @@ impl Applying<'_, '_> {
         let Some(creator) = self.table.get::<TokenRecord>(&keys::token(creator))? else {
             return Ok(Err(Outcome::Refused("the token of this request has ended".into())));
         };
-        if self.is_password_login(&creator)? {
+        if self.is_password_login(&creator)? && !id.starts_with(INVITATION_LETTER) {
             if self.view.version >= Feature::TokenCreators.version() {
                 self.table.put_record(&keys::token_creator(id), &creator.id)?;
             }

@@ -15,7 +15,11 @@ impl Applying<'_, '_> {
     pub(super) fn change_trust(&mut self, change: &TrustChange) -> Result<Outcome, StateError> {
         match change {
             TrustChange::Enrol { record, enrolment } => return self.enrol(record, enrolment),
-            TrustChange::EndJoinTokens { user } => self.end_join_tokens(user)?,
+            TrustChange::EndJoinTokens { user } => {
+                // This ends the revocation of all tokens of the account, which skips those that have a parent.
+                self.end_invitations(|invitation| invitation.user == *user)?;
+                self.end_join_tokens(user)?;
+            }
             TrustChange::Joined { node, enrolment } => {
                 if self.view.members.get(node).is_none_or(|member| member.token != enrolment.token) {
                     return Ok(Outcome::NotFound);
@@ -41,6 +45,7 @@ impl Applying<'_, '_> {
     }
 
     /// A one-time token can admit a voter, so it must not outlive the rights of the account that has created it.
+    /// The same holds for an invitation.
     pub(super) fn end_join_tokens(&mut self, user: &str) -> Result<(), StateError> {
         if !self.view.supports_trust() {
             return Ok(());
@@ -50,7 +55,7 @@ impl Applying<'_, '_> {
                 self.table.remove(&key)?;
             }
         }
-        Ok(())
+        self.end_invitations(|invitation| invitation.invited_by == user)
     }
 
     pub(super) fn forget_enrolment(&mut self, node: &NodeName) -> Result<(), StateError> {
