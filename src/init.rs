@@ -38,7 +38,8 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
-    let node = NewNode::check(&options.node, None).await?;
+    let mut node = NewNode::check(&options.node).await?;
+    node.choose_name(None)?;
     let server = NewServer::check(&options.server, own_address::primary())?;
     let servers = vec![server.local_url()?];
     let settings = Settings::write(&node, &servers)?;
@@ -71,6 +72,9 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     } else {
         node.say(&format!("\nTo add a machine, run there:\n    {join}"));
         node.say("That works once, within a day. For further machines, run `eccfg node token --client`.");
+        node.say("\nTo work from your own machine, create an account here. This prints a command for that machine:");
+        node.say("    eccfg user add NAME --role admin --invite");
+        node.say("For an account that exists, run `eccfg user invite NAME`.");
     }
     outcome.verdict(&node.name)
 }

@@ -5,15 +5,17 @@ mod pool;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use cluster_api::invitations::{JoinName, JoinNameRequest};
 use cluster_api::{ClientError, NodeRole, ServerUrl};
 use cluster_daemon::client::ApiClient;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::identity::JoinToken;
-use cluster_daemon::invitation::Invitation;
+use cluster_daemon::invitation::{Invitation, candidates};
 use cluster_daemon::own_address;
 use eccfg::Enrolment;
 use eccfg::client::ConfigClient;
 use eccfg::error::CommandError;
+use eccfg::settings::{Secret, read_secret};
 use ecconfigd::setup::join;
 use serde_json::json;
 
@@ -22,7 +24,7 @@ use crate::new_node::server::{self, NewServer};
 use crate::new_node::settings::Settings;
 use crate::new_node::{self, NewNode, note, print_json};
 
-const NEW_TOKEN_HINT: &str = "`eccfg node token --client` on a terminal of a server prints the whole command";
+const NEW_TOKEN_HINT: &str = "`eccfg node token --client --command` prints the whole command";
 
 /// Make this machine a node of a cluster
 ///
@@ -64,12 +66,13 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     if let Some(name) = &invitation.pool {
         return pool::join(&options, &invitation, name).await;
     }
-    let node = NewNode::check(&options.node, invitation.node.as_deref()).await?;
+    let mut node = NewNode::check(&options.node).await?;
     // Servers connect to each other directly.
     if !options.as_server {
         options.proxy.apply(&node)?;
     }
-    let mut servers = options.find_servers(&invitation).await?;
+    let (client, mut servers) = options.find_servers(&invitation).await?;
+    node.choose_name(bound_name(&invitation, &client).await.as_deref())?;
     let server = if options.as_server {
         check_names_resolve(&invitation).await?;
         let server = NewServer::check(&options.server, own_ip_towards(&servers[0]).await)?;
@@ -98,20 +101,18 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
 
 impl Options {
     fn invitation(&self) -> Result<Invitation, Failure> {
-        let parsed = match &self.token_file {
-            Some(file) => {
-                eccfg::settings::read_secret(file, "token").map_err(|error| Failure::of(&error))?.expose().parse()
-            }
-            None => self.token.as_deref().unwrap_or_default().parse::<Invitation>(),
+        let line = match &self.token_file {
+            Some(file) => read_secret(file, "token").map_err(|error| Failure::of(&error))?,
+            None => Secret::new(self.token.as_deref().unwrap_or_default()),
         };
+        // A file may have the whole command.
+        let text = line.expose().trim_start_matches("eccluster join ");
+        let parsed = text.split_whitespace().next().unwrap_or_default().parse::<Invitation>();
         parsed.map_err(|error| Failure::of(&error).hint(NEW_TOKEN_HINT).usage())
     }
 
     fn candidates(&self, invitation: &Invitation) -> Result<Vec<ServerUrl>, Failure> {
-        let candidates = match self.servers.as_slice() {
-            [] => invitation.servers.clone(),
-            given => given.iter().flat_map(|server| with_node_names(server, invitation)).collect(),
-        };
+        let candidates = candidates(&self.servers, &invitation.servers);
         if candidates.is_empty() {
             let hint = format!("add --server ADDRESS; {NEW_TOKEN_HINT}");
             return Err(Failure::new("this token does not have the address of a server").hint(hint).usage());
@@ -119,8 +120,8 @@ impl Options {
         Ok(candidates)
     }
 
-    /// Returns the servers for `boot.toml`. The first has just proved that it belongs to the token's cluster.
-    async fn find_servers(&self, invitation: &Invitation) -> Result<Vec<ServerUrl>, Failure> {
+    /// Returns a client, and the servers for `boot.toml`. The first has just proved that it belongs to the token's cluster.
+    async fn find_servers(&self, invitation: &Invitation) -> Result<(ApiClient, Vec<ServerUrl>), Failure> {
         let candidates = self.candidates(invitation)?;
         let (client, _) =
             ApiClient::pinned(candidates.clone(), invitation.token.ca_fingerprint()).map_err(not_reached)?;
@@ -128,19 +129,19 @@ impl Options {
         let first = client.preferred_server();
         let mut servers = vec![first.clone()];
         servers.extend(candidates.into_iter().filter(|server| *server != first));
-        Ok(servers)
+        Ok((client, servers))
     }
 }
 
-/// Any server of the invitation may answer at an address of `--server`, such as that of a load balancer.
-fn with_node_names(server: &ServerUrl, invitation: &Invitation) -> Vec<ServerUrl> {
-    if server.node().is_some() || invitation.servers.is_empty() {
-        return vec![server.clone()];
+/// Returns the only name that the token admits. A plain token lacks that name, so the server is asked.
+async fn bound_name(invitation: &Invitation, client: &ApiClient) -> Option<String> {
+    if !invitation.servers.is_empty() || invitation.node.is_some() {
+        return invitation.node.clone();
     }
-    let nodes = invitation.servers.iter().filter_map(ServerUrl::node);
-    let mut named: Vec<ServerUrl> = nodes.filter_map(|node| server.with_node(node).ok()).collect();
-    named.dedup();
-    named
+    let request = JoinNameRequest { token: invitation.token.expose().to_string() };
+    // An older cluster gives no answer. If the token is not valid, the next request reports that.
+    let answer: JoinName = client.post_json("/api/v1/join-name", &request).await.ok()?;
+    answer.node
 }
 
 fn not_reached(error: ClientError) -> Failure {

@@ -27,9 +27,10 @@ fn examples_are_valid_command_lines() {
 
 #[test]
 fn overview_of_eccfg_has_every_command_once() {
-    let output =
-        std::process::Command::new(env!("CARGO_BIN_EXE_eccluster")).args(["eccfg", "--help"]).output().unwrap();
-    let help = String::from_utf8(output.stdout).unwrap();
+    let (_, overview) = run("eccfg --help");
+    let (_, topic) = run("eccfg help momentum");
+    assert!(topic.contains("\n  retrieve_node ") && topic.contains("`eccfg subcluster master`"), "{topic}");
+    let help = overview + &topic;
     for command in eccfg::cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = command.get_name();
         assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name} in\n{help}");
@@ -41,6 +42,19 @@ fn run(line: &str) -> (i32, String) {
     let home = tempfile::tempdir().unwrap();
     let output = lab::eccluster(home.path()).args(line.split(' ')).current_dir(home.path()).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn pages_end_with_one_line_and_examples() {
+    for (program, command, common) in [("eccfg", "node token", "--password-file"), ("cidr", "block", "--username")] {
+        let (_, page) = run(&format!("{program} {command} --help"));
+        let (options, ending) = page.split_once("\nCommon options, such as --server ").expect(&page);
+        let ending: Vec<&str> = ending.lines().collect();
+        assert!(!options.contains(common), "{page}");
+        assert_eq!(ending[1..3], ["", "Examples:"], "{page}");
+        assert!(ending[3..].iter().all(|line| line.starts_with(&format!("  {program} "))), "{page}");
+        assert!(run(&format!("{program} --help")).1.contains(common));
+    }
 }
 
 #[test]

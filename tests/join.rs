@@ -38,6 +38,11 @@ fn invitation(server: &Server, options: &str) -> Invitation {
     rest.split_whitespace().next().unwrap().parse().unwrap()
 }
 
+fn piped(server: &Server, line: &str) -> String {
+    let dir = tempdir().unwrap();
+    ok(server.eccfg(dir.path()).env_remove("ECCFG_WC").current_dir(dir.path()).args(line.split(' ')))
+}
+
 /// Forwards connections from an address that the server's certificate lacks, as NAT does.
 fn other_address(server: &Server) -> String {
     let listener = TcpListener::bind("127.0.0.9:0").unwrap();
@@ -110,8 +115,42 @@ fn refused_commands_leave_the_settings_unchanged() {
 #[test]
 fn token_keeps_its_released_form_without_terminal() {
     let server = Server::start();
-    let dir = tempdir().unwrap();
-    let piped = ok(server.eccfg(dir.path()).env_remove("ECCFG_WC").args(["node", "token", "--client"]));
+    let piped = piped(&server, "node token --client");
     assert!(piped.starts_with("ecjoin_") && piped.trim().len() == 94, "{piped}");
     assert_eq!(invitation(&server, "").servers[0].as_str(), format!("{}/#n1", server.url()));
+}
+
+#[test]
+fn piped_token_joins_under_its_name() {
+    let server = Server::start();
+    let dir = tempdir().unwrap();
+    let home = dir.path();
+    fs::write(home.join("token"), piped(&server, "node token --client --node web4")).unwrap();
+    let join = format!("join --token-file token --server {}", server.address());
+    expect(home, &format!("{join} --node web5"), 2, "the token admits only the node web4");
+    expect(home, &join, 1, "web4 is a node now");
+}
+
+#[test]
+fn scripts_get_the_whole_command() {
+    let server = Server::start();
+    let dir = tempdir().unwrap();
+    let command = piped(&server, "node token --client --node web4 --command");
+    assert!(command.starts_with("eccluster join ecjoin_") && command.lines().count() == 1, "{command}");
+    fs::write(dir.path().join("command"), command).unwrap();
+    expect(dir.path(), "join --token-file command", 1, "web4 is a node now");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replacement_names_the_node_and_other_servers() {
+    let servers = lab::voters::Ecconfigd::start().await;
+    let plain = ok(&mut servers.eccfg(0, &["node", "replace", "n3"]));
+    assert_eq!(plain.trim().len(), 94, "{plain}");
+    let command = ok(&mut servers.eccfg(0, &["node", "replace", "n3", "--command"]));
+    let ["eccluster", "join", token, "--as-server"] = command.split_whitespace().collect::<Vec<_>>()[..] else {
+        panic!("{command}");
+    };
+    let invitation: Invitation = token.parse().unwrap();
+    assert_eq!(invitation.node.as_deref(), Some("n3"));
+    assert_eq!(invitation.servers.iter().filter_map(|server| server.node()).collect::<Vec<_>>(), ["n1", "n2"]);
 }

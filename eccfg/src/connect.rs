@@ -170,7 +170,7 @@ fn learning(client: ApiClient, settings: &Settings, environment: &Environment, c
 
 fn unknown_ca() -> CommandError {
     CommandError::failed("the cluster's CA is not known")
-        .or_hint("name its certificate with --ca FILE; ecconfigd has it as ca.pem in its data directory")
+        .or_hint("run the `eccfg connect` line of `eccfg user invite NAME`, or name a server's ca.pem with --ca FILE")
 }
 
 /// The credentials of a configured login that suffices for `access`.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 #[derive(clap::Args, Debug, Clone, Default)]
 #[command(next_help_heading = "Common options")]
 pub struct CommonOptions {
-    /// A server of the cluster; repeat it for more, tried in order [env: ECCFG_SERVER, comma-separated]
+    /// A server of the cluster: HOST, HOST:PORT or a URL; repeat it for more, tried in order [env: ECCFG_SERVER, comma-separated]
     #[arg(long, aliases = ["s", "se"], value_name = "URL", global = true)]
     pub server: Vec<String>,
     /// Reach the servers through this HTTP proxy: http://[USER@]HOST:PORT, or `none` [env: ECCFG_PROXY]

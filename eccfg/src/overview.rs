@@ -1,5 +1,5 @@
 //! The lists of commands: a short one for `eccfg` alone, and all of them by task for `eccfg --help`. clap has only one
-//! heading for all commands.
+//! heading for all commands. Those for Momentum's scripts are in a help topic of their own.
 
 use clap::Command;
 
@@ -12,10 +12,13 @@ const GROUPS: &[(&str, &str)] = &[
         "Operate the cluster",
         "doctor silence test-alert node service backup cluster subcluster broadcast unicast console",
     ),
-    ("Accounts and permissions", "login logout password user group provider token audit"),
+    ("Accounts and permissions", "connect login logout password user group provider token audit"),
     ("Set up a machine", "bootstrap agent recipes import completions man"),
-    ("For scripts that were written for Momentum", "clone overlay membership info retrieve retrieve_node flush"),
 ];
+
+/// The name of the help topic.
+pub const MOMENTUM: &str = "momentum";
+const MOMENTUM_COMMANDS: &str = "clone overlay membership info retrieve retrieve_node flush";
 
 /// The commands of daily work, in the order in which a change needs them.
 const DAILY: [&str; 10] = ["pull", "status", "diff", "try", "commit", "rollout", "log", "show", "revert", "doctor"];
@@ -45,6 +48,24 @@ pub fn grouped(eccfg: Command) -> Command {
         .help_template(template + "{all-args}{after-help}")
         .override_usage("eccfg [OPTIONS] <COMMAND>")
         .mut_subcommands(|command| command.hide(true))
+}
+
+/// Returns what `eccfg help momentum` prints.
+pub fn momentum(eccfg: &Command) -> String {
+    let mut text = "These commands keep the scripts working that were written for Momentum.\n\n\
+                    Usage: eccfg [OPTIONS] <COMMAND>\n\n\
+                    For scripts that were written for Momentum:\n"
+        .to_owned();
+    for command in MOMENTUM_COMMANDS.split(' ').filter_map(|name| eccfg.find_subcommand(name)) {
+        text += &format!("  {:<15}{}\n", command.get_name(), about(command));
+    }
+    text.push('\n');
+    for command in eccfg.find_subcommand("subcluster").into_iter().flat_map(Command::get_subcommands) {
+        for former in command.get_all_aliases() {
+            text += &format!("`eccfg subcluster {former}` is `eccfg subcluster {}`.\n", command.get_name());
+        }
+    }
+    text
 }
 
 fn about(command: &Command) -> String {

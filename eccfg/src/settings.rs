@@ -154,6 +154,11 @@ impl Settings {
         combine(vec![Source { secret: None, ..Source::from_file(path)? }]).map(|settings| settings.servers)
     }
 
+    /// The file with the CA that an `eccfg.toml` names; the login is not read.
+    pub(crate) fn ca_of_file(path: &Path) -> Result<Option<PathBuf>, SettingsError> {
+        Ok(Source::from_file(path)?.ca)
+    }
+
     /// The file with the token that an `eccfg.toml` names.
     pub(crate) fn token_file(path: &Path) -> Result<Option<PathBuf>, SettingsError> {
         match Source::from_file(path)?.secret {

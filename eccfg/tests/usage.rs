@@ -59,16 +59,16 @@ const COMMANDS: &[&[&str]] = &[
     &["cluster", "new-epoch"],
     &["cluster", "rotate-ca"],
     &["subcluster"],
-    &["subcluster", "clusters"],
+    &["subcluster", "list"],
     &["subcluster", "create"],
     &["subcluster", "copy"],
     &["subcluster", "delete"],
-    &["subcluster", "master"],
-    &["subcluster", "slaves"],
+    &["subcluster", "leader"],
+    &["subcluster", "followers"],
     &["subcluster", "override"],
     &["subcluster", "resume"],
-    &["subcluster", "conflict"],
-    &["subcluster", "resolve"],
+    &["subcluster", "freeze"],
+    &["subcluster", "thaw"],
     &["node"],
     &["node", "token"],
     &["node", "token", "list"],
@@ -82,6 +82,7 @@ const COMMANDS: &[&[&str]] = &[
     &["node", "replace"],
     &["user"],
     &["user", "add"],
+    &["user", "invite"],
     &["user", "set"],
     &["user", "list"],
     &["user", "show"],
@@ -96,6 +97,7 @@ const COMMANDS: &[&[&str]] = &[
     &["token", "list"],
     &["token", "revoke"],
     &["password"],
+    &["connect"],
     &["login"],
     &["logout"],
     &["provider"],
@@ -131,26 +133,11 @@ fn help() {
     let mut session = Session::new();
     session.run(&["--help"]);
     session.run(&[]);
+    session.run(&["help", "momentum"]);
     for command in COMMANDS {
         session.run(&[command, &["--help"][..]].concat());
     }
-    insta::assert_snapshot!(without_common_options(&session.transcript()));
-}
-
-/// Removes the common options, which are the same everywhere, from all but the first help text.
-fn without_common_options(transcript: &str) -> String {
-    let mut kept = String::new();
-    for (at, run) in transcript.split("\n$ ").enumerate() {
-        let (start, end) = if at == 0 { ("", run) } else { ("\n$ ", run) };
-        kept.push_str(start);
-        match end.split_once("Common options:\n") {
-            Some((before, after)) if at > 0 => {
-                kept.push_str(&format!("{before}Common options: …\n{}", &after[after.rfind('[').unwrap_or(0)..]));
-            }
-            _ => kept.push_str(end),
-        }
-    }
-    kept
+    insta::assert_snapshot!(session.transcript());
 }
 
 #[test]
@@ -201,6 +188,12 @@ fn wrong_usage() {
         &["rollback"],
         &["rollback", "yesterday"],
         &["clone", "web1"],
+        &["clone", "https://n1:2027/default.git", "conf"],
+        &["connect"],
+        &["connect", "ecjoin_abc"],
+        &["connect", "ecinvite_abc"],
+        &["user", "invite"],
+        &["user", "invite", "alice", "--provider"],
         &["put", "x"],
         &["resolve"],
         &["resolve", "--put-aside", "--force", "x"],
@@ -244,7 +237,7 @@ fn wrong_usage() {
         &["man"],
         &["man", "a", "b"],
         &["subcluster"],
-        &["subcluster", "clustres"],
+        &["subcluster", "lsit"],
         &["subcluster", "clusters", "extra"],
         &["subcluster", "create"],
         &["subcluster", "copy", "one"],

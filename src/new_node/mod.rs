@@ -24,7 +24,7 @@ use cluster_daemon::os::node_files;
 // Not a doc comment, which would replace the help of the commands.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// This node's name [default: the short host name]
+    /// This node's name [default: the name that a join token is bound to, else the short host name]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Save and replace this machine's own files, instead of waiting for your decision
@@ -48,14 +48,18 @@ pub(crate) struct NewNode<'a> {
 }
 
 impl<'a> NewNode<'a> {
-    /// `bound_name` is the only name that the token admits.
-    pub(crate) async fn check(options: &'a Options, bound_name: Option<&str>) -> Result<Self, Failure> {
-        let config = config_dir()?;
-        let name = options.node.as_deref().or(bound_name).map_or_else(short_host_name, str::to_owned);
-        let node = Self { name, config, replaces_own_files: options.replace_existing, options };
+    /// The name stays empty until [`Self::choose_name`].
+    pub(crate) async fn check(options: &'a Options) -> Result<Self, Failure> {
+        let replaces_own_files = options.replace_existing;
+        let node = Self { name: String::new(), config: config_dir()?, replaces_own_files, options };
         node.check_not_enrolled().await?;
-        node.check_name(bound_name).map_err(Failure::usage)?;
         Ok(node)
+    }
+
+    /// `bound_name` is the only name that the token admits.
+    pub(crate) fn choose_name(&mut self, bound_name: Option<&str>) -> Result<(), Failure> {
+        self.name = self.options.node.as_deref().or(bound_name).map_or_else(short_host_name, str::to_owned);
+        self.check_name(bound_name).map_err(Failure::usage)
     }
 
     /// The name stays empty until the servers have chosen it.

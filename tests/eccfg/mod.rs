@@ -8,6 +8,7 @@ mod accounts;
 mod arrival;
 mod commits;
 mod concurrent_updates;
+mod connect;
 mod content;
 mod crash;
 mod doctor;

@@ -9,12 +9,19 @@ const NAME_INDENT: usize = 6;
 #[test]
 fn commands_are_current() {
     for program in PROGRAMS {
-        let help = Help::of(program);
+        let mut help = Help::of(program);
+        if program == "eccfg" {
+            let topic = Help::of("eccfg help momentum");
+            help.groups.extend(topic.groups);
+            help.notes.extend(topic.notes);
+        }
         let mut commands = Vec::new();
         collect_commands(&help, &mut commands);
         assert!(!commands.is_empty(), "the help of {program} lists no commands");
         let mut common = help.options.clone();
-        common.retain(|option| commands.iter().any(|command| command.options.contains(option)));
+        common.retain(|option| {
+            commands.iter().any(|command| command.has_common_line || command.options.contains(option))
+        });
 
         let mut text = section(&help, &common);
         if !common.is_empty() {
@@ -53,6 +60,8 @@ struct Help {
     examples: Vec<String>,
     /// The lines that follow the lists.
     notes: Vec<String>,
+    /// One line stands for the options of the program.
+    has_common_line: bool,
 }
 
 #[derive(Clone, PartialEq)]
@@ -83,6 +92,10 @@ impl Help {
     }
 
     fn add_block(&mut self, heading: &str, lines: &[&str]) {
+        if heading.starts_with("Common options, ") {
+            self.has_common_line = true;
+            return;
+        }
         let Some(first) = lines.first() else { return self.notes.push(heading.to_owned()) };
         if heading == "Examples:" {
             self.examples.extend(lines.iter().map(|line| line.trim().to_owned()));

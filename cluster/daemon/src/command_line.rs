@@ -140,8 +140,9 @@ pub fn parse<C: Parser>(args: Vec<OsString>) -> Result<Option<C>, Failure> {
         return parse(args);
     }
     if !error.use_stderr() {
+        let help = usage::with_short_help(C::command()).try_get_matches_from(&args).err();
         // The reader may have closed the pipe.
-        let _ = error.print();
+        let _ = help.unwrap_or(error).print();
         return Ok(None);
     }
     let program = C::command().get_name().to_owned();

@@ -34,18 +34,14 @@ pub struct Invitation {
 
 impl Invitation {
     pub async fn new(token: JoinToken, node: Option<String>, members: &[ClusterMember]) -> Self {
-        let urls = join_all(members.iter().take(MAX_LISTED_SERVERS).map(urls_of)).await;
-        Self { token, node, pool: None, servers: urls.concat() }
+        Self { token, node, pool: None, servers: servers_of(members).await }
     }
 
     /// Returns the text form, which includes the secret.
     pub fn expose(&self) -> Zeroizing<String> {
         let pool = self.pool.as_ref().map(|pool| format!("{POOL_MARK}{pool}"));
         let mut lines = vec![pool.or_else(|| self.node.clone()).unwrap_or_default()];
-        for server in &self.servers {
-            let node = server.node().map(|node| format!("#{node}")).unwrap_or_default();
-            lines.push(format!("{}{node}", server.authority()));
-        }
+        lines.extend(self.servers.iter().map(line_of));
         self.token.expose_with_appendix(&lines.join("\n"))
     }
 }
@@ -63,6 +59,35 @@ impl FromStr for Invitation {
         let servers = servers.map_err(|_| IdentityError::Token("the address of a server in it is invalid"))?;
         Ok(Self { token, node, pool, servers })
     }
+}
+
+/// Returns the addresses at which a machine that knows nothing of the cluster may reach these servers.
+pub async fn servers_of(members: &[ClusterMember]) -> Vec<ServerUrl> {
+    join_all(members.iter().take(MAX_LISTED_SERVERS).map(urls_of)).await.concat()
+}
+
+/// Returns the servers to try: those that the user has given, or else those of an invitation.
+pub fn candidates(given: &[ServerUrl], invited: &[ServerUrl]) -> Vec<ServerUrl> {
+    if given.is_empty() {
+        return invited.to_vec();
+    }
+    given.iter().flat_map(|server| with_node_names(server, invited)).collect()
+}
+
+/// Any server of the invitation may answer at a given address, such as that of a load balancer.
+fn with_node_names(server: &ServerUrl, invited: &[ServerUrl]) -> Vec<ServerUrl> {
+    if server.node().is_some() || invited.is_empty() {
+        return vec![server.clone()];
+    }
+    let nodes = invited.iter().filter_map(ServerUrl::node);
+    let mut named: Vec<ServerUrl> = nodes.filter_map(|node| server.with_node(node).ok()).collect();
+    named.dedup();
+    named
+}
+
+pub(crate) fn line_of(server: &ServerUrl) -> String {
+    let node = server.node().map(|node| format!("#{node}")).unwrap_or_default();
+    format!("{}{node}", server.authority())
 }
 
 /// Returns the address that a server advertises. A host name is followed by its IP address, because the new machine may

@@ -8,6 +8,7 @@
 //! * [`client`]: requests to the servers.
 //! * [`control`], [`delegation`], [`usage`], [`command_line`]: commands for a program.
 //! * [`program_trust`], [`invitation`], [`enroll`]: getting an identity, and keeping it up to date.
+//! * [`user_invitation`]: the same first step for a person.
 //! * [`subscription`], [`relocation`], `http_server`: what a daemon is built from.
 
 #[cfg(feature = "backup")]
@@ -33,6 +34,7 @@ pub mod subscription;
 pub mod telemetry;
 pub mod typed_time;
 pub mod usage;
+pub mod user_invitation;
 
 /// What former releases had in [`identity`], and what now lies above it. `identity` re-exports these names and
 /// uses none of them.

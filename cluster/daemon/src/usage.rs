@@ -1,4 +1,4 @@
-//! Finds what a user has meant by a command line that clap refuses.
+//! Finds what a user has meant by a command line that clap refuses, and keeps the help pages short.
 //!
 //! Invariant: a suggestion is a name that `--help` shows. clap's own suggestions include hidden commands and aliases.
 //!
@@ -49,6 +49,29 @@ pub fn as_help_option(args: &[OsString], refusal: &clap::Error) -> Option<Vec<Os
     }
     let others = args.iter().filter(|arg| *arg != "help").cloned();
     Some(others.chain(["--help".into()]).collect())
+}
+
+/// Replaces the options that all commands share by one line in each command's help, so that its examples stay in sight.
+/// The program's own help lists those options. The result serves only to print help.
+pub fn with_short_help(mut program: Command) -> Command {
+    program.build();
+    let common = program.get_arguments().filter(|option| option.is_global_set());
+    let common: Vec<&str> = common.filter_map(Arg::get_long).collect();
+    // A single option is as short as that line.
+    let [first, .., last] = common[..] else { return program };
+    let line = format!("Common options, such as --{first} and --{last}: see `{} --help`", program.get_name());
+    program.mut_subcommands(|command| without_common_options(command, &line))
+}
+
+fn without_common_options(command: Command, line: &str) -> Command {
+    let ending = match command.get_after_help() {
+        Some(examples) => format!("{line}\n\n{examples}"),
+        None => line.to_owned(),
+    };
+    command
+        .mut_args(|option| if option.is_global_set() { option.hide(true) } else { option })
+        .after_help(ending)
+        .mut_subcommands(|below| without_common_options(below, line))
 }
 
 /// Returns the names of the commands directly below `command`.

@@ -1,14 +1,18 @@
 //! `eccfg bootstrap`.
 
-use cluster_api::ServerUrl;
-use repos::worktree::{StageOptions, WorkingCopy};
+use std::path::Path;
 
+use cluster_api::ServerUrl;
+use repos::worktree::{Ownership, StageOptions, WorkingCopy};
+
+use crate::client::ConfigClient;
 use crate::commands::pull;
 use crate::connect::Access;
-use crate::context::Context;
+use crate::context::{Context, DEFAULT_SUBCLUSTER};
 use crate::error::CommandError;
 use crate::ownership::{self, Owner};
-use crate::update::{self, Follow};
+use crate::settings::SettingsError;
+use crate::update::{self, Follow, UpdateSummary};
 use crate::working_copy::{self, CopyMetadata};
 
 /// Create the working copy: the first checkout
@@ -17,18 +21,20 @@ use crate::working_copy::{self, CopyMetadata};
 /// a secret. An existing working copy is not changed.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
+#[command(after_help = "Examples:
+  eccfg bootstrap --subcluster default --wc ~/conf")]
 pub struct Args {
-    /// The server to ask, like --server; alone it means --singlenode HOST
-    #[arg(value_name = "HOST[:PORT]", group = "what")]
-    host: Option<ServerUrl>,
+    /// The server to ask, like --server; alone it means --singlenode URL
+    #[arg(value_name = "URL", group = "what")]
+    host: Option<String>,
     /// The subcluster whose repository is checked out
-    #[arg(long, value_name = "NAME", group = "what")]
-    clustername: Option<String>,
-    /// Use the subcluster `default` of the server HOST, as on a machine that is a cluster of its own
+    #[arg(long, alias = "clustername", value_name = "NAME", group = "what")]
+    subcluster: Option<String>,
+    /// Use the subcluster `default` of this server, as on a machine that is a cluster of its own
     /// [default: localhost:2027]
     #[arg(
-        long, value_name = "HOST[:PORT]", group = "what", num_args = 0..=1, default_missing_value = "localhost",
-        conflicts_with_all = ["clustername", "host"]
+        long, value_name = "URL", group = "what", num_args = 0..=1, default_missing_value = "localhost",
+        conflicts_with_all = ["subcluster", "host"]
     )]
     singlenode: Option<String>,
     /// The node that this working copy belongs to [default: the name in the node's identity, else the short
@@ -43,8 +49,6 @@ pub struct Args {
     umask: u32,
 }
 
-const DEFAULT_SUBCLUSTER: &str = "default";
-
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let settings = cx.settings()?.clone();
     let root = working_copy::root_for_new(&settings, &cx.environment);
@@ -54,11 +58,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
         cx.ui.note("finishing a checkout that was interrupted");
     }
-    let single = args.singlenode.as_ref().map(|host| host.parse()).transpose()?;
-    if let Some(server) = single.or_else(|| args.host.clone()) {
-        cx.use_server(server);
+    let url = args.singlenode.as_deref().or(args.host.as_deref());
+    if let Some(url) = url {
+        cx.use_server(url.parse::<ServerUrl>().map_err(SettingsError::ServerUrl)?);
     }
-    let subcluster = args.clustername.as_deref().unwrap_or(DEFAULT_SUBCLUSTER);
+    let subcluster = args.subcluster.as_deref().or(url.and_then(repository_in)).unwrap_or(DEFAULT_SUBCLUSTER);
     if subcluster == "global" {
         return Err(CommandError::usage(
             "global is not a subcluster",
@@ -82,11 +86,23 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         username: cx.settings()?.username.clone(),
     };
     let ownership = ownership::ownership(args.owner, args.umask);
-    let wc = update::create(&root, &info, client.ca_pem(), ownership).await?;
+    let (wc, summary) = check_out(&root, &info, ownership, &client, cx).await?;
+    pull::show(&summary, &wc, cx)
+}
+
+/// Creates a working copy with the newest revisions. The summary lists no files.
+pub(super) async fn check_out(
+    root: &Path,
+    info: &CopyMetadata,
+    ownership: Ownership,
+    client: &ConfigClient,
+    cx: &mut Context<'_>,
+) -> Result<(WorkingCopy, UpdateSummary), CommandError> {
+    let wc = update::create(root, info, client.ca_pem(), ownership).await?;
     let earlier = wc.saved()?;
     let options =
         StageOptions { server: client.preferred_server(), reason: "bootstrap".into(), ..StageOptions::default() };
-    let summary = update::pull(&client, &wc, &Follow::Heads, &options).await?;
+    let summary = update::pull(client, &wc, &Follow::Heads, &options).await?;
     cx.ui.progress(format!("Working copy {}", wc.root().display()))?;
     if !earlier.is_empty() {
         let many = earlier.len();
@@ -94,5 +110,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             "local edits that an earlier working copy had saved here are kept ({many}); `eccfg status` lists them"
         ));
     }
-    pull::show(&update::UpdateSummary { changes: Vec::new(), directory_replaced: false, ..summary }, &wc, cx)
+    Ok((wc, UpdateSummary { changes: Vec::new(), directory_replaced: false, ..summary }))
+}
+
+/// The repository in a URL for git, such as `https://n1:2027/staging.git`.
+fn repository_in(url: &str) -> Option<&str> {
+    let (before, name) = url.trim_end_matches('/').rsplit_once('/')?;
+    // Right after the scheme, that is a host.
+    name.strip_suffix(".git").filter(|_| !before.ends_with('/'))
 }

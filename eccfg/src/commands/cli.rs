@@ -15,6 +15,7 @@ use crate::one_hyphen;
 #[doc(hidden)]
 pub use crate::options::CommonOptions;
 use crate::output::Ui;
+use crate::overview;
 
 /// Change, follow and inspect the configuration of a cluster.
 ///
@@ -31,7 +32,8 @@ use crate::output::Ui;
     infer_long_args = true,
     subcommand_required = true,
     disable_help_subcommand = true,
-    after_help = "Exit status: 0 done, 1 failed, 2 wrong usage, 3 conflict."
+    after_help = "`eccfg help momentum` lists the commands for scripts that were written for Momentum.\n\
+                  Exit status: 0 done, 1 failed, 2 wrong usage, 3 conflict."
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -64,20 +66,28 @@ fn report_refusal(refusal: &clap::Error, args: &[OsString], ui: &mut Ui) -> u8 {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Without a terminal the width is fixed, so that scripts and tests see the same everywhere.
             let command = if ui.coloured() { Cli::command() } else { Cli::command().term_width(100) };
-            let grouped = crate::overview::grouped(command).try_get_matches_from(args).err();
+            let grouped = usage::with_short_help(overview::grouped(command)).try_get_matches_from(args).err();
             let text = grouped.as_ref().unwrap_or(refusal).render();
             let text = if ui.coloured() { text.ansi().to_string() } else { text.to_string() };
-            match ui.own_bytes(text.as_bytes()) {
-                Ok(()) => 0,
-                Err(error) => error::report(&CommandError::Output(error), ui),
-            }
+            print(&text, 0, ui)
         }
         // The status stays that of wrong usage, because a script with an empty variable gets here too.
-        _ if args.len() == 1 => match ui.own_bytes(crate::overview::short(&Cli::command()).as_bytes()) {
-            Ok(()) => cluster_daemon::command_line::USAGE,
-            Err(error) => error::report(&CommandError::Output(error), ui),
-        },
+        _ if args.len() == 1 => print(&overview::short(&Cli::command()), cluster_daemon::command_line::USAGE, ui),
+        _ if is_help_topic(args) => print(&overview::momentum(&Cli::command()), 0, ui),
         _ => error::report(&usage_error(refusal, args), ui),
+    }
+}
+
+/// By now, the word `help` has become the option.
+fn is_help_topic(args: &[OsString]) -> bool {
+    args.get(1).is_some_and(|word| word == overview::MOMENTUM) && args.last().is_some_and(|word| word == "--help")
+}
+
+/// Returns `status`, unless the text cannot be written.
+fn print(text: &str, status: u8, ui: &mut Ui) -> u8 {
+    match ui.own_bytes(text.as_bytes()) {
+        Ok(()) => status,
+        Err(error) => error::report(&CommandError::Output(error), ui),
     }
 }
 

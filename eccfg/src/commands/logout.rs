@@ -6,7 +6,7 @@ use cluster_api::LOGIN_TOKEN_PREFIX;
 use cluster_daemon::identity::{Fingerprint, are_later_cas_of_cluster};
 use cluster_daemon::os::files;
 
-use super::login::issuer_file;
+use super::login::stored::issuer_file;
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
@@ -88,7 +88,7 @@ async fn revoke(
     Ok(client.log_out(id).await?)
 }
 
-fn is_of_cluster(client: &ConfigClient, ca_file: &Path) -> bool {
+pub(super) fn is_of_cluster(client: &ConfigClient, ca_file: &Path) -> bool {
     let issuer = files::read_text(ca_file).unwrap_or_default();
     let asked = Fingerprint::of_pem_bundle(client.ca_pem());
     let shares_a_ca = Fingerprint::of_pem_bundle(&issuer).iter().any(|ca| asked.contains(ca));

@@ -14,6 +14,7 @@ mod cluster_version;
 mod commit;
 mod completions;
 mod confirm;
+mod connect;
 mod console;
 pub(crate) mod delegation;
 mod delete;
@@ -126,6 +127,7 @@ pub enum Command {
     Group(group::Args),
     Token(token::Args),
     Password(password::Args),
+    Connect(connect::Args),
     Login(login::Args),
     Logout(logout::Args),
     Provider(provider::Args),
@@ -202,6 +204,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Group(args) => group::run(&args, cx).await,
         Command::Token(args) => token::run(&args, cx).await,
         Command::Password(args) => password::run(&args, cx).await,
+        Command::Connect(args) => connect::run(&args, cx).await,
         Command::Login(args) => login::run(&args, cx).await,
         Command::Logout(args) => logout::run(&args, cx).await,
         Command::Provider(args) => provider::run(&args, cx).await,

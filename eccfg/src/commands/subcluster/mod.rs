@@ -1,18 +1,18 @@
 //! `eccfg subcluster …`: whole subclusters, their repositories and the leadership.
 
 pub mod broadcast;
-pub mod clusters;
-pub mod conflict;
 pub mod copy;
 pub mod create;
 pub mod delete;
-pub mod master;
+pub mod followers;
+pub mod freeze;
+pub mod leader;
+pub mod list;
 pub mod pin;
-pub mod resolve;
 pub mod resume;
 pub mod retrieve;
-pub mod slaves;
 mod source;
+pub mod thaw;
 
 use cluster_api::{ClusterInfo, RepoInfo};
 
@@ -28,35 +28,41 @@ pub struct Args {
     command: SubclusterCommand,
 }
 
+// The aliases are the names in Momentum.
 #[derive(clap::Subcommand, Debug)]
 enum SubclusterCommand {
-    Clusters(clusters::Args),
+    #[command(alias = "clusters")]
+    List(list::Args),
     Create(create::Args),
     Copy(copy::Args),
     Delete(delete::Args),
-    Master(master::Args),
-    Slaves(slaves::Args),
+    #[command(alias = "master")]
+    Leader(leader::Args),
+    #[command(alias = "slaves")]
+    Followers(followers::Args),
     #[command(name = "override")]
     Override(pin::Args),
     Resume(resume::Args),
-    Conflict(conflict::Args),
-    Resolve(resolve::Args),
+    #[command(alias = "conflict")]
+    Freeze(freeze::Args),
+    #[command(alias = "resolve")]
+    Thaw(thaw::Args),
     Broadcast(broadcast::Args),
     Retrieve(retrieve::Args),
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     match &args.command {
-        SubclusterCommand::Clusters(args) => clusters::run(args, cx).await,
+        SubclusterCommand::List(args) => list::run(args, cx).await,
         SubclusterCommand::Create(args) => create::run(args, cx).await,
         SubclusterCommand::Copy(args) => copy::run(args, cx).await,
         SubclusterCommand::Delete(args) => delete::run(args, cx).await,
-        SubclusterCommand::Master(args) => master::run(args, cx).await,
-        SubclusterCommand::Slaves(args) => slaves::run(args, cx).await,
+        SubclusterCommand::Leader(args) => leader::run(args, cx).await,
+        SubclusterCommand::Followers(args) => followers::run(args, cx).await,
         SubclusterCommand::Override(args) => pin::run(args, cx).await,
         SubclusterCommand::Resume(args) => resume::run(args, cx).await,
-        SubclusterCommand::Conflict(args) => conflict::run(args, cx).await,
-        SubclusterCommand::Resolve(args) => resolve::run(args, cx).await,
+        SubclusterCommand::Freeze(args) => freeze::run(args, cx).await,
+        SubclusterCommand::Thaw(args) => thaw::run(args, cx).await,
         SubclusterCommand::Broadcast(args) => broadcast::run(args, cx).await,
         SubclusterCommand::Retrieve(args) => retrieve::run(args, cx).await,
     }

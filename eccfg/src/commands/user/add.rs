@@ -1,23 +1,27 @@
 //! `eccfg user add`.
 
-use cluster_api::UserRequest;
 use cluster_api::version::Feature;
+use cluster_api::{UserInfo, UserRequest};
 
+use super::invite::{self, Invited};
 use super::show::warn_of_groups;
 use super::{Limits, Role, refuse_files_only_for};
+use crate::client::random_key;
 use crate::commands::commit::require;
 use crate::commands::password::new_password;
 use crate::commands::provider::passwords::exclusion_warning;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::settings::Secret;
 
 /// Create an account
 ///
 /// The account can log in at once, everywhere: git, eccfg, HTTP, console. Without --path its role applies to all
-/// repositories. Asks for the password on a terminal.
+/// repositories. Asks for the password on a terminal, unless --invite leaves that choice to the person.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
+  eccfg user add bob --role committer --invite
   eccfg user add alice --role committer --path 'default:default/web/**'
   eccfg user add monitor --role reader --password-stdin < password.txt")]
 pub struct Args {
@@ -50,12 +54,29 @@ pub struct Args {
     /// Read the password from the first line of standard input
     #[arg(long)]
     password_stdin: bool,
+    /// Print the command with which the person sets the password, like `eccfg user invite`
+    #[arg(long, conflicts_with = "password_stdin")]
+    invite: bool,
+}
+
+/// The `--json` output.
+#[derive(serde::Serialize)]
+struct CreatedJson<'a> {
+    #[serde(flatten)]
+    account: &'a UserInfo,
+    #[serde(flatten)]
+    invited: Option<&'a Invited>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let password = new_password(args.password_stdin, &args.name, cx)?;
+    // An account needs a password. No one ever sees that of an invited account.
+    let password =
+        if args.invite { Secret::new(random_key()) } else { new_password(args.password_stdin, &args.name, cx)? };
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
+    if args.invite {
+        require(&client, "--invite", Feature::Invitations).await?;
+    }
     if args.audit {
         require(&client, "--audit", Feature::Sources).await?;
     }
@@ -85,10 +106,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         client.set_auditor(&args.name, true).await.map_err(failed)?;
         created.audit = true;
     }
-    if cx.ui.json() {
-        cx.ui.json_document(&created)?;
-    } else {
+    if !cx.ui.json() {
         cx.ui.progress(format!("Created {}", args.name))?;
+    }
+    let invited = if args.invite { Some(invite::for_account(&args.name, &client, cx).await?) } else { None };
+    if cx.ui.json() {
+        cx.ui.json_document(&CreatedJson { account: &created, invited: invited.as_ref() })?;
+    } else if let Some(invited) = &invited {
+        invited.show(cx)?;
     }
     if let Some(warning) = exclusion_warning(&client, &args.name).await {
         cx.ui.warning(warning);

@@ -9,6 +9,8 @@ use crate::error::CommandError;
 
 /// List accounts with what they may do
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg user list")]
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {

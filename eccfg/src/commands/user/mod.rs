@@ -1,6 +1,7 @@
 //! `eccfg user …`: accounts, for administrators.
 
 pub mod add;
+pub mod invite;
 pub mod list;
 pub mod made;
 pub mod remove;
@@ -12,7 +13,7 @@ use cluster_api::{AccountRole, Grant};
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Create, change, list and remove accounts
+/// Create, change, list and remove accounts, and invite people
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(subcommand)]
@@ -22,6 +23,7 @@ pub struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum UserCommand {
     Add(add::Args),
+    Invite(invite::Args),
     Set(set::Args),
     List(list::Args),
     Show(show::Args),
@@ -32,6 +34,7 @@ enum UserCommand {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     match &args.command {
         UserCommand::Add(args) => add::run(args, cx).await,
+        UserCommand::Invite(args) => invite::run(args, cx).await,
         UserCommand::Set(args) => set::run(args, cx).await,
         UserCommand::List(args) => list::run(args, cx).await,
         UserCommand::Show(args) => show::run(args, cx).await,

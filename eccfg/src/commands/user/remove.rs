@@ -11,6 +11,8 @@ use crate::error::CommandError;
 ///
 /// Their commits stay. The last administrator cannot be removed.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg user remove alice")]
 pub struct Args {
     /// The login names
     #[arg(value_name = "NAME", required = true)]

@@ -18,6 +18,8 @@ use crate::error::CommandError;
 /// Settings that you do not name stay unchanged. --path, --read and --group each replace the previous list. --path
 /// '*:**' covers all files in all repositories.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg user set alice --group web")]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(
     ["role", "paths", "read", "control", "audit", "files_only", "groups", "no_groups", "full_name", "email", "password_stdin", "end_tokens"]))]
 pub struct Args {

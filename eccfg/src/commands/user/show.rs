@@ -13,6 +13,8 @@ use crate::error::CommandError;
 /// An account has the permissions of its own role and those of all its groups. Only administrators and auditors see
 /// other accounts.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg user show alice")]
 pub struct Args {
     /// The login name [default: yours]
     #[arg(value_name = "NAME")]

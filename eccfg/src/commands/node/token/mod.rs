@@ -18,7 +18,7 @@ use crate::error::CommandError;
 /// Print a one-time token for a new node, or list and revoke such tokens
 ///
 /// On a terminal, prints the command that adds the machine, with a token that includes the servers' addresses.
-/// Otherwise prints the token and nothing else.
+/// Otherwise prints a token without those addresses, unless you pass --command.
 ///
 /// The token is valid for one `eccluster join`, `ecconfigd join` or `eccfg node enroll`. It contains the fingerprint of
 /// the cluster's CA, so the new node needs no other secret. Without --client, its holder can join as a voting server,
@@ -30,7 +30,8 @@ use crate::error::CommandError;
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
-  eccfg node token --client --node web4 > token.txt
+  eccfg node token --client --node web4
+  eccfg node token --client --node web4 --command > join.sh
   eccfg node token --pool web --network 10.0.1.0/24 > token.txt
   eccfg node token list")]
 pub struct Args {
@@ -48,6 +49,9 @@ pub struct Args {
     /// Only for a node without a server
     #[arg(long)]
     client: bool,
+    /// Print the whole `eccluster join` command, also without a terminal
+    #[arg(long = "command", conflicts_with = "pool")]
+    prints_command: bool,
     #[command(flatten)]
     pool: pool::Options,
 }
@@ -65,6 +69,8 @@ struct TokenJson {
     answer: NodeTokenResponse,
     ca_fingerprint: String,
     id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -85,23 +91,39 @@ async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let ttl = args.ttl.map(|ttl| ttl.to_string());
     let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: args.client };
     let answer = client.node_token(&request).await.map_err(|error| refused(args, error))?;
-    let token = answer.token.parse::<JoinToken>();
-    let token = token.map_err(|error| CommandError::caused_by("the server's token cannot be read", error))?;
+    let token = parse(&answer)?;
+    let command = if args.prints_command || cx.ui.out_is_terminal() {
+        let invitation = Invitation::new(token.clone(), args.node.clone(), &client.cluster().await?.members).await;
+        Some(join_command(&invitation, !args.client))
+    } else {
+        None
+    };
     if cx.ui.json() {
-        cx.ui.json_document(&TokenJson {
-            answer,
-            ca_fingerprint: token.ca_fingerprint().to_string(),
-            id: token.id(),
-        })?;
-    } else if cx.ui.out_is_terminal() {
-        let invitation = Invitation::new(token, args.node.clone(), &client.cluster().await?.members).await;
-        let (what, option) = if args.client { ("machine", "") } else { ("server", " --as-server") };
-        cx.ui.progress(format!("To add a {what}, run there:"))?;
-        cx.ui.line(format!("    eccluster join {}{option}", *invitation.expose()))?;
+        let ca_fingerprint = token.ca_fingerprint().to_string();
+        cx.ui.json_document(&TokenJson { answer, ca_fingerprint, id: token.id(), command })?;
+    } else if let Some(command) = command {
+        show_command(if args.client { "add a machine" } else { "add a server" }, &command, cx)?;
     } else {
         cx.ui.line(&answer.token)?;
     }
     Ok(0)
+}
+
+pub(super) fn parse(answer: &NodeTokenResponse) -> Result<JoinToken, CommandError> {
+    answer.token.parse().map_err(|error| CommandError::caused_by("the server's token cannot be read", error))
+}
+
+pub(super) fn join_command(invitation: &Invitation, as_server: bool) -> String {
+    format!("eccluster join {}{}", *invitation.expose(), if as_server { " --as-server" } else { "" })
+}
+
+/// Prints the command for the new machine. Only a terminal also gets its purpose.
+pub(super) fn show_command(purpose: &str, command: &str, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    if !cx.ui.out_is_terminal() {
+        return Ok(cx.ui.line(command)?);
+    }
+    cx.ui.progress(format!("To {purpose}, run there:"))?;
+    Ok(cx.ui.line(format!("    {command}"))?)
 }
 
 /// A node is known if it is registered, or if `cluster.toml` names it.

@@ -1,4 +1,4 @@
-//! `eccfg subcluster slaves`.
+//! `eccfg subcluster followers`.
 
 use crate::context::Context;
 use crate::error::CommandError;
@@ -7,6 +7,8 @@ use crate::error::CommandError;
 ///
 /// These are the voters and learners that do not lead; each has all repositories.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster followers")]
 pub struct Args {
     /// The subcluster; all have the same leader
     #[arg(value_name = "NAME")]

@@ -1,13 +1,15 @@
-//! `eccfg subcluster resolve`.
+//! `eccfg subcluster thaw`.
 
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Thaw a subcluster that is in CONFLICT
+/// Thaw a frozen subcluster
 ///
 /// Commits are accepted again, and every node applies the revisions that it has missed.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster thaw staging")]
 pub struct Args {
     /// The subcluster
     #[arg(value_name = "NAME")]

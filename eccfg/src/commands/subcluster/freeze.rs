@@ -1,4 +1,4 @@
-//! `eccfg subcluster conflict`.
+//! `eccfg subcluster freeze`.
 
 use crate::connect::Access;
 use crate::context::Context;
@@ -7,8 +7,10 @@ use crate::error::CommandError;
 /// Freeze a subcluster
 ///
 /// The subcluster accepts no commits, and no node applies its new revisions. Other subclusters are not affected.
-/// `resolve` thaws it.
+/// Messages call this state CONFLICT. `eccfg subcluster thaw` ends it.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster freeze staging")]
 pub struct Args {
     /// The subcluster
     #[arg(value_name = "NAME")]

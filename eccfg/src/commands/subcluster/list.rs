@@ -1,4 +1,4 @@
-//! `eccfg subcluster clusters`.
+//! `eccfg subcluster list`.
 
 use crate::connect::Access;
 use crate::context::Context;
@@ -6,8 +6,10 @@ use crate::error::CommandError;
 
 /// List the subclusters on one line
 ///
-/// A `!` before a name marks a subcluster in CONFLICT: it takes no commits, and no node applies its new revisions.
+/// A `!` before a name marks a frozen subcluster: it takes no commits, and no node applies its new revisions.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster list")]
 pub struct Args {}
 
 pub async fn run(_args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {

@@ -1,4 +1,4 @@
-//! `eccfg subcluster master`.
+//! `eccfg subcluster leader`.
 
 use crate::context::Context;
 use crate::error::CommandError;
@@ -7,6 +7,8 @@ use crate::error::CommandError;
 ///
 /// Every write to any subcluster goes through it. Fails while there is no leader.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster leader")]
 pub struct Args {
     /// The subcluster; all have the same leader
     #[arg(value_name = "NAME")]

@@ -1,0 +1,217 @@
+//! `eccfg connect`.
+//!
+//! Invariants:
+//! * The secret and the password go only to a server of the CA whose fingerprint the invitation has.
+//! * A mistake on this machine, such as a directory that is in the way, is found before the invitation is used up.
+//! * The settings and working copies of another cluster are not changed.
+
+mod checkout;
+
+use std::path::PathBuf;
+
+use cluster_api::invitations::InvitationAcceptance;
+use cluster_api::logins::CompletedLogin;
+use cluster_api::{ClientError, ServerUrl};
+use cluster_daemon::client::{ApiClient, Call, Credentials};
+use cluster_daemon::invitation::candidates;
+use cluster_daemon::user_invitation::{InvitedAccount, UserInvitation};
+
+use super::login::stored::LoginFiles;
+use super::logout::is_of_cluster;
+use super::password::new_password;
+use crate::client::ConfigClient;
+use crate::context::Context;
+use crate::error::{CommandError, diagnose};
+use crate::settings::{Secret, Settings, read_secret};
+
+/// The working copy's name in the current directory, unless the user names one.
+const DEFAULT_DIRECTORY: &str = "conf";
+const NEW_INVITATION_HINT: &str = "copy the whole line that `eccfg user invite NAME` has printed for an administrator";
+
+/// Set up this machine with an invitation: log in, and create a working copy
+///
+/// Checks the servers against the CA's fingerprint in the invitation, and asks you for a new password. With an
+/// invitation of `eccfg user invite --provider`, you log in with a browser instead. The login is stored in
+/// ~/.config/eccluster, as by `eccfg login`.
+///
+/// The working copy is --wc DIR, by default ./conf. Plain `git push` works there too. If this machine reaches the
+/// servers at another address, add --server.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg connect ecinvite_…
+  eccfg connect --token-file invitation.txt --wc ~/conf")]
+pub struct Args {
+    /// The invitation of `eccfg user invite`; other users of this machine can see it here, but not in --token-file
+    #[arg(value_name = "INVITATION")]
+    invitation: Option<String>,
+    /// Read the new password from the first line of standard input
+    #[arg(long)]
+    password_stdin: bool,
+}
+
+/// The `--json` output.
+#[derive(serde::Serialize)]
+struct ConnectedJson {
+    #[serde(flatten)]
+    login: CompletedLogin,
+    working_copy: Option<PathBuf>,
+}
+
+/// The cluster of the invitation, one of whose servers has proved to belong to its CA.
+struct Cluster {
+    /// That server comes first.
+    servers: Vec<ServerUrl>,
+    ca_pem: String,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let invitation = read_invitation(args, cx)?;
+    let settings = cx.settings_without_login()?;
+    cx.use_proxy(&settings)?;
+    let cluster = Cluster::find(&invitation, &settings).await?;
+    let anonymous = cluster.client(Credentials::None)?;
+
+    // Check this machine while the invitation is still valid.
+    let files = LoginFiles::of(&cx.environment)?;
+    let is_known = is_configured(&files, &anonymous)?;
+    files.create_directory()?;
+    let root = settings.wc.or(settings.wc_default).unwrap_or_else(|| DEFAULT_DIRECTORY.into());
+    let root = cx.environment.absolute(&root);
+    let existing = checkout::existing(&root, &anonymous)?;
+
+    let password = match &invitation.account {
+        Some(account) => Some(accept(account, args, &anonymous, cx).await?),
+        None => None,
+    };
+    // From here on, `eccfg login` needs no options, should a later step fail.
+    if !is_known {
+        files.store_cluster(&cluster.servers, &cluster.ca_pem)?;
+    }
+    let (token, login) = match invitation.account.zip(password) {
+        Some((account, password)) => log_in_with_password(&cluster, account.name, &password, cx).await?,
+        None => log_in_through_provider(&anonymous, cx).await?,
+    };
+    files.store(&token, &anonymous, cx)?;
+    cx.ui.progress(format!("Logged in as {} until {}", login.user, login.expires))?;
+
+    let client = cluster.client(Credentials::Bearer(token.into()))?;
+    let wc = match existing {
+        Some(wc) => Some(wc),
+        None => checkout::create(&root, &client, cx).await?,
+    };
+    if let Some(wc) = &wc {
+        checkout::share_login_with_git(wc, &files.token, &client, cx).await;
+    }
+    if cx.ui.json() {
+        cx.ui.json_document(&ConnectedJson { login, working_copy: wc.map(|wc| wc.root().to_owned()) })?;
+    } else if wc.is_some() {
+        cx.ui.progress(format!("Edit the files in {}, and run `eccfg commit` there.", root.display()))?;
+    }
+    Ok(0)
+}
+
+impl Cluster {
+    async fn find(invitation: &UserInvitation, settings: &Settings) -> Result<Self, CommandError> {
+        // Variables and files may name the servers of another cluster.
+        let given = if settings.has_server_option { settings.servers.as_slice() } else { &[] };
+        let mut servers = candidates(given, &invitation.servers);
+        let (pinned, _) = ApiClient::pinned(servers.clone(), invitation.ca)?;
+        // During a rotation, the answer has both CAs.
+        let ca_pem = pinned.get_bytes("/api/v1/ca", 1 << 20).await.map_err(not_reached)?;
+        let first = pinned.preferred_server();
+        servers.sort_by_key(|server| *server != first);
+        Ok(Self { servers, ca_pem: String::from_utf8_lossy(&ca_pem).into_owned() })
+    }
+
+    fn client(&self, credentials: Credentials) -> Result<ConfigClient, CommandError> {
+        Ok(ConfigClient::new(ApiClient::new(self.servers.clone(), &self.ca_pem, credentials)?, self.ca_pem.clone()))
+    }
+}
+
+fn read_invitation(args: &Args, cx: &Context<'_>) -> Result<UserInvitation, CommandError> {
+    let line = match (&args.invitation, &cx.options.token_file) {
+        (Some(text), _) => Secret::new(text.as_str()),
+        (None, Some(file)) => read_secret(&cx.environment.absolute(file), "invitation")?,
+        (None, None) => return Err(CommandError::usage("no invitation was given", NEW_INVITATION_HINT)),
+    };
+    // A file may have the whole command.
+    let text = line.expose().split_whitespace().last().unwrap_or_default();
+    text.parse::<UserInvitation>().map_err(|error| CommandError::usage(error.to_string(), NEW_INVITATION_HINT))
+}
+
+fn not_reached(error: ClientError) -> CommandError {
+    let (message, hint) = if error.is_about_certificate() {
+        (
+            "no server has proved that it belongs to the invitation's cluster",
+            "if the CA was replaced, ask for a new invitation",
+        )
+    } else {
+        (
+            "no server of the invitation answers",
+            "if this machine reaches a server at another address, add --server ADDRESS",
+        )
+    };
+    CommandError::caused_by(message, error).or_hint(&format!("the invitation was not used; {hint}"))
+}
+
+/// Whether `eccfg.toml` names this cluster already. Fails if it may name another one.
+fn is_configured(files: &LoginFiles, client: &ConfigClient) -> Result<bool, CommandError> {
+    let config = &files.config;
+    if !config.exists() {
+        return Ok(false);
+    }
+    let has_servers = !Settings::servers_of_file(config)?.is_empty();
+    match Settings::ca_of_file(config)? {
+        Some(ca) if has_servers && is_of_cluster(client, &ca) => Ok(true),
+        None if !has_servers && !Settings::has_secret(config)? => Ok(false),
+        _ => Err(CommandError::failed(format!("{} has settings that are not those of this cluster", config.display()))
+            .or_hint("the invitation was not used; move that file away, or set XDG_CONFIG_HOME to another directory")),
+    }
+}
+
+/// Uses up the invitation, and returns the password that the user has chosen.
+async fn accept(
+    account: &InvitedAccount,
+    args: &Args,
+    client: &ConfigClient,
+    cx: &mut Context<'_>,
+) -> Result<Secret, CommandError> {
+    let password = new_password(args.password_stdin, &account.name, cx)?;
+    let request = InvitationAcceptance { secret: account.secret.to_string(), password: password.expose().to_owned() };
+    match client.api().send(Call::post("/api/v1/invitations/accept").json(&request)?).await {
+        Ok(_) => Ok(password),
+        Err(error) if error.status() == Some(422) => Err(CommandError::caused_by("the password is refused", error)
+            .or_hint("the invitation was not used; run the command again")),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn log_in_with_password(
+    cluster: &Cluster,
+    user: String,
+    password: &Secret,
+    cx: &Context<'_>,
+) -> Result<(String, CompletedLogin), CommandError> {
+    let client =
+        cluster.client(Credentials::Basic { username: user.clone(), password: password.expose().to_owned().into() })?;
+    match super::login::create_token(&client, None, cx).await {
+        Ok(created) => Ok((created.token, CompletedLogin { user, expires: created.expires })),
+        Err(error) => {
+            let message = format!("the password is set, but the login has failed: {}", diagnose(&error).message);
+            Err(CommandError::failed(message).or_hint(&format!("run `eccfg login --username {user}`")))
+        }
+    }
+}
+
+async fn log_in_through_provider(
+    client: &ConfigClient,
+    cx: &mut Context<'_>,
+) -> Result<(String, CompletedLogin), CommandError> {
+    super::login::through_provider(client, None, cx).await?.ok_or_else(|| {
+        CommandError::failed(format!(
+            "the server {} has no OpenID provider",
+            client.api().preferred_server().authority()
+        ))
+        .or_hint("ask an administrator to set up single sign-on, or to run `eccfg user invite NAME`")
+    })
+}

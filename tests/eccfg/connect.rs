@@ -1,0 +1,158 @@
+//! `eccfg user invite` and `eccfg connect`, on a machine that knows nothing of the cluster.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use cluster_daemon::user_invitation::UserInvitation;
+use lab::{Server, eccluster, fails, git, ok};
+use serde_json::Value;
+use tempfile::TempDir;
+
+struct Laptop {
+    home: TempDir,
+}
+
+impl Laptop {
+    fn new() -> Laptop {
+        // The paths get into a command for a shell.
+        Laptop { home: tempfile::Builder::new().prefix("ann's home").tempdir().unwrap() }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn eccfg(&self, line: &str) -> Command {
+        let mut command = eccluster(self.home.path());
+        command.current_dir(self.home.path()).arg("eccfg").args(line.split_whitespace());
+        command
+    }
+
+    /// `arguments` begin with the invitation.
+    fn connect(&self, arguments: &str, password: &str) -> Command {
+        fs::write(self.path("password"), password).unwrap();
+        let mut command = self.eccfg(&format!("connect {arguments} --password-stdin"));
+        command.stdin(fs::File::open(self.path("password")).unwrap());
+        command
+    }
+
+    /// Commits a new file with plain git, and returns the command that pushes it.
+    fn push(&self, directory: &str, file: &str) -> Command {
+        let directory = self.path(directory);
+        fs::write(directory.join(file), "by git\n").unwrap();
+        ok(git(&directory).args(["add", file]));
+        ok(git(&directory).args(["commit", "-m", file]));
+        let mut push = git(&directory);
+        push.arg("push");
+        push
+    }
+}
+
+fn admin(server: &Server, line: &str) -> String {
+    let mut eccfg = server.eccfg(server.dir.path());
+    ok(eccfg.env_remove("ECCFG_WC").current_dir(server.dir.path()).args(line.split_whitespace()))
+}
+
+/// Returns the invitation in the last line that a command prints.
+fn invite(server: &Server, line: &str) -> String {
+    let printed = admin(server, line);
+    printed.lines().last().unwrap().strip_prefix("eccfg connect ").expect(&printed).to_owned()
+}
+
+#[test]
+fn one_command_leads_to_commits_and_pushes() {
+    let server = Server::start();
+    let invitation = invite(&server, "user add ann --role committer --invite");
+    let laptop = Laptop::new();
+    let printed = ok(&mut laptop.connect(&invitation, "a-long-password"));
+    assert!(printed.starts_with("Logged in as ann until "), "{printed}");
+
+    ok(&mut laptop.push("conf", "default/one"));
+    ok(&mut laptop.push("conf/global", "two"));
+    fs::write(laptop.path("conf/default/three"), "by eccfg\n").unwrap();
+    ok(&mut laptop.eccfg("commit --wc conf --add-all -m Three"));
+    ok(&mut laptop.push("conf", "default/four"));
+    let log = admin(&server, "log --repo default");
+    assert!(["default/one", "Three", "default/four", "ann"].iter().all(|text| log.contains(text)), "{log}");
+    assert!(!fs::read_to_string(laptop.path("conf/.git/config")).unwrap().contains("ect_"));
+
+    let other = Laptop::new();
+    assert!(fails(&mut other.connect(&invitation, "a-long-password")).contains("the invitation was used already"));
+    assert!(!other.path("conf").exists() && !other.path(".config/eccluster/eccfg.toml").exists());
+
+    // A second invitation replaces a forgotten password, and keeps the working copy.
+    ok(&mut laptop.eccfg("logout"));
+    let mut push = laptop.push("conf", "default/five");
+    fails(&mut push);
+    fs::write(laptop.path("line"), admin(&server, "user invite ann")).unwrap();
+    let json: Value =
+        serde_json::from_str(&ok(&mut laptop.connect("--token-file line --json", "another-one"))).unwrap();
+    assert!(json["user"] == "ann" && json["working_copy"].as_str().unwrap().ends_with("/conf"), "{json}");
+    ok(&mut push);
+}
+
+#[test]
+fn mistakes_leave_the_invitation_valid() {
+    let server = Server::start();
+    let stranger = Server::start();
+    let invitation = invite(&server, "user add ann --role committer --invite");
+    let laptop = Laptop::new();
+    let refusal = |arguments: &str| fails(&mut laptop.connect(arguments, "a-long-password"));
+
+    assert!(refusal(&invitation[..invitation.len() - 1]).contains("truncated or mistyped"));
+    assert!(refusal(&format!("{invitation} --server {}", stranger.url())).contains("no server has proved"));
+    let other_ca = invite(&stranger, "user invite --provider").parse::<UserInvitation>().unwrap().ca;
+    let misled = UserInvitation { ca: other_ca, ..invitation.parse().unwrap() };
+    assert!(refusal(&misled.expose()).contains("no server has proved"));
+    assert!(fails(&mut laptop.connect(&invitation, "short")).contains("the invitation was not used"));
+    assert!(fails(&mut laptop.eccfg(&format!("connect {invitation}"))).contains("--password-stdin"));
+
+    // The laptop belongs to another cluster.
+    ok(&mut laptop.connect(&invite(&stranger, "user add ann --role reader --invite"), "a-long-password"));
+    let settings = laptop.path(".config/eccluster/eccfg.toml");
+    assert!(refusal(&invitation).contains("has settings that are not those of this cluster"));
+    fs::write(&settings, "# Mine\n").unwrap();
+    assert!(refusal(&invitation).contains("is no working copy of this cluster"));
+
+    ok(&mut laptop.connect(&format!("{invitation} --wc second"), "a-long-password"));
+    assert!(fs::read_to_string(settings).unwrap().ends_with("# Mine\n"));
+    ok(&mut laptop.push("second", "default/one"));
+}
+
+#[test]
+fn working_copy_follows_the_accounts_limits() {
+    let server = Server::start();
+    admin(&server, "subcluster create staging");
+    let tester = Laptop::new();
+    let invitation = invite(&server, "user add tess --role reader --path staging:** --path global:** --invite");
+    ok(&mut tester.connect(&invitation, "a-long-password"));
+    assert!(fs::read_to_string(tester.path("conf/.git/config")).unwrap().contains("/staging.git"));
+
+    let writer = Laptop::new();
+    let invitation = invite(&server, "user add walt --role reader --path default:default/www --invite");
+    let output = writer.connect(&invitation, "a-long-password").output().unwrap();
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("no working copy was created"));
+    assert!(!writer.path("conf").exists());
+    assert!(ok(&mut writer.eccfg("user show")).contains("default:default/www"));
+}
+
+#[test]
+fn options_and_files_take_the_same_servers() {
+    let server = Server::start();
+    admin(&server, "subcluster create staging");
+    let laptop = Laptop::new();
+    ok(&mut laptop.connect(&invite(&server, "user add ann --role reader --invite"), "a-long-password"));
+    let address = server.address();
+    let forms = [address.to_string(), format!("https://{address}/"), format!("https://{address}/default.git")];
+    for (number, form) in forms.iter().enumerate() {
+        let settings = format!("server = \"{form}\"\nca = \"ca.pem\"\ntoken_file = \"token\"\n");
+        fs::write(laptop.path(".config/eccluster/eccfg.toml"), settings).unwrap();
+        assert_eq!(ok(&mut laptop.eccfg("subcluster leader")), "n1\n", "{form}");
+        assert_eq!(ok(&mut laptop.eccfg(&format!("subcluster master --server {form}"))), "n1\n", "{form}");
+        ok(&mut laptop.eccfg(&format!("bootstrap {form} --wc copy{number}")));
+    }
+    for arguments in [format!("https://{address}/staging.git --wc a"), "--subcluster staging --wc b".to_owned()] {
+        assert!(ok(&mut laptop.eccfg(&format!("bootstrap {arguments}"))).contains("Checked out staging"));
+    }
+}
