@@ -215,14 +215,14 @@ impl Drop for Up {
     }
 }
 
-/// What `up` prints about a ready cluster.
+/// What `up` prints about a ready cluster, and what its file of details says.
 struct Summary {
     first_line: String,
     nodes: Vec<NodeSummary>,
     password_file: PathBuf,
     ca: PathBuf,
     git_url: String,
-    /// The commands to try.
+    /// The commands that prepare a shell, and those of the present step of the tour.
     commands: Vec<String>,
     /// It warns that changes are not checked.
     unchecked: bool,
@@ -239,20 +239,19 @@ struct NodeSummary {
 
 impl Summary {
     fn parse(output: &str) -> Summary {
+        let details = lab::up::details(output);
         let after = |label: &str| {
-            let line = output.lines().find_map(|line| line.trim_start().strip_prefix(label));
-            line.unwrap_or_else(|| panic!("no line begins with {label:?} in:\n{output}")).trim().to_owned()
+            let line = details.lines().find_map(|line| line.trim_start().strip_prefix(label));
+            line.unwrap_or_else(|| panic!("no line begins with {label:?} in:\n{details}")).trim().to_owned()
         };
-        let commands = output.lines().skip_while(|line| !line.starts_with("Try, ")).skip(1);
-        let commands = commands.take_while(|line| !line.starts_with("Commits appear"));
         Summary {
-            first_line: output.lines().next().unwrap_or_default().to_owned(),
-            nodes: output.lines().filter_map(NodeSummary::parse).collect(),
+            first_line: details.lines().next().unwrap_or_default().to_owned(),
+            nodes: details.lines().filter_map(NodeSummary::parse).collect(),
             password_file: after("user          admin, password in ").into(),
             git_url: after("git   "),
             ca: after("certificate   ").into(),
-            commands: commands.filter(|line| line.starts_with("  ")).map(|line| line.trim().to_owned()).collect(),
-            unchecked: output.contains("Changes are not checked before they are installed"),
+            commands: commands_after("Try, ", output),
+            unchecked: details.contains("Changes are not checked before they are installed"),
         }
     }
 
@@ -265,6 +264,12 @@ impl Summary {
     fn addresses(&self) -> Vec<(String, String, SocketAddr)> {
         self.nodes.iter().map(|node| (node.name.clone(), node.url.clone(), node.web)).collect()
     }
+}
+
+/// The indented lines after the one that begins with `heading`.
+fn commands_after(heading: &str, output: &str) -> Vec<String> {
+    let lines = output.lines().skip_while(|line| !line.starts_with(heading));
+    lines.filter_map(|line| line.strip_prefix("  ")).map(str::to_owned).collect()
 }
 
 impl NodeSummary {
@@ -358,7 +363,7 @@ fn session(privileges: Privileges, options: &[&str]) {
     let before = files_outside(&user);
     let (mut up, summary) = user.first_up(options);
     check_summary(&user, &summary, &up);
-    run_printed_commands(&user, &summary);
+    follow_tour(&user, &summary, &mut up);
     use_git_and_curl(&user, &summary, &mut up);
     second_instance_is_refused(&user);
 
@@ -366,7 +371,7 @@ fn session(privileges: Privileges, options: &[&str]) {
     let password = std::fs::read_to_string(&summary.password_file).unwrap();
     let (mut up, resumed) = user.resume(up, || {}, &[]);
     assert_eq!(resumed.addresses(), summary.addresses());
-    assert_eq!(resumed.commands, summary.commands);
+    assert_eq!(resumed.commands, summary.commands[..3], "the tour is over");
     assert_eq!(std::fs::read_to_string(&resumed.password_file).unwrap(), password);
     let log = user.shell(&resumed.eccfg("log"));
     assert!(log.contains("r7  ") && log.contains("By git") && log.contains("Say hello"), "{log}");
@@ -406,7 +411,11 @@ fn check_summary(user: &User, summary: &Summary, up: &Up) {
     assert!(password.trim_end().chars().all(|c| c.is_ascii_alphanumeric()) && password.len() > 16, "not plain");
     assert_eq!(std::fs::metadata(&summary.password_file).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(std::fs::read_to_string(&summary.ca).unwrap().contains("BEGIN CERTIFICATE"));
-    assert!(up.output().contains("your browser will show a warning"), "{}", up.output());
+    let output = up.output();
+    let (progress, ready) = output.split_once("Your browser will warn you").expect(&output);
+    assert!(progress.contains(&format!("- preparing node {count} of {count}")), "{output}");
+    let ready: Vec<&str> = ready.lines().take_while(|line| !line.starts_with("Commits appear")).collect();
+    assert!(ready.len() <= 20 && ready[2].contains("/login#") && !output.contains("Step 2"), "{output}");
     let dir = user.home.path().join(".local/state/eccluster/up").display().to_string();
     user.shell(&format!(". {dir}/env; eccfg backup --verify --key {dir}/backup.key {dir}/backup.age"));
     let examination = user.shell(&format!(". {dir}/env; eccfg doctor --all || true"));
@@ -421,20 +430,35 @@ fn check_summary(user: &User, summary: &Summary, up: &Up) {
     assert_eq!(namespaces.into_iter().flatten().collect::<BTreeSet<_>>().len(), expected);
 }
 
-/// Plays the printed commands in one shell. Only the commit of the mistake fails.
-fn run_printed_commands(user: &User, summary: &Summary) {
-    let mut script = "exec 2>&1\n".to_owned();
-    for command in &summary.commands {
-        assert!(command.replace(user.home.path().to_str().unwrap(), "/home/ada").len() <= 78, "{command}");
-        script += &format!("{command} || echo \"status $?\"\n");
-    }
-    let output = user.shell(&script);
+/// Plays each step of the tour when it appears. Only the commit of the mistake fails.
+fn follow_tour(user: &User, summary: &Summary, up: &mut Up) {
+    let (preparation, first_step) = summary.commands.split_at(3);
+    let play = |step: &[String]| {
+        let mut script = "exec 2>&1\n".to_owned();
+        for command in preparation.iter().chain(step) {
+            assert!(command.replace(user.home.path().to_str().unwrap(), "/home/ada").len() <= 78, "{command}");
+            script += &format!("{command} || echo \"status $?\"\n");
+        }
+        user.shell(&script)
+    };
     let healthy = format!("of default is healthy on {} node", summary.nodes.len());
-    let (before, after) = output.split_once("\nstatus 1\n").expect(&output);
-    assert!(before.contains(&format!("Revision 3 {healthy}")) && before.contains("<p>Hello</p>"), "{output}");
-    assert!(before.contains("  failed: check of web") && before.contains("unknown key \"colour\""), "{output}");
-    assert!(after.starts_with("<p>Hello</p>") && after.contains(&format!("Revision 5 {healthy}")), "{output}");
-    assert_eq!(output.matches("\nstatus ").count(), 1, "{output}");
+    let good = play(first_step);
+    assert!(good.contains(&format!("Revision 3 {healthy}")) && good.contains("<p>Hello</p>"), "{good}");
+
+    let mistake = eventually("the second step is printed whole", || {
+        Some(commands_after("Step 2 of 3", &up.output())).filter(|commands| commands.len() == 3)
+    });
+    let bad = play(&mistake);
+    let (before, after) = bad.split_once("\nstatus 1\n").expect(&bad);
+    assert!(before.contains("  failed: check of web") && before.contains("unknown key \"colour\""), "{bad}");
+    assert!(after.starts_with("<p>Hello</p>"), "{bad}");
+
+    let undo = commands_after("Step 3 of 3", &up.wait_for("eccfg revert"));
+    assert_eq!(undo, ["eccfg revert --commit r4 --wait"]);
+    let reverted = play(&undo);
+    assert!(reverted.contains(&format!("Revision 5 {healthy}")), "{reverted}");
+    assert_eq!((good + &bad + &reverted).matches("\nstatus ").count(), 1);
+    up.wait_for("That was the tour");
 }
 
 /// Commits a page for one node through that node's server.
@@ -559,7 +583,7 @@ fn virtual_address_leaves_a_killed_owner() {
     needs(&[Root]);
     let user = User::new(Privileges::Current);
     let (up, _) = user.first_up(&[]);
-    let output = up.output();
+    let output = lab::up::details(&up.output());
     let line = output.lines().find_map(|line| line.trim_start().strip_prefix("web  ")).expect("an address is printed");
     let address = line.trim().strip_prefix("http://").unwrap().split('/').next().unwrap().parse().unwrap();
     let owner = || Some(page_at(address)?.split_once("<small>node ")?.1.split(',').next()?.to_owned());

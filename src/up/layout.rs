@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/up.toml            the ports, so that clone URLs stay valid, and whether the nodes are connected by a bridge
 //! DIR/lock               held while `up` runs
+//! DIR/details.txt        the processes, addresses and credential files of the last start
 //! DIR/env                to be sourced: the cluster's address and credentials for eccfg
 //! DIR/netrc              the admin user for curl (0600)
 //! DIR/git-credentials    the admin user for git's credential store (0600)
@@ -115,6 +116,10 @@ impl Layout {
 
     pub(crate) fn working_copy(&self) -> PathBuf {
         self.dir.join("work")
+    }
+
+    pub(crate) fn details(&self) -> PathBuf {
+        self.dir.join("details.txt")
     }
 
     pub(crate) fn backup(&self) -> PathBuf {

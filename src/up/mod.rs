@@ -8,6 +8,7 @@
 //!
 //! Nothing is simulated, and a real cluster needs nothing of this.
 
+mod details;
 mod documents;
 mod forward;
 mod launch;
@@ -24,6 +25,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use anyhow::Context as _;
+use cluster_daemon::os::files::write_atomic;
 use dir_lock::{DirLock, Owner};
 use tokio::process::Child;
 use tokio::sync::{mpsc, watch};
@@ -31,6 +34,7 @@ use tokio::task::JoinSet;
 
 use layout::Layout;
 use node::{Capabilities, Event, Node, Role};
+use tour::Tour;
 
 /// The smallest cluster that survives the loss of a node.
 const DEFAULT_NODES: u8 = 3;
@@ -41,6 +45,9 @@ const EVENT_QUEUE: usize = 64;
 /// Run a cluster on this machine and show its commits as they arrive; Ctrl-C ends it, the same command
 /// resumes it
 #[derive(clap::Args)]
+#[command(after_help = "Examples:
+  eccluster up
+  eccluster up --nodes 5 --dir /tmp/five")]
 pub(crate) struct Options {
     /// The number of nodes [default: 3, or as many as the cluster has]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=9))]
@@ -97,11 +104,13 @@ async fn run(options: Options) -> anyhow::Result<()> {
     })?;
     let mut ending = Ending::new()?;
     let count = count(options.nodes, layout.node_count()?)?;
+    show::line(&format!("Starting a cluster in {}", layout.dir().display()));
     let capabilities = node::probe_capabilities(&layout).await?;
     let opened = layout.open_ports(count, capabilities.bridge.is_some())?;
     let servers: Vec<_> = opened.iter().map(|(ports, _)| ports.server_address()).collect();
     let mut nodes = Vec::new();
     for (number, opened) in (1..=count).zip(opened) {
+        show::progress(&format!("preparing node {number} of {count}"));
         nodes.push(Arc::new(Node::prepare(&layout, number, opened, &servers, &capabilities).await?));
     }
     layout.write_credentials(&servers)?;
@@ -133,7 +142,7 @@ fn count(asked: Option<u8>, has: u8) -> anyhow::Result<u8> {
     Ok(count)
 }
 
-/// Prints how to reach the cluster once it serves, then its commits and process events.
+/// Prints how to reach the cluster once it serves, then its commits, the steps of the tour, and process events.
 async fn print_events(
     layout: &Layout,
     capabilities: &Capabilities,
@@ -142,6 +151,40 @@ async fn print_events(
     cluster: &mut Cluster,
 ) -> anyhow::Result<()> {
     let client = show::Client::new(layout, &cluster.nodes)?;
+    show::progress("waiting until all servers vote");
+    let pids = started_processes(cluster, capabilities).await?;
+    client.wait_ready(cluster.nodes.len()).await?;
+    show::progress("preparing the web page, a backup and your working copy");
+    furnish(layout, &client, &cluster.nodes, address.is_some(), joining).await;
+
+    let details = details::text(layout, capabilities, &cluster.nodes, &pids, address.map(|address| address.port));
+    write_atomic(&layout.details(), details.as_bytes(), 0o644)?;
+    let first = cluster.nodes.first().context("the cluster has no node")?;
+    let mut tour = Tour::new(first.web_address(), &client.page_revisions().await?);
+    let mut news = client.follow_commits().await?;
+    show::console(first, client.login_link().await.as_deref());
+    show::line(&tour.beginning(layout));
+    show::line(&format!("Addresses and credentials are listed in {}", layout.details().display()));
+    show::line("Commits appear below as they arrive, and so does the next step. Ctrl-C ends the cluster.");
+    loop {
+        tokio::select! {
+            Some((name, event)) = cluster.events.recv() => show::event(&name, event)?,
+            Some(news) = news.recv() => {
+                show::line(&news.line);
+                if let Some(step) = news.page_revision.and_then(|revision| tour.advance(revision)) {
+                    show::line(&step);
+                }
+            }
+            else => return Ok(()),
+        }
+    }
+}
+
+/// Waits until all programs run, and returns their node, role and process id.
+async fn started_processes(
+    cluster: &mut Cluster,
+    capabilities: &Capabilities,
+) -> anyhow::Result<Vec<(String, Role, u32)>> {
     let mut pids = Vec::new();
     while pids.len() < cluster.nodes.len() * Role::all(&capabilities.network).len() {
         let Some((name, event)) = cluster.events.recv().await else { anyhow::bail!("every process ended") };
@@ -150,36 +193,28 @@ async fn print_events(
             other => show::event(&name, other)?,
         }
     }
-    client.wait_ready(cluster.nodes.len()).await?;
-    if let Err(error) = client.first_documents(layout, address.is_some()).await {
+    Ok(pids)
+}
+
+/// Gives the cluster what a first visit needs. The cluster also runs without these things, so a failure is only printed.
+async fn furnish(layout: &Layout, client: &show::Client, nodes: &[Arc<Node>], has_address: bool, joining: &[String]) {
+    if let Err(error) = client.first_documents(layout, has_address).await {
         // An operator's documents may contradict them, and the cluster runs without them.
         show::line(&format!("The first documents are missing: {error:#}"));
     }
-    if address.is_some()
+    if has_address
         && !joining.is_empty()
         && let Err(error) = members::admit(client.api(), joining).await
     {
         show::line(&format!("The virtual address does not move to {}: {error:#}", joining.join(", ")));
     }
-    if let Err(error) = ensure_backup(layout, &client, &cluster.nodes).await {
+    if let Err(error) = ensure_backup(layout, client, nodes).await {
         show::line(&format!("The cluster has no backup: {error:#}"));
     }
-    if let Some(first) = cluster.nodes.first()
+    if let Some(first) = nodes.first()
         && let Err(error) = first.check_out(layout).await
     {
-        show::line(&format!("The working copy for the commands below is missing: {error:#}"));
-    }
-    let mut commits = client.follow_commits().await?;
-    let link = client.login_link().await;
-    show::summary(layout, capabilities, &cluster.nodes, &pids);
-    show::ways_in(&cluster.nodes, link.as_deref(), address.map(|address| address.port));
-    show::commands(layout, &cluster.nodes);
-    loop {
-        tokio::select! {
-            Some((name, event)) = cluster.events.recv() => show::event(&name, event)?,
-            Some(commit) = commits.recv() => show::line(&commit),
-            else => return Ok(()),
-        }
+        show::line(&format!("The working copy for the tour is missing: {error:#}"));
     }
 }
 

@@ -220,7 +220,7 @@ impl Node {
     pub(crate) async fn check_out(&self, layout: &Layout) -> anyhow::Result<()> {
         let root = layout.working_copy();
         if !root.join("default").exists() {
-            let arguments = ["bootstrap", "--clustername", "default", "--node", &self.name, "--wc"];
+            let arguments = ["bootstrap", "--subcluster", "default", "--node", &self.name, "--wc"];
             self.run(self.as_admin(layout).args(arguments).arg(root)).await?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The output of `eccluster up`: how to reach the cluster, then its commits, what becomes of them on the
+//! The output of `eccluster up`: its progress, how to reach the console, then its commits, what becomes of them on the
 //! nodes, and process events.
 
 use std::collections::BTreeMap;
@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 
 use super::documents::{self, FIRST_PAGE};
 use super::layout::Layout;
-use super::node::{Capabilities, Event, Network, Node, Role};
-use super::{network, tour};
+use super::node::{Event, Node};
+use super::tour;
 
 /// The timeout until all nodes serve; a first start creates keys and repositories.
 const READY_DEADLINE: Duration = Duration::from_secs(120);
@@ -53,69 +53,32 @@ pub(crate) fn event(node: &str, event: Event) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints which programs run where.
-pub(crate) fn summary(layout: &Layout, capabilities: &Capabilities, nodes: &[Arc<Node>], pids: &[(String, Role, u32)]) {
-    let count = nodes.len();
-    let (plural, network) = match (count, &capabilities.network) {
-        (1, Network::Own(why)) => ("node", format!("in a network namespace of its own ({why})")),
-        (1, Network::Host(why)) => ("node", format!("on loopback ports ({why})")),
-        (_, Network::Own(why)) => ("nodes", format!("each in a network namespace of its own ({why})")),
-        (_, Network::Host(why)) => ("nodes", format!("on loopback ports ({why})")),
-    };
-    line(&format!("A cluster of {count} {plural} runs in {}, {network}.", layout.dir().display()));
-    if let Some(why) = &capabilities.no_checks {
-        line(&format!("Changes are not checked before they are installed, only rolled back when they fail ({why})."));
-    }
-    if matches!(capabilities.network, Network::Host(_)) {
-        line("Without network namespaces it has no virtual address, no logs and no counts.");
-    }
-    line("");
-    for node in nodes {
-        let pid = |role: Role| {
-            pids.iter().rfind(|(name, of, _)| *name == node.name && *of == role).map_or(0, |(_, _, pid)| *pid)
-        };
-        let duravip = match capabilities.network {
-            Network::Own(_) => format!(", duravip pid {}", pid(Role::Duravip)),
-            Network::Host(_) => String::new(),
-        };
-        line(&format!(
-            "  {}  https://{}  ecconfigd pid {}, agent pid {}, web service http://{} pid {}{duravip}",
-            node.name,
-            node.address(),
-            pid(Role::Server),
-            pid(Role::Agent),
-            node.web_address(),
-            pid(Role::Web)
-        ));
+/// Prints what the start is doing now.
+pub(crate) fn progress(text: &str) {
+    line(&format!("- {text}"));
+}
+
+/// Prints the link to the console. With the secret of a login link, it needs no password.
+pub(crate) fn console(node: &Node, link: Option<&str>) {
+    line(if link.is_some() { "\nOpen the console with this link, which works once." } else { "\nOpen the console." });
+    line("Your browser will warn you, because it does not know this cluster's own CA.\n");
+    match link {
+        Some(secret) => line(&format!("  log in  https://{}/login#{secret}", node.address())),
+        None => line(&format!("  console  https://{}/", node.address())),
     }
 }
 
-/// Prints what to open in a browser.
-pub(crate) fn ways_in(nodes: &[Arc<Node>], link: Option<&str>, address_port: Option<u16>) {
-    let Some(first) = nodes.first() else { return };
-    line("");
-    line(&format!("  console       https://{}/", first.address()));
-    line("                your browser will show a warning, because it does not know this cluster's own CA: accept it");
-    if let Some(secret) = link {
-        line(&format!("  log in        https://{}/login#{secret}", first.address()));
-        line("                works once, for ten minutes, on this machine");
-    }
-    if let Some(port) = address_port {
-        let address = network::VIRTUAL_ADDRESS;
-        line(&format!("  web           http://127.0.0.1:{port}/ leads to {address}, which moves when its node fails"));
-    }
+/// What has happened in the cluster.
+pub(crate) struct News {
+    pub(crate) line: String,
+    /// The revision, if this is a commit to the page of the tour.
+    pub(crate) page_revision: Option<u64>,
 }
 
-/// Prints the credentials, and commands to try.
-pub(crate) fn commands(layout: &Layout, nodes: &[Arc<Node>]) {
-    let Some(first) = nodes.first() else { return };
-    line(&format!("  git           https://admin@{}/default.git", first.address()));
-    line(&format!("  user          admin, password in {}", layout.password().display()));
-    line(&format!("  certificate   {}", layout.ca().display()));
-    if layout.backup().exists() {
-        line(&format!("  backup        {}, key in {}", layout.backup().display(), layout.backup_key().display()));
+impl From<String> for News {
+    fn from(line: String) -> News {
+        News { line, page_revision: None }
     }
-    line(&tour::text(layout, first.web_address()));
 }
 
 /// A client with the credentials of the admin user.
@@ -185,6 +148,13 @@ impl Client {
         Ok(())
     }
 
+    /// The latest revisions that have changed the page of the tour, newest first.
+    pub(crate) async fn page_revisions(&self) -> anyhow::Result<Vec<u64>> {
+        let log = format!("/api/v1/repos/default/log?limit={}&path={}", tour::COMMITS, escape(FIRST_PAGE));
+        let log: Vec<LogEntry> = self.api.get_json(&log).await.context("cannot read the repository default")?;
+        Ok(log.iter().filter_map(|entry| entry.revision).collect())
+    }
+
     /// Whether the diagnosis of this moment misses a backup.
     pub(crate) async fn lacks_backup(&self) -> anyhow::Result<bool> {
         let findings: Vec<ClusterFinding> = self.api.get_json("/api/v1/findings?fresh=true").await?;
@@ -198,7 +168,7 @@ impl Client {
     }
 
     /// Follows the commits of all repositories from now on, formatted as lines.
-    pub(crate) async fn follow_commits(&self) -> anyhow::Result<mpsc::Receiver<String>> {
+    pub(crate) async fn follow_commits(&self) -> anyhow::Result<mpsc::Receiver<News>> {
         let (lines, receiver) = mpsc::channel(COMMIT_QUEUE);
         let repos: Vec<RepoInfo> = self.api.get_json("/api/v1/repos").await.context("cannot list the repositories")?;
         for repo in repos {
@@ -211,7 +181,7 @@ impl Client {
 
 /// Sends a line whenever the state of a node has changed: at its target, failed with the reason, silent,
 /// edited.
-async fn follow_nodes(api: ApiClient, lines: mpsc::Sender<String>) {
+async fn follow_nodes(api: ApiClient, lines: mpsc::Sender<News>) {
     let mut known = BTreeMap::new();
     while !lines.is_closed() {
         // While no server answers, the process events say why.
@@ -225,7 +195,7 @@ async fn follow_nodes(api: ApiClient, lines: mpsc::Sender<String>) {
             }
             let line = format!("{}  {summary}", node.name);
             let line = if node.health == Some(NodeHealth::Failed) { alarming(line) } else { line };
-            if lines.send(line).await.is_err() {
+            if lines.send(line.into()).await.is_err() {
                 return;
             }
         }
@@ -233,19 +203,21 @@ async fn follow_nodes(api: ApiClient, lines: mpsc::Sender<String>) {
     }
 }
 
-async fn follow(api: ApiClient, repo: RepoInfo, lines: mpsc::Sender<String>) {
+async fn follow(api: ApiClient, repo: RepoInfo, lines: mpsc::Sender<News>) {
     let path = format!("/api/v1/repos/{}/watch?after={}", escape(&repo.name), repo.revision);
     let mut events = api.events(&path, Some(repo.revision.to_string()));
     loop {
         match events.next_event().await {
             Ok(event) => {
                 let Ok(event) = serde_json::from_str::<WatchEvent>(&event.data) else { continue };
-                if lines.send(commit_line(&event)).await.is_err() {
+                let changes_page = event.repo == "default" && event.paths.iter().any(|path| path == FIRST_PAGE);
+                let news = News { line: commit_line(&event), page_revision: changes_page.then_some(event.revision) };
+                if lines.send(news).await.is_err() {
                     return;
                 }
             }
             Err(error) => {
-                let _ = lines.send(format!("cannot follow {}: {error}", repo.name)).await;
+                let _ = lines.send(format!("cannot follow {}: {error}", repo.name).into()).await;
                 return;
             }
         }

@@ -50,9 +50,9 @@ impl Cluster {
         self.output.lock().unwrap().clone()
     }
 
-    /// The rest of the line that begins with this label.
+    /// The rest of the line that begins with this label, in the output or in the file of details that it names.
     pub fn printed(&self, label: &str) -> String {
-        let output = self.output();
+        let output = self.output() + &details(&self.output());
         let line = output.lines().find_map(|line| line.trim_start().strip_prefix(label));
         line.unwrap_or_else(|| panic!("no {label:?} in {output}")).trim().to_owned()
     }
@@ -94,6 +94,12 @@ impl Cluster {
         signal(self.child.id(), Signal::SIGSTOP);
         signal(self.pid(node, "ecconfigd"), Signal::SIGKILL);
     }
+}
+
+/// Reads the file of details that the output of `up` names.
+pub fn details(output: &str) -> String {
+    let file = output.lines().find_map(|line| line.strip_prefix("Addresses and credentials are listed in "));
+    std::fs::read_to_string(file.expect(output)).unwrap()
 }
 
 impl Drop for Cluster {
