@@ -109,7 +109,7 @@ fn play(recipe: &str, debian: Debian) {
     // A change that clients see.
     machine.accept(2);
     machine.wait_for(2);
-    let working = if recipe == "files" { "unknown" } else { "healthy" };
+    let working = if recipe == "files" { "installed" } else { "healthy" };
     machine.wait_until_it_is(working);
 
     if !case.broken.is_empty() {

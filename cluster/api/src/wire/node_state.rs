@@ -33,6 +33,9 @@ impl fmt::Display for ServiceHealth {
 
 /// The reason of a service whose first probes have not decided its state yet.
 pub const NOT_PROBED: &str = "it was not probed yet";
+/// The reason of a service that has nothing to probe. Released agents send these words too.
+pub const NOTHING_TO_PROBE: &str = "it has neither `health` nor a unit";
+const INSTALLED: &str = "installed";
 
 /// A service of `agent.toml` on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,9 +64,22 @@ impl ServiceState {
     }
 }
 
+/// Returns the state of a service as text shows it: healthy, failing, installed or unknown.
+pub fn service_word(service: &ServiceState) -> String {
+    let has_nothing_to_probe = service.reason.as_deref() == Some(NOTHING_TO_PROBE);
+    match service.state {
+        ServiceHealth::Unknown if has_nothing_to_probe && service.skipped.is_empty() => INSTALLED.to_owned(),
+        state => state.to_string(),
+    }
+}
+
 impl fmt::Display for ServiceState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.state)?;
+        let word = service_word(self);
+        f.write_str(&word)?;
+        if word == INSTALLED {
+            return Ok(());
+        }
         if let Some(reason) = &self.reason {
             write!(f, ": {reason}")?;
         }

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster_api::sync::{blocking, locked};
-use cluster_api::{ServiceHealth, ServiceState, StepReport};
+use cluster_api::{NOTHING_TO_PROBE, ServiceHealth, ServiceState, StepReport};
 use cluster_documents::schema::agent::Watch;
 use eccfg_agent_core::Service;
 use eccfg_base::local_agent::{NO_FILES, NOT_PROBED};
@@ -99,7 +99,7 @@ impl Watcher {
                 let state = match watch {
                     _ if probes.contains_key(name) => known,
                     _ if *is_idle => unknown(NO_FILES),
-                    Some(_) => unknown("it has neither `health` nor a unit"),
+                    Some(_) => unknown(NOTHING_TO_PROBE),
                     None if known.state == ServiceHealth::Unknown && !known.skipped.is_empty() => known,
                     None => unknown("it has `watch = false`"),
                 };

@@ -15,7 +15,7 @@ use crate::fleet;
 ///
 /// The column RUNS shows the revisions that the service's files came from. A service is up to date if the newest
 /// revisions would not change it on that node. The state says whether it works: healthy, failing or unknown, as the
-/// node's agent has last reported it.
+/// node's agent has last reported it. A service that has neither a health command nor a unit is shown as installed.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Only the services of this node
