@@ -26,6 +26,7 @@ mod density;
 mod duplicates;
 mod keys;
 mod layers;
+mod logins;
 pub(crate) mod never_lists;
 mod nodes;
 mod paths;
@@ -268,6 +269,7 @@ impl Stage {
             }
             Self::Documents => {
                 block_lists::check(proposal, collector)?;
+                logins::check(proposal, collector)?;
                 nodes::check(proposal, collector)?;
                 if collector.is_empty() {
                     services::check(proposal, collector)?;

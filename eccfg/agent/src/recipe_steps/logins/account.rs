@@ -15,7 +15,7 @@ use crate::recipe_steps::machine::program::{attempt, print, run, run_with_input}
 
 /// The ids that Debian and Fedora give to people.
 const PERSONAL_IDS: RangeInclusive<u32> = 1000..=60_000;
-const ADMIN_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
+pub(super) const ADMIN_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
 /// The day of an expiry that has passed. It refuses every kind of login, which a locked password does not.
 const EXPIRED: &str = "1";
 /// `chage` shows a maximum age from this on as "never".
@@ -149,8 +149,7 @@ impl Account {
 
     pub(super) fn access(&self, shadow: &Shadow) -> Result<Access> {
         let name = &self.0.name;
-        let is_member =
-            |group: &&str| Group::from_name(group).ok().flatten().is_some_and(|group| group.mem.contains(name));
+        let is_member = |group: &&str| is_listed_in(group, name);
         Ok(Access {
             keys: attempt(&self.as_owner(READ_KEYS).each_ref().map(String::as_str))?.stdout,
             expiry: shadow.expiry.clone(),
@@ -204,6 +203,15 @@ impl Account {
         let home = self.0.dir.to_string_lossy();
         ["timeout", "5", "setpriv", &uid, &gid, "--init-groups", "sh", "-ec", script, &home].map(str::to_owned)
     }
+}
+
+pub(super) fn is_group(name: &str) -> bool {
+    matches!(Group::from_name(name), Ok(Some(_)))
+}
+
+/// False for an account's primary group.
+pub(super) fn is_listed_in(group: &str, account: &str) -> bool {
+    Group::from_name(group).ok().flatten().is_some_and(|group| group.mem.iter().any(|member| member == account))
 }
 
 /// An existing group of this name has rights that are not this person's.

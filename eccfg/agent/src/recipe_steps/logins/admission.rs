@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::account::Account;
 use super::key::Key;
 use super::list::Person;
-use super::pam;
+use super::{groups, pam};
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::program::{run, run_with_input};
@@ -40,7 +40,7 @@ impl<'a> Admission<'a> {
         if person.keys.is_empty() {
             return None;
         }
-        if let Some(barrier) = self.refused_account() {
+        if let Some(barrier) = self.refused_account(person) {
             return Some(barrier);
         }
         let all: Option<Vec<Barrier>> = person.keys.iter().map(|key| self.refused_key(key)).collect();
@@ -151,12 +151,9 @@ impl<'a> Admission<'a> {
         account.shadow().ok().is_none_or(|shadow| shadow.has_password && !shadow.is_locked)
     }
 
-    fn refused_account(&self) -> Option<Barrier> {
+    fn refused_account(&self, person: &Person) -> Option<Barrier> {
         let name = self.name;
-        let groups = match &self.account {
-            Some(account) => account.groups(),
-            None => Account::first_groups(name),
-        };
+        let groups = groups::after_reload(name, self.account.as_ref(), person);
         let has_group = |pattern: &str| groups.iter().any(|group| is_match(pattern, group));
         let methods = self.settings.value("AuthenticationMethods");
         let keyword = self.first_broken(&[
@@ -170,14 +167,9 @@ impl<'a> Admission<'a> {
             // Without that file, sshd takes every key for revoked.
             ("RevokedKeys", self.is_set("RevokedKeys") && !Path::new(&self.settings.value("RevokedKeys")).exists()),
         ])?;
-        let alternative = match (keyword, &self.account) {
-            ("AllowGroups", Some(_)) => {
-                format!("run `usermod -a -G GROUP {name}` with an allowed group")
-            }
-            ("AllowGroups", None) => {
-                format!("run `useradd -m -s /bin/bash -G GROUP {name}` with an allowed group")
-            }
-            ("RevokedKeys", _) => "create the file that it names".to_owned(),
+        let alternative = match keyword {
+            "AllowGroups" => format!("add an allowed group to the `groups` of {name}"),
+            "RevokedKeys" => "create the file that it names".to_owned(),
             _ => format!("remove {name} from the list"),
         };
         Some(self.barrier(keyword, &format!("shuts {name} out"), &alternative))

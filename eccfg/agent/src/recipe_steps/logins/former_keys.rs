@@ -16,7 +16,8 @@ pub(crate) fn displaced_keys(list: &[u8]) -> BTreeMap<String, Vec<String>> {
     let people: People = toml::from_str(&String::from_utf8_lossy(list)).unwrap_or_default();
     let record = read_record().unwrap_or_default();
     let mut displaced = BTreeMap::new();
-    for (name, person) in people.iter().filter(|(name, _)| !record.contains_key(*name)) {
+    // `absent` asks for the removal of all keys, and must not wait for a decision.
+    for (name, person) in people.iter().filter(|(name, person)| !record.contains_key(*name) && !person.absent) {
         let Ok(Some(account)) = Account::find(name) else { continue };
         for path in KEY_FILES.map(|file| account.expand(file)) {
             let lost = match account.read_file(&path) {

@@ -1,11 +1,12 @@
 //! The lists of people in `/etc/logins`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use cluster_documents::schema::prerequisites::is_account_name;
 use serde::Deserialize;
 
+use super::account::ADMIN_GROUPS;
 use crate::recipe_steps::error::{Error, Result, fail};
 use crate::recipe_steps::machine::files;
 
@@ -14,12 +15,15 @@ pub(crate) const DIRECTORY: &str = "/etc/logins";
 /// By the names of their accounts.
 pub(super) type People = BTreeMap<String, Person>;
 
-#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Person {
     /// Lines of `authorized_keys`.
     pub(super) keys: Vec<String>,
     pub(super) sudo: bool,
+    pub(super) groups: BTreeSet<String>,
+    /// The account is locked where it exists. [`read`] drops the other keys then.
+    pub(super) absent: bool,
 }
 
 impl Person {
@@ -45,6 +49,7 @@ pub(super) fn read(directory: &Path) -> Result<People> {
             }
         };
         for (name, person) in listed {
+            let person = if person.absent { Person { absent: true, ..Person::default() } } else { person };
             let mistake =
                 mistake(&name, &person).or_else(|| people.contains_key(&name).then_some("is in another file too"));
             if let Some(mistake) = mistake {
@@ -61,6 +66,12 @@ fn mistake(name: &str, person: &Person) -> Option<&'static str> {
     if !is_account_name(name) || name.contains(|c: char| c.is_ascii_uppercase()) {
         return Some("is not the name of an account");
     }
+    if !person.groups.iter().all(|group| is_account_name(group)) {
+        return Some("has an invalid name in `groups`");
+    }
+    if !person.sudo && ADMIN_GROUPS.iter().any(|group| person.groups.contains(*group)) {
+        return Some("has a group that gives sudo, and lacks `sudo = true`");
+    }
     let is_one_line = |key: &String| !key.trim().contains(['\n', '\r']) && !key.trim().is_empty();
     (!person.keys.iter().all(is_one_line)).then_some("has a key that is not one line")
 }
@@ -68,6 +79,14 @@ fn mistake(name: &str, person: &Person) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn absent_person_has_no_other_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "bob = { keys = ['k'], sudo = true, groups = ['adm'], absent = true }";
+        std::fs::write(dir.path().join("a.toml"), text).unwrap();
+        assert_eq!(read(dir.path()).unwrap()["bob"], Person { absent: true, ..Person::default() });
+    }
 
     #[test]
     fn mistakes_name_their_file() {
@@ -79,6 +98,8 @@ mod tests {
             ("[ALL]", "b.toml: \"ALL\" is not the name"),
             ("[alice]", "b.toml: \"alice\" is in another file"),
             ("[bob]\nkeys = [\"a\\nb\"]", "not one line"),
+            ("[bob]\ngroups = ['--root=/']", "invalid name in `groups`"),
+            ("[bob]\ngroups = ['wheel']", "lacks `sudo = true`"),
         ] {
             std::fs::write(dir.path().join("b.toml"), text).unwrap();
             let error = read(dir.path()).unwrap_err().to_string();

@@ -1,24 +1,26 @@
-//! People's accounts with their keys and sudo.
+//! People's accounts with their keys, groups and sudo.
 //!
 //! Invariants: only an account that a list has named is touched, and none of the system. No account or home is deleted.
 //! One that leaves the list is locked, unless that undoes the commit which has listed it: then it is as it was before.
+//! An `absent` account is locked in the same way, and is never created.
 
 mod account;
 mod admission;
 mod former_keys;
+mod groups;
 mod key;
 mod list;
 mod pam;
 mod proof;
 mod sudo;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use cluster_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
-use self::account::{Access, Account};
+use self::account::{ADMIN_GROUPS, Access, Account, is_group};
 pub(crate) use self::former_keys::displaced_keys;
 pub(crate) use self::list::DIRECTORY as LISTS_OF_PEOPLE;
 use self::list::{People, Person};
@@ -41,6 +43,8 @@ struct Given {
     since: u64,
     /// It has left the list, and is locked.
     has_left: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    groups: groups::Memberships,
 }
 
 pub(super) fn check(step: &Step) -> Result {
@@ -72,8 +76,9 @@ pub(super) fn reload(step: &Step) -> Result {
     for name in leaving {
         dismiss(&name, &mut record, step)?;
     }
-    for (name, person) in &people {
-        admit(name, person, &mut record, step)?;
+    let (absent, present): (Vec<_>, Vec<_>) = people.iter().partition(|(_, person)| person.absent);
+    for (name, person) in absent.into_iter().chain(present) {
+        follow_list(name, person, &mut record, step)?;
     }
     Ok(())
 }
@@ -81,8 +86,17 @@ pub(super) fn reload(step: &Step) -> Result {
 pub(super) fn probe(step: &Step) -> Result {
     let people = list::read(Path::new(list::DIRECTORY))?;
     let mut differences = Vec::new();
+    for name in people.iter().filter(|(_, person)| person.absent).map(|(name, _)| name) {
+        let Some(account) = Account::find(name)? else { continue };
+        if account.access(&account.shadow()?)?.expiry != Access::none().expiry {
+            differences.push(format!("{name} is listed as absent, and is not locked"));
+        }
+    }
     for (name, given) in read_record()? {
         let person = people.get(&name);
+        if person.is_some_and(|person| person.absent) {
+            continue;
+        }
         let Some(account) = Account::find(&name)? else {
             if person.is_some() {
                 differences.push(format!("{name} has no account"));
@@ -110,8 +124,11 @@ pub(super) fn probe(step: &Step) -> Result {
     fail_on(differences)
 }
 
-fn admit(name: &str, person: &Person, record: &mut Record, step: &Step) -> Result {
+fn follow_list(name: &str, person: &Person, record: &mut Record, step: &Step) -> Result {
     let account = Account::find(name)?;
+    if person.absent && account.is_none() {
+        return Ok(());
+    }
     // Undoing a departure lists nobody anew.
     let is_known = record.get(name).is_some_and(|given| !given.has_left || step.undoes.is_some());
     if !is_known {
@@ -119,27 +136,36 @@ fn admit(name: &str, person: &Person, record: &mut Record, step: &Step) -> Resul
             Some(account) => account.access(&account.shadow()?)?,
             None => Access::none(),
         };
-        if !person.sudo && !former.admin_groups.is_empty() {
+        if !person.sudo && !person.absent && !former.admin_groups.is_empty() {
             print(&format!(
                 "warning: {name} leaves {}, because the list gives no sudo",
                 former.admin_groups.join(" and ")
             ));
         }
-        record.insert(name.to_owned(), Given { former, since: step.revision, has_left: false });
+        record
+            .insert(name.to_owned(), Given { former, since: step.revision, has_left: false, groups: BTreeMap::new() });
     }
-    record.entry(name.to_owned()).and_modify(|given| given.has_left = false);
+    let given = record.get_mut(name).expect("it was known, or has just been inserted");
+    given.has_left = false;
+    groups::leave(name, &person.groups, &mut given.groups, step)?;
+    groups::record(name, person, &mut given.groups, step);
     store(record)?;
+
     let account = account.map_or_else(|| Account::create(name), Ok)?;
-    // A failure must not roll a departure back. The proof names the account.
-    let _ = account.stop_ageing();
-    if let Some(obstacle) = account.obstacle(&account.shadow()?) {
-        print(&format!("warning: {name} {obstacle}"));
+    if !person.absent {
+        // A failure must not roll a departure back. The proof names the account.
+        let _ = account.stop_ageing();
+        if let Some(obstacle) = account.obstacle(&account.shadow()?) {
+            print(&format!("warning: {name} {obstacle}"));
+        }
     }
+    groups::join(name, &account, person);
     account.set_access(&access_of(person, &record[name]))
 }
 
 fn dismiss(name: &str, record: &mut Record, step: &Step) -> Result {
-    let given = &record[name];
+    let given = record.get_mut(name).expect("only recorded accounts leave");
+    groups::leave(name, &BTreeSet::new(), &mut given.groups, step)?;
     let is_undone = !given.has_left && step.undoes.is_some_and(|after| given.since > after);
     let access = if is_undone { given.former.clone() } else { Access::none() };
     if let Some(account) = Account::find(name)? {
@@ -155,7 +181,16 @@ fn dismiss(name: &str, record: &mut Record, step: &Step) -> Result {
 
 /// A person with sudo keeps the groups that gave it before.
 fn access_of(person: &Person, given: &Given) -> Access {
-    let admin_groups = if person.sudo { given.former.admin_groups.clone() } else { Vec::new() };
+    if person.absent {
+        return Access::none();
+    }
+    let mut admin_groups = Vec::new();
+    for group in ADMIN_GROUPS.map(str::to_owned) {
+        let is_listed = person.groups.contains(&group) && is_group(&group);
+        if person.sudo && (is_listed || given.former.admin_groups.contains(&group)) {
+            admin_groups.push(group);
+        }
+    }
     Access { keys: person.authorized_keys(), expiry: String::new(), admin_groups }
 }
 

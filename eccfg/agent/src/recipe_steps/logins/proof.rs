@@ -12,7 +12,7 @@ use super::account::Account;
 use super::admission::{Admission, Barrier, has_expired};
 use super::key::Key;
 use super::list::{self, People, Person};
-use super::{read_record, sudo};
+use super::{groups, read_record, sudo};
 use crate::recipe_steps::error::{Error, Result};
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::openssh::Sshd;
@@ -37,6 +37,7 @@ pub(crate) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
             continue;
         };
         has_sudo.insert(name.as_str(), people.get(name).is_some_and(|person| person.sudo));
+        found.extend(people.get(name).and_then(|person| lacking_group(name, &account, person)));
         let Some(person) = people.get(name).filter(|person| !person.keys.is_empty()) else {
             continue;
         };
@@ -56,7 +57,9 @@ pub(super) fn new_refusals(people: &People) -> Vec<String> {
     };
     // If sshd does not answer, the proof warns of that after the reload.
     let sshd = Sshd::ask_if_installed().unwrap_or_default();
-    if !admits_an_admin(sshd.as_ref(), people) && admits_an_admin(sshd.as_ref(), &former) {
+    // An account that no list has named may be the only way in so far.
+    let locks_out = people.iter().any(|(name, person)| is_locked_anew(name, person, &former));
+    if !admits_an_admin(sshd.as_ref(), people) && (locks_out || admits_an_admin(sshd.as_ref(), &former)) {
         let mut refusals = vec!["the lists leave no person with a usable key and sudo".to_owned()];
         for (name, person) in people.iter().filter(|(_, person)| person.is_admin()) {
             let barrier = sshd.as_ref().and_then(|sshd| any_barrier(sshd, name, person));
@@ -65,7 +68,7 @@ pub(super) fn new_refusals(people: &People) -> Vec<String> {
         }
         return refusals;
     }
-    if former.iter().any(|(name, before)| loses_access(before, people.get(name))) {
+    if locks_out || former.iter().any(|(name, before)| loses_access(before, people.get(name))) {
         return Vec::new();
     }
     refused_additions(sshd.as_ref(), &former, people)
@@ -79,6 +82,18 @@ pub(crate) fn shut_out_by(sshd: &Sshd) -> Vec<Discrepancy> {
         return vec![discrepancy(Cause::Refused, "logins".to_owned(), message, barrier.remedy)];
     }
     people.iter().filter_map(|(name, person)| Some(overridden(name, any_barrier(sshd, name, person)?))).collect()
+}
+
+fn is_locked_anew(name: &str, person: &Person, former: &People) -> bool {
+    let was_absent = former.get(name).is_some_and(|before| before.absent);
+    person.absent && !was_absent && matches!(Account::find(name), Ok(Some(_)))
+}
+
+fn lacking_group(name: &str, account: &Account, person: &Person) -> Option<Discrepancy> {
+    let group = groups::lacking(account, person).pop()?;
+    let message = format!("{name} is not in the listed group {group}");
+    let remedy = format!("run `gpasswd --add {name} {group}`");
+    Some(discrepancy(Cause::NotLoaded, format!("groups of {name}"), message, remedy))
 }
 
 fn unknown_admission(error: &Error) -> Discrepancy {
@@ -100,7 +115,7 @@ fn admins_with_valid_keys(people: &People) -> People {
         let mut keys = person.keys.clone();
         keys.retain(|key| Key::parse(key).refused_option().is_none() && !has_expired(key));
         if !keys.is_empty() {
-            admins.insert(name.clone(), Person { keys, sudo: true });
+            admins.insert(name.clone(), Person { keys, ..person.clone() });
         }
     }
     admins
@@ -133,12 +148,12 @@ fn refused_additions(sshd: Option<&Sshd>, former: &People, people: &People) -> V
     refusals
 }
 
-/// True if a person leaves, loses sudo, or loses a key without getting another.
+/// True if a person leaves, loses sudo or a group, or loses a key without getting another.
 fn loses_access(before: &Person, after: Option<&Person>) -> bool {
     let Some(after) = after else { return true };
     let loses_key = before.keys.iter().any(|key| !after.keys.contains(key));
     let gains_key = after.keys.iter().any(|key| !before.keys.contains(key));
-    (before.sudo && !after.sudo) || (loses_key && !gains_key)
+    (before.sudo && !after.sudo) || !before.groups.is_subset(&after.groups) || (loses_key && !gains_key)
 }
 
 fn refusal(sshd: &Sshd, name: &str, person: &Person) -> Option<Barrier> {
