@@ -24,7 +24,8 @@ impl Effects {
             UnitWork::Show(names) => Event::Units(states(&names).await),
             UnitWork::HaveLoaded { service, units } => {
                 let paths = locked(&self.installer).taken_over(&service).filter(|_| os::has_systemd());
-                let ask = move || Ok(paths.is_some_and(|paths| crate::recipe_steps::have_loaded(&units, &paths)));
+                let ask =
+                    move || Ok(paths.is_some_and(|paths| crate::recipe_steps::have_loaded(&service, &units, &paths)));
                 Event::Answer(os::perform(ask).await.unwrap_or(false))
             }
             UnitWork::HasFailed(unit) => {

@@ -49,7 +49,7 @@ pub(crate) use postgresql::files_awaiting_restart;
 pub(crate) use proof::has_proof;
 pub(crate) use quadlet::{CRASHED, may_take_over_container, unloaded_by_containers};
 use step::{Kind, Step};
-pub(crate) use systemd::{changed_since_start, failed_units, have_loaded, is_down, units_of_files};
+pub(crate) use systemd::{FSTAB, changed_since_start, failed_units, have_loaded, is_down, units_of_files};
 
 /// The hidden command of `eccfg`.
 pub const NAME: &str = cluster_plan::reload::RECIPE_STEP;

@@ -42,7 +42,7 @@ pub(super) struct Step {
     pub(super) revision: u64,
     /// For an update that takes changes back: the revision after which they were made.
     pub(super) undoes: Option<u64>,
-    service: String,
+    pub(super) service: String,
 }
 
 impl Step {

@@ -20,7 +20,7 @@ use crate::drift::Expectations;
 use crate::install::Installer;
 use crate::os;
 use crate::output::shown_output;
-use crate::recipe_steps::{self, units_of_files};
+use crate::recipe_steps::{self, FSTAB, units_of_files};
 
 /// Longer than a few dialogues with a daemon that does not answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,7 +58,8 @@ pub(crate) async fn run(
         units.extend(units_of_files(&files));
     }
     let is_update = !variables.is_empty();
-    let has_subject = if is_of_units { !units.is_empty() } else { is_update || !files.is_empty() };
+    let has_fstab = files.iter().any(|file| file == FSTAB) || (is_update && changes_fstab(installer));
+    let has_subject = if is_of_units { !units.is_empty() || has_fstab } else { is_update || !files.is_empty() };
     if !has_subject {
         return Ok(Vec::new());
     }
@@ -77,6 +78,11 @@ pub(crate) async fn run(
         found.retain(|one| one.cause == Cause::Refused);
     }
     Ok(for_reports(found))
+}
+
+/// The proof before an update has none of the services' files, and has to note the mounts.
+fn changes_fstab(installer: &Mutex<Installer>) -> bool {
+    locked(installer).changed_paths().values().flatten().any(|path| path.as_str() == FSTAB)
 }
 
 async fn installed_files(proof: &Proof, installer: &Arc<Mutex<Installer>>) -> io::Result<Vec<String>> {

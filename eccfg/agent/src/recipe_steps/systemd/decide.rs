@@ -24,6 +24,7 @@ const SPARED: [&str; 8] = [
 /// In the order of their execution.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Actions {
+    pub(crate) remount: Vec<String>,
     pub(crate) stop: Vec<String>,
     pub(crate) restart_sockets: Vec<String>,
     pub(crate) restart: Vec<String>,
@@ -42,6 +43,8 @@ pub(crate) fn actions(changes: &[Change<'_>], units: &[Unit], owed: &BTreeSet<St
         let is_due = is_inactive(unit) && (owed.contains(&id) || is_new(changes, unit, units));
         if !exists(unit) {
             actions.stop.extend(is_outdated.then_some(id));
+        } else if type_of(&id) == "mount" && unit.get("ActiveState") == "active" {
+            actions.remount.extend(is_changed(changes, unit).then_some(id));
         } else if is_job(unit) {
             actions.begin.extend(is_due.then_some(id));
         } else if is_outdated || is_due {
@@ -207,6 +210,7 @@ mod tests {
             let found = actions(&[Change::of(&path)], &units, &BTreeSet::from(["back.service".to_owned()]));
             let lists = [found.stop, found.restart_sockets, found.restart, found.begin];
             assert_eq!(lists.map(|list| list.join(" ")).join("|"), expected, "{file}");
+            assert_eq!(found.remount == ["srv.mount"], file == "srv.mount", "{file}");
         }
     }
 }

@@ -1,25 +1,44 @@
 //! Whether units run with files that the agent only takes over.
+//!
+//! Invariant: a running unit counts as outdated only with evidence. Where the agent cannot tell, it restarts nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::proof::start_of;
 use super::{units_of_files, with_instances};
+use crate::recipe_steps::machine::note::Note;
 use crate::recipe_steps::machine::program::run;
 use crate::unit::Unit;
 
-/// True if these units, and those of the files, have started after the last change of their files. False if in doubt.
+/// The files that need no restart, each with the time of its last change.
+type Loaded = BTreeMap<PathBuf, Option<SystemTime>>;
+
+/// True if the service's `reload` has nothing to do for these files. `units` are those that it restarts. Without any, it
+/// is that of the recipe `systemd`, which finds out from [`without_loaded`] what it may skip.
+///
 /// systemd must not have been told to read the files since they were compared.
-pub(crate) fn have_loaded(units: &[String], paths: &[String]) -> bool {
+pub(crate) fn have_loaded(service: &str, units: &[String], paths: &[String]) -> bool {
     let mut names = units_of_files(paths);
     names.extend(units.iter().cloned());
-    !names.is_empty() && names.iter().all(|name| has_loaded(name, units.contains(name), paths))
+    let mut due = names.clone();
+    due.retain(|name| needs_reload(name, units, paths));
+    if units.is_empty() && !due.is_empty() {
+        note_loaded(service, &due, paths);
+    }
+    !names.is_empty() && due.is_empty()
 }
 
-/// Returns the files that have changed in a later second than that in which a running service has started. The services
-/// are these units, and those of the files.
+/// Leaves out the files that were in force when the agent took them over, and have not changed since.
+pub(super) fn without_loaded(service: &str, mut paths: Vec<PathBuf>) -> Vec<PathBuf> {
+    let loaded: Loaded = note_of(service).read().unwrap_or_default();
+    paths.retain(|path| loaded.get(path) != Some(&change_of(path)));
+    paths
+}
+
+/// Returns the files that a running service has not loaded. The services are these units, and those of the files.
 pub(crate) fn changed_since_start(units: &[String], paths: &[String]) -> BTreeSet<String> {
     let mut names = units_of_files(paths);
     names.extend(units.iter().cloned());
@@ -27,38 +46,77 @@ pub(crate) fn changed_since_start(units: &[String], paths: &[String]) -> BTreeSe
     for name in &names {
         let mut running = with_instances(std::slice::from_ref(name)).unwrap_or_default();
         running.retain(|unit| unit.get("SubState") == "running" && unit.get("Id").ends_with(".service"));
-        let Some(start) = running.iter().filter_map(start_of).min() else { continue };
-        let is_later = |path: &&String| Path::new(path).exists() && change_of(path) > start + Duration::from_secs(1);
-        changed.extend(paths.iter().filter(|path| may_read(name, path)).filter(is_later).cloned());
+        changed.extend(running.iter().flat_map(|unit| unloaded(name, unit, paths)));
     }
     changed
 }
 
-/// Any unit may read a file that belongs to none. A link that enables a unit is not read.
-fn may_read(unit: &str, path: &String) -> bool {
-    let owners = units_of_files(std::slice::from_ref(path));
-    !path.contains(".wants/") && (owners.is_empty() || owners.contains(unit))
-}
-
-fn has_loaded(name: &String, must_run: bool, paths: &[String]) -> bool {
-    let changed = paths.iter().filter(|path| may_read(name, path)).map(|path| change_of(path)).max();
-    let is_current = |unit: &Unit| match unit.get("ActiveState") {
-        "active" => start_of(unit) >= changed && knows_files(unit),
-        "inactive" => !must_run && unit.get("WantedBy").is_empty() && unit.get("RequiredBy").is_empty(),
-        _ => false,
+/// `restarted` are the units that the service's `reload` names.
+fn needs_reload(name: &String, restarted: &[String], paths: &[String]) -> bool {
+    let is_due = |unit: &Unit| match unit.get("ActiveState") {
+        "active" | "reloading" | "refreshing" => !unloaded(name, unit, paths).is_empty(),
+        _ if !restarted.is_empty() => restarted.contains(name),
+        "inactive" => has_missed_its_start(unit),
+        _ => true,
     };
-    with_instances(std::slice::from_ref(name)).is_ok_and(|units| units.iter().all(is_current))
+    with_instances(std::slice::from_ref(name)).map_or(true, |units| units.iter().any(is_due))
 }
 
-/// Returns a time that [`start_of`] reaches only for a start in a later second. A copy can keep its time of modification,
-/// but not this one.
-fn change_of(path: &str) -> SystemTime {
-    let both = std::fs::metadata(path).ok().zip(std::fs::symlink_metadata(path).ok());
-    let seconds = both.and_then(|(file, link)| u64::try_from(file.ctime().max(link.ctime())).ok());
-    seconds.map_or_else(SystemTime::now, |seconds| UNIX_EPOCH + Duration::from_secs(seconds)) + Duration::from_secs(2)
+/// A unit that has run was stopped on purpose, or is a job that has ended.
+fn has_missed_its_start(unit: &Unit) -> bool {
+    let is_wanted = !unit.get("WantedBy").is_empty() || !unit.get("RequiredBy").is_empty();
+    is_wanted && unit.get("InactiveExitTimestampMonotonic") == "0"
 }
 
-fn knows_files(unit: &Unit) -> bool {
-    let shown = run(&["systemctl", "show", "--value", "--property=NeedDaemonReload", "--", unit.get("Id")]);
-    shown.is_ok_and(|shown| shown.stdout.trim() == "no")
+/// Returns the files that have changed in a later second than that of a unit's start, and those that systemd has not
+/// read. The unit is `name`, or one of its instances.
+fn unloaded(name: &str, unit: &Unit, paths: &[String]) -> Vec<String> {
+    let start = start_of(unit);
+    let is_unread = is_unread(unit);
+    let mut found = Vec::new();
+    for path in paths.iter().filter(|path| !path.contains(".wants/")) {
+        let owners = owners_of(path);
+        // A file from the future says only that the clock was set back.
+        let changed = change_of(Path::new(path)).filter(|changed| *changed <= SystemTime::now());
+        let is_later = changed.zip(start).is_some_and(|(changed, start)| changed >= start);
+        // Any unit may read a file that belongs to none.
+        if (owners.is_empty() && is_later) || (owners.contains(name) && (is_later || is_unread)) {
+            found.push(path.clone());
+        }
+    }
+    found
+}
+
+/// One outdated or failed unit must not get the others restarted.
+fn note_loaded(service: &str, due: &BTreeSet<String>, paths: &[String]) {
+    let changed = changed_since_start(&[], paths);
+    let loaded = paths.iter().filter(|path| owners_of(path).is_disjoint(due) && !changed.contains(*path));
+    let loaded: Loaded = loaded.map(|path| (PathBuf::from(path), change_of(Path::new(path)))).collect();
+    note_of(service).write(&loaded);
+}
+
+fn note_of(service: &str) -> Note {
+    Note::new(&format!("{service}.adopted"))
+}
+
+fn owners_of(path: &String) -> BTreeSet<String> {
+    units_of_files(std::slice::from_ref(path))
+}
+
+/// A copy can keep its time of modification, but not this one.
+fn change_of(path: &Path) -> Option<SystemTime> {
+    let both = [std::fs::metadata(path).ok()?, std::fs::symlink_metadata(path).ok()?];
+    let (seconds, nanoseconds) = both.iter().map(|file| (file.ctime(), file.ctime_nsec())).max()?;
+    Some(UNIX_EPOCH + Duration::new(seconds.try_into().ok()?, nanoseconds.try_into().ok()?))
+}
+
+/// Whether a unit's files have changed since systemd read them. From release 255 on, systemd says that of all units after
+/// any `enable --no-reload`. The root slice has no file, so it shows whether the answer means anything.
+fn is_unread(unit: &Unit) -> bool {
+    needs_daemon_reload(unit.get("Id")) && !needs_daemon_reload("-.slice")
+}
+
+fn needs_daemon_reload(unit: &str) -> bool {
+    let shown = run(&["systemctl", "show", "--value", "--property=NeedDaemonReload", "--", unit]);
+    shown.is_ok_and(|shown| shown.stdout.trim() == "yes")
 }

@@ -8,6 +8,7 @@ mod check;
 pub(super) mod decide;
 mod ignored;
 mod in_force;
+mod mounts;
 mod overrides;
 mod proof;
 mod settings;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 pub(super) use check::check;
 pub(crate) use in_force::{changed_since_start, have_loaded};
+pub(crate) use mounts::FSTAB;
 pub(super) use proof::prove;
 
 use super::error::{Result, fail_on};
@@ -32,12 +34,13 @@ const PROPERTIES: &str = "--property=Id,Names,Type,RemainAfterExit,LoadState,Act
     DropInPaths,EnvironmentFiles,Accept,Triggers,WantedBy,RequiredBy,RefuseManualStart,RefuseManualStop,Result,\
     ReloadResult,InvocationID,SourcePath,ExecMainStatus,RuntimeMaxUSec,InactiveExitTimestampMonotonic,\
     InactiveExitTimestamp,ExecMainStartTimestamp,ActiveExitTimestampMonotonic,\
-    ExecStart,MainPID,ConsistsOf,ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
-const PATTERNS: [&str; 5] = ["*.service", "*.socket", "*.timer", "*.path", "*.target"];
+    ExecStart,MainPID,Where,ConsistsOf,ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
+const PATTERNS: [&str; 6] = ["*.service", "*.socket", "*.timer", "*.path", "*.target", "*.mount"];
 
 pub(super) fn reload(step: &Step) -> Result {
     let paths = changed_paths(step);
     step.note("changed").write(&paths);
+    let paths = in_force::without_loaded(&step.service, paths);
     let changes: Vec<Change<'_>> = paths.iter().map(|path| Change::of(path)).collect();
     // A rollback has to start again what this reload stops.
     let note = step.note("stopped");
@@ -48,6 +51,9 @@ pub(super) fn reload(step: &Step) -> Result {
     owed.extend(actions.stop.iter().cloned());
     note.write(&owed);
 
+    for unit in units.iter().filter(|unit| actions.remount.iter().any(|id| id == unit.get("Id"))) {
+        mounts::remount(unit);
+    }
     systemctl(&["stop"], &actions.stop)?;
     // systemd refuses a start after five others within ten seconds.
     let _ =

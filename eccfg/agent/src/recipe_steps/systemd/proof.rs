@@ -16,7 +16,7 @@ use time::format_description::well_known::Rfc3339;
 use super::change::type_of;
 use super::decide::{ends_by_itself, is_inactive, is_spared, is_wrapper_of_package};
 use super::start_files::StartFiles;
-use super::{ignored, is_failing, overrides, settings, timers, with_instances};
+use super::{ignored, is_failing, mounts, overrides, settings, timers, with_instances};
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::note::Note;
@@ -51,7 +51,7 @@ struct Loaded {
 
 pub(in crate::recipe_steps) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     let units = with_instances(&step.units)?;
-    let mut found = Vec::new();
+    let mut found = mounts::prove(&units, step);
     for unit in units.iter().filter(|unit| unit.get("LoadState") == "loaded") {
         let id = unit.get("Id");
         found.extend(overrides::find(id, &settings::of_unit(unit), &step.installed));

@@ -1,0 +1,203 @@
+//! Whether file systems are mounted as their mount units and `/etc/fstab` say.
+//!
+//! The kernel shows options in its own words, so they cannot be compared with the declared ones. Instead, a note has what
+//! was declared when the kernel's entry last changed. The proof before an update writes that note.
+//!
+//! Non-goal: unmounting. A mount is in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use eccfg_agent_core::{Cause, Discrepancy};
+use serde::{Deserialize, Serialize};
+
+use super::change::type_of;
+use super::settings;
+use crate::recipe_steps::machine::files;
+use crate::recipe_steps::machine::note::Note;
+use crate::recipe_steps::machine::program::{print, systemctl};
+use crate::recipe_steps::step::Step;
+use crate::unit::Unit;
+
+pub(crate) const FSTAB: &str = "/etc/fstab";
+/// They change nothing about a file system that is mounted. Neither do those that begin with `x-`.
+const IDLE_OPTIONS: [&str; 7] = ["", "defaults", "rw", "auto", "noauto", "nofail", "_netdev"];
+
+/// What a remount cannot change, and what it can.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Mount {
+    source: String,
+    options: String,
+}
+
+/// What was declared when the kernel began to show a mount this way.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Seen {
+    declared: Mount,
+    shown: Mount,
+}
+
+struct Declaration {
+    /// With `\040` for a blank, as the kernel and `fstab` write it.
+    target: String,
+    mount: Mount,
+    files: BTreeSet<PathBuf>,
+    /// The command that applies its options.
+    remounting: String,
+}
+
+/// Applies the options of a mount unit. If that fails, the proof warns.
+pub(super) fn remount(unit: &Unit) {
+    let Some(declaration) = of_unit(unit) else { return };
+    let note = note_of(&declaration.target);
+    let noted: Option<Seen> = note.read();
+    if noted.as_ref().is_some_and(|seen| seen.declared.options == declaration.mount.options) {
+        return;
+    }
+    let id = unit.get("Id");
+    if systemctl(&["reload"], &[id.to_owned()]).is_err() {
+        return print(&format!("warning: {id} cannot be remounted; `journalctl -u {id}` says why"));
+    }
+    // The kernel may show the same as before.
+    if let Some(mut seen) = noted {
+        seen.declared.options = declaration.mount.options;
+        note.write(&seen);
+    }
+}
+
+pub(super) fn prove(units: &[Unit], step: &Step) -> Vec<Discrepancy> {
+    // A mount unit takes precedence over a line for the same directory.
+    let declarations = of_fstab(&files::text(FSTAB)).into_iter().chain(units.iter().filter_map(of_unit));
+    let declarations: BTreeMap<String, Declaration> = declarations.map(|one| (one.target.clone(), one)).collect();
+    let mut mounted = mounted(&files::text("/proc/1/mountinfo"));
+
+    let mut found = Vec::new();
+    for (target, declaration) in declarations {
+        let Some(shown) = mounted.remove(&target) else { continue };
+        let note = note_of(&target);
+        let noted: Option<Seen> = note.read();
+        let seen = Seen { declared: in_force(noted.as_ref(), &shown, &declaration.mount), shown };
+        if noted.as_ref() != Some(&seen) {
+            note.write(&seen);
+        }
+        if declaration.files.iter().any(|file| step.installed.contains(file) || step.lists(file)) {
+            found.extend(discrepancy(declaration, &seen.declared));
+        }
+    }
+    found
+}
+
+/// Returns the declaration that a mount follows. One that has changed in the kernel follows the present one.
+fn in_force(noted: Option<&Seen>, shown: &Mount, declared: &Mount) -> Mount {
+    match noted {
+        Some(seen) if seen.shown == *shown => seen.declared.clone(),
+        Some(seen) if seen.shown.source == shown.source => {
+            Mount { source: seen.declared.source.clone(), options: declared.options.clone() }
+        }
+        _ => declared.clone(),
+    }
+}
+
+fn discrepancy(declaration: Declaration, in_force: &Mount) -> Option<Discrepancy> {
+    let Declaration { target, mount, files, remounting } = declaration;
+    let (part, remedy) = if mount.source != in_force.source {
+        ("device or type", "unmount it and mount it again, or reboot".to_owned())
+    } else if mount.options != in_force.options {
+        ("options", format!("run `{remounting}`, or reboot"))
+    } else {
+        return None;
+    };
+    let message = format!("{}: {target} is still mounted with its previous {part}", files.first()?.display());
+    Some(Discrepancy { cause: Cause::NotLoaded, subject: target, committed: String::new(), files, message, remedy })
+}
+
+/// `None` for other units, and for a mount unit that has no file.
+fn of_unit(unit: &Unit) -> Option<Declaration> {
+    let id = unit.get("Id");
+    if type_of(id) != "mount" {
+        return None;
+    }
+    let settings = settings::of_unit(unit);
+    let value = |key: &str| settings.iter().rfind(|setting| setting.key == key).map(|setting| setting.value.as_str());
+    let mount = Mount::declared(value("What")?, value("Type").unwrap_or("auto"), value("Options").unwrap_or_default());
+    Some(Declaration {
+        target: unit.get("Where").replace(' ', "\\040"),
+        mount,
+        files: settings::files_of(unit).into_iter().collect(),
+        remounting: format!("systemctl reload {id}"),
+    })
+}
+
+fn of_fstab(text: &str) -> Vec<Declaration> {
+    let mut declarations = Vec::new();
+    for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [source, target, kind, ..] = fields[..] else { continue };
+        let target = if target == "/" { target } else { target.trim_end_matches('/') };
+        declarations.push(Declaration {
+            target: target.to_owned(),
+            mount: Mount::declared(source, kind, fields.get(3).copied().unwrap_or_default()),
+            files: BTreeSet::from([PathBuf::from(FSTAB)]),
+            remounting: format!("mount -o remount {target}"),
+        });
+    }
+    declarations
+}
+
+/// Reads `proc_pid_mountinfo(5)`. Of several mounts on one directory, the last hides the others.
+fn mounted(text: &str) -> BTreeMap<String, Mount> {
+    let mut mounts = BTreeMap::new();
+    for (of_mount, of_file_system) in text.lines().filter_map(|line| line.split_once(" - ")) {
+        let [id, _, device, root, target, flags, ..] = of_mount.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let Some((source, options)) = of_file_system.rsplit_once(' ') else { continue };
+        let mount = Mount { source: format!("{id} {device} {root} {source}"), options: format!("{flags} {options}") };
+        mounts.insert(target.to_owned(), mount);
+    }
+    mounts
+}
+
+impl Mount {
+    /// Only a digest of the options is kept, because one of them may be a password.
+    fn declared(source: &str, kind: &str, options: &str) -> Self {
+        let options = options.split(',').filter(|option| !IDLE_OPTIONS.contains(option) && !option.starts_with("x-"));
+        Self { source: files::digest([source, kind]), options: files::digest(options.collect::<BTreeSet<_>>()) }
+    }
+}
+
+fn note_of(target: &str) -> Note {
+    Note::new(&format!("{}.mounted", files::digest([target])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the message about a mount that was declared as `tmpfs /srv tmpfs size=1m`.
+    fn message(line: &str, shown_now: &str) -> Option<String> {
+        let shown = |text: &str| mounted(text).remove("/srv").unwrap();
+        let noted = Seen {
+            declared: Mount::declared("tmpfs", "tmpfs", "size=1m"),
+            shown: shown("40 1 0:9 / /srv rw shared:1 - tmpfs tmpfs rw,size=1024k"),
+        };
+        let declaration = of_fstab(line).pop().unwrap();
+        let in_force = in_force(Some(&noted), &shown(shown_now), &declaration.mount);
+        Some(discrepancy(declaration, &in_force)?.message)
+    }
+
+    #[test]
+    fn declaration_counts_once_the_kernel_follows() {
+        let same = "40 1 0:9 / /srv rw shared:1 - tmpfs tmpfs rw,size=1024k";
+        let remounted = "40 1 0:9 / /srv rw,noexec shared:1 - tmpfs tmpfs rw,size=1024k";
+        let mounted_anew = "40 1 8:1 / /srv rw - ext4 /dev/sda1 rw";
+        for (line, shown, part) in [
+            ("tmpfs /srv/ tmpfs nofail,size=1m,x-systemd.before=a 0 0", same, None),
+            ("tmpfs /srv tmpfs size=1m,noexec", same, Some("options")),
+            ("tmpfs /srv tmpfs size=1m,noexec", remounted, None),
+            ("/dev/sda1 /srv ext4 noexec", remounted, Some("device or type")),
+            ("/dev/sda1 /srv ext4", mounted_anew, None),
+        ] {
+            let expected = part.map(|part| format!("/etc/fstab: /srv is still mounted with its previous {part}"));
+            assert_eq!(message(line, shown), expected, "{line}");
+        }
+    }
+}
