@@ -149,7 +149,7 @@ fn services_schema_has_the_defaults_of_the_code() {
             format!("{:?} {:?} {:?}", services.entries["web"].service, services.metrics, services.maintenance)
         },
     };
-    assert_eq!(defaults.compare(&serde_json::from_str(SERVICES).unwrap(), ""), 22);
+    assert_eq!(defaults.compare(&serde_json::from_str(SERVICES).unwrap(), ""), 23);
 }
 
 #[test]

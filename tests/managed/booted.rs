@@ -1,4 +1,4 @@
-//! Packages, accounts and units on booted machines. Each test is a function of `booted.sh` or `in_use.sh`.
+//! Packages, accounts and units on booted machines. Each test is a function of `booted.sh`, `in_use.sh` or `chores.sh`.
 
 use lab::machines::{Machines, PACKAGES};
 
@@ -10,10 +10,11 @@ fn play_on(machines: &Machines, story: &str) {
     machines.copy("n1", &tiers::checkout().join("tests/first_steps/helpers.sh"), "/run/helpers.sh");
     machines.copy("n1", &tiers::checkout().join("tests/managed/booted.sh"), "/run/booted.sh");
     machines.copy("n1", &tiers::checkout().join("tests/managed/in_use.sh"), "/run/in_use.sh");
+    machines.copy("n1", &tiers::checkout().join("tests/managed/chores.sh"), "/run/chores.sh");
     let newest = cluster_api::version::NEWEST;
     machines.run(
         "n1",
-        &format!("NEWEST={newest}; . /run/helpers.sh; . /run/booted.sh; . /run/in_use.sh; {story} < /dev/null"),
+        &format!("NEWEST={newest}; . /run/helpers.sh; . /run/booted.sh; . /run/in_use.sh; . /run/chores.sh; {story} < /dev/null"),
     );
 }
 
@@ -126,6 +127,48 @@ fn unreadable_keys_are_own() {
 #[ignore = "release tier"]
 fn postgresql_restarts_for_no_unloaded_edit() {
     play("postgresql_restarts_for_no_unloaded_edit", &["postgresql"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn removed_package_returns_without_its_mirror() {
+    play("removed_package_returns_without_its_mirror", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn removal_takes_nothing_along() {
+    play("removal_takes_nothing_along", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn dnf_removes_like_apt() {
+    play("dnf_removes_like_apt", &["createrepo-c", "dnf", "rpm"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn replaced_unit_loses_its_triggers() {
+    play("replaced_unit_loses_its_triggers", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn adoption_restarts_only_with_evidence() {
+    play("adoption_restarts_only_with_evidence", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn changed_mount_is_remounted_or_named() {
+    play("changed_mount_is_remounted_or_named", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn people_get_groups_and_are_locked_out() {
+    play("people_get_groups_and_are_locked_out", &["openssh-server", "sudo"]);
 }
 
 fn play_patch_day(story: &str) {

@@ -118,6 +118,7 @@ sources_and_maintenance_need_control() {
   enroll a --managed
   agent a; is a healthy; stop a
   fails as_dev put default/app-sources/app.list 'deb https://example.com/debian stable main' | has 'permission control'
+  fails as_dev put a/services.toml "[service.app]\nremoves = ['atop']" | has 'permission control'
   fails as_dev eccfg node maintain a | has 'dev may not'
 }
 
@@ -128,6 +129,15 @@ prerequisites_wait_for_their_version() {
     fails put default/services.toml "[service.app]\n$key" | has 'cluster version 4'
   done
   fails put default/services.toml "[maintenance]\nrun = ['true']" | has 'cluster version 4'
+}
+
+removals_and_groups_wait_for_their_version() {
+  export ECCLUSTER_AS_VERSION=5
+  server
+  fails put default/services.toml "[service.app]\nremoves = ['atop']" | has '"removes" needs cluster version 6'
+  fails put default/logins/people.toml "[bob]\ngroups = ['adm']" | has 'people.toml:2: "groups" needs cluster version 6'
+  fails put default/logins/people.toml 'bob.absent = true' | has '"absent" needs cluster version 6'
+  put default/logins/other.toml "[bob]\ngroups = ['adm']\ncolour = 'red'"
 }
 
 # Nodes a and b, whose maintenance logs its runs, waits for the file `go`, and fails while the file `broken` exists.

@@ -339,6 +339,8 @@ stories! {
     sources_and_maintenance_need_control,
     #[cfg(debug_assertions)] // a release cannot act as an older one
     prerequisites_wait_for_their_version,
+    #[cfg(debug_assertions)] // a release cannot act as an older one
+    removals_and_groups_wait_for_their_version,
     maintenance_stops_at_a_failure_and_resumes,
     #[ignore = "system tier"]
     maintenance_runs_once_although_its_drivers_die,

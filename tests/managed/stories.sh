@@ -11,7 +11,7 @@ only_managed_nodes_follow_the_layers() {
   has a < a/app/conf
   reloaded a db app
   reloaded b
-  eventually "eccfg service list | tr -s ' ' | grep '^app a ' | has 'yes unknown'"
+  eventually "eccfg service list | tr -s ' ' | grep '^app a ' | has 'yes installed'"
 
   # Another probe needs no reload, and another command does.
   put a/services.toml "[service.app]\nhealth = ['true']" --wait

@@ -83,7 +83,8 @@ impl Watched {
     }
 
     fn of_packages(&self) -> Vec<Symptom> {
-        if self.expected.versions.is_empty() && self.expected.owed.is_empty() && self.expected.broken.is_empty() {
+        let Expected { versions, unwanted, owed, broken, .. } = &self.expected;
+        if [versions, unwanted, owed, broken].iter().all(|names| names.is_empty()) {
             return Vec::new();
         }
         let manager = packages::manager();
@@ -106,8 +107,16 @@ impl Watched {
             let message = format!("services.toml names {entry}, and the installed version is {installed}");
             found.push(Symptom::new("package-differs", name, message));
         }
+        for name in self.expected.unwanted.iter().filter(|name| database.has(name, manager)) {
+            found.push(Symptom::new(
+                "package-unwanted",
+                name,
+                format!("services.toml removes {name}, which is installed"),
+            ));
+        }
         for name in self.expected.owed.iter().filter(|name| !database.has(name, manager)) {
-            let message = format!("{name} has not been reinstalled, although the service that replaced it has left");
+            let message =
+                format!("{name} has not been reinstalled, although no service replaces or removes it any more");
             found.push(Symptom::new("package-missing", name, message));
         }
         for name in self.expected.broken.intersection(&database.unfinished) {

@@ -60,6 +60,7 @@ pub struct RawService {
     pub after: Option<Vec<String>>,
     pub sources: Option<String>,
     pub replaces: Option<Vec<String>>,
+    pub removes: Option<Vec<String>>,
     pub users: Option<Vec<RawUser>>,
     pub groups: Option<Vec<String>>,
     pub directories: Option<Vec<RawDirectory>>,
@@ -216,6 +217,7 @@ impl Schema for Agent {
         }
         check_whole_directories(&services, check);
         check_order(&services, check);
+        prerequisites::check_removals(&services, check);
         Self { services, existing: raw.existing.unwrap_or_default() }
     }
 }

@@ -4,10 +4,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::Checker;
-use super::agent::{self, Install, RawService};
+use super::agent::{self, Install, RawService, Service};
 use super::values::FileMode;
 use crate::location::{KeyPath, shortened};
 
+/// The package that has the agent.
+const OWN_PACKAGE: &str = "eccluster";
 /// Where the files of `sources` go, by their names.
 const SOURCE_PLACES: [(&str, &str); 6] = [
     ("*.{list,sources}", "/etc/apt/sources.list.d"),
@@ -58,6 +60,9 @@ pub struct Prerequisites {
     /// Packages that may be removed, and units that are stopped.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replaces: Vec<String>,
+    /// Packages that must not be installed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removes: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -163,9 +168,11 @@ impl Prerequisites {
 pub(super) fn resolve(raw: &RawService, path: &KeyPath, check: &mut Checker<'_>) -> Prerequisites {
     check_packages(raw.packages.as_deref().unwrap_or_default(), &path.key("packages"), check);
     agent::check_words(raw.replaces.as_deref(), "package or a unit", "+:-._@\\", &path.key("replaces"), check);
+    agent::check_words(raw.removes.as_deref(), "package", "+-._", &path.key("removes"), check);
     let mut resolved = Prerequisites {
         sources: raw.sources.as_deref().map(|from| agent::resolve_layer_directory(from, &path.key("sources"), check)),
         replaces: raw.replaces.clone().unwrap_or_default(),
+        removes: raw.removes.clone().unwrap_or_default(),
         groups: resolve_groups(raw.groups.as_deref(), &path.key("groups"), check),
         ..Prerequisites::default()
     };
@@ -179,6 +186,24 @@ pub(super) fn resolve(raw: &RawService, path: &KeyPath, check: &mut Checker<'_>)
         resolved.setup.push(resolve_setup(setup, &path.key("setup").index(index), check));
     }
     resolved
+}
+
+/// Refuses the removal of a package that the node needs.
+pub(super) fn check_removals(services: &[Service], check: &mut Checker<'_>) {
+    for (at, service) in services.iter().enumerate() {
+        for (index, name) in service.prerequisites.removes.iter().enumerate() {
+            let path = KeyPath::keys(["service"]).index(at).key("removes").index(index);
+            let is_needed_by = |other: &&Service| other.packages.iter().any(|entry| Package::of(entry).name == name);
+            if name == OWN_PACKAGE {
+                let hint = "to take a machine out of the cluster, run `eccluster leave` on it";
+                check.refuse_with_hint(&path, "the agent cannot remove its own package", hint);
+            } else if let Some(other) = services.iter().find(is_needed_by) {
+                let message = format!("{name} cannot be removed, because the service {} needs it", other.name);
+                let hint = "take it out of `removes` or `packages`, in the layer of the nodes that have both";
+                check.refuse_with_hint(&path, message, hint);
+            }
+        }
+    }
 }
 
 fn check_packages(entries: &[String], path: &KeyPath, check: &mut Checker<'_>) {

@@ -82,7 +82,7 @@ impl Checker<'_> {
 
     fn too_new(&self, path: &str, data: &[u8]) -> Result<Findings, FilesError> {
         let reached = &self.proposal.version;
-        if reached.version >= Feature::Quadlets.version() {
+        if reached.version >= Feature::MachineFiles.version() {
             return Ok(Findings::new());
         }
         let Ok(document) = Document::parse(path, data) else { return Ok(Findings::new()) };

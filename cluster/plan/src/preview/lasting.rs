@@ -25,7 +25,22 @@ pub(super) fn remark(diff: ServiceDiff<'_, '_>) -> Option<String> {
     let former = before.map(lasting).unwrap_or_default();
     let mut added = lasting(after);
     added.retain(|one| !former.contains(one));
-    (!added.is_empty()).then(|| format!("gives {name} what a revert cannot undo: {}", added.join(", ")))
+    let gift = (!added.is_empty()).then(|| format!("gives {name} what a revert cannot undo: {}", added.join(", ")));
+    let remarks: Vec<String> = gift.into_iter().chain(changed_removals(before, after)).collect();
+    (!remarks.is_empty()).then(|| remarks.join(". It "))
+}
+
+fn changed_removals(before: Option<&agent::Service>, after: &agent::Service) -> Vec<String> {
+    let former = before.map(|service| service.prerequisites.removes.as_slice()).unwrap_or_default();
+    let present = &after.prerequisites.removes;
+    let mut remarks = Vec::new();
+    for package in present.iter().filter(|package| !former.contains(package)) {
+        remarks.push(format!("removes the package {package}"));
+    }
+    for package in former.iter().filter(|package| !present.contains(package)) {
+        remarks.push(format!("reinstalls the package {package} only if this reverts its removal"));
+    }
+    remarks
 }
 
 fn removal(service: &agent::Service) -> String {
@@ -38,7 +53,11 @@ fn removal(service: &agent::Service) -> String {
         staying.insert(0, "its files without secrets".to_owned());
         format!("forgets {name}, which keeps running and stays enabled unless this reverts its first installation")
     };
-    let remark = format!("{effect}. What stays: {}", staying.join(", "));
+    let mut remark = format!("{effect}. What stays: {}", staying.join(", "));
+    let removed = service.prerequisites.removes.join(", ");
+    if !removed.is_empty() && service.on_removal == OnRemoval::Retire {
+        remark = format!("{remark}. What is reinstalled where the agent has removed it: {removed}");
+    }
     let replaced = service.prerequisites.replaces.join(", ");
     if replaced.is_empty() || service.on_removal != OnRemoval::Retire {
         return remark;

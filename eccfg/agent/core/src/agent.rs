@@ -197,6 +197,8 @@ impl Agent {
         if self.ledger.record.rejected.is_none() && self.ledger.unverified.is_empty() {
             self.ledger.footprint.unstopped.clear();
         }
+        // A removed package may have been installed by hand.
+        self.is_install_due |= !self.memory.plan.removed_packages().is_empty();
         self.retry_failed();
     }
 

@@ -54,6 +54,9 @@ pub struct Footprint {
     pub(crate) broken: BTreeSet<String>,
     /// By service.
     pub(crate) replacements: BTreeMap<String, Replacement>,
+    /// By package: those that the agent has found installed, although `removes` names them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) removed: BTreeMap<String, RemovedPackage>,
     /// By unit.
     pub(crate) displaced: BTreeMap<String, Displaced>,
     /// By service: those that the agent has added.
@@ -100,7 +103,26 @@ pub(crate) struct Replacement {
     pub(crate) added: BTreeSet<String>,
 }
 
-/// A unit of the machine that a service replaces.
+/// A package of the machine that a service removes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RemovedPackage {
+    pub(crate) service: String,
+    pub(crate) intent: Intent,
+    /// As they were before the removal.
+    pub(crate) units: BTreeMap<String, Displaced>,
+}
+
+/// What the last list that has changed a package's entry in `removes` wanted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Intent {
+    #[default]
+    Remove,
+    Restore,
+    /// An ordinary commit has deleted the entry, and the package stays away.
+    Forget,
+}
+
+/// A unit of the machine that a service replaces or removes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Displaced {
     pub(crate) service: String,
@@ -233,6 +255,11 @@ impl Footprint {
             }
         }
         users
+    }
+
+    /// Whether the agent has stopped a unit for a service, and knows how to restore it.
+    pub(crate) fn has_displaced(&self, unit: &str) -> bool {
+        self.displaced.contains_key(unit) || self.removed.values().any(|package| package.units.contains_key(unit))
     }
 
     pub(crate) fn needs_unit(&self, unit: &str, plan: &Plan) -> bool {

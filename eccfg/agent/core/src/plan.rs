@@ -179,6 +179,11 @@ impl Plan {
     pub(crate) fn packages(&self) -> BTreeSet<String> {
         self.services.iter().flat_map(|service| service.package_names()).map(str::to_owned).collect()
     }
+
+    /// Returns the names of the packages that its services remove.
+    pub(crate) fn removed_packages(&self) -> BTreeSet<String> {
+        self.services.iter().flat_map(|service| service.prerequisites.removes.clone()).collect()
+    }
 }
 
 impl Service {

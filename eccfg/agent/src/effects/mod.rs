@@ -161,12 +161,17 @@ impl Effects {
             Work::Files(work) => self.change_files(work, servers).await?,
             Work::Sources(work) => self.change_sources(work).await.unwrap_or_else(Event::Obstacle),
             Work::Packages(
-                work @ (PackageWork::Install { .. } | PackageWork::Reinstall(_) | PackageWork::Complete),
+                work @ (PackageWork::Install { .. }
+                | PackageWork::Reinstall(_)
+                | PackageWork::Restore { .. }
+                | PackageWork::Complete),
             ) => {
-                let installing = packages::perform(work, self.package_time);
+                let installing = packages::perform(work, self.data.clone(), self.package_time);
                 self.generating(self.underway.entries.clone(), installing).await.unwrap_or_else(Event::Obstacle)
             }
-            Work::Packages(work) => packages::perform(work, self.package_time).await.unwrap_or_else(Event::Obstacle),
+            Work::Packages(work) => {
+                packages::perform(work, self.data.clone(), self.package_time).await.unwrap_or_else(Event::Obstacle)
+            }
             Work::Accounts(work) => accounts::perform(work).await.unwrap_or_else(Event::Obstacle),
             Work::Units(work) => self.change_units(work).await,
             Work::Command(command) => self.run_command(command, stop).await?,

@@ -1,20 +1,23 @@
-//! Installs packages, and finds out what an installation removes and brings.
+//! Installs and removes packages, and finds out what an installation removes and brings.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_documents::schema::prerequisites::Package;
 use eccfg_agent_core::work::prerequisites::{
     Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,
 };
+use eccfg_agent_core::work::units::UnitState;
 use eccfg_agent_core::{Event, Installation};
 
-use super::units::{daemon_reload, show, states};
-use crate::os::packages::{self, Transaction};
+use super::units::{daemon_reload, instances_of, show, states};
+use crate::os::packages::{self, Copies, Transaction};
 use crate::os::{self, enabled};
 
-/// `timeout` is that of each command.
-pub(super) async fn perform(work: PackageWork, timeout: Duration) -> Result<Event, Obstacle> {
+/// `data` is the agent's data directory. `timeout` is that of each command.
+pub(super) async fn perform(work: PackageWork, data: PathBuf, timeout: Duration) -> Result<Event, Obstacle> {
+    let copies = Copies::new(&data, timeout);
     match work {
         PackageWork::Lacking(entries) if entries.is_empty() => return Ok(Event::Lacking(Vec::new())),
         PackageWork::Lacking(entries) => return os::perform(move || Ok(lacking(entries).into())).await,
@@ -33,11 +36,27 @@ pub(super) async fn perform(work: PackageWork, timeout: Duration) -> Result<Even
             tracing::info!(packages = order.packages.join(" "), "installing packages");
             return os::perform(move || Transaction { order, timeout }.install(replaces)).await.map(Event::Remarks);
         }
-        PackageWork::Reinstall(order) => {
-            for warning in os::perform(move || reinstall(order, timeout)).await? {
-                tracing::warn!("{warning}");
-            }
+        PackageWork::Reinstall(order) => os::perform(move || reinstall(order, timeout)).await?,
+        PackageWork::MarkWanted(names) => os::perform(move || packages::mark_wanted(&names, timeout)).await?,
+        PackageWork::SimulateRemoval(order) => {
+            return os::perform(move || Transaction { order, timeout }.simulate_removal()).await.map(Event::Names);
         }
+        PackageWork::Unknown(names) => {
+            let is_unknown = |name: &String| !packages::manager().is_listed(name);
+            return os::perform(move || Ok(Event::Names(names.into_iter().filter(is_unknown).collect()))).await;
+        }
+        PackageWork::SaveCopy(name) => return os::perform(move || copies.save(&name)).await.map(Event::Remarks),
+        PackageWork::UnitsOf(name) => return Ok(units_of(BTreeSet::from([name])).await?.into()),
+        PackageWork::Remove(packages) => {
+            tracing::info!(packages = packages.join(" "), "removing packages");
+            let order = Order { packages, ..Order::default() };
+            os::perform(move || Transaction { order, timeout }.remove()).await?;
+            daemon_reload().await;
+        }
+        PackageWork::Restore { order, is_offline } => {
+            os::perform(move || restore(order, is_offline, &copies, timeout)).await?;
+        }
+        PackageWork::DiscardCopy(name) => os::perform(move || copies.discard(&name)).await?,
         PackageWork::Complete => {
             os::perform(move || packages::must_be_idle(timeout).and_then(|()| packages::repair(timeout))).await?;
         }
@@ -79,20 +98,51 @@ fn resolve(names: BTreeSet<String>) -> Represented {
 async fn simulate(transaction: Transaction) -> Result<Removals, Obstacle> {
     let simulate = move || packages::repair(transaction.timeout).and_then(|()| transaction.simulate());
     let packages = os::perform(simulate).await?.removed;
-    let owners = owners_of_units(packages.clone()).await?;
-    let names: Vec<String> = owners.into_keys().filter(|name| !name.contains("@.")).collect();
-    Ok(Removals { packages, units: states(&names).await })
+    Ok(Removals { units: units_of(packages.clone()).await?, packages })
 }
 
-/// Blocks. Returns warnings.
-fn reinstall(order: Order, timeout: Duration) -> Result<Vec<String>, Obstacle> {
+/// Returns the units of installed packages, with the instances of their templates.
+async fn units_of(packages: BTreeSet<String>) -> Result<Vec<UnitState>, Obstacle> {
+    let mut names = Vec::new();
+    for name in owners_of_units(packages).await?.into_keys() {
+        if name.contains("@.") {
+            names.extend(instances_of(&name).await);
+        } else {
+            names.push(name);
+        }
+    }
+    Ok(states(&names).await)
+}
+
+/// Blocks.
+fn reinstall(order: Order, timeout: Duration) -> Result<(), Obstacle> {
     packages::repair(timeout)?;
-    let packages: Vec<String> = lacking(order.packages.clone()).into_iter().map(|package| package.entry).collect();
+    let packages = lacking_names(&order);
     if packages.is_empty() {
-        return Ok(Vec::new());
+        return Ok(());
     }
     let transaction = Transaction { order: Order { packages, ..order }, timeout };
-    transaction.install(!transaction.simulate()?.removed.is_empty())
+    for warning in transaction.install(!transaction.simulate()?.removed.is_empty())? {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
+}
+
+/// Blocks. The sources supply what the copies cannot, such as a dependency that has left since.
+fn restore(order: Order, is_offline: bool, copies: &Copies, timeout: Duration) -> Result<(), Obstacle> {
+    let names = lacking_names(&order);
+    if names.is_empty() {
+        return Ok(());
+    }
+    copies.install(&names)?;
+    let result = if is_offline || lacking_names(&order).is_empty() { Ok(()) } else { reinstall(order, timeout) };
+    copies.restore_configuration(&names);
+    result
+}
+
+/// Blocks.
+fn lacking_names(order: &Order) -> Vec<String> {
+    lacking(order.packages.clone()).into_iter().map(|package| package.entry).collect()
 }
 
 async fn compare(before: &Installation, mut units: Vec<String>) -> Result<Brought, Obstacle> {

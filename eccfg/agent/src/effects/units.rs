@@ -115,6 +115,13 @@ pub(super) async fn states(names: &[String]) -> Vec<UnitState> {
     states
 }
 
+/// Returns the running instances of a template such as `a@.service`.
+pub(super) async fn instances_of(template: &str) -> Vec<String> {
+    let pattern = template.replace("@.", "@*.");
+    let listed = run_systemctl(&["list-units", "--plain", "--full", "--no-legend", "--", &pattern]).await;
+    listed.unwrap_or_default().lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
+}
+
 async fn running_rivals(unit: &Unit) -> Vec<String> {
     let names = ["Conflicts", "ConflictedBy"].into_iter().flat_map(|property| unit.get(property).split_whitespace());
     let rivals = show(&names.map(str::to_owned).collect::<Vec<_>>()).await;

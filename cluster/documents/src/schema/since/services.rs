@@ -41,6 +41,7 @@ pub fn check_services(document: &Document, reached: &Reached, is_own_recipe: &dy
             refuse(Feature::Prerequisites, &[service, &[key]].concat(), &|_| true);
         }
         refuse(Feature::Prerequisites, &[service, &["packages", "*"]].concat(), &|entry| entry.contains('='));
+        refuse(Feature::MachineFiles, &[service, &["removes"]].concat(), &|_| true);
     }
     findings
 }

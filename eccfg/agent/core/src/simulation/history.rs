@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `a` | the machine runs it already, with a file of its own |
 //! | `b` | it has a set-up command |
-//! | `c` | it comes after `b` |
-//! | `d` | it comes and is retired. It has a package and a user, and replaces the package `old` |
+//! | `c` | it comes after `b`, and some revisions let it remove the package `spam` |
+//! | `d` | it comes and is retired. It has a package and a user, replaces the package `old`, and removes `junk` |
 //! | `r` | it reads the working copy |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +37,7 @@ install = [{ from = 'd', to = '/etc/d' }]
 after = ['a']
 packages = ['d']
 replaces = ['old']
+removes = ['junk']
 users = [{ name = 'd', groups = ['adm'] }]
 [service.r]
 paths = ['default/r']
@@ -67,6 +68,7 @@ pub(super) struct Part {
     pub(super) file: Option<Text>,
     /// What its set-up command makes.
     pub(super) role: u64,
+    pub(super) removes_spam: bool,
 }
 
 #[derive(Clone)]
@@ -179,6 +181,12 @@ impl History {
         }
     }
 
+    /// Whether a commit that is no revert has taken `spam` out of `removes`.
+    pub(super) fn has_forgotten_spam(&self) -> bool {
+        let removes = |revision| self.part(revision, "c").removes_spam;
+        (1..=self.head()).any(|at| removes(at - 1) && !removes(at) && self.at(at).restores.is_none())
+    }
+
     /// Returns the revisions at which a service lacks its file by mistake. It plays the commits one by one.
     pub(super) fn mistakes(&self, service: &str) -> BTreeSet<u64> {
         let mut mistakes = BTreeSet::new();
@@ -204,6 +212,7 @@ fn service(name: &str, part: Part) -> Arc<Service> {
     for setup in &mut service.prerequisites.setup {
         setup.run = vec![part.role.to_string()];
     }
+    service.prerequisites.removes.extend(part.removes_spam.then(|| "spam".to_owned()));
     Arc::new(service)
 }
 

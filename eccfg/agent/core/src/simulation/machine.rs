@@ -20,6 +20,9 @@ use crate::{Event, Installation, NodeRevisions, Work};
 /// The file of `a` before the agent comes.
 pub(super) const OWN_FILE: Text = Text { id: 0, flaw: None };
 
+/// The packages of the machine that services remove. Each has a unit of its name, and no source has it.
+const REMOVABLE: [&str; 2] = ["junk", "spam"];
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Unit {
     pub(super) is_running: bool,
@@ -51,6 +54,9 @@ pub(super) struct Machine {
     pub(super) journal: Option<Journal>,
     kept: BTreeMap<u64, Journal>,
     pub(super) packages: BTreeSet<String>,
+    /// The packages that were downloaded for the way back.
+    pub(super) copies: BTreeSet<String>,
+    pub(super) removals: usize,
     pub(super) units: BTreeMap<String, Unit>,
     /// Whether the user of `d` is in its group.
     pub(super) is_member: bool,
@@ -74,8 +80,10 @@ pub(super) struct Servers<'a> {
 impl Machine {
     pub(super) fn in_use() -> Self {
         let running = Unit { is_running: true, is_enabled: true, loaded: None };
-        let units = [("a".to_owned(), Unit { loaded: Some(OWN_FILE), ..running }), ("old".to_owned(), running)];
-        Self { units: units.into(), packages: ["old".to_owned()].into(), ..Self::default() }
+        let packages: BTreeSet<String> = REMOVABLE.into_iter().chain(["old"]).map(str::to_owned).collect();
+        let mut units: BTreeMap<String, Unit> = packages.iter().map(|name| (name.clone(), running)).collect();
+        units.insert("a".to_owned(), Unit { loaded: Some(OWN_FILE), ..running });
+        Self { units, packages, ..Self::default() }
     }
 
     /// Returns the file that a service would read now.
@@ -269,8 +277,9 @@ impl Machine {
                 return Removals { units: packages.iter().map(|name| self.state(name)).collect(), packages }.into();
             }
             PackageWork::Install { .. } => {
-                self.packages = ["d", "extra"].map(str::to_owned).into();
-                for name in self.packages.clone() {
+                self.packages.remove("old");
+                for name in ["d", "extra"].map(str::to_owned) {
+                    self.packages.insert(name.clone());
                     self.units.entry(name).or_default().is_enabled = true;
                 }
             }
@@ -283,7 +292,26 @@ impl Machine {
                 let units = (&self.enabled() - &before.enabled).into_iter().map(|unit| (unit.clone(), unit)).collect();
                 return Brought { changed, units, ..Brought::default() }.into();
             }
-            PackageWork::Complete => {}
+            PackageWork::SimulateRemoval(order) => return Event::Names(order.packages.into_iter().collect()),
+            PackageWork::Unknown(_) => return Event::Names(BTreeSet::new()),
+            PackageWork::SaveCopy(name) => {
+                self.copies.insert(name);
+                return Event::Remarks(Vec::new());
+            }
+            PackageWork::UnitsOf(name) => return Event::Units(vec![self.state(&name)]),
+            PackageWork::Remove(names) => {
+                for name in names {
+                    assert!(self.copies.contains(&name), "{name} has no copy");
+                    assert!(!self.unit(&name).is_running, "{name} still runs");
+                    self.packages.remove(&name);
+                    self.removals += 1;
+                }
+            }
+            PackageWork::Restore { order, .. } => {
+                self.packages.extend(order.packages.into_iter().filter(|name| self.copies.contains(name)));
+            }
+            PackageWork::DiscardCopy(name) => drop(self.copies.remove(&name)),
+            PackageWork::MarkWanted(_) | PackageWork::Complete => {}
         }
         Event::Done
     }
@@ -311,6 +339,7 @@ impl Machine {
         let file = self.file(name, history);
         let unit = self.units.entry(name.to_owned()).or_default();
         match verb {
+            Verb::Start if REMOVABLE.contains(&name) && !self.packages.contains(name) => {}
             Verb::Start => *unit = Unit { is_running: true, loaded: file, ..*unit },
             Verb::Stop => *unit = Unit { is_running: false, loaded: None, ..*unit },
             Verb::Enable | Verb::Disable => unit.is_enabled = verb == Verb::Enable,

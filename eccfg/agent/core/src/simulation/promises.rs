@@ -9,6 +9,7 @@ use super::machine::{OWN_FILE, Unit};
 use super::world::World;
 use super::{Checked, Promise};
 use crate::NodeRevisions;
+use crate::footprint::Intent;
 
 pub(super) fn require(holds: bool, promise: Promise, how: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err((promise, how())) }
@@ -45,6 +46,8 @@ impl World {
         require(b.planned().is_none() || machine.role == Some(b.role), Promise::Plan, how)?;
 
         let d = self.part_in(&accepted, "d");
+        self.check_removal("junk", d.is_declared, false)?;
+        self.check_removal("spam", self.part_in(&accepted, "c").removes_spam, self.history.has_forgotten_spam())?;
         let old = machine.unit("old");
         require(!machine.unit("extra").is_enabled && machine.is_member == d.is_declared, Promise::Plan, how)?;
         if d.planned().is_some() {
@@ -53,6 +56,20 @@ impl World {
             let is_back = machine.packages.contains("old") && old.is_running && old.is_enabled;
             require(is_back || ledger.way_back.may_restart("d"), Promise::Revert, how)
         }
+    }
+
+    fn check_removal(&self, package: &str, is_named: bool, may_stay_away: bool) -> Checked {
+        let footprint = &self.agent.ledger.footprint;
+        let how = || format!("{package}: {:?}\n{:?}\n{footprint:?}", self.agent.ledger.accepted(), self.machine);
+        let is_installed = self.machine.packages.contains(package);
+        let unit = self.machine.unit(package);
+        if is_named {
+            // A revert that fails leaves the package that it has brought back.
+            let is_restored = footprint.removed.get(package).is_some_and(|known| known.intent == Intent::Restore);
+            return require((!is_installed && !unit.is_running) || is_restored, Promise::Plan, how);
+        }
+        let is_back = is_installed && unit.is_running && unit.is_enabled;
+        require((is_back || may_stay_away) && !self.machine.copies.contains(package), Promise::Revert, how)
     }
 
     /// Checks what has happened on the way from `before` to the newest revision.

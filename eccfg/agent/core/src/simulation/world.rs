@@ -1,5 +1,6 @@
 //! One node, its servers, and the events that happen to them.
 
+mod removals;
 mod trials;
 
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use crate::{Action, Agent, AgentReport, Event, Followed, GRACE, Ledger, Now, Obs
 
 const CONFIRMATION: Duration = Duration::from_secs(60);
 /// An update of all services has about this many steps.
-const STEPS: usize = 70;
+const STEPS: usize = 80;
 
 pub(super) struct World {
     random: fastrand::Rng,
@@ -46,7 +47,8 @@ impl World {
         let first = |name| {
             // Some services get their first file later.
             let has_file = name == "r" || (name != "a" && !seed.is_multiple_of(3));
-            (name, Part { is_declared: name != "d", file: has_file.then_some(Text { id: 1, flaw: None }), role: 1 })
+            let file = has_file.then_some(Text { id: 1, flaw: None });
+            (name, Part { is_declared: name != "d", file, role: 1, removes_spam: false })
         };
         history.commit(&SERVICES.map(first), None);
         Self {
@@ -121,6 +123,7 @@ impl World {
         let flaw = match self.random.usize(..15) {
             0..4 if service == "d" => return Part { is_declared: !part.is_declared, ..part },
             0..2 if service == "b" => return Part { role: id, ..part },
+            0..4 if service == "c" => return Part { removes_spam: !part.removes_spam, ..part },
             4 | 14 if service != "r" => return Part { file: None, ..part },
             5 => Some(Flaw::FailsCheck),
             6 => Some(Flaw::HangsCheck),

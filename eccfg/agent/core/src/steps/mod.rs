@@ -13,7 +13,8 @@
 //! | wrote a source | `sources::place` with the former plan |
 //! | added a user to a group | `prerequisites::end_memberships` |
 //! | changed the owner or mode of a directory | `directories::restore` |
-//! | removed a package, stopped a unit of the machine | `replaced::restore` |
+//! | replaced a package, stopped a unit of the machine | `replaced::restore` |
+//! | removed a package | `removed::reinstall_leaving`, and `removed::settle` for its units |
 //! | installed a package, made a user or a directory | nothing: no data is deleted |
 //!
 //! The revert of a first installation and a retirement are updates whose plan lacks the service. [`crate::difference`]
@@ -38,6 +39,7 @@ mod packages;
 mod plans;
 mod prerequisites;
 mod proofs;
+mod removed;
 mod repetition;
 mod replaced;
 mod run;
@@ -57,7 +59,7 @@ use self::run::Phase;
 pub(crate) use self::run::{Advance, Context, End, Memory, Run, Step};
 use crate::transition::Course;
 
-/// Nothing that a service reads changes before `files::begin`.
+/// Apart from packages, nothing that a service reads changes before `files::begin`.
 const UPDATE: &[Phase] = &[
     admission::report_fetch,
     plans::read_from,
@@ -71,7 +73,9 @@ const UPDATE: &[Phase] = &[
     health::find_broken,
     sources::place,
     packages::complete,
+    removed::reinstall_leaving,
     packages::install,
+    removed::prepare,
     prerequisites::provide_accounts,
     directories::provide,
     prerequisites::conclude,
@@ -89,6 +93,7 @@ const UPDATE: &[Phase] = &[
     proofs::take_baselines,
     takeover::find_in_force,
     plans::ask_for_ties,
+    removed::remove,
     files::begin,
     units::find_unstopped,
     units::stop_leaving,
@@ -161,6 +166,7 @@ const RESUME: &[Phase] = &[
 const ROLLBACK: &[Phase] = &[
     plans::read_from,
     plans::read_to,
+    removed::reinstall_leaving,
     plans::compare,
     directories::restore,
     files::compare,
@@ -176,6 +182,7 @@ const RETURN: &[Phase] = &[
     plans::read_from,
     plans::read_to,
     sources::place,
+    removed::reinstall_leaving,
     packages::install,
     prerequisites::provide_accounts,
     plans::compare,
@@ -214,6 +221,7 @@ pub(crate) const CLEAN_UP: &[Phase] = &[
     prerequisites::end_memberships,
     directories::settle,
     replaced::restore,
+    removed::settle,
     upkeep::end_clean_up,
 ];
 

@@ -43,11 +43,17 @@ pub(super) fn install(cx: &mut Context<'_>) -> Vec<Step> {
         return Vec::new();
     }
     let mut steps = Vec::new();
+    let mut names = BTreeSet::new();
     for service in prerequisites::due(cx) {
+        names.extend(service.package_names().map(str::to_owned));
         if !service.packages.is_empty() || cx.run.renewed.contains(&service.name) {
             let step = Step::of(&service.name, PackageWork::Lacking(service.packages.clone()));
             steps.push(step.then(|cx, lacking| order(cx, service, lacking)));
         }
+    }
+    if !names.is_empty() {
+        // The machine may have one of them only as the dependency of another package.
+        steps.push(Step::of_node(PackageWork::MarkWanted(names)));
     }
     steps.push(Step::listing("", resolve_new_names));
     steps
@@ -90,7 +96,7 @@ fn replaces_others(cx: &Context<'_>, service: &str) -> bool {
     both.is_some_and(|(old, new)| old.prerequisites.replaces != new.prerequisites.replaces)
 }
 
-fn is_reverted(cx: &Context<'_>, service: &str) -> bool {
+pub(super) fn is_reverted(cx: &Context<'_>, service: &str) -> bool {
     cx.run.course() == Course::Return || cx.run.transition.reverted.services.contains_key(service)
 }
 
@@ -261,7 +267,7 @@ fn new_units(footprint: &Footprint, brought: &Brought) -> BTreeMap<String, Strin
     let is_operators =
         |unit: &str| footprint.units.iter().any(|(name, own)| own.is_settled && is_same_unit(name, unit));
     let mut new = brought.units.clone();
-    new.retain(|unit, _| !footprint.displaced.contains_key(unit) && !is_operators(unit));
+    new.retain(|unit, _| !footprint.has_displaced(unit) && !is_operators(unit));
     new
 }
 

@@ -1,6 +1,7 @@
 //! What has to give way before a service's units start, and how it comes back.
 //!
-//! Invariant: the agent stops a unit of the machine only if `replaces` names it or its package.
+//! Invariant: the agent stops a unit of the machine only if `replaces` names it, its package, or the unit that it
+//! triggers.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use super::{Context, Step, loading, package_warnings, packages};
 use crate::footprint::Displaced;
 use crate::plan::is_same_unit;
 use crate::work::prerequisites::{Order, PackageWork, Removals};
-use crate::work::units::{UnitState, UnitWork, Verb};
+use crate::work::units::{UnitState, UnitWork, Verb, is_trigger};
 use crate::{Footprint, Plan, Service};
 
 /// Their units run on until the service starts, because no maintainer script can stop them.
@@ -20,12 +21,15 @@ pub(super) fn note_packages(footprint: &mut Footprint, service: &str, removals: 
 }
 
 fn note_unit(footprint: &mut Footprint, service: &str, name: &str, unit: &UnitState) {
-    if unit.is_running || unit.is_enabled {
-        let service = service.to_owned();
-        let displaced =
-            Displaced { service, was_running: unit.is_running, was_enabled: unit.is_enabled, is_stopped: false };
-        footprint.displaced.entry(name.to_owned()).or_insert(displaced);
+    if unit.is_running || unit.is_enabled || !unit.triggers.is_empty() {
+        footprint.displaced.entry(name.to_owned()).or_insert(displaced(service, unit));
     }
+}
+
+/// Returns the record of a unit that is about to give way.
+pub(super) fn displaced(service: &str, unit: &UnitState) -> Displaced {
+    let service = service.to_owned();
+    Displaced { service, was_running: unit.is_running, was_enabled: unit.is_enabled, is_stopped: false }
 }
 
 /// Stops and disables what a service replaces. Fails if the start of its units would stop any other.
@@ -37,7 +41,18 @@ pub(super) fn make_way(cx: &mut Context<'_>, service: &Service) -> Vec<Step> {
         return displace(cx, name, &[]);
     }
     let step = Step::of(&service.name, UnitWork::Show(replaces));
-    vec![step.then(|cx, replaced: Vec<UnitState>| displace(cx, name, &replaced))]
+    vec![step.then(|cx, replaced: Vec<UnitState>| add_triggers(cx, name, replaced))]
+}
+
+/// A socket, a timer or a path would start a replaced unit again.
+fn add_triggers(cx: &mut Context<'_>, service: String, replaced: Vec<UnitState>) -> Vec<Step> {
+    let mut triggers: Vec<String> = replaced.iter().flat_map(|unit| unit.triggers.clone()).collect();
+    triggers.retain(|unit| !cx.ledger.footprint.needs_unit(unit, &cx.plan()));
+    if triggers.is_empty() {
+        return displace(cx, service, &replaced);
+    }
+    let step = Step::of(&service, UnitWork::Show(triggers));
+    vec![step.then(move |cx, triggers: Vec<UnitState>| displace(cx, service, &[replaced, triggers].concat()))]
 }
 
 fn displace(cx: &mut Context<'_>, service: String, replaced: &[UnitState]) -> Vec<Step> {
@@ -54,7 +69,8 @@ fn displace(cx: &mut Context<'_>, service: String, replaced: &[UnitState]) -> Ve
     for unit in replaced {
         note_unit(&mut cx.ledger.footprint, &service, &unit.id, unit);
     }
-    let units = still_in_the_way(cx, &service);
+    let mut units = still_in_the_way(cx, &service);
+    units.sort_by_key(|name| !is_trigger(name));
     if units.is_empty() {
         return Vec::new();
     }
@@ -65,7 +81,8 @@ fn displace(cx: &mut Context<'_>, service: String, replaced: &[UnitState]) -> Ve
 fn stop(service: &str, unit: UnitState) -> Vec<Step> {
     tracing::info!(service, unit = unit.name, "stopping a unit that the service replaces");
     let mut steps = Vec::new();
-    if unit.is_running {
+    // A trigger may have started it meanwhile.
+    if unit.is_running || !unit.triggers.is_empty() {
         let name = service.to_owned();
         let why = format!("{}, which it replaces, does not stop", unit.name);
         steps.push(Step::of(service, UnitWork::Change(Verb::Stop, unit.name.clone())).found(
@@ -146,20 +163,30 @@ fn restore_packages(footprint: &Footprint, service: &str, plan: &Plan) -> Vec<St
 }
 
 fn restore_units(footprint: &Footprint, service: &str) -> Vec<Step> {
+    let mut units: Vec<_> = footprint.displaced.iter().filter(|(_, unit)| unit.service == service).collect();
+    units.sort_by_key(|(name, _)| !is_trigger(name));
     let mut steps = Vec::new();
-    for (name, unit) in footprint.displaced.iter().filter(|(_, unit)| unit.service == service) {
-        tracing::info!(service, unit = name, "restoring a unit that the service had replaced");
-        if unit.was_enabled {
-            steps.push(Step::of(service, UnitWork::Change(Verb::Enable, name.clone())));
-        }
-        if unit.was_running {
-            steps.push(Step::of(service, UnitWork::Change(Verb::Start, name.clone())));
-        }
+    for (name, unit) in units {
+        steps.extend(restore_unit(name, unit));
         // Otherwise its package may not be back.
         if !footprint.replacements.contains_key(service) {
             let name = name.clone();
             steps.push(Step::recording(service, move |footprint| drop(footprint.displaced.remove(&name))));
         }
+    }
+    steps
+}
+
+/// Enables and starts a unit, as far as it was enabled and running.
+pub(super) fn restore_unit(name: &str, unit: &Displaced) -> Vec<Step> {
+    let service = &unit.service;
+    tracing::info!(service, unit = name, "restoring a unit that had given way to the service");
+    let mut steps = Vec::new();
+    if unit.was_enabled {
+        steps.push(Step::of(service, UnitWork::Change(Verb::Enable, name.to_owned())));
+    }
+    if unit.was_running {
+        steps.push(Step::of(service, UnitWork::Change(Verb::Start, name.to_owned())));
     }
     steps
 }

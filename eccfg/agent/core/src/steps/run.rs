@@ -93,6 +93,8 @@ pub(crate) struct Run {
     pub(crate) clearance: Option<bool>,
     /// The services whose `sources` have changed.
     pub(crate) renewed: BTreeSet<String>,
+    /// By service: the installed packages that the update removes once its checks have passed.
+    pub(crate) removing: BTreeMap<String, BTreeSet<String>>,
     /// The services that may lose their last file.
     pub(crate) may_empty: BTreeSet<String>,
     /// The services that an interim may have to bring first.

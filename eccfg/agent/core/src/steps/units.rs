@@ -12,7 +12,7 @@ use crate::plan::is_same_unit;
 use crate::refusal::warning_step;
 use crate::transition::Course;
 use crate::work::files::FileWork;
-use crate::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb, is_firewall};
+use crate::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb, is_firewall, is_trigger};
 use crate::{Event, Service};
 
 type Leaving = BTreeMap<String, ClaimedUnit>;
@@ -143,9 +143,8 @@ pub(super) fn is_retired(cx: &Context<'_>, service: &str) -> bool {
 fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
     let serving = leaving.values().filter(|unit| unit.is_settled && !unit.was_running);
     let mut steps = addresses::hand_over(cx, serving.map(|unit| unit.service.clone()).collect());
-    // A socket or a timer would start its service again.
     let mut leaving = Vec::from_iter(leaving);
-    leaving.sort_by_key(|(name, _)| !name.ends_with(".socket") && !name.ends_with(".timer"));
+    leaving.sort_by_key(|(name, _)| !is_trigger(name));
     for (name, ClaimedUnit { service, was_running, enables, .. }) in leaving {
         tracing::info!(service, unit = name, "the unit leaves with its service");
         steps.extend(for_firewall(&service, &name, FirewallWork::SaveOthers));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Context, Step, proofs, replaced};
+use super::{Context, Step, proofs, removed, replaced};
 use crate::work::node::{Expected, NodeWork};
 use crate::work::units::{FirewallWork, UnitWork};
 
@@ -58,12 +58,14 @@ fn expected(cx: &Context<'_>) -> Expected {
     }
     let is_owed = |service| replaced::is_owed(footprint, service, plan) && !cx.ledger.way_back.may_restart(service);
     let owed = footprint.replacements.iter().filter(|(service, _)| is_owed(service));
+    let replaced = owed.flat_map(|(_, replacement)| replacement.removed.clone());
     let packages = plan.running().flat_map(|service| &service.packages);
     Expected {
         is_managed: true,
         maintenance: plan.maintenance.clone(),
         versions: packages.filter(|entry| entry.contains('=')).cloned().collect(),
-        owed: owed.flat_map(|(_, replacement)| replacement.removed.clone()).collect(),
+        unwanted: plan.removed_packages(),
+        owed: replaced.chain(removed::owed(footprint, plan)).collect(),
         broken: footprint.broken.clone(),
         failing_sources: cx.memory.failing_sources.clone(),
         abandoned,

@@ -61,7 +61,9 @@ pub struct Expected {
     pub maintenance: Option<MaintenanceCommand>,
     /// The entries of `packages` that name a version.
     pub versions: BTreeSet<String>,
-    /// The replaced packages that have to come back.
+    /// The entries of `removes`.
+    pub unwanted: BTreeSet<String>,
+    /// The replaced or removed packages that have to come back.
     pub owed: BTreeSet<String>,
     /// The packages that the last installation has left unfinished.
     pub broken: BTreeSet<String>,

@@ -65,13 +65,38 @@ pub enum PackageWork {
     /// Answer: the [`Removals`] that the order would cause. It is an obstacle if the order would do other harm.
     Simulate(Order),
     /// Installs, and starts nothing. `replaces` says whether the simulation has shown removals. Answer: warnings.
-    Install { order: Order, replaces: bool },
+    Install {
+        order: Order,
+        replaces: bool,
+    },
     /// Installs those of the order's packages of which no version is installed.
     Reinstall(Order),
+    /// Keeps the package manager from removing these packages as unused dependencies.
+    MarkWanted(BTreeSet<String>),
+    /// Answer: the names of all packages that would leave with those of the order. It is an obstacle if one is not
+    /// removable.
+    SimulateRemoval(Order),
+    /// Answer: those of these names that neither the machine nor a source knows.
+    Unknown(Vec<String>),
+    /// Downloads an installed package for the way back. Answer: warnings.
+    SaveCopy(String),
+    /// Answer: the states of an installed package's units.
+    UnitsOf(String),
+    /// Removes packages, and keeps their configuration.
+    Remove(Vec<String>),
+    /// Like `Reinstall`, from the saved copies. If that fails, it asks the sources unless `is_offline`.
+    Restore {
+        order: Order,
+        is_offline: bool,
+    },
+    DiscardCopy(String),
     /// Completes an installation during which the machine or the agent has ended.
     Complete,
     /// Compares packages and units with those before an installation. `units` are those of its service. Answer: [`Brought`].
-    Compare { before: Installation, units: Vec<String> },
+    Compare {
+        before: Installation,
+        units: Vec<String>,
+    },
 }
 
 #[derive(Clone, Debug)]

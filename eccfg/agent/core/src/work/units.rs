@@ -68,7 +68,7 @@ pub struct UnitState {
     pub is_disabled: bool,
     /// A boot would not start it, no socket or timer would, and enabling it changes that.
     pub needs_enabling: bool,
-    /// The sockets and timers that start it.
+    /// The sockets, timers and paths that start it.
     pub triggers: Vec<String>,
     /// The running units that systemd would stop to start it.
     pub rivals: Vec<String>,
@@ -76,4 +76,9 @@ pub struct UnitState {
 
 pub fn is_firewall(unit: &str) -> bool {
     is_same_unit(unit, "nftables")
+}
+
+/// Whether a unit starts another one. It has to stop before that unit, and a socket has to start before it.
+pub(crate) fn is_trigger(unit: &str) -> bool {
+    [".socket", ".timer", ".path"].iter().any(|kind| unit.ends_with(kind))
 }

@@ -10,6 +10,11 @@ use crate::recipe_steps::run_program;
 const INSTALL: &str = "apt-get install --quiet --yes -oAPT::Cmd::Pattern-Only=true \
     -oAPT::Get::AutomaticRemove=false -oAcquire::Retries=3 -oDPkg::Lock::Timeout=10 -oDpkg::Use-Pty=0 \
     -oDpkg::Options::=--force-confdef -oDpkg::Options::=--force-confold";
+const REMOVE: &str = "apt-get remove --quiet --yes -oAPT::Cmd::Pattern-Only=true -oAPT::Get::Purge=false \
+    -oAPT::Get::AutomaticRemove=false -oDPkg::Lock::Timeout=10 -oDpkg::Use-Pty=0";
+/// With a source, apt would download a version that it has as a file too. Its caches stay as they are.
+const WITHOUT_SOURCES: &str = "-oDir::Etc::SourceList=/dev/null -oDir::Etc::SourceParts=/dev/null \
+    -oDir::Cache::pkgcache= -oDir::Cache::srcpkgcache=";
 const CONFIGURE: &str = "dpkg --configure --pending --force-confdef --force-confold";
 /// It has files while dpkg runs, and after dpkg was interrupted.
 const JOURNAL: &str = "/var/lib/dpkg/updates";
@@ -54,6 +59,15 @@ impl Manager for Apt {
         if is_held { "apt-mark hold" } else { "apt-mark unhold" }
     }
 
+    fn automatic(&self, packages: &BTreeSet<String>) -> BTreeSet<String> {
+        let listed = query(&["apt-mark", "showauto"]);
+        listed.lines().filter(|name| packages.contains(*name)).map(str::to_owned).collect()
+    }
+
+    fn marking_wanted(&self) -> &'static str {
+        "apt-mark manual"
+    }
+
     fn refreshing(&self) -> String {
         "apt-get update --quiet -oAcquire::Retries=3".to_owned()
     }
@@ -90,6 +104,20 @@ impl Manager for Apt {
         format!("{INSTALL} --allow-downgrades {option} -- {}", packages.join(" "))
     }
 
+    fn removing(&self, packages: &[String], mode: Mode) -> String {
+        let option = if mode == Mode::Simulate { "--simulate" } else { "" };
+        format!("{REMOVE} {option} -- {}", packages.join(" "))
+    }
+
+    fn downloading(&self, package: &str, version: &str) -> [String; 2] {
+        let download = "apt-get download --quiet -oAPT::Cmd::Pattern-Only=true -oAcquire::Retries=3 --";
+        [format!("{download} {package}={version}"), format!("{download} {package}")]
+    }
+
+    fn installing_files(&self, files: &[String]) -> String {
+        format!("{INSTALL} {WITHOUT_SOURCES} --no-remove -- {}", files.join(" "))
+    }
+
     fn read_simulation(&self, ran: &Ran) -> Option<Simulation> {
         let mut simulation = Simulation::default();
         for line in ran.output.lines() {
@@ -100,6 +128,7 @@ impl Manager for Apt {
                     let is_other = old.trim_matches(['[', ']']) != new.trim_start_matches('(');
                     simulation.changed.extend(is_other.then(|| name.to_owned()));
                 }
+                ["Inst", name, ..] => simulation.added.extend([name.to_owned()]),
                 _ => {}
             }
         }

@@ -7,6 +7,7 @@ use cluster_documents::schema::prerequisites::Package;
 
 use super::run::{Ran, query};
 use super::{Database, Manager, Mode, Simulation};
+use crate::os::has_program;
 
 const DNF: &str = "dnf --setopt=exit_on_lock=True --setopt=clean_requirements_on_remove=False";
 /// What dnf prints for a `file://` address that it cannot read.
@@ -68,6 +69,24 @@ impl Manager for Dnf {
         if is_held { "dnf versionlock add" } else { "dnf versionlock delete" }
     }
 
+    fn automatic(&self, packages: &BTreeSet<String>) -> BTreeSet<String> {
+        let format = "--queryformat=%{name} %{reason}\n";
+        let listed = query(&["dnf", "--quiet", "--disablerepo=*", "repoquery", "--installed", format]);
+        let reasons = listed.lines().filter_map(|line| line.split_once(' '));
+        let dependencies = reasons.filter(|(_, reason)| reason.to_lowercase().ends_with("dependency"));
+        dependencies.map(|(name, _)| name.to_owned()).filter(|name| packages.contains(name)).collect()
+    }
+
+    fn marking_wanted(&self) -> &'static str {
+        if has_program("dnf5") { "dnf --assumeyes mark user" } else { "dnf --disablerepo=* mark install" }
+    }
+
+    fn renamed_configuration(&self, package: &str) -> Vec<(String, String)> {
+        let listed = query(&["rpm", "--query", "--configfiles", "--", package]);
+        let paths = listed.lines().filter(|line| line.starts_with('/'));
+        paths.map(|path| (path.to_owned(), format!("{path}.rpmsave"))).collect()
+    }
+
     fn refreshing(&self) -> String {
         format!("{DNF} --assumeyes --refresh makecache")
     }
@@ -92,6 +111,20 @@ impl Manager for Dnf {
             line.push_str(&version.map_or_else(|| format!(" {name}"), |version| format!(" {name}-{version}")));
         }
         line
+    }
+
+    fn removing(&self, packages: &[String], mode: Mode) -> String {
+        let option = if mode == Mode::Simulate { "--assumeno" } else { "--assumeyes" };
+        format!("{DNF} --disablerepo=* remove {option} {}", packages.join(" "))
+    }
+
+    /// Unlike `dnf download`, these need no plugin.
+    fn downloading(&self, package: &str, _: &str) -> [String; 2] {
+        ["reinstall", "upgrade"].map(|verb| format!("{DNF} {verb} --assumeyes --downloadonly --destdir=. {package}"))
+    }
+
+    fn installing_files(&self, files: &[String]) -> String {
+        format!("{DNF} --disablerepo=* install --assumeyes {}", files.join(" "))
     }
 
     fn read_simulation(&self, ran: &Ran) -> Option<Simulation> {

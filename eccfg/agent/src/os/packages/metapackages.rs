@@ -29,7 +29,7 @@ pub(crate) fn represented_by(name: &str, database: &Database) -> BTreeSet<String
 }
 
 /// Returns the installed packages that satisfy a requirement.
-fn satisfying(name: &str, database: &Database) -> BTreeSet<String> {
+pub(super) fn satisfying(name: &str, database: &Database) -> BTreeSet<String> {
     if database.versions.contains_key(name) {
         return BTreeSet::from([name.to_owned()]);
     }

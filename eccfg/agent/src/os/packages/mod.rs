@@ -1,10 +1,12 @@
-//! Installs packages with apt or dnf. Each installation is simulated first, and refused if it would do harm.
+//! Installs and removes packages with apt or dnf. Each change is simulated first, and refused if it would do harm.
 //!
 //! Invariant: the package database says what an installation has achieved, and no exit status does.
 
 mod apt;
+mod copies;
 mod dnf;
 mod metapackages;
+mod removal;
 mod run;
 mod sources;
 
@@ -17,6 +19,7 @@ use cluster_documents::recipes::system;
 use cluster_documents::schema::prerequisites::Package;
 use eccfg_agent_core::work::prerequisites::Order;
 
+pub(crate) use self::copies::Copies;
 pub(crate) use self::metapackages::represented_by;
 use self::run::Ran;
 use super::{Obstacle, has_program};
@@ -39,6 +42,14 @@ pub(crate) trait Manager: Sync {
     fn held(&self) -> BTreeSet<String>;
     /// The command that holds or releases the packages which are appended to it.
     fn holding(&self, is_held: bool) -> &'static str;
+    /// Returns those of these installed packages that leave once no other package needs them.
+    fn automatic(&self, packages: &BTreeSet<String>) -> BTreeSet<String>;
+    /// The command that makes the packages stay which are appended to it.
+    fn marking_wanted(&self) -> &'static str;
+    /// The configuration files of an installed package, each with the name that a removal gives to an edited one.
+    fn renamed_configuration(&self, _package: &str) -> Vec<(String, String)> {
+        Vec::new()
+    }
 
     /// The command line that reads the lists of packages anew.
     fn refreshing(&self) -> String;
@@ -47,6 +58,12 @@ pub(crate) trait Manager: Sync {
     /// The command lines that complete an interrupted installation.
     fn repairing(&self, database: &Database) -> Vec<String>;
     fn installing(&self, packages: &[String], mode: Mode) -> String;
+    /// Keeps the packages' configuration and their dependencies.
+    fn removing(&self, packages: &[String], mode: Mode) -> String;
+    /// The command lines that download an installed package to the current directory: its version, and else a later one.
+    fn downloading(&self, package: &str, version: &str) -> [String; 2];
+    /// Asks no source, and removes nothing.
+    fn installing_files(&self, files: &[String]) -> String;
     /// `None` if the simulation has found no way.
     fn read_simulation(&self, ran: &Ran) -> Option<Simulation>;
     fn is_busy(&self, line: &str) -> bool;
@@ -86,12 +103,13 @@ pub(crate) struct Database {
     torn: BTreeSet<String>,
 }
 
-/// What an installation does to installed packages.
+/// What an installation or a removal does.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Simulation {
     pub(crate) removed: BTreeSet<String>,
     /// They get another version.
     changed: BTreeSet<String>,
+    added: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -169,6 +187,23 @@ pub(crate) fn repair(timeout: Duration) -> Result<(), Obstacle> {
     for line in repairs() {
         tracing::info!(line, "completing an installation of packages");
         run_unless_busy(manager(), &line, timeout)?;
+    }
+    Ok(())
+}
+
+/// Marks these packages, or their providers, as installed on purpose. A failure does not hold up an update.
+pub(crate) fn mark_wanted(names: &BTreeSet<String>, timeout: Duration) -> Result<(), Obstacle> {
+    let manager = manager();
+    let database = manager.database();
+    let installed: BTreeSet<String> = names.iter().flat_map(|name| metapackages::satisfying(name, &database)).collect();
+    let automatic = if installed.is_empty() { Vec::new() } else { Vec::from_iter(manager.automatic(&installed)) };
+    if automatic.is_empty() {
+        return Ok(());
+    }
+    let line = format!("{} {}", manager.marking_wanted(), automatic.join(" "));
+    let ran = run_unless_busy(manager, &line, timeout)?;
+    if !ran.is_success() {
+        tracing::warn!(line, output = ran.tail(), "a declared package still counts as a dependency");
     }
     Ok(())
 }
@@ -328,7 +363,12 @@ impl Transaction {
 }
 
 fn run_unless_busy(manager: &dyn Manager, line: &str, timeout: Duration) -> Result<Ran, Obstacle> {
-    let ran = run::change(line, timeout).map_err(|error| Obstacle::Temporary(format!("cannot run {line}: {error}")))?;
+    run_in(Path::new("/"), manager, line, timeout)
+}
+
+fn run_in(directory: &Path, manager: &dyn Manager, line: &str, timeout: Duration) -> Result<Ran, Obstacle> {
+    let ran = run::change(directory, line, timeout);
+    let ran = ran.map_err(|error| Obstacle::Temporary(format!("cannot run {line}: {error}")))?;
     if !ran.is_success() && ran.output.lines().any(|line| manager.is_busy(line)) {
         Err(Obstacle::Busy)
     } else {

@@ -5,6 +5,7 @@
 
 use std::io::{self, Read as _, Seek as _};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -46,11 +47,11 @@ impl Ran {
 
 /// Runs a line of words that need no quotes. The end of the agent does not end it, which would leave packages half
 /// installed. So its output goes to a file, and not to a pipe.
-pub(super) fn change(line: &str, timeout: Duration) -> io::Result<Ran> {
+pub(super) fn change(directory: &Path, line: &str, timeout: Duration) -> io::Result<Ran> {
     let mut file = tempfile::tempfile()?;
     let mut command = Command::new("timeout");
     command.args(["--kill-after=10", &timeout.as_secs_f64().to_string()]).args(line.split_whitespace());
-    command.envs(ENVIRONMENT).current_dir("/").process_group(0);
+    command.envs(ENVIRONMENT).current_dir(directory).process_group(0);
     for private in ["ECCFG_PASSWORD", "ECCFG_PROXY", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {
         command.env_remove(private);
     }

@@ -147,6 +147,10 @@ kinds! {
         "Install {SUBJECT} on {NODE}. If a service had replaced it, the agent keeps trying to reinstall it, and its \
          log says why it fails.")
         .reported();
+    PACKAGE_UNWANTED = warn("package-unwanted", topic::SERVICES,
+        "A package that a service removes has been installed again",
+        "Run `eccfg node retry {NODE}` to remove {SUBJECT} again, or take it out of `removes`.")
+        .reported();
     PACKAGE_BROKEN = warn("package-broken", topic::SERVICES,
         "The installation of a package has not finished",
         "`dpkg --configure --pending` on {NODE} says why. Repair or remove {SUBJECT} there.")

@@ -1,0 +1,96 @@
+//! The removal of a package and its revert, with a crash at each of their steps.
+
+use cluster_api::Timers;
+
+use super::{STEPS, World};
+use crate::Followed;
+use crate::simulation::history::{Flaw, Part, Text, heads};
+
+impl World {
+    fn in_use() -> Self {
+        let mut world = Self::new(1, None);
+        world.deliver(Timers::default(), 0).unwrap();
+        world
+    }
+
+    fn commit_removal(&mut self, removes_spam: bool, flaw: Option<Flaw>) {
+        let file = Some(Text { id: self.history.head() + 1, flaw });
+        self.record(&[("c", Part { removes_spam, file, ..self.newest_part("c") })], None);
+    }
+
+    /// Kills the agent on its way to the newest revision.
+    fn deliver_until(&mut self, killed_at: usize) {
+        let known = self.newest.take().unwrap();
+        let mut target = known.target.clone();
+        target.serial = self.history.head();
+        target.repos = heads(target.serial);
+        self.newest = Some(Followed { target, ..known });
+        self.run(false, Some(killed_at));
+        self.restart();
+    }
+
+    /// Returns whether `spam` is installed, and whether its unit runs, after the node has reached the newest revision.
+    fn spam(&mut self) -> (bool, bool) {
+        self.deliver_until(usize::MAX);
+        self.check_state().unwrap();
+        (self.machine.packages.contains("spam"), self.machine.unit("spam").is_running)
+    }
+}
+
+#[test]
+fn removal_and_revert_outlast_any_crash() {
+    for killed_at in 0..2 * STEPS {
+        let mut world = World::in_use();
+        world.commit_removal(true, None);
+        world.deliver_until(killed_at);
+        assert_eq!(world.spam(), (false, false), "{killed_at}");
+
+        world.undo(world.history.head());
+        world.deliver_until(killed_at);
+        assert_eq!(world.spam(), (true, true), "{killed_at}");
+        assert!(world.machine.copies.is_empty(), "{killed_at}");
+    }
+}
+
+#[test]
+fn interrupted_removal_is_reverted() {
+    for killed_at in 0..2 * STEPS {
+        let mut world = World::in_use();
+        world.commit_removal(true, None);
+        world.deliver_until(killed_at);
+        world.undo(world.history.head());
+        assert_eq!(world.spam(), (true, true), "{killed_at}");
+    }
+}
+
+#[test]
+fn only_a_passed_check_lets_a_package_go() {
+    for (flaw, removals) in [(Flaw::FailsCheck, 0), (Flaw::FailsVerify, 1)] {
+        let mut world = World::in_use();
+        world.commit_removal(true, Some(flaw));
+        assert_eq!(world.spam(), (true, true));
+        assert_eq!(world.machine.removals, removals);
+    }
+}
+
+#[test]
+fn deleted_entry_brings_no_package_back() {
+    let mut world = World::in_use();
+    for removes_spam in [true, false] {
+        world.commit_removal(removes_spam, None);
+        assert_eq!(world.spam(), (false, false));
+    }
+    assert!(world.machine.copies.is_empty());
+}
+
+#[test]
+fn revert_installs_only_what_the_agent_removed() {
+    let mut world = World::in_use();
+    world.machine.packages.remove("spam");
+    world.machine.units.remove("spam");
+    world.commit_removal(true, None);
+    world.deliver_until(usize::MAX);
+    world.undo(world.history.head());
+    world.deliver_until(usize::MAX);
+    assert!(world.agent.ledger.accepted().is_whole() && !world.machine.packages.contains("spam"));
+}
