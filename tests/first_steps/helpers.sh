@@ -79,7 +79,8 @@ shown() {
   output=$(cut -c 4- <&4)
   files=$(mktemp --directory)
   if [[ $command = *'# fails' ]]; then must_fail=yes; fi
-  if [[ $command = 'eccfg node token'* && $output = *'eccluster join'* ]]; then command="on_terminal ${command@Q}"; fi
+  # These commands explain their result only on a terminal.
+  if [[ $command =~ ^eccfg\ (node|user) && $output =~ eccluster\ join|eccfg\ connect ]]; then command="on_terminal ${command@Q}"; fi
   # The reader types the revision that the commit before has printed.
   if [[ $command =~ ^(eccfg revert --commit )r[0-9]+(.*) ]]; then command=${BASH_REMATCH[1]}$(revision)${BASH_REMATCH[2]}; fi
   # That revert is the newest revision.

@@ -46,7 +46,8 @@ fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
     for block in pages.iter().flat_map(|name| blocks(&page(name))) {
         let join_token = printed.split_whitespace().rfind(|word| word.starts_with("ecjoin_"));
         let token = join_token.or(printed.lines().last()).unwrap_or("TOKEN");
-        let commands = block.commands.replace("TOKEN", token);
+        let invitation = printed.split_whitespace().rfind(|word| word.starts_with("ecinvite_"));
+        let commands = block.commands.replace("TOKEN", token).replace("INVITATION", invitation.unwrap_or("INVITATION"));
         printed = if block.machine == "every machine" {
             on_all(names, |name| machines.run(name, &format!("{}cd /root/eccluster\n{commands}", preamble(name))))
         } else if block.machine == "every node" {

@@ -44,6 +44,22 @@ fn any_server_continues_a_login() {
 }
 
 #[test]
+fn invitation_without_secret_leads_through_the_provider() {
+    let site = Site::start("");
+    site.admin("provider map --claim /ops --admin");
+    let line = site.admin("user invite --provider");
+    let invitation = line.trim().strip_prefix("eccfg connect ").expect(&line);
+    assert!(invitation.parse::<cluster_daemon::user_invitation::UserInvitation>().unwrap().account.is_none());
+
+    let laptop = Laptop::new();
+    let login = WaitingLogin::start(&mut laptop.eccfg(&format!("connect {invitation}")));
+    login.type_code(&mut site.visitor(), &site.provider, Answer::about("ann", &["/ops"]));
+    login.finish();
+    ok(lab::git(&laptop.home.path().join("conf")).args(["push", "origin", "HEAD:refs/heads/of-ann"]));
+    assert!(site.admin("audit list --action push").contains("ann@sso"));
+}
+
+#[test]
 #[ignore = "release tier"]
 fn logins_work_behind_haproxy() {
     lab::needs(&[lab::Need::Tool("haproxy")]);

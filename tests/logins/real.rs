@@ -20,11 +20,12 @@ use crate::first_steps::manual::{Block, blocks, list, page};
 const PORT: u16 = 3000;
 const ISSUER: &str = "https://localhost:3000";
 
-/// What the guide's commands need on this machine. `eccfg login` shows its code to the test, too.
+/// What the guide's commands need on this machine. `eccfg connect` shows its code to the test, too.
 const SHELL: &str = r#"
 eccfg() {
-  if [ "$1" = login ]; then "$E" eccfg "$@" 2>&1 | tee "$HOME/login"; else "$E" eccfg "$@"; fi
+  if [ "$1" = connect ]; then "$E" eccfg "$@" 2>&1 | tee "$HOME/login"; else "$E" eccfg "$@"; fi
 }
+on_terminal() { script --quiet --return --command "$E $1" /dev/null < /dev/null | tr -d '\r'; }
 chown() { :; }
 systemctl() {
   kill -HUP "$SERVER_PID"
@@ -54,7 +55,6 @@ impl Team {
         team.set_groups(&["web-team"]);
         team.start_provider("RS256");
         team.browser.show_on(PHONE);
-        std::fs::copy(team.server.ca(), team.laptop.home.path().join("ca.pem")).unwrap();
         std::fs::write(team.server.dir.path().join("client-secret"), CLIENT_SECRET).unwrap();
         team
     }
@@ -116,7 +116,8 @@ impl Team {
             .replace("https://web1:2027", &self.server.url())
             .replace("https://id.example.com", ISSUER)
             .replace("id.example.com", "localhost")
-            .replace("10.0.0.0/8", "127.0.0.1/32");
+            .replace("10.0.0.0/8", "127.0.0.1/32")
+            .replace("INVITATION", &self.invitation(block));
         let mut bash = Command::new("bash");
         clean(&mut bash, home);
         bash.arg("-ec").arg(page("tests/first_steps/helpers.sh") + SHELL + &commands).current_dir(home);
@@ -127,14 +128,25 @@ impl Team {
             bash.env("ECCFG_PASSWORD_FILE", self.server.password_file());
         }
         let shell = bash.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        if commands.contains("eccfg login") {
+        if commands.contains("eccfg connect ecinvite_") && block.machine == "laptop" {
             self.type_code(&home.join("login"));
         }
         lab::assert_success(&shell.wait_with_output().unwrap());
     }
 
+    /// The invitation that the reader has copied from the block before.
+    fn invitation(&self, block: &Block) -> String {
+        if !block.commands.contains("INVITATION") {
+            return String::new();
+        }
+        let mut eccfg = self.server.eccfg(Path::new(""));
+        let line =
+            ok(eccfg.env_remove("ECCFG_WC").current_dir(self.server.dir.path()).args(["user", "invite", "--provider"]));
+        line.split_whitespace().last().unwrap().to_owned()
+    }
+
     fn type_code(&self, output: &Path) {
-        let line = eventually("eccfg login prints", || {
+        let line = eventually("eccfg connect prints", || {
             std::fs::read_to_string(output).ok().filter(|text| text.ends_with('\n'))
         });
         let words: Vec<&str> = line.split_whitespace().collect();

@@ -193,3 +193,29 @@ fn records_wait_for_cluster_version_5() {
         assert!(refusal.contains("cluster version 5"), "{refusal}");
     }
 }
+
+#[test]
+#[ignore = "release tier"]
+fn invitations_wait_for_cluster_version_6() {
+    let laptop = Laptop::new();
+    let home = laptop.home.path();
+    let address = reserve_port(Ipv4Addr::LOCALHOST);
+    let ca = home.join("data/ca.pem");
+    ok(ecconfigd(home, &format!("init --node n1 --listen {address}")).env("ECCLUSTER_AS_VERSION", "5"));
+    let _server = Program::start(ecconfigd(home, "run").env("ECCLUSTER_AS_VERSION", "5"));
+    wait_ready(address, &ca);
+
+    let password = fs::read_to_string(home.join("data/admin-password")).unwrap().trim().to_owned();
+    let login = Credentials::Basic { username: "admin".into(), password: password.into() };
+    let servers = vec![address.to_string().parse().unwrap()];
+    let client = ApiClient::new(servers, &fs::read_to_string(&ca).unwrap(), login).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for call in [
+        Call::post("/api/v1/users/admin/invitation"),
+        Call::post("/api/v1/invitations/accept").json(&json!({ "secret": "", "password": "" })).unwrap(),
+        Call::post("/api/v1/join-name").json(&json!({ "token": "" })).unwrap(),
+    ] {
+        let refusal = runtime.block_on(client.send(call)).map(drop).unwrap_err().to_string();
+        assert!(refusal.contains("cluster version 6"), "{refusal}");
+    }
+}
