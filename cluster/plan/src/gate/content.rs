@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::rules::{self, GateRules};
 use super::syntax::{Language, check_syntax};
-use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, keys, nodes};
+use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, keys, nodes, unrendered};
 use cluster_api::version::Reached;
 use cluster_documents::Document;
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
@@ -57,6 +57,9 @@ impl FileChecker<'_, '_> {
             let findings = Reference::parse(path, &data).err().unwrap_or_default();
             findings.into_iter().for_each(|finding| self.refuse(finding));
             return Ok(());
+        }
+        if let Some(note) = unrendered::secret_call(self.repo, path, &data) {
+            self.collector.note(Finding { repo: self.repo.to_owned(), ..note });
         }
         if keys::suspect_line(&data).is_some() {
             self.collector.with_private_keys.push((self.repo.to_owned(), path.to_owned()));

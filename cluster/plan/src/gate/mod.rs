@@ -39,6 +39,7 @@ mod syntax;
 mod template_inputs;
 mod tree;
 mod unread;
+mod unrendered;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
