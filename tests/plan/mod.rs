@@ -3,4 +3,5 @@
 mod bounds;
 mod limited;
 mod previews;
+mod programs;
 mod trees;

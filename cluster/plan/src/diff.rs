@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use cluster_documents::{DocumentKind, services};
 
-use crate::{DaemonPlan, FileKey, Plan, PlanError, PlannedFile, Service, ServicePlan, Usage};
+use crate::{DaemonPlan, FileKey, LayerPath, Plan, PlanError, PlannedFile, Service, ServicePlan, Usage, programs};
 
 /// A node's plans before and after a change. The default is no difference.
 #[derive(Default)]
@@ -29,6 +29,13 @@ pub struct ServiceDiff<'d, 'a> {
 pub struct FileDiff<'a> {
     pub before: Option<Rc<PlannedFile<'a>>>,
     pub after: Option<Rc<PlannedFile<'a>>>,
+}
+
+/// A file that another service has in the directory of a [program](programs). It may turn out to be the same.
+pub(crate) struct GuestFile<'a> {
+    pub(crate) file: FileDiff<'a>,
+    /// The name that it would have among the program's own files.
+    pub(crate) name: LayerPath,
 }
 
 /// The document of a daemon before and after. It may turn out to be the same.
@@ -129,7 +136,25 @@ impl<'d, 'a> ServiceDiff<'d, 'a> {
         pairs.into_values().filter(|file| reach.includes(file)).collect()
     }
 
-    /// Whether the service gets anything else. A plan that cannot be made counts as another one.
+    /// Returns the files of other services that may differ in the directories of this service's program.
+    pub(crate) fn guest_files(&self) -> Vec<GuestFile<'a>> {
+        let mut found = Vec::new();
+        let program = &self.service().declared;
+        if self.after.is_none() || !programs::is_program(program) {
+            return found;
+        }
+        for guest in self.diff.services().into_iter().filter(|guest| guest.error().is_none()) {
+            for file in guest.files() {
+                let paths: Vec<String> = file.sides().filter_map(PlannedFile::path).collect();
+                let name =
+                    paths.iter().find_map(|path| programs::name_in_program(program, &guest.service().declared, path));
+                found.extend(name.map(|name| GuestFile { file, name }));
+            }
+        }
+        found
+    }
+
+    /// Whether the service gets anything else, also from a guest. A plan that cannot be made counts as another one.
     pub fn differs(&self) -> bool {
         if self.is_redeclared() || self.error().is_some() || self.former_error().is_some() {
             return true;
@@ -137,6 +162,7 @@ impl<'d, 'a> ServiceDiff<'d, 'a> {
         let files = self.files();
         let mut used = files.iter().filter(|file| file.file().key.usage != Usage::LeftOut);
         used.any(|file| file.differs().unwrap_or(true))
+            || self.guest_files().iter().any(|guest| guest.file.differs().unwrap_or(true))
     }
 }
 

@@ -35,6 +35,7 @@ mod plan;
 mod planner;
 pub mod preview;
 pub mod private_keys;
+pub mod programs;
 pub mod reading;
 pub mod reload;
 pub mod rollback;

@@ -15,22 +15,24 @@ use super::documents::controlled_effect;
 use super::working_copy::ReadPaths;
 use super::{Verdict, never_lists};
 use crate::change::declares_services;
+use crate::diff::GuestFile;
 use crate::error::unless_mistake;
 use crate::gate::FIREWALL_LISTS;
 use crate::secrets::{SecretFile, SecretSearch};
 use crate::{
     CLUSTER_FILE, Change, Comparison, DaemonDiff, FileDiff, NodeSpec, PlanDiff, PlanError, PlannedFile, ServiceDiff,
-    Usage,
+    Usage, programs,
 };
 
 /// A rule returns its verdict on one node. It fails only if a tree cannot be read.
 pub type Rule = fn(&Judge<'_>, &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError>;
 
 /// The first rule that objects decides.
-pub const RULES: [Rule; 6] = [
+pub const RULES: [Rule; 7] = [
     declarations_stay,
     read_files_of_commands_stay,
     installed_files_of_commands_stay,
+    guest_files_of_commands_stay,
     controlled_keys_of_daemons_stay,
     protecting_lists_stay,
     files_with_secrets_stay,
@@ -115,12 +117,11 @@ pub fn installed_files_of_commands_stay(judge: &Judge<'_>, case: &Case<'_, '_>) 
     for service in case.controlled_services() {
         let declared = &service.service().declared;
         if let Some(error) = service.former_error().or(service.error()) {
-            let source = error.findings()?.iter().next().map_or(CLUSTER_FILE, |finding| &finding.file);
-            return Ok(case.doubts(&declared.name, source, FAILS));
+            return Ok(case.doubts(&declared.name, cause_of(error)?, FAILS));
         }
         for file in service.files().iter().filter(|file| file.file().key.usage != Usage::Read) {
             let source = &file.file().source.path;
-            match judge.compare_file(declared, file)? {
+            match judge.compare_file(file, |side| judge.data.includes(declared, side))? {
                 Outcome::Harmless => {}
                 Outcome::Differs => return Ok(case.differs(&declared.name, source)),
                 Outcome::Unknown(doubt) => return Ok(case.doubts(&declared.name, source, doubt)),
@@ -128,6 +129,34 @@ pub fn installed_files_of_commands_stay(judge: &Judge<'_>, case: &Case<'_, '_>) 
         }
     }
     Ok(Verdict::Free)
+}
+
+/// The same holds for the files that other services have in the directory of its [program](programs).
+fn guest_files_of_commands_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError> {
+    for service in case.controlled_services() {
+        let program = &service.service().declared;
+        for guest in case.diff.services() {
+            if let Some(error) = guest.former_error().or(guest.error())
+                && programs::may_be_guest(&guest.service().declared, program)
+            {
+                return Ok(case.doubts(&program.name, cause_of(error)?, FAILS));
+            }
+        }
+        for GuestFile { file, name } in service.guest_files() {
+            let source = &file.file().source.path;
+            match judge.compare_file(&file, |side| judge.data.includes_guest(program, side, &name))? {
+                Outcome::Harmless => {}
+                Outcome::Differs => return Ok(case.differs(&program.name, source)),
+                Outcome::Unknown(doubt) => return Ok(case.doubts(&program.name, source, doubt)),
+            }
+        }
+    }
+    Ok(Verdict::Free)
+}
+
+/// Returns the file because of which a plan cannot be made.
+fn cause_of(error: &PlanError) -> Result<&str, FilesError> {
+    Ok(error.findings()?.iter().next().map_or(CLUSTER_FILE, |finding| &finding.file))
 }
 
 /// The merged documents of our daemons must keep the keys that [`documents`](super::documents) lists.
@@ -323,10 +352,14 @@ impl<'a> Judge<'a> {
         Ok(None)
     }
 
-    fn compare_file(&self, service: &DeclaredService, file: &FileDiff<'_>) -> Result<Outcome, FilesError> {
+    fn compare_file(
+        &self,
+        file: &FileDiff<'_>,
+        is_named_as_data: impl Fn(&PlannedFile<'_>) -> Result<bool, FilesError>,
+    ) -> Result<Outcome, FilesError> {
         let mut is_data = true;
         for side in file.sides() {
-            is_data &= self.data.includes(service, side)?;
+            is_data &= is_named_as_data(side)?;
         }
         // Data may come and go. Nothing may change its type or its mode.
         let exists_on_both_sides = file.before.is_some() && file.after.is_some();

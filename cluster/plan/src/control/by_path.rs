@@ -1,7 +1,7 @@
 //! The rules over one changed file. They hold whether or not a node uses the file today, so they also protect the
 //! nodes that enrol later, and branches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::GLOBAL;
 use cluster_api::spec::DeclaredService;
@@ -13,7 +13,7 @@ use super::documents::{Controls, controlled_change, controls};
 use super::{Verdict, is_inert};
 use crate::services::accepted::is_authoritative;
 use crate::tree::{below, name_in_layer};
-use crate::{NodeSpec, Patterns};
+use crate::{NodeSpec, Patterns, programs};
 
 type Rule = fn(&PathRules<'_>, &dyn ChangedFile) -> Result<Verdict<Reason>, FilesError>;
 
@@ -61,17 +61,26 @@ pub struct PathRules<'a> {
     repo: &'a str,
     /// The services that can run commands, each with a node that has declared it.
     services: BTreeMap<&'a DeclaredService, &'a str>,
+    /// The services that may have files in the directory of one of those, each with such a node.
+    guests: BTreeMap<Guest<'a>, &'a str>,
     /// Before cluster version 3, a file named `services.toml` may belong to another program.
     has_managed_services: bool,
     patterns: Patterns,
 }
 
+/// A service that may have files in the directory of a [program](programs).
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Guest<'a> {
+    service: &'a DeclaredService,
+    program: &'a DeclaredService,
+}
+
 /// A service that can run commands, and has a file in one of its directories.
-struct Installer<'p> {
+struct Installer {
     /// `the service web on n1`
     who: String,
     /// The file's name in the directory, if the service names it as data.
-    data_name: Option<&'p str>,
+    data_name: Option<String>,
 }
 
 impl<'a> PathRules<'a> {
@@ -83,7 +92,7 @@ impl<'a> PathRules<'a> {
                 services.entry(service).or_insert(node.name.as_str());
             }
         }
-        Self { repo, services, has_managed_services, patterns: Patterns::default() }
+        Self { repo, services, guests: guests_on(nodes), has_managed_services, patterns: Patterns::default() }
     }
 
     pub fn judge(&self, file: &dyn ChangedFile) -> Result<Verdict<Reason>, FilesError> {
@@ -105,7 +114,7 @@ impl<'a> PathRules<'a> {
     }
 
     /// What nodes declare about a directory replaces the recipes of this program.
-    fn installers<'p>(&self, path: &'p str) -> Vec<Installer<'p>> {
+    fn installers(&self, path: &str) -> Vec<Installer> {
         let inner = self.name_in_layer(path);
         let mut found = Vec::new();
         for (service, node) in &self.services {
@@ -121,17 +130,48 @@ impl<'a> PathRules<'a> {
                 found.push(Installer { who, data_name: self.as_data(&recipe.data, name) });
             }
         }
+        found.extend(self.programs_of(inner));
+        found
+    }
+
+    /// Returns the programs in whose directories another service installs a file of the layers.
+    fn programs_of(&self, inner: &str) -> Vec<Installer> {
+        let mut found = Vec::new();
+        for (Guest { service, program }, node) in &self.guests {
+            for directory in programs::installed(service) {
+                let Some(name) = name_in(inner, directory.from) else { continue };
+                let path = format!("{}/{name}", directory.to);
+                let Some(own) = programs::name_in_program(program, service, &path) else { continue };
+                let who = format!("the service {} on {node}", printable(&service.name));
+                let who = format!("{who}, in the directory of {},", printable(&program.name));
+                found.push(Installer { who, data_name: self.as_data(&program.data, &own.name) });
+            }
+        }
         found
     }
 
     /// Returns the name of a file on the node, if these patterns make it data.
-    fn as_data<'p>(&self, patterns: &[String], name: &'p str) -> Option<&'p str> {
+    fn as_data(&self, patterns: &[String], name: &str) -> Option<String> {
         let name = rendered_name(name).unwrap_or(name);
         let last = name.rsplit('/').next().unwrap_or_default();
         // Files such as `.files.toml` and `.htaccess` decide about others.
         let is_ordinary = !last.is_empty() && !last.starts_with('.');
-        (is_ordinary && self.patterns.any(patterns, name)).then_some(name)
+        (is_ordinary && self.patterns.any(patterns, name)).then(|| name.to_owned())
     }
+}
+
+fn guests_on(nodes: &[NodeSpec]) -> BTreeMap<Guest<'_>, &str> {
+    let mut guests = BTreeMap::new();
+    // Most nodes have the same services.
+    let mut seen = BTreeSet::new();
+    for node in nodes.iter().filter(|node| seen.insert(&node.declarations.services)) {
+        for program in node.declarations.controlled() {
+            for service in node.declarations.services.iter().filter(|one| programs::may_be_guest(one, program)) {
+                guests.entry(Guest { service, program }).or_insert(node.name.as_str());
+            }
+        }
+    }
+    guests
 }
 
 /// Returns the name of a path in a directory. A file in place of the directory has the empty name.
@@ -153,7 +193,7 @@ fn is_installed_for_commands(rules: &PathRules<'_>, file: &dyn ChangedFile) -> R
     let path = String::from_utf8_lossy(file.path());
     for Installer { who, data_name } in rules.installers(&path) {
         for side in [Side::Before, Side::After] {
-            let is_harmless = match (file.version(side)?, data_name) {
+            let is_harmless = match (file.version(side)?, &data_name) {
                 (Version::Missing, _) => true,
                 (Version::File { content, is_executable: false }, Some(name)) => is_inert(name, &content),
                 _ => false,

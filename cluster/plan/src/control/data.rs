@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 
 use crate::tree::with_parents;
-use crate::{Patterns, PlannedFile};
+use crate::{FileKey, LayerPath, Patterns, PlannedFile};
 use cluster_api::spec::DeclaredService;
 use cluster_documents::{FileKind, Files, FilesError};
 
@@ -42,11 +42,27 @@ impl<'a> DataNames<'a> {
     /// Whether a file of an installed directory is data by its name and its type. Its content has to be [inert](is_inert)
     /// too.
     pub(crate) fn includes(&self, service: &DeclaredService, file: &PlannedFile<'_>) -> Result<bool, FilesError> {
-        let from = &file.key.from;
-        let name = &file.key.name;
-        if file.source.kind != PLAIN || file.source.is_absent || !self.patterns.any(&service.data, name) {
-            return Ok(false);
-        }
+        let FileKey { from, name, .. } = &file.key;
+        Ok(self.is_named(service, file, name) && !self.is_linked(file, from, name)?)
+    }
+
+    /// The same for a guest's file, which would have this name among the files of a program.
+    pub(crate) fn includes_guest(
+        &self,
+        program: &DeclaredService,
+        file: &PlannedFile<'_>,
+        LayerPath { from, name }: &LayerPath,
+    ) -> Result<bool, FilesError> {
+        let is_linked = self.is_linked(file, from, name)? || self.is_linked(file, &file.key.from, &file.key.name)?;
+        Ok(self.is_named(program, file, name) && !is_linked)
+    }
+
+    fn is_named(&self, service: &DeclaredService, file: &PlannedFile<'_>, name: &str) -> bool {
+        file.source.kind == PLAIN && !file.source.is_absent && self.patterns.any(&service.data, name)
+    }
+
+    /// Whether a link in a directory of the file's layers may lead to a name there.
+    fn is_linked(&self, file: &PlannedFile<'_>, from: &str, name: &str) -> Result<bool, FilesError> {
         let mut links = self.links.borrow_mut();
         for layer in file.tree.layers.directories() {
             let directory = format!("{layer}/{from}");
@@ -54,10 +70,10 @@ impl<'a> DataNames<'a> {
                 links.insert(directory.clone(), self.links_in(&directory)?);
             }
             if links[&directory].iter().any(|target| may_lead_to(target, name)) {
-                return Ok(false);
+                return Ok(true);
             }
         }
-        Ok(true)
+        Ok(false)
     }
 
     fn links_in(&self, directory: &str) -> Result<Vec<String>, FilesError> {

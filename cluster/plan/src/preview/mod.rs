@@ -104,6 +104,9 @@ impl Preview {
         for service in diff.services() {
             preview.add_service(diff, comparison, service)?;
         }
+        for service in diff.services() {
+            preview.add_program(service);
+        }
         preview.add_settings(diff);
         preview.overridden_by = impact::overridden(diff, comparison.changed).into_values().collect();
         for daemon in diff.daemons() {
@@ -156,6 +159,25 @@ impl Preview {
             self.services.push(service.service().name().to_owned());
         }
         Ok(())
+    }
+
+    /// Adds a service in whose directory the files of other services change. Follows those services.
+    fn add_program(&mut self, service: ServiceDiff<'_, '_>) {
+        let program = service.service().name();
+        for guest in service.guest_files() {
+            let file = guest.file.file();
+            if !file.path().is_some_and(|path| self.written.contains_key(&path)) {
+                continue;
+            }
+            let name = file.name();
+            for item in self.items.iter_mut().filter(|item| item.name == name) {
+                item.remarks.push(format!("is in the directory of {program}, which is checked and reloaded with it"));
+            }
+            self.services.push(program.to_owned());
+            if !self.actions.iter().any(|action| action.service == program) {
+                self.actions.extend(action_of(service));
+            }
+        }
     }
 
     /// Adds the files of a service that stays.
