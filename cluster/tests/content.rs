@@ -8,6 +8,10 @@ use cluster::version::Reached;
 
 /// Changes the files `now` of the subcluster `default`, which had the content `before`, or none.
 fn change(now: &[(&str, &[u8])], before: &[(&str, &[u8])]) -> Report {
+    change_at(Reached::newest(), now, before)
+}
+
+fn change_at(version: Reached, now: &[(&str, &[u8])], before: &[(&str, &[u8])]) -> Report {
     let owned = |files: &[(&str, &[u8])]| {
         MemoryFiles(files.iter().map(|(path, data)| ((*path).to_owned(), data.to_vec())).collect())
     };
@@ -33,7 +37,7 @@ fn change(now: &[(&str, &[u8])], before: &[(&str, &[u8])]) -> Report {
     ]);
     let nodes =
         vec![RegisteredNode { name: "db.example.com".into(), subcluster: "default".into(), installs: Vec::new() }];
-    check(&Proposal { repos, nodes, version: Reached::newest(), meanwhile: None }, &GateLimits::default()).unwrap()
+    check(&Proposal { repos, nodes, version, meanwhile: None }, &GateLimits::default()).unwrap()
 }
 
 fn utf16(text: &str, with_mark: bool) -> Vec<u8> {
@@ -233,4 +237,30 @@ fn left_log_subscriber_is_noted() {
     assert_eq!(notes.len(), 1, "{notes:?}");
     assert!(notes[0].starts_with("default/logd.toml:3:1: the nodes still keep the log a for \"master\""), "{notes:?}");
     assert!(notes[0].contains("`logd subscriber remove master --log a`"), "{notes:?}");
+}
+
+#[test]
+fn secret_outside_a_template_is_noted() {
+    let call = "# app\npassword = {{ secret(\"db\") }}\n";
+    let note = "default/app/app.conf:2:15: this file is no template, so nodes get this text instead of the secret; \
+                hint: rename it to default/app/app.conf.j2";
+    for (path, text, expected) in [
+        ("default/app/app.conf", call, &[note][..]),
+        ("default/app/app.conf", "# app\n{% set word = secret('db') %}\n", &[note]),
+        ("default/app/app.conf.j2", call, &[]),
+        ("README.md", call, &[]),
+        ("default/app/app.py", "word = secret('db')\nprint('{{', get_secret('db'), vault.secret('db'))\n", &[]),
+    ] {
+        let report = change(&[(path, text.as_bytes())], &[]);
+        assert!(report.is_pass(), "{path}: {report}");
+        assert_eq!(report.notes.iter().map(ToString::to_string).collect::<Vec<_>>(), expected, "{path}");
+    }
+}
+
+#[test]
+fn scripts_recipe_waits_for_version_6() {
+    let files = [("default/services.toml", &b"[service.tools]\nuse = \"scripts\"\n"[..])];
+    let refusal = change_at(Reached { version: 5, obstacle: None }, &files, &[]).to_string();
+    assert!(refusal.contains("scripts") && refusal.contains("version 6"), "{refusal}");
+    assert!(change_at(Reached { version: 6, obstacle: None }, &files, &[]).is_pass());
 }

@@ -6,6 +6,7 @@
 //! What differs between services is in [`table`]; what they have in common is in [`play`]. What only one service
 //! does is in `scripts/RECIPE.sh`.
 
+mod paths;
 mod table;
 
 use std::path::Path;
@@ -109,7 +110,7 @@ fn play(recipe: &str, debian: Debian) {
     // A change that clients see.
     machine.accept(2);
     machine.wait_for(2);
-    let working = if recipe == "files" { "installed" } else { "healthy" };
+    let working = if ["files", "scripts"].contains(&recipe) { "installed" } else { "healthy" };
     machine.wait_until_it_is(working);
 
     if !case.broken.is_empty() {
@@ -206,6 +207,6 @@ macro_rules! recipes {
 
 recipes!(
     apache application bind chrony dovecot exim files haproxy logins nftables nginx opendkim openssh postfix postgresql
-    prometheus rsyslog sysctl systemd unbound;
+    prometheus rsyslog scripts sysctl systemd unbound;
     only on 13: quadlet
 );

@@ -281,6 +281,16 @@ pub const CASES: &[Case] = &[
         ..NONE
     },
     Case {
+        recipe: "scripts",
+        prepare: "systemd-run --quiet systemd-socket-activate --accept --inetd --listen 7000 sh -c /usr/local/bin/page",
+        file: "/usr/local/bin/page",
+        // The committed file is not executable.
+        change: "mkdir -p default/bin; printf '#!/bin/sh\\necho %s\\n' $N > default/bin/page",
+        probe: "head --lines 1 < /dev/tcp/10.78.0.1/7000",
+        broken: "sed -i 's/$/\\r/' default/bin/page",
+        ..NONE
+    },
+    Case {
         recipe: "sysctl",
         // These parameters belong to the machine's own network namespace.
         prepare: "mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net\n\

@@ -48,7 +48,7 @@ impl Effects {
         let mut scratch = None;
         match kind {
             CommandKind::BeginLoading { reloads } => self.begin_loading(&service.name, reloads),
-            CommandKind::Check { is_sealed: true } => {
+            CommandKind::Check { is_sealed: true } | CommandKind::CheckPaths { is_sealed: true, .. } => {
                 scratch =
                     Some(self.with_installer(|installer| installer.scratch()).await?.map_err(InstallError::from)?);
             }
@@ -92,6 +92,9 @@ impl CommandRunner<'_> {
             CommandKind::SetUp(setup) => self.set_up(&setup).await,
             CommandKind::Check { .. } => {
                 Some(self.staged(Role::Check, &self.service.check, scratch).run(self.stop).await)
+            }
+            CommandKind::CheckPaths { paths, .. } => {
+                Some(self.staged(Role::Check, &recipe_steps::paths::command(&paths), scratch).run(self.stop).await)
             }
             CommandKind::Fetch(recipe) => {
                 let argv = ["eccfg", recipe_steps::NAME, &recipe, "fetch"].map(str::to_owned);

@@ -2,6 +2,8 @@
 //!
 //! Local edits of the working copy are no part of a plan: a user who may write to it must not write to other directories.
 
+mod changed_paths;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
@@ -16,6 +18,7 @@ use eccfg_agent_core::work::files::{Compared, Comparison, Desired, Layers};
 use eccfg_agent_core::{Event, Heads, InstallEntry, NodeRevisions, Plan, Refusal, Service, TreePath};
 use eccfg_base::update::UpdateError;
 
+use self::changed_paths::ChangedPaths;
 use super::Effects;
 use super::commands::CHANGED;
 use super::driver::Servers;
@@ -104,6 +107,9 @@ impl Effects {
         compared.has_journal = self.underway.preview.is_some();
         compared.changes_documents = changed.iter().any(is_document);
         compared.readers = reads.keys().cloned().collect();
+        let mut installed = locked(&self.installer).changed_paths();
+        changed_paths::note_checks(&installed, &mut compared);
+        changed_paths::add_to_programs(comparison, &mut installed, &mut compared);
         let is_listed = |name: &String| {
             [&comparison.listed, &compared.installed, &compared.readers].iter().any(|set| set.contains(name))
         };
@@ -111,7 +117,7 @@ impl Effects {
         let has_commands = |service: &Service| service.loads() || !service.check.is_empty() || crate::os::has_systemd();
         let listed =
             comparison.plan.services().iter().filter(|service| is_listed(&service.name) && has_commands(service));
-        self.list_changes(listed.map(|service| service.name.clone()).collect(), &reads).await?;
+        self.list_changes(listed.map(|service| service.name.clone()).collect(), installed, &reads).await?;
         Ok(compared)
     }
 
@@ -153,9 +159,13 @@ impl Effects {
 
     /// Writes the lists that `EC_CHANGED` names. A full disk must not keep a service from being rolled back, so it only
     /// leaves a list missing.
-    async fn list_changes(&mut self, services: Vec<String>, reads: &Reads) -> Result<(), UpdaterError> {
+    async fn list_changes(
+        &mut self,
+        services: Vec<String>,
+        mut installed: ChangedPaths,
+        reads: &Reads,
+    ) -> Result<(), UpdaterError> {
         let directory = self.data.join(CHANGED);
-        let mut installed = locked(&self.installer).changed_paths();
         let mut lists = Vec::new();
         for service in services {
             let read = reads.get(&service).into_iter().flatten().map(|path| self.tree.wc.root().join(path.as_str()));

@@ -16,6 +16,7 @@ mod mail;
 mod nftables;
 mod opendkim;
 mod openssh;
+pub(crate) mod paths;
 mod postfix;
 mod postgresql;
 mod probe;
@@ -101,6 +102,7 @@ fn dispatch(step: &Step) -> Result {
         ("opendkim", Verify | Health) => opendkim::probe(),
         ("openssh", Reload) => openssh::reload(step),
         ("openssh", Verify | Health) => openssh::probe(step),
+        (paths::NAME, Check) => paths::check(&step.units),
         ("postfix", Check) => postfix::check(step),
         ("postfix", Reload | Restart | Build) => postfix::reload(step),
         ("postfix", Verify | Health) => postfix::probe(step),

@@ -15,6 +15,7 @@ use std::process::Command;
 
 use clap::{Args as _, FromArgMatches as _};
 use cluster_api::error::Chain;
+use eccfg_agent_core::work::commands::CANNOT_ISOLATE_STATUS;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{getgid, getuid};
@@ -27,9 +28,6 @@ use eccfg_base::selinux;
 
 /// The hidden command of `eccfg` that runs this module.
 pub const NAME: &str = "agent-isolate";
-/// The exit status when a check could not be isolated; `env(1)` and shells use 125 to 127 for their own
-/// failures, too.
-const CANNOT_ISOLATE: u8 = 125;
 /// [`cluster_api::NOT_FOUND_STATUS`].
 const NOT_FOUND: u8 = 127;
 
@@ -91,9 +89,9 @@ fn main(options: &Options) -> u8 {
         Error::Namespace(_) | Error::IdMap(..) | Error::Bind { .. } => {
             let hint = "checks need a private mount namespace: run the agent as root, or allow user namespaces";
             let _ = writeln!(io::stderr(), "hint: {hint}");
-            CANNOT_ISOLATE
+            CANNOT_ISOLATE_STATUS
         }
-        Error::Start(..) | Error::Preview(_) | Error::Enter(..) => CANNOT_ISOLATE,
+        Error::Start(..) | Error::Preview(_) | Error::Enter(..) => CANNOT_ISOLATE_STATUS,
     }
 }
 

@@ -8,11 +8,12 @@ use crate::tree::Value;
 use crate::{Document, Findings};
 
 const SERVICE_KEYS: [&str; 7] = ["sources", "replaces", "users", "groups", "directories", "setup", "on_removal"];
-const RECIPES: [(&str, Feature); 4] = [
+const RECIPES: [(&str, Feature); 5] = [
     ("application", Feature::Prerequisites),
     ("logins", Feature::Prerequisites),
     ("postgresql", Feature::Prerequisites),
     ("quadlet", Feature::Quadlets),
+    ("scripts", Feature::MachineFiles),
 ];
 
 /// Refuses what the agents of the cluster may not know yet, in a `services.toml` or in a recipe. `is_own_recipe` says

@@ -366,6 +366,7 @@ impl Machine {
                 let fails = self.unit(name).loaded.is_some_and(|text| text.flaw == Some(Flaw::FailsVerify));
                 ran(name, "verify", Some(i32::from(fails)))
             }
+            CommandKind::CheckPaths { .. } => unreachable!("no path has a check"),
             CommandKind::Fetch(_) => unreachable!("no service has a recipe"),
             CommandKind::BeginLoading { .. } | CommandKind::Prove { .. } | CommandKind::VerifyReach => Ran::default(),
             CommandKind::Start(_) | CommandKind::Restart(_) => unreachable!("`reload` names all units"),

@@ -5,9 +5,11 @@
 //! * Whichever way a service reaches a plan, the set-up commands of that plan are the last to be evaluated. The commands
 //!   of a failed plan may have changed what they had made, such as the password of a database's role.
 
+mod paths;
+
 use std::sync::Arc;
 
-use cluster_api::{ReportState, StepReport, Target};
+use cluster_api::{NOT_FOUND_STATUS, ReportState, StepReport, Target};
 
 use super::loading::{command, mark_unverified};
 use super::{Context, End, Step, prerequisites};
@@ -30,7 +32,9 @@ pub(super) fn set_up_and_check(cx: &mut Context<'_>) -> Vec<Step> {
             steps.push(command(cx, service, CommandKind::SetUp(setup.clone())).then(judge));
         }
     }
-    steps.extend(checks(cx, false).into_iter().map(|check| check.then(judge)));
+    steps.extend(checks(cx, false, judge));
+    steps.extend(paths::checks(cx, false));
+    steps.push(Step::listing("", judge_paths));
     steps.push(Step::of_node(Work::Pass("agent.checked")));
     steps
 }
@@ -66,25 +70,28 @@ pub(super) fn check_again(cx: &mut Context<'_>) -> Vec<Step> {
     if cx.ledger.progress.as_ref().is_none_or(|progress| progress.to == cx.run.transition.to) {
         return Vec::new();
     }
-    checks(cx, false).into_iter().map(|check| check.then(judge)).collect()
+    checks(cx, false, judge)
 }
 
 /// A trial run has all refusals in its answer.
 pub(super) fn check_sealed(cx: &mut Context<'_>) -> Vec<Step> {
-    let note = |cx: &mut Context<'_>, ran: Ran| {
-        if let Some(why) = ran.failure {
-            cx.run.failed_checks.push(Failure::of_commands(why, ran.reports.clone()));
-        }
-        if let Some((verb, report)) = ran.verb.zip(ran.reports.first()) {
-            super::actions::note(cx.run, &report.service, verb);
-        }
-        for report in ran.reports {
-            report_once(cx, report);
-        }
-    };
-    let mut steps: Vec<Step> = checks(cx, true).into_iter().map(|check| check.found(note)).collect();
+    let mut steps = checks(cx, true, note_sealed);
+    steps.extend(paths::checks(cx, true));
     steps.push(Step::of_node(FileWork::Abandon));
     steps
+}
+
+fn note_sealed(cx: &mut Context<'_>, ran: Ran) -> Vec<Step> {
+    if let Some(why) = ran.failure {
+        cx.run.failed_checks.push(Failure::of_commands(why, ran.reports.clone()));
+    }
+    if let Some((verb, report)) = ran.verb.zip(ran.reports.first()) {
+        super::actions::note(cx.run, &report.service, verb);
+    }
+    for report in ran.reports {
+        report_once(cx, report);
+    }
+    Vec::new()
 }
 
 /// A further try of a trial run repeats checks, whose output the client has already.
@@ -96,15 +103,38 @@ pub(super) fn report_once(cx: &mut Context<'_>, report: StepReport) {
     }
 }
 
-fn checks(cx: &Context<'_>, is_sealed: bool) -> Vec<Step> {
-    let services = with_files(cx).into_iter().filter(|service| !service.check.is_empty());
-    services.map(|service| command(cx, &service, CommandKind::Check { is_sealed })).collect()
+/// Returns the `check` of each affected service. `follow` takes its result.
+fn checks(cx: &Context<'_>, is_sealed: bool, follow: fn(&mut Context<'_>, Ran) -> Vec<Step>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for service in cx.run.affected.iter().filter(|service| !service.check.is_empty()) {
+        let check = command(cx, service, CommandKind::Check { is_sealed });
+        if has_files(cx, service) {
+            steps.push(check.then(follow));
+        } else if cx.run.compared.with_guests.contains(&service.name) && !cx.run.from.runs(&service.name) {
+            // The agent installs no package for a service without files, so its program may be missing.
+            steps.push(check.then(move |cx, ran: Ran| if is_missing(&ran) { Vec::new() } else { follow(cx, ran) }));
+        }
+    }
+    steps
+}
+
+fn is_missing(ran: &Ran) -> bool {
+    ran.reports.iter().any(|report| report.exit == Some(NOT_FOUND_STATUS))
 }
 
 /// Returns the affected services, without those that have no file to check.
 pub(super) fn with_files(cx: &Context<'_>) -> Vec<Arc<Service>> {
-    let services = cx.run.affected.iter().map(Arc::clone);
-    services.filter(|service| !service.is_idle && !cx.run.compared.emptied.contains(&service.name)).collect()
+    cx.run.affected.iter().filter(|service| has_files(cx, service)).cloned().collect()
+}
+
+fn has_files(cx: &Context<'_>, service: &Service) -> bool {
+    !service.is_idle && !cx.run.compared.emptied.contains(&service.name)
+}
+
+/// Follows the paths of all services, so that one refusal names all bad files.
+fn judge_paths(cx: &mut Context<'_>) -> Vec<Step> {
+    let failure = paths::summary(&std::mem::take(&mut cx.run.failed_checks));
+    judge(cx, Ran { failure, ..Ran::default() })
 }
 
 /// Ends the list at the first command that fails.

@@ -101,8 +101,8 @@ pub(super) fn find_in_force(cx: &mut Context<'_>) -> Vec<Step> {
 fn may_be_in_force(cx: &Context<'_>, service: &Service) -> bool {
     let name = &service.name;
     let has_set_up = cx.run.reports.iter().any(|report| report.service == *name && report.step == "setup");
-    let has_other_causes =
-        has_set_up || !service.paths.is_empty() || cx.ledger.footprint.memberships.contains_key(name);
+    let has_other_files = !service.paths.is_empty() || cx.run.compared.with_guests.contains(name);
+    let has_other_causes = has_set_up || has_other_files || cx.ledger.footprint.memberships.contains_key(name);
     let is_redeclared = cx.run.from.runs(name) && cx.run.difference.redeclared.contains(name);
     service.only_restarts() && !has_other_causes && !is_redeclared && !cx.ledger.unverified.contains_key(name)
 }

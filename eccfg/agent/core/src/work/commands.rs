@@ -7,10 +7,14 @@ use cluster_api::actions::Verb;
 use cluster_api::{StepReport, Target};
 use cluster_documents::schema::prerequisites::Setup;
 
-use crate::{Discrepancy, InstallEntry, Service};
+use crate::{Discrepancy, InstallEntry, MachinePath, Service};
 
 /// The exit status of a `fetch` that may succeed later: `EX_TEMPFAIL`.
 pub const TRY_AGAIN_STATUS: u8 = 75;
+/// The exit status when a check could not be isolated. `env(1)` and shells use 125 to 127 for their own failures, too.
+pub const CANNOT_ISOLATE_STATUS: u8 = 125;
+/// Begins each line in which the checks of paths name a mistake.
+pub const ERROR_MARK: &str = "error: ";
 
 /// Answer: [`Ran`].
 #[derive(Debug)]
@@ -29,6 +33,11 @@ pub enum CommandKind {
     SetUp(Setup),
     /// Runs `check` on what is staged and compared, or else on what is in place. A sealed one cannot change the machine.
     Check {
+        is_sealed: bool,
+    },
+    /// Runs the checks that belong to these changed paths, in the same view as `check`.
+    CheckPaths {
+        paths: Vec<MachinePath>,
         is_sealed: bool,
     },
     /// Has this recipe download what the staged files name.

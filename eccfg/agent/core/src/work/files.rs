@@ -206,8 +206,12 @@ impl Undone {
 /// What an installation changes.
 #[derive(Clone, Debug, Default)]
 pub struct Compared {
-    /// The services whose installed files change.
+    /// The services whose installed files change, and those of `with_guests`.
     pub installed: BTreeSet<String>,
+    /// The services in the directories of whose programs other services change files.
+    pub with_guests: BTreeSet<String>,
+    /// By service: its changed paths that have checks of their own.
+    pub checked_paths: BTreeMap<String, Vec<MachinePath>>,
     /// By service: the files that are written for the first time.
     pub added: BTreeMap<String, Vec<MachinePath>>,
     /// By service: the files that leave the machine.
@@ -220,7 +224,7 @@ pub struct Compared {
     pub replaced_edits: BTreeMap<String, BTreeSet<MachinePath>>,
     /// By service: the machine's own files that should come back, and have no saved copy.
     pub lost_originals: BTreeMap<String, BTreeSet<MachinePath>>,
-    /// By service: the others with which it exchanges paths. One cannot be rolled back without the other.
+    /// By service: the others with which it exchanges paths or shares a directory. One cannot be rolled back without the other.
     pub shares_paths: BTreeMap<String, BTreeSet<String>>,
     pub has_journal: bool,
     /// It changes a document that a daemon reads in the working copy.

@@ -49,6 +49,11 @@ pub(super) fn probe(step: &Step) -> Result {
     })
 }
 
+/// Whether sshd's main file includes this one.
+pub(super) fn reads(file: &Path) -> bool {
+    config::Config::read(Path::new(config::MAIN), &[]).reads(file)
+}
+
 /// For remedies. A reload would end a listener that has its socket from systemd.
 pub(super) fn restart_command() -> &'static str {
     if Path::new("/etc/debian_version").exists() { "`systemctl restart ssh`" } else { "`systemctl restart sshd`" }

@@ -1,0 +1,83 @@
+//! The checks that belong to paths such as `/etc/sudoers.d`, whichever service changes a file there.
+//!
+//! Invariant: they only warn in a revert, and on a node that joins or becomes managed. Those files come from earlier commits.
+
+use std::collections::BTreeSet;
+
+use cluster_api::StepReport;
+use cluster_api::report::WARNING_MARK;
+
+use super::report_once;
+use crate::refusal::warning_step;
+use crate::steps::loading::{command, undoes};
+use crate::steps::{Context, Step};
+use crate::work::commands::{CANNOT_ISOLATE_STATUS, CommandKind, ERROR_MARK, Ran};
+use crate::{Failure, Service};
+
+/// Returns a step for each affected service that changes such paths. Each adds its failure to `failed_checks`.
+pub(super) fn checks(cx: &Context<'_>, is_sealed: bool) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for service in &cx.run.affected {
+        let Some(paths) = cx.run.compared.checked_paths.get(&service.name).cloned() else { continue };
+        let only_warns = only_warns(cx, service);
+        let step = command(cx, service, CommandKind::CheckPaths { paths, is_sealed });
+        steps.push(step.found(move |cx, ran| note(cx, ran, only_warns)));
+    }
+    steps
+}
+
+/// Describes the failures of those steps. It begins with the names of the files, because servers shorten a long reason.
+pub(super) fn summary(failures: &[Failure]) -> Option<String> {
+    let mut parts: Vec<String> = failures.iter().map(|failure| failure.message.clone()).collect();
+    let errors = failures.iter().flat_map(|failure| &failure.steps).flat_map(errors_in);
+    let files: BTreeSet<&str> = errors.filter_map(|error| error.split(':').next()).collect();
+    if files.len() > 1 {
+        parts.insert(0, format!("mistakes in {}", Vec::from_iter(files).join(", ")));
+    }
+    (!parts.is_empty()).then(|| parts.join("; "))
+}
+
+fn only_warns(cx: &Context<'_>, service: &Service) -> bool {
+    let is_joining = cx.run.transition.from.of(&service.name).is_empty();
+    let becomes_managed = service.is_managed() && !cx.ledger.footprint.is_active;
+    is_joining || becomes_managed || undoes(cx, service).is_some()
+}
+
+fn note(cx: &mut Context<'_>, ran: Ran, only_warns: bool) {
+    let Some(report) = ran.reports.into_iter().next() else { return };
+    let Some(why) = ran.failure else {
+        // Good files leave no trace: the service may have no command of its own.
+        if !report.output.is_empty() {
+            report_once(cx, report);
+        }
+        return;
+    };
+    if report.exit == Some(i32::from(CANNOT_ISOLATE_STATUS)) {
+        // A service without `check` has to work on a machine without mount namespaces.
+        let warning = format!("its changed files are not checked: {}", errors_in(&report).join("; "));
+        return report_once(cx, warning_step(&report.service, &report.step, &[warning]));
+    }
+    if only_warns {
+        return report_once(cx, as_warnings(&report));
+    }
+    let message = match errors_in(&report).as_slice() {
+        [] => why,
+        errors => format!("check of {} failed: {}", report.service, errors.join("; ")),
+    };
+    cx.run.failed_checks.push(Failure::of_commands(message, vec![report.clone()]));
+    report_once(cx, report);
+}
+
+/// Each error begins with its file and a colon.
+fn errors_in(report: &StepReport) -> Vec<&str> {
+    report.output.lines().filter_map(|line| line.strip_prefix(ERROR_MARK)).collect()
+}
+
+fn as_warnings(report: &StepReport) -> StepReport {
+    let mut warnings = Vec::new();
+    for line in report.output.lines() {
+        let text = line.strip_prefix(ERROR_MARK).or(line.strip_prefix(WARNING_MARK));
+        warnings.push(text.unwrap_or(line).to_owned());
+    }
+    warning_step(&report.service, &report.step, &warnings)
+}

@@ -1,0 +1,128 @@
+//! The checks that belong to paths: `eccfg recipe-step paths check PATH…`. They apply whichever service changes the file.
+//!
+//! Each check runs on the staged files. If it finds anything, it runs again on the files that are in place, so that only
+//! what the change itself breaks is an error. A path may have been deleted. A missing tool finds nothing.
+
+mod cron;
+mod flaw;
+mod fstab;
+mod scripts;
+mod sshd;
+mod sudo;
+
+use std::path::Path;
+
+use eccfg_agent_core::MachinePath;
+
+use self::flaw::{Flaw, Severity};
+use super::error::{Result, fail};
+use super::machine::files;
+use super::machine::program::print;
+
+/// Takes the place of a recipe's name in the command.
+pub(super) const NAME: &str = "paths";
+/// One line of a report has to name all bad files.
+const MOST_FLAWS_PER_FILE: usize = 3;
+
+type Check = fn(&Path) -> Vec<Flaw>;
+
+/// A check applies to its path, and to all files below it.
+const CHECKS: [(&str, Check); 14] = [
+    (sudo::MAIN, sudo::check),
+    (sudo::DIRECTORY, sudo::check),
+    ("/etc/crontab", cron::check_table),
+    ("/etc/cron.d", cron::check_drop_in),
+    ("/etc/cron.hourly", cron::check_script),
+    ("/etc/cron.daily", cron::check_script),
+    ("/etc/cron.weekly", cron::check_script),
+    ("/etc/cron.monthly", cron::check_script),
+    ("/etc/cron.yearly", cron::check_script),
+    ("/etc/fstab", fstab::check),
+    (sshd::MAIN, sshd::check),
+    ("/etc/ssh/sshd_config.d", sshd::check),
+    ("/usr/local/bin", scripts::check),
+    ("/usr/local/sbin", scripts::check),
+];
+
+pub(crate) fn has_check(path: &str) -> bool {
+    check_of(Path::new(path)).is_some()
+}
+
+/// Returns the command line that checks these paths.
+pub(crate) fn command(paths: &[MachinePath]) -> Vec<String> {
+    let words = ["eccfg", super::NAME, NAME, "check"].into_iter().chain(paths.iter().map(MachinePath::as_str));
+    words.map(str::to_owned).collect()
+}
+
+/// Prints a line for each warning, and fails with a line for each error.
+pub(super) fn check(paths: &[String]) -> Result {
+    let mut suspects: Vec<Suspect<'_>> = paths.iter().filter_map(|path| Suspect::at(Path::new(path))).collect();
+    // From here on, this process and its tools see the agent's files.
+    if !suspects.is_empty() && std::os::unix::fs::chroot(files::before_update(Path::new("/"))).is_ok() {
+        suspects.iter_mut().for_each(Suspect::check_former);
+    }
+
+    let mut flaws: Vec<Flaw> = suspects.iter().flat_map(Suspect::caused_flaws).collect();
+    flaws.sort();
+    flaws.dedup();
+    let (errors, warnings): (Vec<Flaw>, Vec<Flaw>) = flaws.into_iter().partition(Flaw::is_error);
+    print(&lines(&warnings));
+    if errors.is_empty() { Ok(()) } else { fail(lines(&errors)) }
+}
+
+fn check_of(path: &Path) -> Option<Check> {
+    CHECKS.iter().find(|(checked, _)| path.starts_with(checked)).map(|(_, check)| *check)
+}
+
+fn lines(flaws: &[Flaw]) -> String {
+    flaws.iter().map(Flaw::to_string).collect::<Vec<_>>().join("\n")
+}
+
+/// A changed path whose check has found something.
+struct Suspect<'p> {
+    path: &'p Path,
+    check: Check,
+    flaws: Vec<Flaw>,
+    /// What the check finds without the change, if that is known.
+    former: Option<Vec<Flaw>>,
+}
+
+impl<'p> Suspect<'p> {
+    fn at(path: &'p Path) -> Option<Self> {
+        let check = check_of(path)?;
+        let mut flaws = check(path);
+        // Another changed file answers for itself.
+        flaws.retain(|flaw| flaw.file == path || is_unchanged(&flaw.file));
+        (!flaws.is_empty()).then_some(Self { path, check, flaws, former: None })
+    }
+
+    fn check_former(&mut self) {
+        self.former = Some((self.check)(self.path));
+    }
+
+    /// Returns the flaws to report, errors first.
+    fn caused_flaws(&self) -> Vec<Flaw> {
+        let former = self.former.as_deref().unwrap_or_default();
+        // One error can hide others from a tool, so its correction must not be blamed for them.
+        let was_sound = self.former.is_some() && !former.iter().any(Flaw::is_error);
+        let mut caused = Vec::new();
+        for flaw in &self.flaws {
+            let is_old = former.iter().any(|known| known.is_same(flaw));
+            if flaw.file != self.path {
+                caused.extend((was_sound && !is_old).then(|| flaw.caused_by(self.path)));
+            } else if !is_old {
+                caused.push(flaw.clone());
+            } else if flaw.is_error() {
+                caused.push(Flaw { severity: Severity::Warning, ..flaw.clone() });
+            }
+        }
+        caused.sort();
+        caused.dedup();
+        caused.truncate(MOST_FLAWS_PER_FILE);
+        caused
+    }
+}
+
+fn is_unchanged(file: &Path) -> bool {
+    files::text(file) == files::text(files::before_update(file))
+}
