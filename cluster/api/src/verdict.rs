@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::name_lists::with_commas;
 use crate::text::printable;
 use crate::units::HumanDuration;
-pub use crate::wire::verdicts::{Lag, NodeOutcome, RunningCommit};
+pub use crate::wire::verdicts::{Lag, NodeOutcome, RunningCommit, ServiceVerdict};
 use crate::{
     FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, Rollout, RolloutNode, RolloutStage, RolloutState,
     SubclusterRollout,

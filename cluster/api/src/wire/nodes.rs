@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::verdicts::Lag;
+use super::verdicts::{Lag, ServiceVerdict};
 use super::{Head, INSTALLS_STEP, NodeFailure, NodeHealth, ServiceState, Target, WENT_BACK_STEP};
 use crate::pools::PoolMembership;
 use crate::units::HumanDuration;
@@ -120,6 +120,9 @@ pub struct ServiceRevisions {
     /// Why it is not up to date. Present on request for a single node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lacks: Option<Lag>,
+    /// What became of its part of the node's target. Present on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<ServiceVerdict>,
 }
 
 /// Returns the oldest and the newest revision that something on a node runs, by repository.

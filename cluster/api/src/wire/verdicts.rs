@@ -29,6 +29,19 @@ pub enum NodeOutcome {
     Unknown,
 }
 
+/// The verdict on one service of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ServiceVerdict {
+    pub outcome: NodeOutcome,
+    /// Why it has failed, is blocked, is pending or is unknown, in one line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// True if it goes on once a person has adopted, discarded or accepted files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_decision: bool,
+}
+
 /// A commit in a running rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

@@ -21,6 +21,7 @@ use cluster_api::{Head, NodeFailure, NodeHealth, Target};
 
 pub(crate) use self::arrival::absences;
 pub use self::arrival::health_with_target;
+pub use self::shown::service_verdict;
 pub(crate) use self::shown::shown;
 use crate::applied::NodeEvidence;
 

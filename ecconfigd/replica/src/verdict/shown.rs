@@ -2,12 +2,12 @@
 
 use cluster_api::actions::Action;
 use cluster_api::daemon_report::Uptake;
-use cluster_api::verdict::NodeOutcome;
-use cluster_api::{NodeHealth, RolloutNode};
+use cluster_api::verdict::{NodeOutcome, ServiceVerdict, needs_decision};
+use cluster_api::{NodeHealth, RolloutNode, Target};
 
 use super::arrival::BY_HAND;
 use super::failures::{has_accepted_earlier, reported_failure};
-use super::{Awaited, Change, Doubt, Failure, Outcome, Subject, Verdict, decisive, health};
+use super::{Awaited, Change, Doubt, Failure, Outcome, Subject, Verdict, decisive, health, judge, revision_in};
 use crate::applied::{NodeEvidence, first_line};
 
 /// Returns the verdict on a revision of a repository. No revision is blamed for its failure yet.
@@ -40,6 +40,35 @@ pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, rep
         _ => {}
     }
     shown
+}
+
+/// Returns the verdict on one service with the node's target. A service that is up to date is judged with the revisions
+/// that it runs, so that the update of another service does not count.
+pub fn service_verdict(node: &NodeEvidence, target: &Target, service: &str, is_up_to_date: bool) -> ServiceVerdict {
+    let subject = Subject::named(service);
+    let mut change = Change { target: Some(target.clone()), subjects: [subject.clone()].into(), ..Change::default() };
+    for (repo, wanted) in &target.repos {
+        let runs = revision_in(node.runs_of(service), repo).min(wanted.revision);
+        change.ranges.insert(repo.clone(), (0, if is_up_to_date { runs } else { wanted.revision }));
+    }
+    let mut verdict = judge(node, &change);
+    verdict.retain(|judged, _| *judged == subject);
+    let outcome = decisive(&verdict);
+    if let Outcome::Blocked(_, Failure { service: Some(other), .. }) = outcome
+        && other != service
+    {
+        let reason = Some(format!("it waits for {other}"));
+        return ServiceVerdict { outcome: NodeOutcome::Blocked, reason, needs_decision: false };
+    }
+    let cause = match outcome {
+        Outcome::Failed(failure) | Outcome::Blocked(_, failure) => failure.cause.as_ref(),
+        _ => None,
+    };
+    ServiceVerdict {
+        outcome: kind(outcome, &change),
+        reason: reason(node, &verdict, None),
+        needs_decision: needs_decision(health(node, &verdict), cause),
+    }
 }
 
 fn kind(outcome: &Outcome, change: &Change) -> NodeOutcome {

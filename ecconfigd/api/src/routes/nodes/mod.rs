@@ -30,7 +30,7 @@ use ecconfigd_replica::applied::{Contacts, NodeEvidence, parse_reports};
 use ecconfigd_replica::core::{Core, Group};
 use ecconfigd_replica::entry::{Head, NodeKind, NodeName, NodeRecord, RepoName};
 use ecconfigd_replica::fleet::Retried;
-use ecconfigd_replica::verdict::health_with_target;
+use ecconfigd_replica::verdict::{health_with_target, service_verdict};
 use http::StatusCode;
 use serde::Deserialize;
 use time::OffsetDateTime;
@@ -119,6 +119,9 @@ struct Details {
     /// Also say whether each service is up to date. That compares the plans of nodes which lack the newest revisions.
     #[serde(default)]
     up_to_date: bool,
+    /// The same, and also return the verdict on each service.
+    #[serde(default)]
+    verdicts: bool,
 }
 
 /// Lists every node that joined, enrolled, or is named in `global/cluster.toml`.
@@ -404,9 +407,12 @@ impl NodesView {
         let failure = agent.failure().filter(|_| health == NodeHealth::Failed);
         info.failure = failure.map(|failure| self.core.effects().blame(record, &agent, failure));
         info.service_revisions = self.core.effects().service_revisions(&agent);
-        if self.details.up_to_date {
+        if self.details.up_to_date || self.details.verdicts {
             for (name, service) in &mut info.service_revisions {
                 service.up_to_date = self.core.effects().is_up_to_date(record, &agent, name);
+                if let Some(target) = info.target.as_ref().filter(|_| self.details.verdicts) {
+                    service.verdict = Some(service_verdict(&agent, target, name, service.up_to_date == Some(true)));
+                }
             }
         }
         info.needs = self.needs.get(&record.name).cloned().unwrap_or_default();
