@@ -1,5 +1,6 @@
 //! `tail` and `grep` for clients on other machines: lines of the files that this manager writes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::daemons::logd::Remainder;
@@ -12,6 +13,7 @@ use serde_json::Value;
 
 use super::{Control, arguments, to_json};
 use crate::read::known::check_names;
+use crate::read::matcher::{Matcher, Options};
 use crate::read::page::{PAGE_LINES, Row, Search, Selection};
 use crate::read::position::Cursor;
 use crate::read::{Filter, OwnedLine, files, newest};
@@ -35,6 +37,8 @@ struct TailArgs {
     lines: Option<usize>,
     #[serde(default)]
     follow: bool,
+    /// Only those of the newest and the new lines that match.
+    regex: Option<String>,
     #[serde(default)]
     json: bool,
 }
@@ -67,25 +71,29 @@ impl Control {
         let mut filter = Filter { log: args.log, nodes: args.node.into_iter().collect(), ..Filter::default() };
         let count = limit(args.lines, TAIL_LINES)?;
         let pattern = self.pattern_for(&mut filter).await?;
-        let (first_pattern, first_filter) = (pattern.clone(), filter.clone());
-        let first = on_disk(move || newest(files(&first_pattern, &first_filter), count));
-        let (lines, mut positions) = first.await?.map_err(|error| Failure::of(&error))?;
-        let row = |line: &OwnedLine| Row::of(line.time_us, &line.node, &line.text);
-        send(&parts, lines.iter().map(row).collect(), args.json).await?;
+        let matcher =
+            on_disk(move || args.regex.map(|regex| Selection::matcher(&regex, Options::default())).transpose());
+        let matcher = matcher.await?.map_err(|error| Failure::new(error.to_string()).code("usage"))?.map(Arc::new);
+        let (first_pattern, first_filter, first_matcher) = (pattern.clone(), filter.clone(), matcher.clone());
+        let first = on_disk(move || {
+            let newest = newest(files(&first_pattern, &first_filter), count);
+            newest.map(|(lines, positions)| (matching_rows(&lines, first_matcher.as_deref()), positions))
+        });
+        let (rows, mut positions) = first.await?.map_err(|error| Failure::of(&error))?;
+        send(&parts, rows, args.json).await?;
         if !args.follow {
             return Ok(Value::Null);
         }
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let (pattern, filter) = (pattern.clone(), filter.clone());
+            let (pattern, filter, matcher) = (pattern.clone(), filter.clone(), matcher.clone());
             let checked = on_disk(move || {
                 let lines = positions.new_lines(&files(&pattern, &filter));
-                (positions, lines)
+                (positions, lines.map(|lines| matching_rows(&lines, matcher.as_deref())))
             });
-            let (next, lines) = checked.await?;
+            let (next, rows) = checked.await?;
             positions = next;
-            let lines = lines.map_err(|error| Failure::of(&error))?;
-            send(&parts, lines.iter().map(row).collect(), args.json).await?;
+            send(&parts, rows.map_err(|error| Failure::of(&error))?, args.json).await?;
         }
     }
 
@@ -140,6 +148,11 @@ impl Control {
         *filter = completing.await??;
         Ok(pattern)
     }
+}
+
+fn matching_rows<'a>(lines: impl IntoIterator<Item = &'a OwnedLine>, matcher: Option<&Matcher>) -> Vec<Row> {
+    let matching = lines.into_iter().filter(|line| matcher.is_none_or(|matcher| matcher.matches(&line.text)));
+    matching.map(|line| Row::of(line.time_us, &line.node, &line.text)).collect()
 }
 
 /// The beginning and the end of a search, in microseconds since 1970.

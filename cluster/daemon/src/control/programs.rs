@@ -203,7 +203,7 @@ pub mod logd {
     pub static TAIL: Declaration = read(
         "tail",
         "the newest lines of a log in the files of a manager, and with --follow new ones as they arrive",
-        &[LOG, NODE, LINES, flag("follow"), flag("json")],
+        &[LOG, NODE, LINES, flag("follow"), flag("json"), option("regex", Text)],
     );
     pub static GREP: Declaration = read(
         "grep",
