@@ -16,6 +16,7 @@
 //!
 //! Non-goals: git, accounts, and the machine. Owners stay names here.
 
+pub mod adoption;
 mod change;
 mod conflicts;
 pub mod control;

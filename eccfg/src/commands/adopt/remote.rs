@@ -1,14 +1,13 @@
 //! Adopts the files that a node's agent sends. That needs no working copy.
-//!
-//! The commit has the operator's rights. So a node can propose no document, no template and no layer that it does not read.
 
 use std::time::Duration;
 
 use cluster_api::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
 use cluster_api::name_lists::many_names;
-use cluster_api::text::{printable, shell_word};
+use cluster_api::text::printable;
 use cluster_api::version::Feature;
-use cluster_api::{CommandRequest, GLOBAL, NodeInfo, RevisionSpec};
+use cluster_api::{CommandRequest, NodeInfo, RevisionSpec};
+use cluster_plan::adoption::{self, Destination, Layers, Mark};
 use repos::{Mode, RepoPath};
 
 use super::{Args, Proposal, absence, nothing_adopted, preview, receivers};
@@ -52,12 +51,12 @@ pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result
     }
 
     // Before the commit, whose entry may reach the agent at once.
-    mark_edits(&client, node, &work, "").await;
+    mark_edits(&client, node, &work, Mark::Adopted).await;
     // A node's working copy follows its agent, and may be held back.
     let delivered =
         commit::deliver(&Delivery::plain(args.wait), request, args.message_for(node), &client, None, cx).await;
     if delivered.as_ref().is_err_and(|error| !args.wait || super::has_committed_nothing(error)) {
-        mark_edits(&client, node, &work, " --undo").await;
+        mark_edits(&client, node, &work, Mark::Undone).await;
     }
     delivered
 }
@@ -92,7 +91,7 @@ pub(crate) fn note_others(work: &HandWork, cx: &mut Context<'_>) {
     }
 }
 
-pub(crate) fn decode(version: &FileVersion) -> Result<(Mode, Vec<u8>), CommandError> {
+fn decode(version: &FileVersion) -> Result<(Mode, Vec<u8>), CommandError> {
     version
         .mode
         .parse()
@@ -105,15 +104,14 @@ fn proposal_of(file: &HandFile) -> Proposal {
     Proposal { path: file.path.clone(), to: file.to.clone(), delete: file.on_node.is_none() }
 }
 
-/// The servers merge the files from the revisions that the node has compared them with.
 fn request_of(work: &HandWork, node: &NodeInfo, args: &Args) -> Result<Request, CommandError> {
+    let layers = if args.own_layer { Layers::Own } else { Layers::Read(args.layer.as_deref()) };
     let mut request = Request::default();
     for file in &work.files {
         let invalid = || CommandError::failed(printable(&format!("{} cannot be committed as {}", file.path, file.to)));
-        let (repo, path) =
-            file.to.strip_prefix("global/").map_or((&*node.subcluster, &*file.to), |path| (GLOBAL, path));
-        let path = RepoPath::new(path).ok().filter(|_| may_propose(&file.to, node, args)).ok_or_else(invalid)?;
-        let base = RevisionSpec::Number(work.revisions.get(repo).ok_or_else(invalid)?.revision);
+        let Destination { repo, path, base } = adoption::destination(file, work, node, layers).ok_or_else(invalid)?;
+        let path = RepoPath::new(path).map_err(|_| invalid())?;
+        let base = RevisionSpec::Number(base);
         let (verb, change) = match file.on_node.as_ref().map(decode).transpose()? {
             None => ("Deleting", stored::deletion(&path)),
             Some((mode, data)) => {
@@ -129,21 +127,8 @@ fn request_of(work: &HandWork, node: &NodeInfo, args: &Args) -> Result<Request, 
     Ok(request)
 }
 
-fn may_propose(path: &str, node: &NodeInfo, args: &Args) -> bool {
-    let Some((layer, name)) = path.split_once('/') else { return false };
-    let is_read = node.search_path.iter().chain(&args.layer).any(|read| read == layer);
-    let is_allowed = layer == node.name || (is_read && !args.own_layer);
-    is_allowed && name.contains('/') && !name.ends_with(".j2")
-}
-
-/// Without the mark, the node refuses only a commit that was merged with another one.
-async fn mark_edits(client: &ConfigClient, node: &str, work: &HandWork, option: &str) {
-    let paths: Vec<String> =
-        work.files.iter().filter(|file| file.is_edit).map(|file| shell_word(&file.path).to_string()).collect();
-    if paths.is_empty() {
-        return;
-    }
-    let command = format!("agent adopting{option} {}", paths.join(" "));
+async fn mark_edits(client: &ConfigClient, node: &str, work: &HandWork, mark: Mark) {
+    let Some(command) = adoption::mark_command(&work.files, mark) else { return };
     let request = CommandRequest { command, nodes: vec![node.to_owned()], ..CommandRequest::default() };
     if let Err(error) = client.ask_nodes(&request, MARK_TIMEOUT).await {
         tracing::debug!(%error, "the agent does not know of the adopted edits");

@@ -1,13 +1,13 @@
 //! `eccfg node diff`.
 
-use cluster_api::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
+use cluster_api::hand_work::{HandFile, HandWork, HandWorkQuery};
 use cluster_api::name_lists::many_names;
 use cluster_api::text::{printable, printable_keeping};
-use cluster_plan::preview::{Content, Item};
-use repos::Mode;
+use cluster_plan::adoption;
+use cluster_plan::preview::Item;
 use serde_json::json;
 
-use crate::commands::adopt::remote::{decode, fetch, note_others};
+use crate::commands::adopt::remote::{fetch, note_others};
 use crate::commands::diff::{Patches, print_patch};
 use crate::connect::Access;
 use crate::context::Context;
@@ -57,7 +57,7 @@ fn print(work: &HandWork, args: &Args, cx: &mut Context<'_>) -> Result<(), Comma
     let mut patches = Patches::new(false)?;
     let mut untouched = Vec::new();
     for file in &work.files {
-        if file.committed.is_none() && !file.is_in_the_way && args.files.is_empty() {
+        if adoption::is_left_alone(file) && args.files.is_empty() {
             untouched.push(file.path.as_str());
             continue;
         }
@@ -77,17 +77,10 @@ fn item_of(file: &HandFile, service: &str, node: &str) -> Result<Item, CommandEr
         (false, Some(_)) => "is the machine's own",
         (false, None) => "would be added",
     };
+    let item = adoption::difference(file).ok_or_else(|| CommandError::failed("the node has sent an invalid file"))?;
     Ok(Item {
         name: file.path.trim_start_matches('/').to_owned(),
-        before: file.committed.as_ref().map(content_of).transpose()?,
-        after: file.on_node.as_ref().map(content_of).transpose()?,
         remarks: vec![format!("of {service} {kind}: - is the repository, + is {node}")],
-    })
-}
-
-fn content_of(version: &FileVersion) -> Result<Content, CommandError> {
-    Ok(match decode(version)? {
-        (Mode::Symlink, target) => Content::Link(target),
-        (mode, data) => Content::File { data, executable: mode == Mode::Exec },
+        ..item
     })
 }

@@ -31,6 +31,7 @@ use utoipa_axum::router::OpenApiRouter;
 use self::accounts::{audit, login_links, own};
 use self::nodes::{commands, effective, rendered, rollouts, trust, undo};
 pub use self::openapi::openapi_json;
+pub use self::repos::effect::groups::patch as patch_of;
 pub use self::repos::last_commits::LastCommits;
 pub use self::repos::search::{FoundFile, FoundLine, SearchResult};
 pub use self::repos::watch::{changes, event_stream};

@@ -34,8 +34,8 @@ fn parts(content: &Content) -> (&'static str, &[u8]) {
     }
 }
 
-/// Each remark is a line of the header that begins with `#`.
-fn patch(item: &Item) -> String {
+/// Returns the difference of one file in git's format. Each remark is a line of the header that begins with `#`.
+pub fn patch(item: &Item) -> String {
     let name = printable_with(&item.name, '?');
     let before = item.before.as_ref().map(parts);
     let after = item.after.as_ref().map(parts);

@@ -3,7 +3,7 @@
 //! A template may quote any file, and even the fact that its output changes says something about that file. So a
 //! node is compared only for a caller who may read both of its repositories entirely.
 
-mod groups;
+pub(in crate::routes) mod groups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
