@@ -241,6 +241,12 @@ impl Browser {
         messages.filter(is_of_page).collect()
     }
 
+    /// What was copied last.
+    pub fn clipboard(&self) -> Value {
+        self.call("POST", "/permissions", &json!({ "descriptor": { "name": "clipboard-read" }, "state": "granted" }));
+        self.run("return navigator.clipboard.readText()", &[])
+    }
+
     pub fn hide_scrollbars(&self) {
         self.devtools("Emulation.setScrollbarsHidden", &json!({ "hidden": true }));
     }

@@ -11,6 +11,7 @@ put() {
   local git=(git -c credential.helper="store --file $PWD/git-credentials" -c user.name=admin -c user.email=admin@eccluster)
   rm -rf tour
   "${git[@]}" clone -q "${ECCFG_SERVER%%,*}/default.git" tour
+  mkdir -p "$(dirname "tour/$1")"
   cat > "tour/$1"
   "${git[@]}" -C tour add .
   "${git[@]}" -C tour commit -qm "$2"
@@ -88,3 +89,57 @@ END
 }
 
 add_reader() { eccfg user add rita --password-stdin --role reader --path default:default/web <<<'a-long-password'; }
+
+# Gives each node the service `mail`, which installs files and is probed, and `motd`, which has nothing to probe.
+add_services() {
+  local node
+  put default/mail/main.cf 'Add the mail relay' <<<$'relayhost = smtp.example.com\nmessage_size_limit = 10240000\nbiff = no'
+  put default/motd/text 'Welcome the visitors' <<<'Welcome'
+  eccfg wait
+  for node in n1 n2 n3; do
+    cat >> $node/etc/agent.toml <<END
+
+[[service]]
+name = "mail"
+install = [{ from = "mail", to = "$PWD/$node/mail" }]
+health = ["sh", "-c", "! cat $PWD/$node/mail-fault 2>/dev/null"]
+
+[[service]]
+name = "motd"
+install = [{ from = "motd", to = "$PWD/$node/motd" }]
+END
+  done
+}
+
+# A repair at night on n2, which blocks the next commit there.
+edit_by_hand() {
+  sed -i s/10240000/52428800/ n2/mail/main.cf
+  put default/mail/main.cf 'Accept larger mails' <<<$'relayhost = smtp.example.com\nmessage_size_limit = 20480000\nbiff = no'
+}
+
+use_secret() {
+  eccfg secret set relay --service mail --group all <<<'value-of-the-key'
+  put default/mail/password.j2 'Log in at the relay' <<<'{{ secret("relay") }}'
+}
+
+# The check of the web service refuses this color.
+refuse_change() { put default/web/site.toml 'Paint the page red' <<<$'title = "eccluster"\nmessage = "Hello"\ncolor = "dark red"'; }
+
+# Prints the process ids of a node's agent and daemons.
+programs_of() {
+  local program
+  for program in agent logd cidr duravip; do eccfg unicast "$1" $program info | sed -n 's/^ *pid: //p'; done | xargs
+}
+
+# For a minute, the relays defer more and more mails, and then fewer again.
+defer_mails() {
+  local second number node
+  for second in {0..54}; do
+    node=n$((second % 3 + 1))
+    for number in $(seq $((1 + RANDOM % 3 + 2400 / (60 + (second - 34) ** 2)))); do
+      printf '<22>1 %s %s postfix/smtp %d - - %X: to=<user%d@example.net>, relay=mx.example.net[192.0.2.25]:25, status=deferred (421 Try again later)\n' \
+        "$(date -u +%FT%TZ)" $node $((900 + number)) $((0x4F100000 + RANDOM * 9)) $((RANDOM % 900))
+    done | on $node logd send web
+    sleep 1
+  done
+}

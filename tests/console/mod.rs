@@ -6,7 +6,10 @@
 
 pub mod browser;
 mod editing;
+mod grid;
 mod operations;
+mod screenshots;
 mod timeline;
 pub mod tour;
+mod trouble;
 mod unused;

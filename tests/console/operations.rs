@@ -2,24 +2,14 @@
 
 use lab::eventually;
 use lab::network::in_own_network;
-use lab::up::Cluster;
 
-use super::browser::{Browser, DESK, PHONE};
-use super::tour::{check_accessibility, check_width};
-
-struct Tour {
-    browser: Browser,
-    cluster: Cluster,
-}
+use super::tour::Tour;
 
 #[test]
 #[ignore = "release tier"]
 fn operations_by_keyboard_on_a_cluster() {
     in_own_network(|| {
-        let tour = Tour { cluster: Cluster::start(), browser: Browser::start() };
-        tour.browser.show_on(DESK);
-        tour.browser.open(&tour.cluster.printed("log in  "));
-        tour.browser.wait_for("Last commits");
+        let tour = Tour::start();
         tour.run("count_clients; relay_mail");
         tour.block_and_unblock();
         tour.drain();
@@ -39,30 +29,6 @@ fn operations_by_keyboard_on_a_cluster() {
 }
 
 impl Tour {
-    fn run(&self, commands: &str) -> String {
-        self.cluster.shell(&format!(". '{}/tests/console/content.sh'; {commands}", env!("CARGO_MANIFEST_DIR")))
-    }
-
-    /// Opens a page again and again until it has these words.
-    fn open(&self, page: &str, words: &str) {
-        eventually(&format!("/{page} shows {words:?}"), || {
-            self.browser.open(&format!("{}{page}", self.cluster.printed("console  ")));
-            self.browser.text().contains(words).then_some(())
-        });
-    }
-
-    fn choose(&self, name: &str, words: &str) {
-        self.browser.choose(name);
-        self.browser.wait_for(words);
-    }
-
-    fn check(&self) {
-        self.browser.show_on(PHONE);
-        check_width(&self.browser, PHONE);
-        check_accessibility(&self.browser, PHONE);
-        self.browser.show_on(DESK);
-    }
-
     fn block_and_unblock(&self) {
         self.open("blocks", "Block an address");
         self.browser.choose("Block an address");

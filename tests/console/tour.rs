@@ -1,7 +1,5 @@
 //! A tour through the console by keyboard, with a check of every page that it passes.
 
-use std::path::Path;
-
 use lab::eventually;
 use lab::network::in_own_network;
 use lab::up::Cluster;
@@ -10,10 +8,11 @@ use serde_json::json;
 use super::browser::{Browser, DESK, ESCAPE, PHONE, Screen};
 
 /// Pages that show a cluster after its first commits.
-const PAGES: [&str; 28] = [
+pub const PAGES: [&str; 30] = [
     "/",
     "/nodes",
     "/nodes/n1",
+    "/nodes/n1/edits",
     "/nodes/n1/documents/logd.toml",
     "/configuration",
     "/configuration/default",
@@ -21,6 +20,7 @@ const PAGES: [&str; 28] = [
     "/configuration/default/edit/default/web/site.toml",
     "/configuration/default/blame/default/web/site.toml",
     "/configuration/default/history",
+    "/configuration/default/clone",
     "/configuration/default/commit/2",
     "/configuration/default/compare?from=1&to=2",
     "/examination",
@@ -40,6 +40,48 @@ const PAGES: [&str; 28] = [
     "/accounts/users/admin",
     "/audit",
 ];
+
+/// A cluster, and a browser that is logged in as its administrator.
+pub struct Tour {
+    pub browser: Browser,
+    pub cluster: Cluster,
+}
+
+impl Tour {
+    pub fn start() -> Tour {
+        let tour = Tour { cluster: Cluster::start(), browser: Browser::start() };
+        tour.browser.show_on(DESK);
+        tour.browser.open(&tour.cluster.printed("log in  "));
+        tour.browser.wait_for("Last commits");
+        tour
+    }
+
+    /// Runs commands, which may be the functions of `content.sh`.
+    pub fn run(&self, commands: &str) -> String {
+        self.cluster.shell(&format!(". '{}/tests/console/content.sh'; {commands}", env!("CARGO_MANIFEST_DIR")))
+    }
+
+    /// Opens a page again and again until it has these words.
+    pub fn open(&self, page: &str, words: &str) {
+        eventually(&format!("/{page} shows {words:?}"), || {
+            self.browser.open(&format!("{}{page}", self.cluster.printed("console  ")));
+            self.browser.text().contains(words).then_some(())
+        });
+    }
+
+    pub fn choose(&self, name: &str, words: &str) {
+        self.browser.choose(name);
+        self.browser.wait_for(words);
+    }
+
+    /// Checks the page on a phone.
+    pub fn check(&self) {
+        self.browser.show_on(PHONE);
+        check_width(&self.browser, PHONE);
+        check_accessibility(&self.browser, PHONE);
+        self.browser.show_on(DESK);
+    }
+}
 
 /// Runs axe-core on the page. Its file is that of the npm package.
 pub fn check_accessibility(browser: &Browser, screen: Screen) {
@@ -191,68 +233,5 @@ fn tour_by_keyboard_on_a_cluster() {
         eventually("the page is at another server", || (!browser.address().starts_with(&console)).then_some(()));
         browser.wait_for("answered by n");
         assert!(browser.address().ends_with("/nodes"), "{}", browser.address());
-    });
-}
-
-/// Saves what the browser shows.
-fn save(browser: &Browser, directory: &Path, name: &str) {
-    std::fs::write(directory.join(format!("{name}.png")), browser.screenshot()).unwrap();
-}
-
-/// Those in the README: an editor with a preview, an address that has moved, and the overview.
-fn take_screenshots_of_readme(cluster: &Cluster, browser: &Browser, directory: &Path) {
-    let console = cluster.printed("console  ");
-    browser.show_on(DESK);
-    browser.open(&format!("{console}configuration/default/edit/default/web/site.toml"));
-    browser.tab_to("Text");
-    browser.press_with_control('a');
-    browser.press("title = \"eccluster\"\nmessage = \"Hello from the console\"\ncolor = \"steelblue\"\n");
-    browser.wait_for("This can be committed");
-    browser.press(ESCAPE);
-    browser.run("scrollTo(0, 0)", &[]);
-    save(browser, directory, "editor");
-    browser.tab_to("Message");
-    browser.press_with_control('a');
-    browser.press("Greet the visitors");
-    browser.choose("Commit");
-    browser.wait_for("3 of 3 run it");
-    browser.choose("Addresses");
-    browser.wait_for("10.0.0.100");
-    browser.choose("Move…");
-    browser.agree();
-    browser.wait_for("moved there by an operator");
-    browser.open(&console);
-    browser.wait_for("up to date");
-    let is_healthy = "return document.querySelector('.verdict.good') !== null";
-    eventually("the cluster is healthy", || (browser.run(is_healthy, &[]) == json!(true)).then_some(()));
-    save(browser, directory, "overview");
-    browser.show_on(PHONE);
-    browser.open(&format!("{console}addresses/10.0.0.100"));
-    save(browser, directory, "address");
-}
-
-/// `EC_SCREENSHOTS=target/screenshots cargo test --test main screenshots -- --ignored`
-#[test]
-#[ignore = "by hand: writes the pictures of docs/screenshots"]
-fn screenshots_of_the_main_pages() {
-    let directory = std::env::var_os("EC_SCREENSHOTS").expect("EC_SCREENSHOTS names a directory");
-    let (directory, all) = (Path::new(&directory), Path::new(&directory).join("all"));
-    std::fs::create_dir_all(&all).unwrap();
-    in_own_network(|| {
-        let (cluster, browser) = (Cluster::start(), Browser::start());
-        browser.hide_scrollbars();
-        browser.open(&cluster.printed("log in  "));
-        browser.wait_for("Last commits");
-        take_screenshots_of_readme(&cluster, &browser, directory);
-        let console = cluster.printed("console  ");
-        for screen in [DESK, PHONE, Screen { scheme: "dark", ..DESK }, Screen { scheme: "light", ..PHONE }] {
-            browser.show_on(screen);
-            for page in PAGES {
-                browser.open(&format!("{}{page}", console.trim_end_matches('/')));
-                let name: String = page.chars().map(|c| if c.is_alphanumeric() { c } else { '-' }).collect();
-                let name = if name == "-" { "-overview" } else { &name };
-                save(&browser, &all, &format!("{}-{}{name}", screen.width, screen.scheme));
-            }
-        }
     });
 }

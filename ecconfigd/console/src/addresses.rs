@@ -261,7 +261,9 @@ impl Addresses {
                         tr {
                             th scope="row" { a href={ "/nodes/" (escape(&member.name)) } { (member.name) } }
                             td {
-                                (badge(if member.present { Tone::Good } else { Tone::Bad }, if member.present { "present" } else { "absent" }))
+                                @if !member.present { (badge(Tone::Bad, "absent")) }
+                                @else if assignments.led.contains(&member.via) { (badge(Tone::Good, "present")) }
+                                @else { (badge(Tone::Plain, "last seen present")) }
                                 @if member.leader { " leader" }
                                 @if member.witness { " witness" }
                                 @if member.drained { " " (badge(Tone::Warn, "drained")) }

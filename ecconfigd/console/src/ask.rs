@@ -179,7 +179,8 @@ impl Visit {
         self.tell_within(node, &format!("{OF_PAGE}{line}"), SEARCH_WAIT_S).await
     }
 
-    async fn tell_within(&self, node: &str, line: &str, wait_s: u64) -> Result<NodeReply, ApiError> {
+    /// Has a node do something, and times out after `wait_s` seconds.
+    pub(super) async fn tell_within(&self, node: &str, line: &str, wait_s: u64) -> Result<NodeReply, ApiError> {
         let request = CommandRequest {
             command: line.to_owned(),
             nodes: vec![node.to_owned()],

@@ -16,7 +16,11 @@ struct Asset {
 
 const ASSETS: [Asset; 6] = [
     Asset { name: "console.css", media_type: "text/css", content: include_str!("assets/console.css") },
-    Asset { name: "console.js", media_type: "text/javascript", content: include_str!("assets/console.js") },
+    Asset {
+        name: "console.js",
+        media_type: "text/javascript",
+        content: concat!(include_str!("assets/commands.js"), include_str!("assets/console.js")),
+    },
     Asset { name: "files.css", media_type: "text/css", content: include_str!("assets/files.css") },
     Asset {
         name: "files.js",

@@ -80,7 +80,7 @@ impl Page for Audit {
                     p { a.button href={ "/audit?before=" (last.number) (filter.query()) } { "Older" } }
                 }
             }
-            p.hint { code { "eccfg audit verify" } " proves that no entry was changed or removed." }
+            p.hint { code.command { "eccfg audit verify" } " proves that no entry was changed or removed." }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod blame;
 mod change;
+mod clone;
 mod commit;
 mod conflict;
 mod draft;
@@ -47,6 +48,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
         .route("/configuration/{repo}/edit/{*path}", get(edit::page))
         .route("/configuration/{repo}/edit", get(edit::new_file).post(edit::submit))
         .route("/configuration/{repo}/history", get(history::page))
+        .route("/configuration/{repo}/clone", get(clone::page))
         .route("/configuration/{repo}/compare", get(history::compare))
         .route("/configuration/{repo}/commit/{revision}", get(commit::page))
         .route("/configuration/{repo}/rollback", get(rollback::page).post(rollback::submit))
@@ -152,6 +154,9 @@ impl Page for Repositories {
 /// The pages about one repository.
 fn tabs(visit: &Visit, repo: &RepoName, current: &str) -> Markup {
     let mut all = vec![("Files", ""), ("History", "/history"), ("Compare", "/compare")];
+    if visit.may(Action::Read(repo)) {
+        all.push(("Clone", "/clone"));
+    }
     if visit.may(Action::Commit(repo)) {
         all.push(("Your change", "/change"));
     }

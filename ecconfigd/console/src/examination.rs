@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::frame::{Page, Section};
 use super::latest::{Age, Dated};
-use super::parts::{Tone, badge};
+use super::parts::{Tone, badge, with_code};
 use super::visit::Visit;
 
 /// What is found changes slowly. After this time a page says how old it is.
@@ -124,7 +124,7 @@ impl Page for Examination {
                     (pager)
                 }
             }
-            p.hint { code { "eccfg doctor --deep" } " also reads every object on every server." }
+            p.hint { code.command { "eccfg doctor --deep" } " also reads every object on every server." }
         }
     }
 }
@@ -151,7 +151,7 @@ fn problems(findings: &[&Finding]) -> Markup {
     let mut problems = findings.iter().filter(|finding| finding.level != Level::Ok).peekable();
     html! {
         @if problems.peek().is_some() {
-            ul.plain { @for finding in problems { li { (badge(tone(finding.level), &finding.check)) " " (finding.message) } } }
+            ul.plain { @for finding in problems { li { (badge(tone(finding.level), &finding.check)) " " (with_code(&finding.message)) } } }
         }
     }
 }

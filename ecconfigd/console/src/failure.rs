@@ -47,7 +47,7 @@ pub(super) fn notice(error: &ApiError) -> Markup {
     let problem = error.problem();
     html! {
         div.problem role="alert" {
-            p { (problem.detail) }
+            p { (with_code(&problem.detail)) }
             @if let Some(hint) = &problem.hint { p.hint { (with_code(hint)) } }
         }
     }
@@ -58,10 +58,10 @@ pub(super) fn message(problem: &Problem) -> Markup {
     html! {
         div.problem role="alert" {
             h1 { (problem.title) }
-            p { (problem.detail) }
+            p { (with_code(&problem.detail)) }
             @if let Some(hint) = &problem.hint { p.hint { (with_code(hint)) } }
             @if !problem.findings.is_empty() {
-                ul { @for finding in &problem.findings { li { (finding.to_string()) } } }
+                ul { @for finding in &problem.findings { li { (with_code(&finding.to_string())) } } }
             }
             @if !problem.paths.is_empty() {
                 ul { @for path in &problem.paths { li { (path.repo) "/" (path.path) ": " (path.reason) } } }

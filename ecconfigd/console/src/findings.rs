@@ -110,32 +110,3 @@ impl Notices {
         html! { @for concern in concerns(&self.findings) { (concern.notice()) } }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use cluster_api::diagnosis::DoctorEvent;
-    use cluster_api::{BlamedRevision, DoctorLine, FailureCause, NodeFailure};
-
-    use super::*;
-
-    fn failed_update(node: &str) -> ClusterFinding {
-        let blamed = Some(BlamedRevision { repo: "default".into(), revision: 5 });
-        let failure = NodeFailure { blamed, ..FailureCause::Change.into() };
-        let message = format!("check failed on {node}");
-        let line = DoctorLine::Finding { node: node.into(), check: "target".into(), level: Level::Bad, message };
-        ClusterFinding { remedy: failure.remedy(node), ..DoctorEvent::from(line).into_finding().unwrap() }
-    }
-
-    #[test]
-    fn shared_failure_lists_nodes_and_offers_revert() {
-        let findings = [failed_update("web1"), failed_update("web2")];
-        let shown = concerns(&findings);
-        assert_eq!(shown.len(), 1);
-
-        let page = shown[0].show(|repo| repo == "default").into_string();
-        for link in ["/nodes/web1", "/nodes/web2", "/configuration/default/rollback?revert=5"] {
-            assert!(page.contains(&format!("href=\"{link}\"")), "{page}");
-        }
-        assert!(!shown[0].show(|_| false).into_string().contains("rollback?revert"));
-    }
-}

@@ -28,6 +28,7 @@ mod blocks;
 mod commands;
 mod configuration;
 mod counters;
+mod edits;
 mod examination;
 mod failure;
 mod findings;
@@ -129,6 +130,9 @@ fn routes(console: &Arc<Console>) -> Router<Arc<App>> {
         .route("/examination", get(examination::page))
         .route("/nodes/{node}", get(node::page))
         .route("/nodes/{node}/retry", post(node::retry))
+        .route("/nodes/{node}/edits", get(edits::page))
+        .route("/nodes/{node}/edits/keep", post(edits::keep))
+        .route("/nodes/{node}/edits/discard", post(edits::discard))
         .route("/nodes/{node}/documents/{*file}", get(node::document))
         .route("/nodes/{node}/files/{*file}", get(node::file))
         .merge(configuration::routes())

@@ -4,6 +4,7 @@ mod counts;
 mod json;
 mod lines;
 mod past;
+mod row;
 mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ use super::ask::nodes_with;
 use super::failure::notice;
 use super::findings::Notices;
 use super::frame::{Page, Section};
-use super::parts::{Tone, badge, counted, names, with_code};
+use super::parts::{Tone, badge, counted, names, state_badge, with_code};
 use super::unused;
 use super::visit::Visit;
 
@@ -42,6 +43,22 @@ pub(super) async fn journals(visit: &Visit, nodes: &[NodeInfo]) -> Result<Vec<No
     // The daemon that answers asks all nodes of the cluster.
     journals.retain(|node| node.error.is_none() || with.contains(&node.node));
     Ok(journals)
+}
+
+/// The nodes that should run the daemon, and about whose logs nothing is known.
+pub(super) fn unanswered(nodes: &[NodeInfo], journals: &[NodeLogs]) -> Vec<String> {
+    let has_answered = |name: &str| journals.iter().any(|journal| journal.node == name && journal.error.is_none());
+    let needing = nodes.iter().filter(|node| node.needs.iter().any(|program| program == PROGRAM));
+    needing.filter(|node| !has_answered(&node.name)).map(|node| node.name.clone()).collect()
+}
+
+/// The state of a reader that lacks no line of the nodes that have answered. Any other node may have lines for it.
+pub(super) fn up_to_date_unless(unanswered: &[String]) -> (Tone, String) {
+    match unanswered {
+        [] => (Tone::Good, "up to date".to_owned()),
+        [node] => (Tone::Plain, format!("unknown on {node}")),
+        several => (Tone::Plain, format!("unknown on {}", counted(several.len(), "node"))),
+    }
 }
 
 /// The nodes whose files have the lines of others, by the configuration. First those that will probably answer.
@@ -72,6 +89,8 @@ struct Logs {
     #[serde(skip)]
     is_managed: bool,
     #[serde(skip)]
+    unanswered: Vec<String>,
+    #[serde(skip)]
     notices: Notices,
     #[serde(skip)]
     problem: Option<ApiError>,
@@ -95,7 +114,9 @@ async fn read(visit: &Visit) -> Result<Logs, ApiError> {
     let nodes = visit.nodes().await?;
     let (journals, managers, past) =
         tokio::join!(journals(visit, &nodes), managers(visit, &nodes), past_lag(visit, &nodes));
-    Ok(Logs { nodes: journals?, past, is_managed: !managers.is_empty(), ..Logs::default() })
+    let journals = journals?;
+    let unanswered = unanswered(&nodes, &journals);
+    Ok(Logs { nodes: journals, past, unanswered, is_managed: !managers.is_empty(), ..Logs::default() })
 }
 
 /// What a reader of a log still has to read, over all nodes.
@@ -169,7 +190,7 @@ impl Logs {
                             tr {
                                 @if index == 0 { (self.name(log)) } @else { td {} }
                                 td data-label="Read by" { (reader) }
-                                td { (behind(lag)) }
+                                td { (behind(lag, &self.unanswered)) }
                                 td data-label="Lost" { @if lag.dropped > 0 { (badge(Tone::Bad, &counted(lag.dropped, "line"))) } @else { "none" } }
                             }
                         }
@@ -199,10 +220,10 @@ impl Logs {
     }
 }
 
-fn behind(lag: &Lag) -> Markup {
+fn behind(lag: &Lag, unanswered: &[String]) -> Markup {
     const LATE_S: u64 = 60;
     if lag.records == 0 {
-        return badge(Tone::Good, "up to date");
+        return state_badge(up_to_date_unless(unanswered));
     }
     let tone = if lag.seconds > LATE_S { Tone::Warn } else { Tone::Busy };
     html! {

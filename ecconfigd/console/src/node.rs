@@ -3,7 +3,8 @@
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster_api::remedies::remedy_for;
 use cluster_api::{
-    EffectiveDocument, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, StepReport, revision_ranges,
+    EffectiveDocument, FailureCause, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, StepReport,
+    revision_ranges,
 };
 use cluster_daemon::client::{escape, escape_path};
 use ecconfigd_api::accounts::{Action, authorize};
@@ -19,8 +20,8 @@ use super::examination::{Finding, latest_findings, summary};
 use super::findings::Notices;
 use super::frame::{Page, Section};
 use super::parts::{
-    Tone, ago, badge, end_of, file_address, heard, highlighted, lines, repo_address, revision, source, state_badge,
-    state_of, with_code,
+    Tone, ago, badge, end_of, file_address, heard, highlighted, lines, repo_address, revealed, revision, source,
+    state_badge, state_of, with_code,
 };
 use super::question::Question;
 use super::services;
@@ -51,7 +52,7 @@ struct Node {
 }
 
 pub(super) async fn page(visit: Visit, Path(name): Path<NodeName>) -> Result<Response, ApiError> {
-    let info: NodeInfo = visit.get(&format!("/api/v1/nodes/{name}?up_to_date=true")).await?;
+    let info: NodeInfo = visit.get(&format!("/api/v1/nodes/{name}?verdicts=true")).await?;
     // A node that has not joined has none, and a mistake in the layers is shown where the documents are.
     let files = format!("/api/v1/nodes/{name}/files");
     let (files, documents, notices, findings) = tokio::join!(
@@ -119,7 +120,6 @@ impl Page for Node {
 
     fn main(&self, visit: &Visit) -> Markup {
         let info = &self.info;
-        let states = services::of_node(info);
         html! {
             nav.path aria-label="Nodes" { a href="/nodes" { "nodes" } " / " b { (info.name) } }
             h1 { (info.name) }
@@ -130,30 +130,15 @@ impl Page for Node {
                     span.quiet { @if info.hidden { "Your account may not see the reports of this node." } @else { "heard " (heard(info.heard)) } }
                 }
                 @if let Some(reason) = &info.reason {
-                    @if info.health != Some(NodeHealth::Healthy) { pre.reason tabindex="0" { (reason) } }
+                    @if info.health != Some(NodeHealth::Healthy) { pre.reason tabindex="0" { (with_code(reason)) } }
                 }
                 @if let Some(failure) = &info.failure {
                     p.hint { "Remedy: " (with_code(&remedy_for(failure, &info.name, info.reason.as_deref()))) }
                 }
-                @if self.may_retry && info.health == Some(NodeHealth::Failed) {
-                    form method="post" action={ "/nodes/" (escape(&info.name)) "/retry" } {
-                        input type="hidden" name="csrf" value=(visit.csrf());
-                        button.primary { "Retry…" }
-                        " " span.quiet { "The agent applies the same target once more." }
-                    }
-                }
+                (self.actions(visit))
                 (self.notices.show())
                 (self.facts())
-                @if !states.is_empty() { section { h2 { "Services" } (services::list(&states, &info.service_revisions)) } }
-                @if !info.edited.is_empty() {
-                    section {
-                        h2 { "Edited by hand" }
-                        ul { @for file in &info.edited { li { code { (file) } } } }
-                        p.hint {
-                            "On the node: " code { "eccfg commit" } " keeps the edits, " code { "eccfg revert FILE" } " undoes them."
-                        }
-                    }
-                }
+                (services::of_node(info))
                 @for report in &info.reports { (self.program(report)) }
             }
             (self.documents(visit))
@@ -162,6 +147,27 @@ impl Page for Node {
 }
 
 impl Node {
+    fn actions(&self, visit: &Visit) -> Markup {
+        let info = &self.info;
+        let is_blocked = info.failure.as_ref().is_some_and(|failure| failure.cause == FailureCause::Edits);
+        html! {
+            @if !info.edited.is_empty() {
+                p { "Edited by hand: " @for file in &info.edited { span.item { code { (revealed(file)) } } } }
+            }
+            div.actions {
+                @if is_blocked || !info.edited.is_empty() {
+                    a.button.primary[is_blocked] href={ "/nodes/" (escape(&info.name)) "/edits" } { "Show the difference" }
+                }
+                @if self.may_retry && info.health == Some(NodeHealth::Failed) {
+                    form method="post" action={ "/nodes/" (escape(&info.name)) "/retry" } {
+                        input type="hidden" name="csrf" value=(visit.csrf());
+                        button.primary[!is_blocked] { "Retry…" }
+                    }
+                }
+            }
+        }
+    }
+
     fn facts(&self) -> Markup {
         let info = &self.info;
         let runs = revision_ranges(info);
@@ -218,10 +224,11 @@ impl Node {
 
     /// What a program made of its target, with the output of what failed.
     fn program(&self, report: &NodeReport) -> Markup {
-        let is_silent = match report.program.as_str() {
-            AGENT => self.info.health == Some(NodeHealth::Silent),
-            daemon => self.notices.name(daemon),
-        };
+        let is_unreachable = matches!(self.info.health, Some(NodeHealth::Silent | NodeHealth::Unknown));
+        // A server without an agent is unknown, and its daemons report by themselves.
+        let has_agent = self.info.reports.iter().any(|other| other.program == AGENT);
+        let is_silent = (is_unreachable && has_agent) || self.notices.name(&report.program);
+        let passed = if is_silent { Tone::Plain } else { Tone::Good };
         let tone = match report.state {
             // Its last report stays.
             _ if is_silent => Tone::Plain,
@@ -244,12 +251,12 @@ impl Node {
                     @if let Some(time) = &report.time { ", reported " (ago(time)) }
                     @if !report.version.is_empty() { ", version " (report.version) }
                 }
-                @if !report.detail.is_empty() && Some(&report.detail) != reason { pre.reason tabindex="0" { (report.detail) } }
+                @if !report.detail.is_empty() && Some(&report.detail) != reason { pre.reason tabindex="0" { (with_code(&report.detail)) } }
                 @for step in commands {
                     details.step open[!step.ok || step.is_skipped()] {
                         summary {
                             @if step.is_skipped() { (badge(Tone::Warn, &format!("{} skipped", step.step))) }
-                            @else { (badge(if step.ok { Tone::Good } else { Tone::Bad }, &step.step)) }
+                            @else { (badge(if step.ok { passed } else { Tone::Bad }, &step.step)) }
                             " " (step.service)
                             " " span.quiet {
                                 (step.duration_ms) " ms"

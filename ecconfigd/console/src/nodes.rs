@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Page, Section};
-use super::parts::{choice, counted, heard, search_field, state_badge, state_of};
+use super::parts::{choice, counted, heard, search_field, state_badge, state_of, without_backticks};
 use super::visit::Visit;
 
 /// Which nodes to show.
@@ -94,7 +94,7 @@ impl Page for Nodes {
             div #live data-live data-every="10" {
                 @if self.nodes.len() < self.all { p.quiet { (self.nodes.len()) " of " (counted(self.all, "node")) } }
                 @if self.nodes.is_empty() { p.empty { "No node matches." } } @else { (self.table(visit)) }
-                @if self.all == 1 { p.hint { code { "eccfg node token" } " prints the command that adds another machine." } }
+                @if self.all == 1 { p.hint { code.command { "eccfg node token" } " prints the command that adds another machine." } }
             }
         }
     }
@@ -162,8 +162,8 @@ fn row(node: &NodeInfo) -> Markup {
 
 fn first_line(text: &str) -> String {
     const CHARS: usize = 80;
-    let line = text.lines().next().unwrap_or_default();
-    if line.chars().count() > CHARS { line.chars().take(CHARS).chain(['…']).collect() } else { line.to_owned() }
+    let line = without_backticks(text.lines().next().unwrap_or_default());
+    if line.chars().count() > CHARS { line.chars().take(CHARS).chain(['…']).collect() } else { line }
 }
 
 #[cfg(test)]

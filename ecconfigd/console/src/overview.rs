@@ -1,6 +1,7 @@
 //! The overview: is all well, and if not, what is wrong and how to mend it.
 
 mod arrivals;
+mod causes;
 mod programs;
 mod sources;
 
@@ -22,11 +23,12 @@ use serde::Serialize;
 
 use self::arrivals::{Arrival, newest_commits};
 pub(super) use self::arrivals::{arrival_words, is_reverted};
+use self::causes::{Cause, causes};
 pub(super) use self::programs::DaemonSummary;
 use self::programs::{Coverage, Lag, LatestSummary, Owned, heard};
 use super::frame::{Page, Section};
 use super::latest::Age;
-use super::parts::{Concern, Tone, badge, state_of};
+use super::parts::{Concern, Tone, badge, state_badge, state_of, without_backticks};
 use super::visit::Visit;
 use super::{Console, findings, login};
 
@@ -40,6 +42,9 @@ const FEW_NODES: usize = 24;
 struct Overview {
     /// The findings that are not silenced, in groups.
     concerns: Vec<Concern>,
+    /// The same, with each cause once.
+    #[serde(skip)]
+    causes: Vec<Cause>,
     findings: Vec<ClusterFinding>,
     /// Whether the lists of addresses and logs are up to date.
     daemons: Coverage,
@@ -101,10 +106,12 @@ pub(super) async fn page(
     let LatestSummary { heard, coverage: daemons, age } = last;
     let findings = findings?;
     let concerns = findings::concerns(findings.iter().filter(|finding| finding.silenced.is_none()));
+    let causes = causes(findings.iter().filter(|finding| finding.silenced.is_none()));
     let (addresses, logs) = (heard.addresses.clone(), heard.logs.clone());
     let nodes = nodes.into_iter().map(NodeState::from).collect();
     Ok(visit.show(&Overview {
         concerns,
+        causes,
         findings,
         daemons,
         age,
@@ -134,7 +141,7 @@ async fn member_states(visit: &Visit) -> Result<Vec<MemberState>, ApiError> {
 
 impl Page for Overview {
     fn title(&self) -> String {
-        match self.concerns.len() {
+        match self.causes.len() {
             0 if !self.findings.is_empty() => "All findings are silenced".into(),
             0 => "All is well".into(),
             1 => "1 problem".into(),
@@ -181,9 +188,9 @@ impl Overview {
 
     fn verdict(&self, visit: &Visit) -> Markup {
         let may_commit_to = |repo: &str| repo.parse::<RepoName>().is_ok_and(|repo| visit.may(Action::Commit(&repo)));
-        let silenced = findings::concerns(self.findings.iter().filter(|finding| finding.silenced.is_some()));
+        let silenced = causes(self.findings.iter().filter(|finding| finding.silenced.is_some()));
         let best = if silenced.is_empty() { Tone::Good } else { Tone::Busy };
-        let worst = self.concerns.iter().map(|concern| concern.tone).min().unwrap_or(best);
+        let worst = self.causes.iter().map(Cause::tone).min().unwrap_or(best);
         html! {
             section.verdict.(worst.class()) aria-labelledby="summary" {
                 h1 #summary { (self.title()) }
@@ -193,7 +200,7 @@ impl Overview {
                         "Servers that agree: " (self.servers.len()) "."
                     }
                 } @else {
-                    ul.concerns { @for concern in self.concerns.iter().chain(&silenced) { li { (concern.show(may_commit_to)) } } }
+                    div.causes { @for cause in self.causes.iter().chain(&silenced) { (cause.show(&may_commit_to)) } }
                 }
                 @if let Some(reservation) = self.reservation() {
                     p.quiet { (reservation) @if self.is_awaited() { noscript { " " a href="/" { "Reload the page." } } } }
@@ -209,6 +216,12 @@ impl Overview {
             Coverage::Hidden => Some("Addresses, logs and counts are hidden from your account.".into()),
             Coverage::Awaited | Coverage::Complete => None,
         }
+    }
+
+    /// An old answer is no evidence that all is well.
+    fn unless_outdated(&self, (tone, words): (Tone, String)) -> Markup {
+        let is_doubtful = tone == Tone::Good && self.daemons == Coverage::Outdated;
+        state_badge((if is_doubtful { Tone::Plain } else { tone }, words))
     }
 
     /// `3`, or `2 of 3`. Nodes without an agent do not count.
@@ -231,7 +244,7 @@ impl Overview {
                 @for node in &self.nodes {
                     li {
                         @let tone = node.shown.0;
-                        a class=(tone.class()) href={ "/nodes/" (escape(&node.name)) } title=[node.reason.as_deref()] {
+                        a class=(tone.class()) href={ "/nodes/" (escape(&node.name)) } title=[node.reason.as_deref().map(without_backticks)] {
                             (node.name)
                         }
                     }
@@ -268,7 +281,7 @@ impl Overview {
                 @for owned in self.addresses.iter().take(ADDRESSES) {
                     li {
                         a href={ "/addresses/" (owned.address) } { (owned.address) } " "
-                        (badge(owned.tone, owned.owner.as_deref().unwrap_or("no node")))
+                        (self.unless_outdated((owned.tone, owned.owner.as_deref().unwrap_or("no node").to_owned())))
                     }
                 }
             }
@@ -279,7 +292,7 @@ impl Overview {
     fn log_list(&self) -> Markup {
         html! {
             h2 { a href="/logs" { "Logs" } }
-            ul.plain { @for lag in self.logs.iter().take(LOGS) { li { (lag.log) " " (lag.state()) } } }
+            ul.plain { @for lag in self.logs.iter().take(LOGS) { li { (lag.log) " " (self.unless_outdated(lag.state())) } } }
             @if self.logs.len() > LOGS { p.quiet { "and " (self.logs.len() - LOGS) " more" } }
         }
     }

@@ -1,6 +1,7 @@
 //! Parts that several pages share: states, times, commits, differences, source text.
 
 mod axes;
+mod code;
 mod concern;
 mod fields;
 mod invisible;
@@ -22,6 +23,7 @@ use time::format_description::well_known::Rfc3339;
 
 pub(super) use axes::{DAY, HOUR, utc};
 pub(super) use cluster_api::text::names;
+pub(super) use code::{command, with_code, without_backticks};
 pub(super) use concern::Concern;
 pub(super) use fields::{choice, search_field};
 pub(super) use invisible::revealed;
@@ -107,7 +109,7 @@ pub(super) fn state_badge((tone, word): (Tone, String)) -> Markup {
 /// What a revision has done on its healthy nodes, as the command line says it.
 pub(super) fn results(rollout: &Rollout) -> Markup {
     let lines = verdict::node_lines(&verdict::Tally::of(rollout).healthy);
-    html! { @if !lines.is_empty() { pre tabindex="0" { (lines.join("\n")) } } }
+    html! { @if !lines.is_empty() { pre tabindex="0" { (with_code(&lines.join("\n"))) } } }
 }
 
 /// How long ago a time of the API was, with the time itself.
@@ -201,16 +203,6 @@ fn person(author: &str) -> &str {
     author.split(" <").next().unwrap_or(author)
 }
 
-/// A text with commands between backticks.
-pub(super) fn with_code(text: &str) -> Markup {
-    let has_commands = text.matches('`').count().is_multiple_of(2);
-    html! {
-        @if has_commands {
-            @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } }
-        } @else { (text) }
-    }
-}
-
 /// The end of a long output, where errors are.
 pub(super) fn end_of(text: &str, chars: usize) -> String {
     match text.char_indices().nth_back(chars) {
@@ -295,9 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_marked_and_cut() {
-        assert_eq!(with_code("run `a <b>`.").into_string(), "run <code>a &lt;b&gt;</code>.");
-        assert_eq!(with_code("it`s").into_string(), "it`s");
+    fn long_output_keeps_its_end() {
         assert_eq!((end_of("äöü", 3), end_of("äöü", 2)), ("äöü".to_owned(), "…öü".to_owned()));
     }
 }

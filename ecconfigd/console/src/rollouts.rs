@@ -221,7 +221,7 @@ impl Progress {
                 div.problem {
                     @for name in nodes.iter().take(NAMED) { span.item { a href={ "/nodes/" (escape(name)) } { (name) } } }
                     @if nodes.len() > NAMED { " and " (nodes.len() - NAMED) " more" }
-                    pre tabindex="0" { (end_of(reason, REASON_CHARS)) }
+                    pre tabindex="0" { (with_code(&end_of(reason, REASON_CHARS))) }
                 }
             }
             @if reasons.len() > REASONS {

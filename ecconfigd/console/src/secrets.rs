@@ -72,7 +72,7 @@ impl Page for Secrets {
             }
             p.hint {
                 "The console never shows a value. To add a secret, run "
-                code { "eccfg secret set NAME=FILE --service SERVICE --group GROUP" } "."
+                code.command { "eccfg secret set NAME=FILE --service SERVICE --group GROUP" } "."
             }
         }
     }
@@ -177,7 +177,7 @@ fn use_row(repo: &str, used: &SecretUse) -> Markup {
             td { a href=[template] { (used.file) } }
             td {
                 code { (used.version) }
-                @if !used.approved { " " (badge(Tone::Warn, "approval needed")) " " code { "eccfg node approve " (used.node) } }
+                @if !used.approved { " " (badge(Tone::Warn, "approval needed")) " " code.command { "eccfg node approve " (used.node) } }
             }
         }
     }

@@ -1,37 +1,40 @@
 //! The services of all nodes, with their revisions and their health.
 
+mod grid;
+mod mark;
+
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
-use cluster_daemon::client::escape;
+use cluster_api::{NodeInfo, ServiceRevisions, ServiceState};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
+use self::grid::{MarkedNode, grid};
+use self::mark::{Mark, Marked, marks, states};
 use super::frame::{Page, Section};
-use super::parts::{Tone, badge, choice, counted, node_link, search_field, state_badge, state_of, with_code};
+use super::parts::{badge, choice, counted, search_field, state_of, with_code};
 use super::visit::Visit;
-
-const STATES: [(&str, &str); 4] =
-    [("", "all states"), ("failing", "failing"), ("healthy", "healthy"), ("unknown", "unknown")];
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Filter {
     /// A part of the name of a service, a node or a group.
     find: String,
-    /// A state.
+    /// The word of a mark. For programs, the state of a probe.
     show: String,
 }
 
 impl Filter {
-    fn matches(&self, node: &NodeInfo, name: &String, service: &ServiceState) -> bool {
-        let mut words = [name, &node.name].into_iter().chain(&node.groups);
+    fn finds(&self, node: &NodeInfo, service: &String) -> bool {
+        let mut words = [service, &node.name].into_iter().chain(&node.groups);
         words.any(|word| word.contains(self.find.trim()))
-            && (self.show.is_empty() || self.show == service.state.to_string())
+    }
+
+    fn shows(&self, word: &str) -> bool {
+        self.show.is_empty() || self.show == word
     }
 }
 
@@ -40,97 +43,73 @@ struct NodeServices {
     node: String,
     services: BTreeMap<String, ServiceState>,
     service_revisions: BTreeMap<String, ServiceRevisions>,
-    #[serde(skip)]
-    state: (Tone, String),
 }
 
 #[derive(Serialize)]
 struct Services {
-    /// Those with a problem first.
+    /// For programs, those with a problem first.
     nodes: Vec<NodeServices>,
     /// The number of nodes whose reports the account may not read.
     hidden: usize,
+    #[serde(skip)]
+    marked: Vec<MarkedNode>,
     #[serde(skip)]
     filter: Filter,
 }
 
 pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<Response, ApiError> {
-    let all: Vec<NodeInfo> = visit.get("/api/v1/nodes?up_to_date=true").await?;
-    let mut nodes = Vec::new();
-    for node in &all {
-        let mut services = of_node(node);
-        services.retain(|name, service| filter.matches(node, name, service));
-        if !services.is_empty() {
-            let service_revisions = node.service_revisions.clone();
-            nodes.push(NodeServices { node: node.name.clone(), services, service_revisions, state: state_of(node) });
-        }
-    }
-    nodes.sort_by_key(|node| (!node.services.values().any(ServiceState::needs_attention), node.state.0));
-    Ok(visit.show(&Services { nodes, hidden: all.iter().filter(|node| node.hidden).count(), filter }))
+    let mut all: Vec<NodeInfo> = visit.get("/api/v1/nodes?verdicts=true").await?;
+    all.sort_by_cached_key(|node| (!node.services.values().any(ServiceState::needs_attention), state_of(node).0));
+    let nodes = all.iter().filter_map(|node| listed(node, &filter)).collect();
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    let marked = all.iter().filter_map(|node| marked(node, &filter)).collect();
+    Ok(visit.show(&Services { nodes, hidden: all.iter().filter(|node| node.hidden).count(), marked, filter }))
 }
 
-pub(super) fn of_node(node: &NodeInfo) -> BTreeMap<String, ServiceState> {
-    let mut services = node.services.clone();
-    // A service that waits for its first installation has no state.
-    for name in node.service_revisions.keys().filter(|name| *name != WORKING_COPY) {
-        services.entry(name.clone()).or_default();
-    }
-    if let Some(why) = why_outdated(node) {
-        for service in services.values_mut().filter(|service| service.state == ServiceHealth::Healthy) {
-            service.state = ServiceHealth::Unknown;
-            service.reason = Some(why.to_owned());
-        }
-    }
-    services
+fn listed(node: &NodeInfo, filter: &Filter) -> Option<NodeServices> {
+    let mut services = states(node);
+    services.retain(|name, service| filter.finds(node, name) && filter.shows(&service.state.to_string()));
+    let service_revisions = node.service_revisions.clone();
+    (!services.is_empty()).then(|| NodeServices { node: node.name.clone(), services, service_revisions })
 }
 
-/// Returns why the last probes of a node are no evidence that its services are healthy.
-fn why_outdated(node: &NodeInfo) -> Option<&'static str> {
-    if node.health == Some(NodeHealth::Silent) {
-        return Some("the node is silent");
-    }
-    cluster_api::verdict::is_loading(&node.reports).then_some("the update is not verified yet")
+/// A node with one wanted mark keeps its other marks, because an empty cell means that the node lacks the service.
+fn marked(node: &NodeInfo, filter: &Filter) -> Option<MarkedNode> {
+    let mut marks = marks(node);
+    marks.retain(|name, _| filter.finds(node, name));
+    let is_wanted = marks.values().any(|marked| filter.shows(marked.mark.word()));
+    let has_edits = !node.edited.is_empty();
+    is_wanted.then(|| MarkedNode { name: node.name.clone(), state: state_of(node), marks, has_edits })
 }
 
-fn tone(state: ServiceHealth) -> Tone {
-    match state {
-        ServiceHealth::Healthy => Tone::Good,
-        ServiceHealth::Failing => Tone::Bad,
-        ServiceHealth::Unknown => Tone::Plain,
-    }
-}
-
-/// The services of one node.
-pub(super) fn list(
-    services: &BTreeMap<String, ServiceState>,
-    revisions: &BTreeMap<String, ServiceRevisions>,
-) -> Markup {
+/// The services of one node, if it has any.
+pub(super) fn of_node(node: &NodeInfo) -> Markup {
+    let marks = marks(node);
     html! {
-        ul.services {
-            @for (name, service) in services {
-                li {
-                    (name) " " (badge(tone(service.state), &service.state.to_string()))
-                    @if let Some(runs) = revisions.get(name) { " " (show_revisions(runs)) }
-                    @for step in &service.skipped { " " (badge(Tone::Warn, &format!("{step} skipped"))) }
-                    @if let Some(reason) = &service.reason { " " span.reason { (with_code(reason)) } }
+        @if !marks.is_empty() {
+            h2 { "Services" }
+            table.rows {
+                thead { tr { th { "Service" } th { "State" } th { "Runs" } } }
+                tbody {
+                    @for (name, Marked { mark, reason }) in &marks {
+                        tr {
+                            th scope="row" { (name) }
+                            td.long {
+                                (badge(mark.tone(), mark.word()))
+                                @if let Some(reason) = reason { " " span.reason { (with_code(reason)) } }
+                            }
+                            td.quiet { @if let Some(runs) = node.service_revisions.get(name) { (revisions(runs)) } }
+                        }
+                    }
                 }
             }
         }
     }
 }
 
-/// Whether a service is up to date, and the revisions that it runs.
-fn show_revisions(runs: &ServiceRevisions) -> Markup {
-    let mut words: Vec<String> = runs.revisions.iter().map(|(repo, revision)| format!("{repo} r{revision}")).collect();
-    if words.is_empty() {
-        words.push("never installed".to_owned());
-    }
-    let mark = match runs.up_to_date {
-        Some(true) => badge(Tone::Good, "up to date"),
-        Some(false) => badge(Tone::Warn, "not up to date"),
-        None => html! {},
-    };
-    html! { (mark) " " span.quiet { (words.join(", ")) } }
+fn revisions(runs: &ServiceRevisions) -> String {
+    let words: Vec<String> = runs.revisions.iter().map(|(repo, revision)| format!("{repo}\u{a0}r{revision}")).collect();
+    if words.is_empty() { "never installed".to_owned() } else { words.join(", ") }
 }
 
 impl Page for Services {
@@ -144,18 +123,20 @@ impl Page for Services {
 
     fn main(&self, visit: &Visit) -> Markup {
         let Filter { find, show } = &self.filter;
+        let mut choices = vec![("", "all states")];
+        choices.extend(Mark::ALL.map(|mark| (mark.word(), mark.word())));
         html! {
             h1 { "Services" }
             form.filter role="search" {
                 (search_field("Service, node or group", find))
-                (choice("show", "State", &STATES, show))
+                (choice("show", "State", &choices, show))
                 button { "Filter" }
             }
             div #live data-live data-every="10" {
                 @if self.hidden > 0 {
                     p.note { "The services of " (counted(self.hidden, "node")) " are hidden from your account." }
                 }
-                @if !self.nodes.is_empty() { (self.totals()) (self.table(visit)) }
+                @if !self.marked.is_empty() { (grid(visit, &self.marked)) }
                 @else if !find.is_empty() || !show.is_empty() { p.empty { "No service matches." } }
                 @else if self.hidden == 0 {
                     p { "No node reports a service." }
@@ -165,64 +146,6 @@ impl Page for Services {
                     }
                 }
             }
-        }
-    }
-}
-
-impl Services {
-    /// For each service, the number of nodes in each state.
-    fn totals(&self) -> Markup {
-        let mut totals: BTreeMap<&str, BTreeMap<(Tone, String), usize>> = BTreeMap::new();
-        for (name, service) in self.nodes.iter().flat_map(|node| &node.services) {
-            *totals.entry(name).or_default().entry((tone(service.state), service.state.to_string())).or_default() += 1;
-        }
-        html! {
-            ul.totals {
-                @for (name, states) in &totals {
-                    li {
-                        a href={ "/services?find=" (escape(name)) } { b { (name) } }
-                        @for ((tone, word), count) in states { " " (badge(*tone, &format!("{count} {word}"))) }
-                    }
-                }
-            }
-        }
-    }
-
-    fn table(&self, visit: &Visit) -> Markup {
-        let (nodes, pager) = visit.paged("page", &self.nodes);
-        html! {
-            table.rows {
-                thead { tr { th { "Node" } th { "State of the node" } th { "Services" } } }
-                tbody {
-                    @for node in nodes {
-                        tr {
-                            th scope="row" { (node_link(&node.node)) }
-                            td { (state_badge(node.state.clone())) }
-                            td.long { (list(&node.services, &node.service_revisions)) }
-                        }
-                    }
-                }
-            }
-            (pager)
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn service_is_unknown_while_an_update_loads() {
-        for (state, expected) in [("applied", ServiceHealth::Unknown), ("healthy", ServiceHealth::Healthy)] {
-            let reports = json!([{ "program": ecconfigd_api::terms::AGENT, "serial": 1, "state": state }]);
-            let mut node: NodeInfo =
-                serde_json::from_value(json!({ "name": "n1", "subcluster": "default", "reports": reports })).unwrap();
-            node.services.entry("app".to_owned()).or_default().state = ServiceHealth::Healthy;
-            assert_eq!(of_node(&node)["app"].state, expected, "{state}");
         }
     }
 }

@@ -110,7 +110,7 @@ fn finding_row(TimelineFinding { finding, until }: &TimelineFinding) -> Markup {
     html! {
         tr {
             td { (instant(&finding.since)) }
-            td { (badge(tone, &finding.code)) " " (with_code(&finding.title)) " " span.reason { (finding.message) } }
+            td { (badge(tone, &finding.code)) " " (with_code(&finding.title)) " " span.reason { (with_code(&finding.message)) } }
             td data-label="Where" {
                 @if let Some(node) = &finding.node { (node_link(node)) } @else { "cluster" }
                 @if !finding.subject.is_empty() { " " span.reason { (finding.subject) } }

@@ -70,7 +70,7 @@ fn document(program: &str, text: &str) -> Markup {
         p { "Add them to " code { "default/" (program) ".toml" } " in " a href="/configuration" { "the configuration" } "." }
         p.hint {
             "A managed node then starts " (program) " by itself. On other nodes, run "
-            code { "systemctl enable --now " (program) } "."
+            code.command { "systemctl enable --now " (program) } "."
         }
     }
 }

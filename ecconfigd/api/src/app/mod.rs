@@ -193,6 +193,18 @@ impl App {
         self.core.group().members.iter().map(|member| format!("https://{}", member.address)).collect()
     }
 
+    /// The URL of a server under a name for which it presents the cluster's certificate, and not the operator's.
+    pub fn git_url(&self) -> Option<String> {
+        let own_names = self.console_certificate.names();
+        let has_own_name = |url: &String| {
+            let host = url.trim_start_matches("https://").split([':', '/']).next().unwrap_or_default();
+            own_names.iter().any(|name| name.eq_ignore_ascii_case(host))
+        };
+        let group = self.core.group();
+        let members = group.members.iter().map(|member| format!("https://{}", member.address));
+        self.console_addresses.iter().cloned().chain(members).find(|url| !has_own_name(url))
+    }
+
     /// The URL of the console for links in alerts. Without `console` in `ecconfigd.toml` it is this server's, which runs.
     pub(crate) fn console_url(&self) -> String {
         if let Some(url) = self.console_addresses.first() {

@@ -18,13 +18,15 @@ if (location.pathname === '/login' && location.hash.length > 40) {
 
 async function fetchPage(address, options = {}) {
   const response = await fetch(address, { ...options, headers: { accept: 'text/html' } });
-  return new DOMParser().parseFromString(await response.text(), 'text/html');
+  const page = new DOMParser().parseFromString(await response.text(), 'text/html');
+  enhanceCommands(page);
+  return page;
 }
 
 // Tells a focused element from all others. The buttons of two rows may differ only in their forms.
 function identity(element) {
   const form = element.form ? `${element.form.getAttribute('action')}?${new URLSearchParams(new FormData(element.form))}` : '';
-  return [element.tagName, element.getAttribute('href'), element.value, element.textContent, form].join(' ');
+  return [element.tagName, element.getAttribute('href'), element.value, element.textContent, element.ariaLabel, form].join(' ');
 }
 
 // Exchanges the parts of the page that have changed. What is open, focused or selected stays so. Returns
@@ -68,10 +70,13 @@ async function exchange() {
     const isUsed = part.contains(document.activeElement) && document.activeElement.matches('input, select, textarea');
     const isChosen = [...part.querySelectorAll('select')].some(select => select.selectedIndex > 0 && select.form?.contains(document.activeElement));
     if (!next || isSelected || isUsed || isChosen || next.innerHTML === part.innerHTML) continue;
-    const open = [...part.querySelectorAll('details')].map(details => details.open);
+    const keyOf = (details, index) => details.dataset.key ?? index;
+    const open = new Map([...part.querySelectorAll('details')].map((details, index) => [keyOf(details, index), details.open]));
+    const scrolled = [...part.querySelectorAll('.scroll[id]')].map(view => [view.id, view.scrollLeft, view.scrollTop]);
     const focused = part.contains(document.activeElement) ? identity(document.activeElement) : null;
     part.replaceWith(next);
-    next.querySelectorAll('details').forEach((details, index) => { if (index < open.length) details.open = open[index]; });
+    next.querySelectorAll('details').forEach((details, index) => { details.open = open.get(keyOf(details, index)) ?? details.open; });
+    for (const [id, left, top] of scrolled) document.getElementById(id)?.scrollTo(left, top);
     if (focused) [...next.querySelectorAll('a, button, summary, [tabindex]')].find(other => identity(other) === focused)?.focus({ preventScroll: true });
   }
   return true;

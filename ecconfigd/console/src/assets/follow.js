@@ -1,38 +1,80 @@
-// Shows the new lines of a log as they arrive. After an interruption it says so, and resumes by itself.
+// Shows the new lines of a log, or the new matches of a search, as they arrive. After an interruption it says so, and resumes by itself.
 'use strict';
 
 function followLog(table) {
   const KEPT_LINES = 5000;
   const RETRY_MS = 2000;
   const PROBE_MS = 10000;
+  const LATE_MS = 60000;
   const button = Object.assign(document.createElement('button'), { type: 'button', textContent: 'Follow' });
   const headers = { 'content-type': 'application/json', 'x-csrf-token': document.body.dataset.csrf };
   const status = document.getElementById('following');
   const rows = table.tBodies[0];
   const view = table.parentElement;
+  const isSearch = 'search' in table.dataset;
+  const span = textContent => Object.assign(document.createElement('span'), { textContent });
   let following = null;
 
   function say(text, className) {
     if (status.textContent !== text) Object.assign(status, { textContent: text, className });
   }
 
-  // As the server writes the time of a line.
-  function shortTime(time) {
+  // This function and the next two write a line as `row.rs` does.
+  function addRow({ time, node, line }) {
     const [, day, clock, zone] = time.match(/^(.*)T([\d:.]*)(.*)$/);
-    return `${day} ${clock.slice(0, 12)} ${['Z', '+00:00'].includes(zone) ? 'UTC' : zone}`;
+    const row = rows.appendChild(document.createElement('tr'));
+    const stamp = Object.assign(document.createElement('time'), { dateTime: time });
+    stamp.append(span(`${day} `), clock.slice(0, 12), span(` ${['Z', '+00:00'].includes(zone) ? 'UTC' : zone}`));
+    row.insertCell().append(stamp);
+    row.insertCell().textContent = node;
+    const [host, text] = splitHeader(line) ?? [];
+    const isNode = host === node || host?.split('.')[0] === node;
+    Object.assign(row.insertCell(), host ? { title: line, textContent: isNode ? text : `${host} ${text}` } : { textContent: line });
   }
 
-  function show(lines, isFirst) {
+  // Returns the host and the text of a line of syslog.
+  function splitHeader(line) {
+    const inFile = /^(?:\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d)|[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d) (\S+) (.*)$/s;
+    return splitRfc5424(line) ?? line.match(inFile)?.slice(1);
+  }
+
+  function splitRfc5424(line) {
+    const [, host, app, process, id, data, message] = line.match(/^<\d{1,3}>1 \S+ (\S+) (\S+) (\S+) (\S+) (-|.*?"\]) (.*)$/s) ?? [];
+    if (!host) return null;
+    const tag = app === '-' ? '' : `${app}${process === '-' ? '' : `[${process}]`}: `;
+    return [host, [tag + message, ...[id, data].filter(field => field !== '-')].join(' ')];
+  }
+
+  function show(lines) {
     const isAtEnd = view.scrollTop + view.clientHeight > view.scrollHeight - 8;
-    if (isFirst) rows.replaceChildren();
-    document.getElementById('nothing')?.remove();
-    for (const { time, node, line } of lines) {
-      const row = rows.appendChild(document.createElement('tr'));
-      row.insertCell().append(Object.assign(document.createElement('time'), { dateTime: time, textContent: shortTime(time) }));
-      for (const text of [node, line]) row.insertCell().textContent = text;
-    }
+    lines.forEach(addRow);
+    if (rows.rows.length) document.getElementById('nothing')?.remove();
     for (let excess = rows.rows.length - KEPT_LINES; excess > 0; excess--) rows.firstElementChild.remove();
     if (isAtEnd) view.scrollTop = view.scrollHeight;
+  }
+
+  // Returns a test that each line of the page fails once. Two lines may be equal, also in their times.
+  function newLineTest() {
+    const shown = new Map();
+    for (const { cells: [time, node, text] } of rows.rows) {
+      const key = [time.firstChild.dateTime, node.textContent, text.title || text.textContent].join(' ');
+      shown.set(key, (shown.get(key) ?? 0) + 1);
+    }
+    return ({ time, node, line }) => {
+      const key = [time, node, line].join(' ');
+      const left = shown.get(key);
+      if (left) shown.set(key, left - 1);
+      return !left;
+    };
+  }
+
+  // In a busy log, the last match may be older than the lines that a stream begins with.
+  async function repeatSearch() {
+    const fresh = (await fetchPage(location.href)).getElementById('lines');
+    if (!fresh) throw new Error('the search has failed');
+    rows.replaceChildren(...fresh.tBodies[0].rows);
+    view.scrollTop = view.scrollHeight;
+    show([]);
   }
 
   async function send(command, timeout, waitS) {
@@ -53,20 +95,23 @@ function followLog(table) {
     if (!answer || answer.error) throw new Error(answer?.error || 'the node does not answer');
   }
 
-  // Each stream begins with as many lines as the page keeps, so it has those of an interruption, and none twice.
+  // Each stream begins with as many lines as the page keeps, so it has those of an interruption.
   async function readStream(signal) {
     await probe();
+    if (isSearch) await repeatSearch();
     const { id } = await send(table.dataset.follow, '1h', 0);
     const address = `/api/v1/commands/${id}`;
     const stream = new EventSource(address);
-    const oldest = Date.parse(rows.querySelector('time')?.dateTime) || 0;
+    // A search without a match wants no line from before its time range.
+    const oldest = Date.parse(rows.querySelector('time')?.dateTime) || (isSearch ? Date.now() - LATE_MS : 0);
+    const isNew = newLineTest();
     let isFirst = true;
     let watchdog;
     try {
       await new Promise((resolve, reject) => {
         if (signal.aborted) return resolve();
         signal.onabort = resolve;
-        say('Following. New lines appear as they arrive.', 'quiet');
+        say(`Following. New ${isSearch ? 'matches' : 'lines'} appear as they arrive.`, 'quiet');
         watchdog = setInterval(() => probe().catch(reject), PROBE_MS);
         stream.addEventListener('end', resolve);
         stream.addEventListener('error', () => reject(new Error('the connection to the server was lost')));
@@ -75,7 +120,7 @@ function followLog(table) {
           if (error) return reject(new Error(error));
           const start = isFirst ? part.findIndex(line => Date.parse(line.time) >= oldest) : 0;
           if (start < 0) return;
-          show(part.slice(start), isFirst);
+          show(part.slice(start).filter(isNew));
           isFirst = false;
         });
       });
@@ -90,6 +135,7 @@ function followLog(table) {
     following = new AbortController();
     const { signal } = following;
     button.textContent = 'Stop';
+    view.scrollIntoView({ block: 'nearest' });
     say(`Connecting to ${table.dataset.manager} …`, 'quiet');
     while (!signal.aborted) {
       const error = await readStream(signal).then(() => null, error => error);

@@ -179,13 +179,13 @@ fn nodes(rollout: &Rollout) -> Markup {
                 }
             }
             (results(rollout))
-            @if let Some(note) = rollout.unused_note() { p.hint { "Note: " (note) "." } }
+            @if let Some(note) = rollout.unused_note() { p.hint { "Note: " (with_code(&note)) "." } }
             ul.plain {
                 @for (name, node) in others.iter().take(SHOWN) {
                     li {
                         a href={ "/nodes/" (escape(name)) } { (name) } " " (state_badge(state_in(rollout, node)))
-                        @if let Some(reason) = &node.reason { " " (reason) }
-                        @for warning in &node.warnings { " " span.quiet { (warning) } }
+                        @if let Some(reason) = &node.reason { " " (with_code(reason)) }
+                        @for warning in &node.warnings { " " span.quiet { (with_code(warning)) } }
                         @if node.state == NodeHealth::Silent { " heard " (heard(node.heard)) }
                     }
                 }

@@ -99,7 +99,7 @@ pub(super) fn groups(effect: &ChangeEffect) -> Markup {
         @if !further.is_empty() {
             h2 { (counted(rest.len(), "more group")) }
             p { (further.join(", ")) }
-            p.hint { code { "eccfg diff --rendered --node NAME" } " shows the difference for one node." }
+            p.hint { code.command { "eccfg diff --rendered --node NAME" } " shows the difference for one node." }
         }
         @if !effect.unknown.is_empty() {
             p.note {

@@ -13,13 +13,14 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::counts::Matches;
-use super::search::{AROUND, LINES, MODES, Search, TRACE, trace_address};
+use super::row::{row, short_time};
+use super::search::{AROUND, LINES, MODES, Search, TRACE};
 use super::{PROGRAM, managers};
 use crate::ask::{NodeReply, nodes_with};
 use crate::assets;
 use crate::failure::notice;
 use crate::frame::{Page, Section};
-use crate::parts::{choice, counted};
+use crate::parts::{choice, counted, with_code};
 use crate::visit::Visit;
 
 #[derive(Default, Serialize)]
@@ -43,6 +44,9 @@ struct Lines {
     matches: Matches,
     #[serde(skip)]
     can_trace: bool,
+    /// The managers count matches, and follow them.
+    #[serde(skip)]
+    can_count: bool,
     #[serde(skip)]
     nodes: Vec<String>,
     /// The nodes that have lines in files. Each may have other ones.
@@ -70,7 +74,8 @@ pub(crate) async fn page(
     }
     nodes.sort();
     let can_trace = visit.supports(Feature::Plans).await?;
-    let mut page = Lines { can_trace, nodes, managers, search: search.limited(), log, ..Lines::default() };
+    let can_count = visit.supports(Feature::LogCounts).await?;
+    let mut page = Lines { can_trace, can_count, nodes, managers, search: search.limited(), log, ..Lines::default() };
     if let Err(error) = page.read(&visit).await {
         // Most often an expression or a time that cannot be read. A person gets the form back.
         if visit.wants_json() || error.code() != Code::NotPossible {
@@ -91,7 +96,9 @@ impl Page for Lines {
     }
 
     fn main(&self, _: &Visit) -> Markup {
-        let follow = self.search.is_tail().then(|| format!("{OF_PAGE}{}", self.search.follow_command(&self.log)));
+        let follow = self.search.follow_command(&self.log).filter(|_| self.can_count || self.search.find.is_empty());
+        let follow = follow.map(|command| format!("{OF_PAGE}{command}"));
+        let tracer = self.can_trace.then_some(self.manager.as_str());
         html! {
             nav.path aria-label="Logs" { a href="/logs" { "logs" } " / " b { (self.log) } }
             h1 { (self.log) }
@@ -101,26 +108,29 @@ impl Page for Lines {
                 p.note { "Lines may be missing. The manager could not read " (counted(self.unread.len(), "file")) ", such as " code { (self.unread[0]) } "." }
             }
             @if let Some(time) = &self.complete_since {
-                p.note { "This manager has all lines only since " (short(time)) ". Another manager may have the earlier lines." }
+                p.note { "This manager has all lines only since " (short_time(time)) ". Another manager may have the earlier lines." }
             }
             @for lack in &self.lacks {
-                p.note { "Note: " (lack) "." }
+                p.note { "Note: " (with_code(lack)) "." }
             }
             @if let Some(time) = &self.searched_until {
-                p.note { "The search took too long and ended at " (short(time)) ". Search a shorter time, or for whole words without context." }
+                p.note { "The search took too long and ended at " (short_time(time)) ". Search a shorter time, or for whole words without context." }
             }
             (self.matches.show(&self.search))
             @if self.problem.is_none() && self.lines.is_empty() { p.empty #nothing { (self.search.nothing()) } }
-            @if let (true, Some(first)) = (self.has_earlier, self.lines.first()) {
-                p { a href=(self.search.before(&first.time)) { "Earlier lines" } }
+            p.actions {
+                @if let (true, Some(first)) = (self.has_earlier, self.lines.first()) {
+                    a.button href=(self.search.before(&first.time)) { "Earlier lines" }
+                }
+                @if !self.search.is_tail() { a.button href={ "/logs/" (escape(&self.log)) } { "Newest lines" } }
             }
-            @if !self.search.is_tail() { p { a href={ "/logs/" (escape(&self.log)) } { "Newest lines" } } }
             p #following role="status" {}
             script src=(assets::address("follow.js")) defer {}
             @if self.problem.is_none() {
                 div.scroll tabindex="0" role="region" aria-label="Lines" {
-                    table.lines #lines data-follow=[follow] data-probe={ (OF_PAGE) "logd version" } data-manager=(self.manager) {
-                        tbody { @for line in &self.lines { (self.row(line)) } }
+                    table.lines #lines data-follow=[follow] data-search[!self.search.is_tail()]
+                        data-probe={ (OF_PAGE) "logd version" } data-manager=(self.manager) {
+                        tbody { @for line in &self.lines { (row(line, tracer)) } }
                     }
                 }
             }
@@ -172,7 +182,7 @@ impl Lines {
         self.lacks = remainder.lacks;
         self.manager.clone_from(&told.node);
         // A count would take as long as a search that has timed out.
-        if self.searched_until.is_none() && visit.supports(Feature::LogCounts).await? {
+        if self.searched_until.is_none() && self.can_count {
             self.matches = Matches::read(visit, &self.manager, &self.search, &self.log).await;
         }
         Ok(())
@@ -218,35 +228,4 @@ impl Lines {
             }
         }
     }
-
-    fn row(&self, line: &Line) -> Markup {
-        html! {
-            tr.context[line.context].gap[line.after_gap] {
-                td { time datetime=(line.time) { (short(&line.time)) } }
-                td { (line.node) }
-                td {
-                    @if let Some((before, id, after)) = around_queue_id(&line.line).filter(|_| self.can_trace) {
-                        (before) a href=(trace_address(id, &line.time, &self.manager)) title="Trace this mail" { (id) } (after)
-                    } @else { (line.line) }
-                }
-            }
-        }
-    }
-}
-
-/// A time of a line up to the millisecond, with its zone. `follow.js` writes it the same way.
-fn short(time: &str) -> String {
-    let Some((day, rest)) = time.split_once('T') else { return time.to_owned() };
-    let (clock, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
-    let zone = if zone.starts_with('Z') || zone.starts_with("+00:00") { "UTC" } else { zone };
-    format!("{day} {clock:.12} {zone:.6}")
-}
-
-/// Splits a line of Postfix at its queue id.
-fn around_queue_id(line: &str) -> Option<(&str, &str, &str)> {
-    let (before, rest) = line.split_at(line.find("]: ")? + "]: ".len());
-    let (id, after) = rest.split_at(rest.find(": ")?);
-    let is_id =
-        id.len() >= 5 && id.chars().all(|c| c.is_ascii_alphanumeric()) && id.chars().any(|c| c.is_ascii_digit());
-    (is_id && before.contains("postfix")).then_some((before, id, after))
 }

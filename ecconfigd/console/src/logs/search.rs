@@ -88,9 +88,16 @@ impl Search {
         }
     }
 
-    pub(super) fn follow_command(&self, log: &str) -> String {
+    /// The command that sends new matches as they arrive. A trace and a search with an end get none.
+    pub(super) fn follow_command(&self, log: &str) -> Option<String> {
+        let has_find = !self.find.is_empty();
+        if !self.until.trim().is_empty() || (has_find && self.mode == TRACE) {
+            return None;
+        }
         let node = option("--node", &self.node);
-        format!("logd tail --json --follow --lines={FOLLOWED_LINES}{node} -- {}", shell_word(log))
+        let regex =
+            if has_find { format!(" --regex={}", shell_word(&format!("(?i){}", self.regex()))) } else { String::new() };
+        Some(format!("logd tail --json --follow --lines={FOLLOWED_LINES}{node}{regex} -- {}", shell_word(log)))
     }
 
     /// Whether it is for the newest lines of all.
@@ -223,6 +230,9 @@ mod tests {
         for (until, since) in [("2026-12-24T03:00:00Z", "2026-12-23T03:00:00Z"), ("3d", "")] {
             assert_eq!(Search { until: until.into(), ..search("x", "", "") }.limited().since, since);
         }
+        let followed = search("a b ", "", "").follow_command("web");
+        assert_eq!(followed.unwrap(), "logd tail --json --follow --lines=5000 --node=n1 --regex='(?i)a b ' -- web");
+        assert_eq!(Search { until: "1h".into(), ..search("x", "", "") }.follow_command("web"), None);
         assert_eq!(search("", "", "").before("21:40"), "?node=n1&since=24h&until=21%3A40");
         let earlier = search("", "", "").before("2026-12-24T03:47:40.1Z");
         assert!(earlier.starts_with("?node=n1&since=2026-12-23T03"), "{earlier}");

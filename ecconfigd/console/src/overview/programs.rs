@@ -8,12 +8,11 @@ use cluster_api::AccountRole;
 use cluster_api::daemons::logd::NodeLogs;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::terms::coarse;
-use maud::Markup;
 use serde::Serialize;
 
 use crate::addresses::Vip;
 use crate::latest::{Age, Dated};
-use crate::parts::{Tone, badge};
+use crate::parts::Tone;
 use crate::visit::Visit;
 use crate::{addresses, logs};
 
@@ -33,18 +32,30 @@ pub(super) struct Owned {
 }
 
 /// A log, and how far its slowest reader is behind.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct Lag {
     pub(super) log: String,
     behind_s: u64,
+    #[serde(skip)]
+    has_readers: bool,
+    #[serde(skip)]
+    is_blocked: bool,
+    /// The nodes that should have logs, and have not answered.
+    #[serde(skip)]
+    unanswered: Vec<String>,
 }
 
 impl Lag {
-    pub(super) fn state(&self) -> Markup {
-        if self.behind_s < USUAL_S {
-            return badge(Tone::Good, "up to date");
+    pub(super) fn state(&self) -> (Tone, String) {
+        if self.is_blocked {
+            (Tone::Bad, "accepts no lines".to_owned())
+        } else if self.behind_s >= USUAL_S {
+            (Tone::Warn, format!("{} behind", coarse(Duration::from_secs(self.behind_s))))
+        } else if !self.has_readers {
+            (Tone::Plain, "no reader".to_owned())
+        } else {
+            logs::up_to_date_unless(&self.unanswered)
         }
-        badge(Tone::Warn, &format!("{} behind", coarse(Duration::from_secs(self.behind_s))))
     }
 }
 
@@ -96,15 +107,18 @@ async fn ask(visit: Visit) -> Option<DaemonSummary> {
     let shown = addresses.map(|(_, shown)| shown).unwrap_or_default();
     let owned = |vip: Vip| Owned { tone: vip.tone(), address: vip.address.clone(), owner: vip.owner.clone() };
     let addresses = shown.vips.into_iter().map(owned).collect();
-    Some(DaemonSummary { addresses, logs: lags(&logs.unwrap_or_default()) })
+    let journals = logs.unwrap_or_default();
+    Some(DaemonSummary { addresses, logs: lags(&journals, &logs::unanswered(&nodes, &journals)) })
 }
 
-fn lags(nodes: &[NodeLogs]) -> Vec<Lag> {
-    let mut logs: BTreeMap<&str, u64> = BTreeMap::new();
+fn lags(nodes: &[NodeLogs], unanswered: &[String]) -> Vec<Lag> {
+    let mut logs: BTreeMap<&str, Lag> = BTreeMap::new();
     for journal in nodes.iter().flat_map(|node| &node.logs) {
-        let behind_s = journal.subscribers.iter().map(|reader| reader.seconds).max().unwrap_or(0);
-        let slowest = logs.entry(&journal.log).or_default();
-        *slowest = behind_s.max(*slowest);
+        let first = || Lag { log: journal.log.clone(), unanswered: unanswered.to_vec(), ..Lag::default() };
+        let lag = logs.entry(&journal.log).or_insert_with(first);
+        lag.behind_s = journal.subscribers.iter().map(|reader| reader.seconds).fold(lag.behind_s, u64::max);
+        lag.has_readers |= !journal.subscribers.is_empty();
+        lag.is_blocked |= journal.blocked || journal.full;
     }
-    logs.into_iter().map(|(log, behind_s)| Lag { log: log.to_owned(), behind_s }).collect()
+    logs.into_values().collect()
 }

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use super::Review;
 use crate::configuration::draft::Draft;
 use crate::configuration::{effect, trial};
-use crate::parts::{Tone, counted, lines, patch, repo_address, source, with_code};
+use crate::parts::{Tone, counted, lines, patch, repo_address, source, with_code, without_backticks};
 use crate::visit::Visit;
 
 /// The choices for a commit that undoes itself: value and text.
@@ -71,7 +71,7 @@ impl Review {
             }
             div.commit-bar {
                 p #verdict role="status" {
-                    span data-tone=(tone.class()) { (verdict) }
+                    span data-tone=(tone.class()) { (with_code(&verdict)) }
                     @if has_details { " " a href="#check" { "Details" } }
                 }
                 span.field {
@@ -138,11 +138,11 @@ fn findings(findings: &[Finding], open: Option<&Draft>) -> Markup {
             @for finding in findings {
                 li {
                     @if finding.line > 0 && open.is_some_and(|draft| draft.to == finding.file) {
-                        a href="#text" data-line=(finding.line) data-message=(finding.message) { "Line " (finding.line) } ": "
+                        a href="#text" data-line=(finding.line) data-message=(without_backticks(&finding.message)) { "Line " (finding.line) } ": "
                     } @else if !finding.file.is_empty() {
                         code { (finding.file) @if finding.line > 0 { ":" (finding.line) } } ": "
                     }
-                    (finding.message)
+                    (with_code(&finding.message))
                     @if let Some(hint) = &finding.hint { " " span.hint { (with_code(hint)) } }
                 }
             }
