@@ -140,6 +140,8 @@ pub enum Feature {
     Timeline,
     /// The key `below` of an alarm in `cidr.toml`.
     MissingLines,
+    /// The third edition of Ansible's rules, which obeys a `#jinja2:` line in a variable.
+    HeadersInVariables,
     /// One message to a chat for several alerts.
     SharedAlerts,
     /// The keys `edits`, `links`, `removes` and `leave`, the recipe `scripts`, and `groups` and `absent` in `logins`.
@@ -207,6 +209,7 @@ impl Feature {
             | Self::MissingLines
             | Self::TokenCreators
             | Self::LogCounts
+            | Self::HeadersInVariables
             | Self::SharedAlerts
             | Self::MachineFiles
             | Self::Invitations

@@ -1,10 +1,10 @@
-//! What a tree with the first edition of Ansible's rules would get from the newest one.
+//! What a tree with the first edition of Ansible's rules would get from the second one.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
 use cluster_documents::{Files, MemoryFiles, Overlay};
-use cluster_templates::{Dialect, Edition, NEWEST_RULES, RULES_FILE, Rules};
+use cluster_templates::{Dialect, Edition, RULES_FILE, Rules};
 
 use crate::{Change, NodeSpec, PlanError, ServiceDiff, Usage};
 
@@ -23,7 +23,7 @@ pub fn corrections(files: &dyn Files, nodes: &[NodeSpec], deadline: Instant) -> 
     if dialect.rules != Rules::Ansible || dialect.edition != Edition::First {
         return Ok(found);
     }
-    let corrected = Overlay::new(files, MemoryFiles::from_texts([(RULES_FILE, NEWEST_RULES)]), [RULES_FILE]);
+    let corrected = Overlay::new(files, MemoryFiles::from_texts([(RULES_FILE, Edition::Second.rules())]), [RULES_FILE]);
     let changed = BTreeSet::from([RULES_FILE.to_owned()]);
     let change = Change::new(files, &corrected, &changed)?;
     for node in nodes {

@@ -13,9 +13,9 @@ use cluster_documents::{ConfError, Document, Effective, FileKind, Files, Finding
 /// Its path in a working copy.
 pub const RULES_FILE: &str = ".templates.toml";
 /// Its content in a repository that is created at cluster version 3.
-pub const ANSIBLE_RULES: &str = "rules = \"ansible\"\n";
+pub const ANSIBLE_RULES: &str = Edition::First.rules();
 /// Its content in a new repository.
-pub const NEWEST_RULES: &str = "rules = \"ansible\"\nedition = 2\n";
+pub const NEWEST_RULES: &str = Edition::Third.rules();
 
 const EDITION: &str = "edition";
 const GROUP_ORDER: &str = "group_order";
@@ -30,12 +30,14 @@ pub enum Rules {
 }
 
 /// Which corrections of Ansible's rules apply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Edition {
     #[default]
     First,
     /// A value that ends with a newline can be true or false. Roles have ranks of their own, and groups an order.
     Second,
+    /// A value may begin with a `#jinja2:` header.
+    Third,
 }
 
 /// All that the file says.
@@ -66,6 +68,17 @@ impl Rules {
     }
 }
 
+impl Edition {
+    /// The content of the file that chooses this edition.
+    pub const fn rules(self) -> &'static str {
+        match self {
+            Self::First => "rules = \"ansible\"\n",
+            Self::Second => "rules = \"ansible\"\nedition = 2\n",
+            Self::Third => "rules = \"ansible\"\nedition = 3\n",
+        }
+    }
+}
+
 impl Dialect {
     /// A file with mistakes switches nothing.
     pub fn of(files: &dyn Files) -> Result<Self, ConfError> {
@@ -82,11 +95,14 @@ impl Dialect {
         let edition = match (raw.edition, raw.rules) {
             (None, _) => Edition::First,
             (Some(2), Rules::Ansible) => Edition::Second,
-            (Some(2), Rules::Basic) => return Err(refused(&document, EDITION, "only Ansible's rules have editions")),
-            (Some(_), _) => return Err(refused(&document, EDITION, "edition must be 2, or be left out")),
+            (Some(3), Rules::Ansible) => Edition::Third,
+            (Some(2 | 3), Rules::Basic) => {
+                return Err(refused(&document, EDITION, "only Ansible's rules have editions"));
+            }
+            (Some(_), _) => return Err(refused(&document, EDITION, "edition must be 2 or 3, or be left out")),
         };
         if raw.group_order.is_some() && edition == Edition::First {
-            return Err(refused(&document, GROUP_ORDER, "group_order needs edition = 2"));
+            return Err(refused(&document, GROUP_ORDER, "group_order needs edition = 2 or later"));
         }
 
         let mut sorted = raw.group_order.unwrap_or_default();

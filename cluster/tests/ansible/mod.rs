@@ -156,6 +156,45 @@ fn corrections_wait_for_the_second_edition() {
     }
 }
 
+const THIRD_EDITION: &str = "rules = 'ansible'\nedition = 3\n";
+
+/// Renders a variable that is written as a block of these lines.
+fn block_value(rules: &str, lines: &str) -> Result<String, String> {
+    let variables = format!("value: |\n  {}\n", lines.replace('\n', "\n  "));
+    let files = tree(&[(RULES_FILE, rules), ("global/vars.yml", &variables), (TEMPLATE, "{{ [value] }}")]);
+    Renderer::new(&files, "n1", None).unwrap().render(TEMPLATE).map_err(|error| error.to_string())
+}
+
+/// The results of the third edition are those of ansible-core 2.18.
+#[test]
+fn header_of_a_variable_waits_for_third_edition() {
+    let brackets = "#jinja2:variable_start_string:'[%', variable_end_string:'%]'";
+    for (header, body, second, third) in [
+        ("#jinja2: trim_blocks: False", "{% if port %}\na{% endif %}", "a", Some(r"['\na\n']")),
+        ("#jinja2: lstrip_blocks: True", "  {% if port %}\na{% endif %}", "  a", Some(r"['a\n']")),
+        ("#jinja2: trim_blocks: False", "[{{ port }}]", "[25]", Some("[[25]]")),
+        (brackets, "[% port %] {{ 1 }}", "[% port %] 1", Some(r"['25 {{ 1 }}\n']")),
+        (brackets, "a[% port %]", "a[% port %]", Some(r"['a25\n']")),
+        // Without tags it is no template.
+        ("#jinja2: trim_blocks: False", "plain", "plain", None),
+    ] {
+        let lines = format!("{header}\n{body}");
+        let quote = if header.contains('\'') { '"' } else { '\'' };
+        let with_header = format!(r"[{quote}{header}\n{second}\n{quote}]");
+        assert_eq!(block_value(SECOND_EDITION, &lines).unwrap(), with_header);
+        assert_eq!(block_value(THIRD_EDITION, &lines).unwrap(), third.unwrap_or(&with_header));
+    }
+    let error = block_value(THIRD_EDITION, "#jinja2: trim\n{{ 1 }}").unwrap_err();
+    assert!(error.contains("global/vars.yml:") && error.contains("option `trim` is not supported"), "{error}");
+}
+
+#[test]
+fn own_delimiters_of_variables_hide_no_input() {
+    let variables = "name: \"#jinja2:variable_start_string:'[%', variable_end_string:'%]'\\n[% ansible_fqdn %]\"";
+    let files = tree(&[(RULES_FILE, THIRD_EDITION), ("global/vars.yml", variables), (TEMPLATE, "{{ name }}")]);
+    assert!(Planner::new(&files, "n1", None).unwrap().is_input(TEMPLATE, &["n1/facts.toml".to_owned()].into()));
+}
+
 #[test]
 fn variables_of_roles_lead_to_their_inputs() {
     let roles = ".roles: {app: {defaults: {name: '{{ ansible_fqdn }}'}}}";
@@ -166,7 +205,7 @@ fn variables_of_roles_lead_to_their_inputs() {
 #[test]
 fn mistakes_in_the_rules_name_their_line() {
     for (text, words) in [
-        ("rules = 'ansible'\nedition = 3", "edition must be 2"),
+        ("rules = 'ansible'\nedition = 4", "edition must be 2 or 3"),
         ("rules = 'basic'\nedition = 2", "only Ansible's rules"),
         ("rules = 'ansible'\ngroup_order.web = []", "needs edition = 2"),
     ] {

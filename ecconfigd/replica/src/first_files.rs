@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cluster_api::version::Feature;
 use cluster_documents::location::KeyPath;
 use cluster_plan::gate;
-use cluster_plan::templates::{ANSIBLE_RULES, NEWEST_RULES, RULES_FILE};
+use cluster_plan::templates::{Edition, RULES_FILE};
 use repos::Mode;
 
 use crate::cluster_toml::FIRST_REMARK;
@@ -24,14 +24,16 @@ pub fn subcluster() -> Vec<TemplateFile> {
 
 /// The same, with the newest rules for templates that the cluster's version has.
 pub fn subcluster_with_rules(cluster_version: u32) -> Vec<TemplateFile> {
-    let rules = if cluster_version >= Feature::TemplateEditions.version() {
-        NEWEST_RULES
+    let edition = if cluster_version >= Feature::HeadersInVariables.version() {
+        Edition::Third
+    } else if cluster_version >= Feature::TemplateEditions.version() {
+        Edition::Second
     } else if cluster_version >= Feature::AnsibleRules.version() {
-        ANSIBLE_RULES
+        Edition::First
     } else {
         return subcluster();
     };
-    [file(RULES_FILE, rules.into())].into_iter().chain(subcluster()).collect()
+    [file(RULES_FILE, edition.rules().into())].into_iter().chain(subcluster()).collect()
 }
 
 /// The initial files of `global`, with the first node in `cluster.toml`.

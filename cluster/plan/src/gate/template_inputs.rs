@@ -113,10 +113,11 @@ impl Checker<'_> {
         if dialect.rules == Rules::Basic {
             return Ok(());
         }
-        if dialect.edition == Edition::Second {
-            return self.require(Feature::TemplateEditions, "editions of the rules", RULES_FILE);
+        match dialect.edition {
+            Edition::First => self.require(Feature::AnsibleRules, "Ansible's rules", RULES_FILE),
+            Edition::Second => self.require(Feature::TemplateEditions, "editions of the rules", RULES_FILE),
+            Edition::Third => self.require(Feature::HeadersInVariables, "the rules of edition 3", RULES_FILE),
         }
-        self.require(Feature::AnsibleRules, "Ansible's rules", RULES_FILE)
     }
 
     /// Refuses a file until the cluster has a feature. `what` is a plural.
@@ -158,6 +159,10 @@ impl Checker<'_> {
             let note = Finding::whole(&yaml, format!("{ROLES_KEY} has no effect on templates"));
             notes.push(note.with_hint(format!("add edition = 2 to {RULES_FILE}")));
         }
+        if changed == yaml && self.has_ignored_header(&yaml)? {
+            let note = Finding::whole(&yaml, "a #jinja2: line in a variable has no effect, and is printed");
+            notes.push(note.with_hint(format!("set edition = 3 in {RULES_FILE}")));
+        }
         let references: Vec<_> = toml.root.entries.values().flat_map(references).collect();
         if references.is_empty() {
             return Ok(notes);
@@ -181,6 +186,11 @@ impl Checker<'_> {
             notes.push(note.with_hint("values in vars.yml are evaluated; move it there"));
         }
         Ok(notes)
+    }
+
+    fn has_ignored_header(&self, yaml: &str) -> Result<bool, ConfError> {
+        let data = self.files.read(yaml)?.unwrap_or_default();
+        Ok(String::from_utf8_lossy(&data).contains("#jinja2:") && Dialect::of(self.files)?.edition < Edition::Third)
     }
 
     /// A rule may be about a file that only some layers have. If none has it, its name is misspelt.

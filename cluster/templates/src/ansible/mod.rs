@@ -119,20 +119,28 @@ impl Mentions {
         let mut mentions = Translation::new(text, Form::Template).mentions;
         if !source::header_of(text).is_empty() {
             // In an included file, that line is no header.
-            let included = Translation::new(text, Form::Included("")).mentions;
-            mentions.variables.extend(included.variables);
-            mentions.templates.extend(included.templates);
-            mentions.documents.extend(included.documents);
+            mentions.add_names(Translation::new(text, Form::Included("")).mentions);
         }
         mentions
     }
 
+    /// Returns the names that any edition can look up.
     pub(super) fn of_value(snippet: &Snippet) -> Self {
-        Translation::new(&snippet.text, Form::Value).mentions
+        let mut mentions = Translation::new(&snippet.text, Form::Value { obeys_header: false }).mentions;
+        if !source::header_of(&snippet.text).is_empty() {
+            mentions.add_names(Translation::new(&snippet.text, Form::Value { obeys_header: true }).mentions);
+        }
+        mentions
     }
 
     pub(super) fn of_expression(snippet: &Snippet) -> Self {
         Translation::new(&snippet.text, Form::Expression).mentions
+    }
+
+    fn add_names(&mut self, other: Self) {
+        self.variables.extend(other.variables);
+        self.templates.extend(other.templates);
+        self.documents.extend(other.documents);
     }
 }
 
@@ -254,10 +262,11 @@ impl Rendering {
         subject: Subject<'_>,
         host: Option<Arc<variables::Host>>,
     ) -> Result<(String, Arc<Translation>), Failure> {
-        let Engine { environment, store, .. } = &self.engine;
+        let Engine { environment, store, edition } = &self.engine;
+        let obeys_header = *edition >= Edition::Third;
         let (name, translation) = match subject {
             Subject::Template => store.translate(&self.path, &store.text(&self.path), Form::Template),
-            Subject::Text(snippet) => store.translate(&snippet.text, &snippet.text, Form::Value),
+            Subject::Text(snippet) => store.translate(&snippet.text, &snippet.text, Form::Value { obeys_header }),
             Subject::Expression(snippet) => store.translate(&snippet.text, &snippet.text, Form::Expression),
         };
         let render = || environment.get_template(&name)?.render(scope::root(self, host));

@@ -13,6 +13,7 @@ use super::super::secrets::MARKER;
 use super::super::{Edition, facts};
 use super::deferred::Deferred;
 use super::python::{Result, copy, copy_with, dict, error, items, list, literal, operators};
+use super::source::is_template;
 use super::translate::INTERNAL;
 use super::variables::{Host, Parsed, Variables};
 use super::yaml::Vault;
@@ -207,7 +208,7 @@ impl Names {
         if host.is_none() && inputs.node().get_attr("name")?.as_str() != Some(name) {
             return Ok(None);
         }
-        if host.is_none() && self.rendering.engine.edition == Edition::Second {
+        if host.is_none() && self.rendering.engine.edition >= Edition::Second {
             // Without a host, the entry would have the variables of roles.
             host = Some(Arc::new(Host { node: inputs.node(), variables: inputs.layers()?, facts: inputs.facts()? }));
         }
@@ -336,6 +337,9 @@ impl Names {
             return Err(self.failed(vault.refusal.clone()));
         }
         let Some(snippet) = leaf.downcast_object_ref::<Snippet>() else { return Ok(leaf.clone()) };
+        if !is_template(&snippet.text, self.rendering.engine.edition) {
+            return Ok(snippet.text.as_str().into());
+        }
         if let Some(value) = self.aliased_scalar(&snippet.text)? {
             return Ok(value);
         }
@@ -353,7 +357,7 @@ impl Names {
         // Ansible decides on the type before it restores the last newline, which every folded value has.
         let judged = match self.rendering.engine.edition {
             Edition::First => &text,
-            Edition::Second => &printed,
+            Edition::Second | Edition::Third => &printed,
         };
         if let [alone] = &with_secrets[..]
             && judged == MARKER

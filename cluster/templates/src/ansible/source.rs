@@ -1,4 +1,4 @@
-//! The text that is rendered: a file with its `#jinja2:` header, or a value in a document.
+//! The text that is rendered: a file or a value in a document, with its `#jinja2:` header.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Object, ObjectRepr};
 use serde::{Deserialize, Serialize};
 
+use super::super::Edition;
 use super::python::literal;
 use cluster_documents::{Finding, Position};
 
@@ -44,8 +45,20 @@ impl Object for Snippet {
     }
 }
 
+/// Whether any edition evaluates a value.
 pub(super) fn has_tags(text: &str) -> bool {
-    ["{{", "{%", "{#"].iter().any(|tag| text.contains(tag))
+    is_template(text, Edition::First) || is_template(text, Edition::Third)
+}
+
+/// Whether an edition evaluates a value. One without tags stays as it is, and keeps its header.
+pub(super) fn is_template(text: &str, edition: Edition) -> bool {
+    let header = if edition >= Edition::Third { header_of(text) } else { "" };
+    if header.is_empty() {
+        return ["{{", "{%", "{#"].iter().any(|tag| text.contains(tag));
+    }
+    // The evaluation reports an invalid header.
+    let Ok(options) = Options::parse(header) else { return true };
+    options.openings.iter().any(|opening| text[header.len()..].contains(opening))
 }
 
 /// The first line with its end, if it is a header.
@@ -59,6 +72,8 @@ pub(super) struct Options {
     pub syntax: SyntaxConfig,
     pub newline: String,
     pub has_own_delimiters: bool,
+    /// The delimiters that begin a tag.
+    openings: [String; 3],
 }
 
 impl Options {
@@ -88,10 +103,11 @@ impl Options {
         }
         let has_own_delimiters = marks != DELIMITERS.map(|(_, mark)| mark);
         let [block, block_end, variable, variable_end, comment, comment_end] = marks;
+        let openings = [block.clone(), variable.clone(), comment.clone()];
         builder
             .block_delimiters(block, block_end)
             .variable_delimiters(variable, variable_end)
             .comment_delimiters(comment, comment_end);
-        Ok(Self { syntax: builder.build().map_err(|error| error.to_string())?, newline, has_own_delimiters })
+        Ok(Self { syntax: builder.build().map_err(|error| error.to_string())?, newline, has_own_delimiters, openings })
     }
 }

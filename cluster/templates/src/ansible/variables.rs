@@ -39,7 +39,7 @@ impl Layer {
             .map(|data| yaml::read_variables(&path, text_of(&path, data)?).map_err(|finding| Findings::from(*finding)));
         let mut yaml: IndexMap<String, Value> = yaml.transpose()?.into_iter().flatten().collect();
         let mut roles = IndexMap::new();
-        if edition == Edition::Second
+        if edition >= Edition::Second
             && let Some(written) = yaml.shift_remove(ROLES_KEY)
         {
             roles = Role::parse_all(&written).map_err(|message| Finding::whole(&path, message))?;

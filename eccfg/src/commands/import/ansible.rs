@@ -158,9 +158,9 @@ impl Draft {
             return Ok(());
         }
         let former = if path.exists() { read(&path)? } else { NEWEST_RULES.to_owned() };
-        let has_order = present.edition == Edition::Second
+        let has_order = present.edition >= Edition::Second
             && former.parse::<toml::Table>().is_ok_and(|table| table.contains_key("group_order"));
-        let mut text = if has_order { NEWEST_RULES.to_owned() } else { format!("{}\n", former.trim_end()) };
+        let mut text = if has_order { present.edition.rules().to_owned() } else { format!("{}\n", former.trim_end()) };
         if present.edition == Edition::First {
             text += "edition = 2\n";
             self.layers.notes.push(format!(

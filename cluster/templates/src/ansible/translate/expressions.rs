@@ -220,7 +220,7 @@ impl<'a> Writer<'a> {
                 if function.id.starts_with(secrets::PREFIX) && !self.may_read_files() {
                     return self.refuse(secrets::MISPLACED, at);
                 }
-                if function.id == "secret" && self.form == Form::Value {
+                if function.id == "secret" && matches!(self.form, Form::Value { .. }) {
                     return self.secret_in_value(&call.args, at);
                 }
                 if let ("secret", [CallArg::Pos(name)]) = (function.id, &call.args[..]) {

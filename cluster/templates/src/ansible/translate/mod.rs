@@ -29,8 +29,10 @@ pub(super) enum Form<'a> {
     Template,
     /// A file that a template with this header includes.
     Included(&'a str),
-    /// A value of a document.
-    Value,
+    /// A value of a document. Before the third edition, a header is a part of its text.
+    Value {
+        obeys_header: bool,
+    },
     /// An expression without braces.
     Expression,
 }
@@ -69,7 +71,8 @@ pub(super) struct Translation {
 impl Translation {
     /// A text with invalid syntax becomes a template that fails with that error.
     pub fn new(original: &str, form: Form<'_>) -> Self {
-        let own_header = if form == Form::Template { header_of(original) } else { "" };
+        let obeys_header = matches!(form, Form::Template | Form::Value { obeys_header: true });
+        let own_header = if obeys_header { header_of(original) } else { "" };
         let mut text = original[own_header.len()..].replace("\r\n", "\n").replace('\r', "\n");
         let options = match Options::parse(if let Form::Included(header) = form { header } else { own_header }) {
             Ok(options) => options,

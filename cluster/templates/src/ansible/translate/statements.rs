@@ -108,7 +108,7 @@ impl<'a> Writer<'a> {
     fn print(&mut self, value: &Expr<'a>) -> &mut Self {
         let is_text = |name: &str| TEXT_FILTERS.contains(&name.trim_start_matches("ansible.builtin."));
         self.out.gives_text &= matches!(value, Expr::Filter(filter) if is_text(filter.name));
-        self.keeps_backslashes = self.form == Form::Value;
+        self.keeps_backslashes = matches!(self.form, Form::Value { .. });
         // Only what goes straight into the result may have a secret.
         let operator = if self.is_captured { "operator_printed }}" } else { "operator_shown }}" };
         self.put("{{ ").optional(value).put("|").mark(extent(value)).put(operator).keeps_backslashes = false;
