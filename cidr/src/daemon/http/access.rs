@@ -35,7 +35,7 @@ pub(super) async fn writers(State(app): State<App>, request: Request, next: Next
     }
     if !may_write(&authenticate(app.accounts.as_deref(), request.headers()).await?) {
         return Err(HttpError::forbidden(
-            "this account may only query; adding and removing need the role committer or admin",
+            "this account may only query; adding and removing need write access to all files",
         ));
     }
     serve_while_logged_in(app.accounts, request, next).await

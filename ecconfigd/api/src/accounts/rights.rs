@@ -7,7 +7,7 @@ use super::{Caller, Principal};
 use crate::problem::{ApiError, Code};
 pub use ecconfigd_replica::state::{Action, refusal};
 
-/// Decides every permission of the server; an error says what the caller may not do.
+/// Decides every permission of the server; an error says what the caller may not do, and how to grant that.
 pub fn authorize(caller: &Caller, action: Action<'_>) -> Result<(), ApiError> {
     let allowed = match &caller.principal {
         Principal::User { rights, .. } => rights.allow(action),
@@ -16,7 +16,12 @@ pub fn authorize(caller: &Caller, action: Action<'_>) -> Result<(), ApiError> {
     if allowed {
         return Ok(());
     }
-    Err(ApiError::new(Code::Forbidden, refusal(caller.name(), action)))
+    let error = ApiError::new(Code::Forbidden, refusal(caller.name(), action));
+    let Principal::User { name, rights, .. } = &caller.principal else { return Err(error) };
+    Err(match rights.advice(name, &[action]) {
+        Some(advice) => error.hint(advice),
+        None => error,
+    })
 }
 
 fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Action<'_>) -> bool {
@@ -243,6 +248,41 @@ mod tests {
     fn limited_token_sets_no_source() {
         let admin = grant(Role::Admin, &[], &[], false);
         assert!(!Rights::new(vec![admin.clone()], Some(admin)).allow(Action::SetSource(&repo("default"))));
+    }
+
+    #[test]
+    fn refusals_name_the_command_that_grants() {
+        let default = repo("default");
+        let web = grant(Role::Committer, &["default:web"], &[], false);
+        let reader = grant(Role::Reader, &[], &[], false);
+        let web_reader = grant(Role::Reader, &["default:web"], &[], false);
+        for (record, action, options) in [
+            (&web, Action::WritePath(&default, b"db/a"), "--path default:web --path default:db/a"),
+            (&web, Action::WritePath(&default, b"**"), "--path default:web --path default:FILE"),
+            (&web, Action::Commit(&repo("east")), "--path default:web --path 'east:**'"),
+            (&web, Action::Control(&default, b"web/a"), "--control"),
+            (&web, Action::GrantSecrets(&default), "--path default:web --path 'default:**' --control"),
+            (&web, Action::Command(AccountRole::Committer), "--path '*:**'"),
+            (&web, Action::Backup, "--role admin"),
+            (&reader, Action::Commit(&default), "--role committer --path 'default:**'"),
+            (&reader, Action::ReadAudit, "--audit"),
+            (&web_reader, Action::Read(&default), "--read 'default:**'"),
+            (&web_reader, Action::WritePath(&default, b"a"), "--role committer --path default:a --read default:web"),
+        ] {
+            let error = authorize(&user(Rights::new(vec![record.clone()], None)), action).unwrap_err();
+            let expected = format!("an administrator can grant that with `eccfg user set u {options}`");
+            assert_eq!(error.problem().hint, Some(expected), "{action:?}");
+        }
+    }
+
+    #[test]
+    fn refusals_name_other_limits() {
+        let hint = |rights, action| authorize(&user(rights), action).unwrap_err().problem().hint.clone();
+        let token = Rights::new(vec![grant(Role::Admin, &[], &[], false)], Some(grant(Role::Reader, &[], &[], false)));
+        assert_eq!(hint(token, Action::Backup), None, "the account lacks nothing");
+        let mut files_only = Rights::of_role(Role::Committer);
+        files_only.is_files_only = true;
+        assert!(hint(files_only, Action::Command(AccountRole::Reader)).unwrap().ends_with("set u --files-only=false`"));
     }
 
     #[test]

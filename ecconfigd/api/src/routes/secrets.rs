@@ -170,9 +170,9 @@ pub(super) fn token_limit(caller: &Caller, secrets: &[String]) -> Result<GrantRe
 
 /// Setting a value needs `control` over the file of its secret.
 fn authorize_setting(caller: &Caller, repo: &RepoName, name: &str) -> Result<(), ApiError> {
-    authorize(caller, Action::Control(repo, path_of(name).as_bytes())).map_err(|_| {
-        let message = format!("{} may not set the secret {name} of {repo}", caller.name());
-        ApiError::new(Code::Forbidden, message).hint("that needs the permission control, or a token for this secret")
+    authorize(caller, Action::Control(repo, path_of(name).as_bytes())).map_err(|refusal| {
+        let detail = format!("{} may not set the secret {name} of {repo}", caller.name());
+        ApiError::from_problem(Problem { detail, ..refusal.problem().clone() })
     })
 }
 

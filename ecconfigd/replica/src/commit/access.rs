@@ -36,6 +36,13 @@ pub(super) struct Client {
     pub(super) rights: Option<Arc<Rights>>,
 }
 
+/// A changed file that the client may not change.
+struct RefusedFile<'a> {
+    is_readable: bool,
+    action: Action<'a>,
+    why: String,
+}
+
 /// A file with its mode; `None` if there is none.
 type File = Option<(Mode, Oid)>;
 
@@ -73,7 +80,8 @@ impl BatchBuilder {
             }
             let is_readable = rights.allow(Action::ReadPath(repo, path));
             if !rights.allow(Action::WritePath(repo, path)) {
-                refused.push((is_readable, refusal(user, Action::WritePath(repo, path))));
+                let action = Action::WritePath(repo, path);
+                refused.push(RefusedFile { is_readable, action, why: refusal(user, action) });
                 continue;
             }
             if rights.allow(Action::Control(repo, path)) {
@@ -82,29 +90,22 @@ impl BatchBuilder {
             let lacks = |why: &str| format!("{}{why}", refusal(user, Action::Control(repo, path)));
             let verdict = rules.judge(&InGit { reader, change, limit_bytes }).map_err(Error::internal)?;
             let Verdict::NeedsControl(reason) = verdict else { continue };
-            match reason {
-                Reason::InstalledBy(who) => {
-                    refused.push((
-                        is_readable,
-                        lacks(&format!(": {who} installs it, which needs the permission control")),
-                    ));
-                }
+            let why = match reason {
+                Reason::InstalledBy(who) => lacks(&format!(": {who} installs it, which needs the permission control")),
                 // The key may be one that the client has removed without having seen it.
                 Reason::Key(key) if is_readable => {
                     let (key, file) = (key.escape_debug(), String::from_utf8_lossy(path));
-                    let why =
-                        format!("{user} may not change {key} in {repo}:{file}, which needs the control permission");
-                    refused.push((is_readable, why));
+                    format!("{user} may not change {key} in {repo}:{file}, which needs the control permission")
                 }
-                Reason::File | Reason::Key(_) => {
-                    refused.push((is_readable, lacks(": that needs the permission control")));
-                }
-            }
+                Reason::File | Reason::Key(_) => lacks(": that needs the permission control"),
+            };
+            refused.push(RefusedFile { is_readable, action: Action::Control(repo, path), why });
         }
         // Otherwise a guess at one hidden file, in a change that removes all others, would be confirmed if the file
         // is not named.
-        refused.retain(|(is_readable, _)| *is_readable || !has_hidden);
-        let mut refused: Vec<String> = refused.into_iter().map(|(_, refusal)| refusal).collect();
+        refused.retain(|file| file.is_readable || !has_hidden);
+        let actions: Vec<Action<'_>> = refused.iter().map(|file| file.action).collect();
+        let mut refused: Vec<String> = refused.into_iter().map(|file| file.why).collect();
         let more = refused.len().saturating_sub(NAMED);
         refused.truncate(NAMED);
         if has_hidden {
@@ -113,7 +114,7 @@ impl BatchBuilder {
         if more > 0 {
             refused.push(format!("{more} more files"));
         }
-        if refused.is_empty() { Ok(()) } else { Err(Error::Forbidden(refused.join("; "))) }
+        if refused.is_empty() { Ok(()) } else { Err(self.client.forbidden(refused.join("; "), &actions)) }
     }
 
     /// Refuses to keep a revision that the client could not have committed. Blocks.
@@ -233,6 +234,16 @@ impl Client {
 
     pub(super) fn user(&self) -> &str {
         self.actor.client().map_or("", |client| client.user.as_str())
+    }
+
+    /// Ends a refusal with the command that grants these actions. The error has no field for a hint.
+    pub(super) fn forbidden(&self, why: String, actions: &[Action<'_>]) -> Error {
+        let named = &actions[..actions.len().min(NAMED)];
+        let rights = self.rights.as_ref().filter(|_| !named.is_empty());
+        match rights.and_then(|rights| rights.advice(self.user(), named)) {
+            Some(advice) => Error::Forbidden(format!("{why}; {advice}")),
+            None => Error::Forbidden(why),
+        }
     }
 
     /// Names no file: the client may only guess that there is one.

@@ -23,6 +23,7 @@ use super::reachable::{ALL_COMBINED, Scratch, combinations};
 use super::verdict::Recorder;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
+use crate::state::Action;
 use crate::tree_files::{LazyFiles, TreeFiles, in_repository, in_working_copy};
 
 /// Judges proposed trees for the builder's client.
@@ -167,7 +168,19 @@ impl Authority<'_> {
             None => format!("it changes {what}"),
             Some(doubt) => format!("it may change {what} ({doubt})"),
         };
-        Error::Forbidden(format!("{user} needs the permission control for this change: {when}{why}"))
+        self.lacks_control(format!("{user} needs the permission control for this change: {when}{why}"))
+    }
+
+    /// Refuses the change, and names the command that grants `control` over its files.
+    pub(super) fn lacks_control(&self, why: String) -> Error {
+        let client = &self.builder.client;
+        let mut actions = Vec::new();
+        for (repo, proposed) in self.proposed {
+            let lacking = proposed.changes.iter().filter(|change| !client.controls(repo, change));
+            let readable = lacking.filter(|change| client.reads(repo, &change.path));
+            actions.extend(readable.map(|change| Action::Control(repo, change.path.as_bytes())));
+        }
+        client.forbidden(why, &actions)
     }
 
     pub(super) fn shown(&self, subcluster: &RepoName, path: &str) -> String {

@@ -165,7 +165,7 @@ impl Authority<'_> {
             if let Verdict::NeedsControl(path) = verdict {
                 let (user, file) = (client.user(), self.shown(subcluster, &path));
                 let message = format!("{user} needs the permission control for this change: {file} uses a secret");
-                return Err(Error::Forbidden(message));
+                return Err(self.lacks_control(message));
             }
         }
         Ok(())
@@ -173,10 +173,12 @@ impl Authority<'_> {
 
     fn require_all(&self, repo: &RepoName, why: &str) -> Result<()> {
         let client = &self.builder.client;
-        if client.rights.as_ref().is_none_or(|rights| rights.allow(crate::state::Action::GrantSecrets(repo))) {
+        let action = crate::state::Action::GrantSecrets(repo);
+        if client.rights.as_ref().is_none_or(|rights| rights.allow(action)) {
             return Ok(());
         }
         let user = client.user();
-        Err(Error::Forbidden(format!("{user} needs the permission control over all of {repo} for this change: {why}")))
+        let why = format!("{user} needs the permission control over all of {repo} for this change: {why}");
+        Err(client.forbidden(why, &[action]))
     }
 }

@@ -4,6 +4,7 @@
 //! limit allows. They are compiled once per change of accounts, because every request needs them.
 
 mod actions;
+mod advice;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

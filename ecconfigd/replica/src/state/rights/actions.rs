@@ -105,7 +105,7 @@ impl Rights {
 }
 
 /// Logs and counts are read with commands, and daemons ask for the same right.
-fn reaches_nodes(action: Action<'_>) -> bool {
+pub(super) fn reaches_nodes(action: Action<'_>) -> bool {
     matches!(action, Action::Command(_) | Action::ReadReports(_) | Action::RetryTarget(_))
 }
 
@@ -127,7 +127,7 @@ fn needs_whole_login(action: Action<'_>) -> bool {
 }
 
 impl Grant {
-    fn allows(&self, action: Action<'_>) -> bool {
+    pub(super) fn allows(&self, action: Action<'_>) -> bool {
         match action {
             Action::Read(repo) => self.read.covers(repo),
             Action::ReadSome(repo) => self.read.touches(repo),
@@ -183,7 +183,9 @@ fn describe(action: Action<'_>) -> String {
         Action::SetSource(repo) => format!("set or unset the source of {repo}"),
         Action::PinLeader => "pin the leadership".into(),
         Action::ReadCluster => "list the cluster's nodes".into(),
-        Action::Command(needed) => format!("send commands that need the role {needed:?}").to_lowercase(),
+        Action::Command(AccountRole::Reader) => "send commands to nodes".into(),
+        Action::Command(AccountRole::Committer) => "send commands that change nodes".into(),
+        Action::Command(_) => "send commands that are reserved for administrators".into(),
         Action::ReadReports(node) => format!("read the reports of {node}"),
         Action::Follow(node) => format!("follow {node}"),
         Action::Report(node) => format!("report for {node}"),
