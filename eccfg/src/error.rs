@@ -1,8 +1,8 @@
 //! The only place that turns errors into messages, exit states and hints.
 //!
 //! Every command returns a [`CommandError`]. [`report`] prints it as `error: …`, the paths that it concerns
-//! as indented lines, and at most one `hint: …`. The chain of causes is printed once, after the message. No
-//! error may contain a secret: messages carry paths, names and ids.
+//! as indented lines, and at most one `hint: …`, with a line for each choice. The chain of causes is printed once, after
+//! the message. No error may contain a secret: messages carry paths, names and ids.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -17,6 +17,7 @@ use repos::worktree::WorktreeError;
 use eccfg_base::metadata::MetadataError;
 pub use eccfg_base::update::UpdateError;
 
+use crate::choices::choices;
 use crate::output::{OutputError, Style, Ui};
 use crate::settings::SettingsError;
 
@@ -26,6 +27,11 @@ pub const FAILED: u8 = 1;
 pub const USAGE: u8 = 2;
 /// Exit status of a conflict with another change.
 pub const CONFLICT: u8 = 3;
+
+/// The lines of a hint, for local edits that overlap with other commits.
+pub(crate) const PULL_CHOICES: &str = "`eccfg pull --manual` writes both versions into the files\n\
+                                       `eccfg pull --mine` keeps your lines\n\
+                                       `eccfg pull --theirs` takes the repository's lines";
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -229,7 +235,7 @@ pub fn report(error: &CommandError, ui: &mut Ui) -> u8 {
         ui.diagnostic_line(&format!("  {line}"));
     }
     if let Some(hint) = &diagnostic.hint {
-        ui.diagnostic("hint", Style::Cyan, hint);
+        ui.diagnostic("hint", Style::Cyan, &hint.replace('\n', "\n      "));
     }
     diagnostic.status
 }
@@ -241,7 +247,7 @@ pub fn diagnose(error: &CommandError) -> Diagnostic {
         CommandError::Failed { hint, .. } => (FAILED, Vec::new(), hint.clone()),
         CommandError::Conflict { paths, hint, .. } => (CONFLICT, paths.clone(), hint.clone()),
         CommandError::Refused { findings, hint, .. } => (FAILED, findings.clone(), hint.clone()),
-        CommandError::Unhealthy { nodes, hint, .. } => (FAILED, nodes.clone(), Some(hint.clone())),
+        CommandError::Unhealthy { nodes, hint, .. } => (FAILED, nodes.clone(), Some(choices(hint).join("\n"))),
         CommandError::Settings(SettingsError::ServerUrl(_)) => {
             (USAGE, Vec::new(), Some("a server is written like https://n1.example:2027; TLS is always used".to_owned()))
         }
@@ -253,6 +259,7 @@ pub fn diagnose(error: &CommandError) -> Diagnostic {
             Vec::new(),
             Some("name one with --server URL, ECCFG_SERVER or in ~/.config/eccluster/eccfg.toml".to_owned()),
         ),
+        CommandError::Server(refusal) if refusal.status() == Some(403) => return refusal_diagnostic(refusal),
         CommandError::Server(error) => (FAILED, Vec::new(), server_hint(error)),
         CommandError::Worktree(error) => return worktree_diagnostic(error),
         CommandError::Io { .. }
@@ -262,6 +269,14 @@ pub fn diagnose(error: &CommandError) -> Diagnostic {
         | CommandError::Update(_) => (FAILED, Vec::new(), None),
     };
     Diagnostic { status, message: Chain(error).to_string(), lines, hint }
+}
+
+/// The refusal of a commit has a clause for each file, and then one with the command that grants the permission.
+fn refusal_diagnostic(refusal: &ClientError) -> Diagnostic {
+    let text = Chain(refusal).to_string();
+    let mut clauses = text.split("; ").map(str::to_owned);
+    let message = clauses.next().unwrap_or_default();
+    Diagnostic { status: FAILED, message, lines: clauses.collect(), hint: server_hint(refusal) }
 }
 
 const MISSING_OBJECT: &str =
@@ -277,6 +292,7 @@ fn worktree_diagnostic(error: &WorktreeError) -> Diagnostic {
     let status = if error.is_conflict() { CONFLICT } else { FAILED };
     let hint = match error {
         WorktreeError::Store(repos::Error::Missing { .. }) => Some(MISSING_OBJECT.to_owned()),
+        WorktreeError::Overlap { .. } => Some(PULL_CHOICES.to_owned()),
         other => other.hint(),
     };
     Diagnostic { status, message, lines: error.paths().iter().map(ToString::to_string).collect(), hint }
@@ -334,7 +350,7 @@ fn server_hint(error: &ClientError) -> Option<String> {
     }
     match api.status {
         401 => Some(format!("log in with --username and --password-file, or --token-file; {LOST_PASSWORD}")),
-        403 => Some("log in as a user with that permission".to_owned()),
+        403 => Some("to use another account, run `eccfg login --username NAME`".to_owned()),
         429 | 503 => Some(api.retry_after.map_or_else(
             || "try again later".to_owned(),
             |after| format!("try again in {} seconds", after.as_secs().max(1)),

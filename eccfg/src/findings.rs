@@ -8,6 +8,7 @@ use cluster_api::name_lists::many_names;
 use cluster_api::text::printable;
 use cluster_api::timeline::{TimelineCommit, TimelineEntry, TimelineFinding};
 
+use crate::choices::choices;
 use crate::output::{Style, Ui};
 
 /// The lines of findings of one kind. The first one stands for the others.
@@ -26,7 +27,7 @@ pub(crate) fn lines(group: &[&ClusterFinding], ui: &Ui) -> Vec<String> {
             None => first.remedy.clone(),
         };
         lines.push(printable(&format!("      {} since {}", code_and_subject(first), first.since)));
-        lines.push(printable(&format!("      {advice}")));
+        lines.extend(choices(&advice).iter().map(|choice| printable(&format!("      {choice}"))));
     }
     lines
 }

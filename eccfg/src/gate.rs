@@ -9,6 +9,7 @@ use cluster_documents::{Checkout, FileKind, Files, FilesError, Finding, MemoryFi
 use cluster_plan::gate::{self, Change, ChangeKind, GateLimits, RegisteredNode, Report, Tree, check_tree};
 use cluster_plan::templates::rendered_name;
 use cluster_plan::{Comparison, NodeSpec, secrets};
+use eccfg_base::leftovers;
 use repos::worktree::{DirectoryFile, WorkingCopy, check_directory};
 use repos::{Mode, TreeRules, Violation};
 
@@ -45,12 +46,19 @@ pub fn check_whole(
         files.extend(below.into_iter().map(|file| DirectoryFile { path: inside(file.path), ..file }));
         violations.extend(refused.into_iter().map(|one| Violation { path: format!("global/{}", one.path), ..one }));
     }
+    let wc = WorkingCopy::open(root).ok();
+    if let Some(wc) = &wc {
+        for leftover in leftovers::take_from(&mut wc.status()?) {
+            files.retain(|file| file.path != leftover.as_bytes());
+            violations.retain(|violation| violation.path != leftover.to_string());
+        }
+    }
     // A submodule is among the violations.
     let blobs = files.iter().filter(|file| file.mode.is_blob());
     let changes = blobs.map(|file| Change { path: file.path.clone(), kind: kind_of(file) }).collect();
     let mut directory = Directory { root, subcluster, committed, changes, sent: None };
-    if let Ok(wc) = WorkingCopy::open(root) {
-        directory.limit_to_commit(&wc)?;
+    if let Some(wc) = &wc {
+        directory.limit_to_commit(wc)?;
     }
     let mut report = match nodes {
         Some(reported) => directory.check(&reported.nodes, reported.cluster_version)?,

@@ -15,6 +15,7 @@
 //! (git).
 
 mod arguments;
+mod choices;
 pub mod commands;
 pub mod connect;
 pub mod context;

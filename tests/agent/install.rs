@@ -132,7 +132,7 @@ fn installed_templates_follow_their_documents() {
 
     let revision = service.commit(&[("default/vars.toml", &vars("bad-verify"))]);
     let report = service.node.wait_for(revision, ReportState::Failed);
-    assert!(report.detail.ends_with("the revision before is back"), "{report:#?}");
+    assert!(report.detail.ends_with("rolled back to the previous revision"), "{report:#?}");
     let tried = ["reload", "verify"].map(|step| (step, "bad-verify"));
     let restored = ["reload", "verify"].map(|step| (step, "two"));
     assert_eq!(service.node.take_steps(), steps(&[&tried[..], &restored].concat()));
@@ -234,7 +234,7 @@ fn first_installation_that_fails_restores_the_machine() {
     let revision = service.commit(&[("default/app/main.conf", "bad-verify\n"), ("default/app/new.conf", "new\n")]);
     service.node.agent.spawn();
     let report = service.node.wait_for(revision, ReportState::Failed);
-    assert!(report.detail.ends_with("the installed files from before are back"), "{report:#?}");
+    assert!(report.detail.ends_with("restored the previous files"), "{report:#?}");
     assert_eq!(service.read("main.conf"), "packaged\n");
     assert!(!service.etc.join("new.conf").exists());
     assert_eq!(service.node.take_steps()[2..], steps(&[("reload", "packaged"), ("verify", "packaged")]));

@@ -154,7 +154,7 @@ fn agent_killed_during_rollback_completes_it() {
         });
         node.wait_idle();
         assert!(report.detail.contains("verify of web failed"), "{point}: {report:#?}");
-        assert!(report.detail.contains("the revision before is back"), "{point}: {report:#?}");
+        assert!(report.detail.contains("rolled back to the previous revision"), "{point}: {report:#?}");
         assert_eq!(tree_content(&node, &point), content, "{point}");
         assert_edits_kept(&node, &point);
         assert_eq!(last_steps(&node), activation(applied, &content), "{point}");

@@ -137,7 +137,7 @@ fn services_run_in_order_until_one_fails() {
     let reloaded = node.commit(&[("b", "fourth"), ("a", "bad-reload"), ("c", "fourth")]);
     let report = node.wait_for(reloaded, ReportState::Failed);
     assert!(report.detail.contains("reload of a failed"), "{report:#?}");
-    assert!(report.detail.contains("the revision before is back"), "{report:#?}");
+    assert!(report.detail.contains("rolled back to the previous revision"), "{report:#?}");
     let mut expected = vec![format!("b check r{reloaded} fourth"), format!("a check r{reloaded} bad-reload")];
     expected.push(format!("c check r{reloaded} fourth"));
     expected.extend(activation(&["b"], reloaded, "fourth"));
@@ -209,7 +209,7 @@ fn rollback_continues_past_a_failed_service() {
     let revision = node.commit(&[("a", "second"), ("b", "bad-verify")]);
     let report = node.wait_for(revision, ReportState::Failed);
     assert!(report.detail.contains("verify of b failed"), "{report:#?}");
-    assert!(report.detail.contains("the revision before is back, and reload of a failed"), "{report:#?}");
+    assert!(report.detail.contains("rolled back to the previous revision, and reload of a failed"), "{report:#?}");
     let steps = node.steps();
     assert_eq!(steps[steps.len() - 2..], activation(&["b"], first, "first"), "{steps:#?}");
 }

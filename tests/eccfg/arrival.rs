@@ -237,7 +237,7 @@ fn long_wait_shows_what_nodes_do() {
     let count = || {
         std::fs::read_to_string(&notes)
             .unwrap()
-            .matches("note: waiting for n1: its services load the revision\n")
+            .matches("note: waiting for n1: the services are loading the new files\n")
             .count()
     };
     lab::eventually("the step is shown", || (count() > 0).then_some(()));

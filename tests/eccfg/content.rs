@@ -18,9 +18,9 @@ fn write(dir: &Path, path: &str, data: impl AsRef<[u8]>) {
 
 /// A small tree with what the configurations of public projects have.
 fn write_ordinary_tree(dir: &Path) {
-    write(dir, "default/.gitignore", "*.bak\n");
-    write(dir, "default/app/.gitignore", "!keep.bak\n/local\n");
-    write(dir, "default/app/keep.bak", "kept\n");
+    write(dir, "default/.gitignore", "*.log\n");
+    write(dir, "default/app/.gitignore", "!keep.log\n/local\n");
+    write(dir, "default/app/keep.log", "kept\n");
     write(dir, ".gitattributes", "*.png binary\n*.bat eol=crlf\n");
     write(dir, "default/.editorconfig", "root = true\r\n");
     write(dir, "default/bin/deploy", "#!/bin/sh\nexit 0\n");

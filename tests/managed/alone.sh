@@ -730,7 +730,7 @@ lost_record_makes_no_first_installation() {
     put default/web/conf BAD
     : > a/steps
     agent a
-    fails eccfg wait | has 'the revision before is back'
+    fails eccfg wait | has 'rolled back to the previous revision'
     revert "$(revision)"
     test -s a/web/pw
     fails grep mail a/steps

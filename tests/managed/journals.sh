@@ -39,7 +39,7 @@ rollback_outlasts_a_lost_journal() {
       die_at $point
       $loss a/data/install.journal
       agent a
-      fails eccfg wait | has 'the revision before is back'
+      fails eccfg wait | has 'rolled back to the previous revision'
       has one < a/web/conf
       revert "$(revision)"
     done
@@ -299,7 +299,7 @@ rollback_without_a_working_copy_reloads() {
   rm -r a/conf
   : > a/steps
   agent a
-  fails eccfg wait | has 'the revision before is back'
+  fails eccfg wait | has 'rolled back to the previous revision'
   reloaded a one
 }
 

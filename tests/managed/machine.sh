@@ -52,7 +52,7 @@ rollback_runs_the_former_setup() {
   revert "$(revision)"
 
   touch late
-  fails put default/app/conf two --wait | has 'the revision before is back, and setup of app failed'
+  fails put default/app/conf two --wait | has 'rolled back to the previous revision, and setup of app failed'
   has one < role
   touch early
   : > a/steps

@@ -145,7 +145,7 @@ directory_of_the_machine_gets_its_mode_back() {
   put default/services.toml "$plain\ndirectories = [{ path = '$D/a/html' }]"
   put default/extra/conf one --wait
   fails put default/services.toml "$plain\ndirectories = [{ path = '$D/a/html', mode = '0700' }]" --wait > verdict 2>&1
-  has 'the revision before is back' < verdict
+  has 'rolled back to the previous revision' < verdict
   fails grep 'is back, and' verdict
   stat -c %a a/html | has 755
 

@@ -108,7 +108,7 @@ trial_checks_new_services_and_installs_nothing() {
   node a --managed
   eccfg bootstrap --clustername default --wc me
   echo new > me/default/app/new
-  eccfg try --wc me 2>&1 | has 'nothing to try; untracked files need --add-all'
+  eccfg try --wc me 2>&1 | has 'nothing to try; to include the new files, repeat the command with --add-all'
   rm me/default/app/new
   printf '[service.app]\n%s\ncheck = ["false"]\n' "$(keys app a app)" > me/default/services.toml
   fails eccfg try --wc me --node a | has 'check of app failed'

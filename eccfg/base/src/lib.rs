@@ -3,6 +3,7 @@
 //! Non-goals: output for people, and anything that only one of the two needs.
 
 pub mod client;
+pub mod leftovers;
 pub mod local_agent;
 pub mod metadata;
 pub mod ownership;

@@ -131,9 +131,10 @@ impl Files for CommittedFiles {
     }
 }
 
-/// Returns the paths of the local edits, new files included.
+/// Returns the paths of the local edits, new files included, unless they are [leftovers](crate::leftovers).
 pub async fn edited_paths(wc: &WorkingCopy) -> Result<BTreeSet<String>, UpdateError> {
-    let status = crate::update::status(wc).await?;
+    let mut status = crate::update::status(wc).await?;
+    crate::leftovers::take_from(&mut status);
     let changes = status.mounts.iter().flat_map(|mount| &mount.changes);
     Ok(changes.filter_map(|change| change.path.as_str().map(str::to_owned)).collect())
 }

@@ -1,5 +1,7 @@
 //! `eccfg commit`.
 
+mod choice;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
@@ -16,11 +18,12 @@ use repos::{Content, Mode, Oid, TreeChange};
 use serde::Serialize;
 use tokio::time::Instant;
 
+pub(super) use self::choice::{Choice, name_leftovers};
 use super::wait::older_clusters::Daemons;
 use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
 use crate::context::Context;
-use crate::error::CommandError;
+use crate::error::{CommandError, PULL_CHOICES};
 use crate::output::Style;
 use crate::prompt::yes_or_no;
 use crate::upload::Uploads;
@@ -31,8 +34,9 @@ use crate::{local_agent, own_reverts, pulled, update, working_copy};
 /// Sends all local edits, those below global/ included, as one atomic change. The server merges it with other changes
 /// since the last pull. If they overlap, nothing is committed and the exit status is 3.
 ///
-/// On a terminal, the command asks about untracked and missing files. Otherwise it leaves them out. If --wc names a
-/// subdirectory of the working copy, only the edits below that directory are committed.
+/// On a terminal, the command asks about untracked and missing files. Otherwise it leaves them out. It never adds what
+/// editors and merges leave behind, such as site.conf~ or site.conf.orig. If --wc names a subdirectory of the working
+/// copy, only the edits below that directory are committed.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg commit --add-all -m 'Add the shop' --wait
@@ -58,20 +62,9 @@ impl Args {
     /// Commits these files alone.
     pub(super) fn of_files(paths: BTreeSet<repos::RepoPath>, message: String, wait: bool) -> Args {
         let delivery = Delivery::plain(wait);
-        let choice = Choice { add_all: true, delete_all: true };
+        let choice = Choice::ALL;
         Args { choice, message: Some(message), emergency: None, delivery, only: Some(paths) }
     }
-}
-
-/// Which files a commit has besides those that are edited.
-#[derive(clap::Args, Debug, Clone, Copy)]
-pub(super) struct Choice {
-    /// Add every untracked file, without asking
-    #[arg(long, alias = "a")]
-    add_all: bool,
-    /// Delete every missing file, without asking
-    #[arg(long)]
-    delete_all: bool,
 }
 
 /// The way out if the working copy is at a revision that the cluster has lost.
@@ -123,6 +116,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let mut request = local_edits(args.choice, args.only.as_ref(), &wc, cx).await?;
     request.emergency.clone_from(&args.emergency);
     if request.is_empty() {
+        if let Some(advice) = request.missing_option {
+            cx.ui.warning(format!("nothing was committed; {advice}"));
+        }
         return nothing_to_commit(cx);
     }
     // Edits on another branch would be committed to main, and the working copy could not follow.
@@ -143,11 +139,8 @@ pub(super) async fn local_edits(
     let status = update::status(wc).await?;
     refuse_conflicts(&status)?;
     let scope = cx.scope(wc)?;
-    let is_meant = |path: &repos::RepoPath| {
-        only.is_none_or(|only| only.contains(path)) && scope.as_ref().is_none_or(|scope| path.starts_with(scope))
-    };
-    let left_out = choose(choice, is_meant, &status, cx)?;
-    collect(wc, &status, &left_out)
+    let left_out = choice.apply(&status, only, scope.as_ref(), cx)?;
+    Ok(Request { missing_option: left_out.missing_option(), ..collect(wc, &status, &left_out.paths)? })
 }
 
 /// Commits a request, moves the working copy to the result, and waits for the nodes if that is wanted.
@@ -360,34 +353,6 @@ fn refuse_conflicts(status: &Status) -> Result<(), CommandError> {
     })
 }
 
-/// Asks about untracked and missing files. Returns those that are not committed, and those that are not meant.
-fn choose(
-    choice: Choice,
-    is_meant: impl Fn(&repos::RepoPath) -> bool,
-    status: &Status,
-    cx: &mut Context<'_>,
-) -> Result<BTreeSet<repos::RepoPath>, CommandError> {
-    let mut left_out = BTreeSet::new();
-    for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
-        if !is_meant(&change.path) {
-            left_out.insert(change.path.clone());
-            continue;
-        }
-        let (decided, question) = match change.kind {
-            ChangeKind::Untracked => (choice.add_all, format!("Add {}?", change.path)),
-            ChangeKind::Missing => {
-                (choice.delete_all, format!("{} is missing; delete it from the repository?", change.path))
-            }
-            _ => continue,
-        };
-        if !decided && !ask(&question, cx)? {
-            left_out.insert(change.path.clone());
-            note_left_out(change, cx);
-        }
-    }
-    Ok(left_out)
-}
-
 pub(super) fn ask(question: &str, cx: &mut Context<'_>) -> Result<bool, CommandError> {
     match cx.ui.terminal() {
         Some(terminal) => {
@@ -395,14 +360,6 @@ pub(super) fn ask(question: &str, cx: &mut Context<'_>) -> Result<bool, CommandE
         }
         None => Ok(false),
     }
-}
-
-fn note_left_out(change: &LocalChange, cx: &mut Context<'_>) {
-    let message = match change.kind {
-        ChangeKind::Missing => format!("{} is missing and not committed; --delete-all deletes it", change.path),
-        _ => format!("{} is untracked and not committed; --add-all adds it", change.path),
-    };
-    cx.ui.note(message);
 }
 
 /// The commit that is about to be sent.
@@ -413,6 +370,8 @@ pub(super) struct Request {
     pub(super) emergency: Option<String>,
     /// The changes are the working copy's local edits.
     is_of_edits: bool,
+    /// Names the option with which it would also have the new and the deleted files.
+    pub(super) missing_option: Option<&'static str>,
 }
 
 /// The changes of one repository.
@@ -767,9 +726,7 @@ pub(super) fn with_shown_paths(wc: Option<&WorkingCopy>, error: cluster_api::Cli
         CommandError::Conflict { paths, .. } if !paths.is_empty() => CommandError::Conflict {
             message: "others changed the same lines since the last pull; nothing was committed".into(),
             paths,
-            hint: Some(
-                "`eccfg pull` with --mine, --theirs or --manual brings the other change here; then commit again".into(),
-            ),
+            hint: Some(format!("pull their change, and commit again:\n{PULL_CHOICES}")),
         },
         other => other,
     }

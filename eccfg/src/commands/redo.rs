@@ -13,7 +13,7 @@ use super::revert::other_part;
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::{Context, blocking};
-use crate::error::CommandError;
+use crate::error::{CommandError, PULL_CHOICES};
 use crate::update::{self, Follow};
 use crate::{pulled, working_copy};
 
@@ -149,9 +149,7 @@ impl Redone {
             return Err(CommandError::Conflict {
                 message: "your edits overlap with later revisions; nothing was changed".to_owned(),
                 paths: conflicts.iter().map(|path| shown(wc, &part.repo, path)).collect(),
-                hint: Some(
-                    "run `eccfg pull` with --mine, --theirs or --manual, and then this command again".to_owned(),
-                ),
+                hint: Some(format!("pull them, and run this command again:\n{PULL_CHOICES}")),
             });
         }
 

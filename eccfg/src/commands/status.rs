@@ -12,11 +12,13 @@ use cluster_api::verdict::{self, Lag};
 use cluster_api::{
     GLOBAL, Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceHealth, ServiceState,
 };
+use eccfg_base::leftovers;
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy, WorktreeError};
 use serde::Serialize;
 
 use crate::arguments::{locally_unknown_paths, no_such_path, unknown_paths};
+use crate::choices::choices;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -57,6 +59,9 @@ struct Local {
     working_copy: String,
     #[serde(flatten)]
     status: Status,
+    /// The untracked files that no commit adds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    leftovers: Vec<RepoPath>,
 }
 
 /// The result, as `--json` prints it.
@@ -98,7 +103,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             crate::pulled::note(wc, cx)?;
             let mut status = update::status(wc).await?;
             limit(&mut status, &args.files, wc, cx)?;
-            Some(Local { working_copy: wc.root().display().to_string(), status })
+            let leftovers = leftovers::take_from(&mut status);
+            Some(Local { working_copy: wc.root().display().to_string(), status, leftovers })
         }
         None => None,
     };
@@ -234,6 +240,7 @@ fn print_working_copy(local: &Local, heads: &BTreeMap<String, Head>, cx: &mut Co
     for mount in &local.status.mounts {
         print_local(mount, cx)?;
     }
+    super::commit::name_leftovers(&local.leftovers, cx.ui);
     for saved in &local.status.saved {
         let location = saved.file.as_ref().map(|file| format!(", kept in {}", file.display())).unwrap_or_default();
         cx.ui.line(format!("Saved edit: {} ({}{location})", saved.path, saved.reason))?;
@@ -334,7 +341,7 @@ fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), 
         }
         remedies.insert(remedy_for(failure, &node.name, node.reason.as_deref()));
     }
-    remedies.into_iter().for_each(|remedy| cx.ui.note(remedy));
+    remedies.iter().flat_map(|remedy| choices(remedy)).for_each(|choice| cx.ui.note(choice));
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! `eccfg try`.
 
+use std::cell::RefCell;
+
 use cluster_api::units::HumanDuration;
 use cluster_api::{CommandEvent, TrialRequest, verdict};
 use cluster_daemon::delegation::trial;
@@ -41,6 +43,7 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy()?;
     let mut request = commit::local_edits(args.choice, None, &wc, cx).await?;
+    let missing_option = request.missing_option;
     let mut sent = None;
     if !request.is_empty() {
         let client = cx.connect(Some(&wc), Access::User).await?;
@@ -63,16 +66,28 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let Some((client, command)) = sent else {
         require_nodes(&args.nodes, &wc, cx).await?;
-        cx.ui.note("there is nothing to try; untracked files need --add-all, and missing files need --delete-all");
+        let advice = missing_option.map(|advice| format!("; {advice}")).unwrap_or_default();
+        cx.ui.note(format!("there is nothing to try{advice}"));
         return Ok(0);
+    };
+    let silent = RefCell::new(Vec::new());
+    let print = |event: &CommandEvent, cx: &mut Context<'_>| {
+        if event.code == trial::SILENT {
+            silent.borrow_mut().push(event.node.clone());
+        }
+        print(event, cx)
     };
     let (ended, _) = delegation::watch(&client, &command, args.timeout.get(), print, cx).await?;
     note_overrides(&ended.nodes, &wc, cx).await?;
     if ended.failed.is_empty() {
         return Ok(0);
     }
-    let (failed, asked) = (ended.failed.len(), ended.nodes.len());
-    Err(CommandError::failed(format!("{failed} of {asked} nodes do not accept the edits: {}", ended.failed.join(", "))))
+    let silent = silent.into_inner();
+    let error = CommandError::failed(trial::failure(ended.nodes.len(), &ended.failed, &silent));
+    if silent.len() < ended.failed.len() {
+        return Err(error);
+    }
+    Err(error.or_hint("start the agent there, or choose other nodes with `eccfg try --node NAME`"))
 }
 
 /// Names the files of these nodes that take the place of an edited one. A node only answers that nothing would change.

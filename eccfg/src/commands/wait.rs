@@ -436,7 +436,8 @@ fn hint(origin: Origin, rollouts: &[Rollout], first: &str, node: &RolloutNode) -
             && !node.absent =>
         {
             format!(
-                "`eccfg status --node {first}` shows more; `--allow-absent` does without a node that was off before"
+                "`eccfg status --node {first}` shows more; if {first} is switched off on purpose, run \
+                 `eccfg wait --allow-absent`"
             )
         }
         _ if verdict::needs_decision(node.state, node.failure.as_ref()) && origin == Origin::Cluster => {
@@ -464,9 +465,10 @@ fn hint(origin: Origin, rollouts: &[Rollout], first: &str, node: &RolloutNode) -
 }
 
 fn remedy(name: &str, node: &RolloutNode) -> String {
-    let remedy =
-        node.failure.as_ref().map(|failure| format!("; {}", remedy_for(failure, name, node.reason.as_deref())));
-    format!("`eccfg status --node {name}` shows more{}", remedy.unwrap_or_default())
+    let more = format!("`eccfg status --node {name}` shows more");
+    let Some(failure) = &node.failure else { return more };
+    let remedy = remedy_for(failure, name, node.reason.as_deref());
+    if verdict::needs_decision(node.state, Some(failure)) { remedy } else { format!("{more}; {remedy}") }
 }
 
 /// Whether the revision is reverted, or is about to be.

@@ -38,6 +38,9 @@ const VOLATILE: [&str; 17] = [
 /// Fields of answers that were wrong: the released `duravip show` calls an address without an owner "safe".
 const CORRECTED: [&str; 1] = [".vips[0].state"];
 
+/// Messages for people, as releases have worded them and as this build does. A report may have either form.
+const REWORDED: [(&str, &str); 1] = [("the revision before is back", "rolled back to the previous revision")];
+
 /// A command with its output and exit status.
 #[derive(Debug)]
 struct Answer<'a> {
@@ -97,6 +100,10 @@ fn compare(then: &Answer<'_>, now: &Answer<'_>) -> Option<String> {
     }
 }
 
+fn in_present_words(answers: String) -> String {
+    REWORDED.iter().fold(answers, |answers, (former, present)| answers.replace(former, present))
+}
+
 fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(name)
 }
@@ -109,6 +116,8 @@ fn check_answers(release: Release, programs: &[&Path]) {
     let (now, errors) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{errors}\n{now}");
     let then = std::fs::read_to_string(release.recorded().join("answers")).unwrap();
+    let then = in_present_words(then);
+    let now = in_present_words(now);
     let (then, now) = (parse(&then), parse(&now));
     assert_eq!(then.len(), now.len(), "{errors}");
     let changed: Vec<String> = then

@@ -176,12 +176,12 @@ impl NodeFailure {
             (FailureCause::Edits, _) => match self.service.as_deref().map(shell_word) {
                 // Without the service, the commands would also take the edits of others.
                 Some(service) => format!(
-                    "`eccfg node diff {node} {service}` shows the differences; commit them with `eccfg adopt {service}` \
-                     on {node}, or elsewhere with `eccfg adopt {service} --node {node}`, or save and drop them with \
+                    "`eccfg node diff {node} {service}` shows the differences; to keep the version of {node}, run \
+                     `eccfg adopt {service} --node {node}`; to save and replace it, run \
                      `eccfg node discard {node} {service}`"
                 ),
                 None => format!(
-                    "commit the edits on {node} with `eccfg adopt` or `eccfg commit`, or save and drop them with \
+                    "to keep the edits, run `eccfg adopt SERVICE` or `eccfg commit` on {node}; to save and drop them, run \
                      `eccfg node discard {node}`"
                 ),
             },

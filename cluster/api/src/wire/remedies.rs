@@ -38,7 +38,7 @@ fn takeover_remedy(failure: &NodeFailure, node: &str, reason: &str) -> Option<St
     let service = shell_word(service);
     let discard = format!("`eccfg node discard {node} {service}`");
     let adopt = format!(
-        "`eccfg node diff {node} {service}` shows the differences; keep this machine's version with \
+        "`eccfg node diff {node} {service}` shows the differences; to keep the version of {node}, run \
          `eccfg adopt {service} --node {node}`"
     );
     let verb = if why.contains(WOULD_START) {
@@ -46,7 +46,7 @@ fn takeover_remedy(failure: &NodeFailure, node: &str, reason: &str) -> Option<St
     } else if why.contains(WOULD_LOAD) {
         "restart"
     } else if why.contains(WOULD_RECONFIGURE) {
-        return Some(format!("{adopt}, or agree to the update with {discard}, which saves what it replaces"));
+        return Some(format!("{adopt}; to agree to the update, run {discard}, which saves what it replaces"));
     } else {
         return None;
     };
@@ -89,7 +89,7 @@ mod tests {
         );
         assert!(remedy_of_blog(WOULD_START).contains("it keeps the files, and starts blog"));
         assert!(remedy_of_blog(WOULD_RECONFIGURE).contains("agree to the update"));
-        assert!(remedy_of_blog(WOULD_REPLACE).contains("save and drop them"));
+        assert!(remedy_of_blog(WOULD_REPLACE).contains("to save and replace it"));
         let both = format!("{WOULD_REPLACE} file /c, and {WOULD_LOAD}");
         assert!(remedy_of_blog(&both).contains("it saves what it replaces, and restarts blog"));
     }

@@ -11,10 +11,13 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use cluster_api::actions::Action;
+use cluster_api::name_lists::with_commas;
 use cluster_api::{CommandEvent, Head, StepReport};
 
 /// The code of the answer of a node that does not accept the revisions.
 pub const REFUSED: &str = "refused";
+/// The code with which the servers answer for a node that is unreachable.
+pub const SILENT: &str = "silent";
 
 /// The revisions by repository. Their text is `default=48:COMMIT`, separated by spaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -78,8 +81,29 @@ pub fn lines(event: &CommandEvent) -> Vec<String> {
         }];
     };
     let hint = event.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
-    let what = if event.code == REFUSED { "refused" } else { "error" };
+    let what = match event.code.as_str() {
+        REFUSED => "refused",
+        SILENT => "not checked",
+        _ => "error",
+    };
     vec![format!("{node}: {what}: {error}{hint}")]
+}
+
+/// Says why a trial run has failed. `failed` includes the `silent` nodes, which have refused nothing.
+pub fn failure(asked: usize, failed: &[String], silent: &[String]) -> String {
+    let refusing: Vec<&String> = failed.iter().filter(|node| !silent.contains(node)).collect();
+    let mut clauses = Vec::new();
+    if !refusing.is_empty() {
+        clauses.push(format!(
+            "{} of {asked} nodes do not accept the edits: {}",
+            refusing.len(),
+            with_commas(&refusing)
+        ));
+    }
+    if !silent.is_empty() {
+        clauses.push(format!("the edits were not checked on {}, which did not answer", with_commas(silent)));
+    }
+    clauses.join("; ")
 }
 
 #[cfg(test)]
@@ -122,7 +146,7 @@ mod tests {
                 vec!["n1: ok; would restart a"],
             ),
             (CommandEvent::end("n1", Err(refusal)), vec!["n1: refused: check of web failed: unknown x"]),
-            (CommandEvent::end("n1", Err(silent)), vec!["n1: error: no answer within 1m"]),
+            (CommandEvent::end("n1", Err(silent)), vec!["n1: not checked: no answer within 1m"]),
         ] {
             assert_eq!(lines(&event), expected);
         }

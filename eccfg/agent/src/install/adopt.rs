@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use eccfg_agent_core::{InstallEntry, MachinePath};
+use eccfg_base::leftovers::is_leftover;
 use rustix::fs::{self, FileType};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -22,27 +23,6 @@ use super::origins::Listing;
 use super::wanted::WantedFile;
 use cluster_plan::preview::Content;
 use cluster_plan::stays_inside;
-
-/// The endings of what editors, package managers and `patch` leave behind.
-const LEFTOVER_ENDINGS: [&str; 17] = [
-    "~",
-    ".bak",
-    ".old",
-    ".orig",
-    ".rej",
-    ".save",
-    ".swo",
-    ".swp",
-    ".swx",
-    ".tmp",
-    ".rpmnew",
-    ".rpmorig",
-    ".rpmsave",
-    ".pacnew",
-    ".pacsave",
-    ".apk-new",
-    ".merge-error",
-];
 
 /// What the agent knows about the files of a service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -254,7 +234,8 @@ fn find(
     }
     search.walk(to, is_open)?;
     if search.is_shared && !search.is_given(to) {
-        let why = format!("most files there belong to other programs; name those of {}", entry.service);
+        let service = &entry.service;
+        let why = format!("other programs have files there too; to add one, run `eccfg adopt {service} {to}/FILE`");
         search.leave_out(to, why);
     }
     Ok(Some(search.found))
@@ -502,17 +483,6 @@ enum Origin {
     Repository,
     /// It is left out for this reason.
     Doubtful(&'static str),
-}
-
-fn is_leftover(name: &str) -> bool {
-    let is_of_emacs = name.starts_with(".#") || (name.starts_with('#') && name.ends_with('#'));
-    let has_suffix = |start| name.rsplit_once('.').is_some_and(|(_, suffix)| suffix.starts_with(start));
-    let is_of_agent = name.starts_with(".eccluster-");
-    is_of_emacs
-        || is_of_agent
-        || has_suffix("dpkg-")
-        || has_suffix("ucf-")
-        || LEFTOVER_ENDINGS.iter().any(|ending| name.ends_with(ending))
 }
 
 /// The link `name` of the directory `to` as the repository can have it: links inside the directory are

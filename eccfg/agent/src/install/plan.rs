@@ -105,9 +105,6 @@ fn edited_message(paths: &[String]) -> String {
     if paths.len() > SHOWN {
         shown.push_str(&format!(" and {} more", paths.len() - SHOWN));
     }
-    let were = if paths.len() == 1 { "was" } else { "were" };
-    format!(
-        "{shown} {were} edited by hand, and the update changes the same; `eccfg adopt` commits such an edit, \
-         `eccfg revert FILE` or `eccfg node discard` saves and drops it"
-    )
+    let (were, files) = if paths.len() == 1 { ("was", "file") } else { ("were", "files") };
+    format!("{shown} {were} edited by hand, and the update changes the same {files}")
 }

@@ -15,8 +15,9 @@ use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitRequest, Propose as _, PushOutcome, PushPack, PushRequest, Trial, open_pack};
 use crate::core::Core;
 use crate::delegation::CommandId;
-use crate::entry::{ChangeSet, Op, Outcome, PackSource, RefUpdate, RepoName, RepoUpdate};
+use crate::entry::{ChangeSet, Head, NodeName, NodeRecord, Op, Outcome, PackSource, RefUpdate, RepoName, RepoUpdate};
 use crate::error::{Error, Result};
+use crate::rollout::{self, Heads};
 use crate::state::State;
 
 /// The references of trial runs. Clients cannot push to them.
@@ -86,6 +87,34 @@ impl Trials<'_> {
             self.core.writer(actor).abort_upload(upload).await;
         }
         stored
+    }
+
+    /// Returns the files that take the place of a changed one, by node. `tried` are the heads of a stored trial. Blocks.
+    pub fn overriding_files(
+        self,
+        tried: &BTreeMap<RepoName, Head>,
+        nodes: &[NodeName],
+    ) -> Result<BTreeMap<String, Vec<String>>> {
+        let view = self.core.view();
+        let mut by_subcluster: BTreeMap<&RepoName, Vec<&NodeRecord>> = BTreeMap::new();
+        for node in nodes.iter().filter_map(|name| view.nodes.get(name)) {
+            by_subcluster.entry(&node.subcluster).or_default().push(node);
+        }
+
+        let mut found = BTreeMap::new();
+        for (subcluster, nodes) in by_subcluster {
+            let mut before = Heads::new();
+            let mut after = Heads::new();
+            for repo in [subcluster.clone(), RepoName::global()] {
+                let newest = view.head(&repo).ok_or_else(|| Error::no_repo(&repo))?;
+                after.insert(repo.clone(), tried.get(&repo).copied().unwrap_or(newest));
+                before.insert(repo, newest);
+            }
+            for (node, impact) in nodes.iter().zip(rollout::impacts(&view, &nodes, &before, &after)?) {
+                found.insert(node.name.to_string(), impact.overridden.into_values().collect());
+            }
+        }
+        Ok(found)
     }
 
     async fn pack_of(self, actor: &Actor, request: &PushRequest) -> Result<PushPack> {

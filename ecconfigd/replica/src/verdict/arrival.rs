@@ -8,6 +8,7 @@ use crate::applied::{NodeEvidence, failure, first_line};
 
 /// Why a node is not at its target that has `autoupdate = false`.
 pub(super) const BY_HAND: &str = "it is updated by hand";
+const NOT_BEGUN: &str = "the agent has not begun the update yet";
 const NOT_REPORTED: &str = "its agent has not reported yet";
 
 /// A change whose rollout has stopped is in force nowhere, whatever a node has reported before.
@@ -59,7 +60,7 @@ pub(super) fn not_fetched(node: &NodeEvidence, change: &Change) -> Option<Outcom
     let at = |repo: &String| report.repos.get(repo).map(|head| head.revision);
     let Some((repo, _)) = change.ranges.iter().find(|(repo, (_, upto))| at(repo) < Some(*upto)) else {
         let is_ahead = !node.is_manual() && change.target.as_ref().is_some_and(|target| has_to_go_back(report, target));
-        return if is_ahead { pending(format!("it is at target {}", report.serial)) } else { None };
+        return if is_ahead { pending(NOT_BEGUN.to_owned()) } else { None };
     };
     if node.is_manual() {
         return Some(Outcome::Unknown(Doubt::ByHand));
@@ -90,9 +91,9 @@ pub(super) fn activity(report: &NodeReport) -> Option<String> {
     match report.state {
         ReportState::Healthy | ReportState::Failed | ReportState::Refused => None,
         ReportState::Fetched if !report.detail.is_empty() => Some(first_line(&report.detail)),
-        ReportState::Fetched => Some("it checks the revision".into()),
-        ReportState::Checked => Some("it installs the revision".into()),
-        ReportState::Applied => Some("its services load the revision".into()),
+        ReportState::Fetched => Some("the agent is checking the new files".into()),
+        ReportState::Checked => Some("the agent is installing the new files".into()),
+        ReportState::Applied => Some("the services are loading the new files".into()),
     }
 }
 
@@ -111,7 +112,7 @@ pub fn health_with_target(node: &NodeEvidence, target: Option<&Target>) -> (Node
         return (NodeHealth::Unknown, Some(why.to_owned()));
     }
     if !node.is_manual() && target.is_some_and(|target| is_outdated(report, target)) {
-        return (NodeHealth::Pending, Some(format!("it is at target {}", report.serial)));
+        return (NodeHealth::Pending, Some(NOT_BEGUN.into()));
     }
     match (failure(report), activity(report)) {
         (Some(why), _) => (NodeHealth::Failed, Some(why)),

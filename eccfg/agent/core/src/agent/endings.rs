@@ -308,11 +308,11 @@ impl Agent {
 
 /// Says what a rollback has achieved.
 fn account_of_rollback(run: &Run) -> String {
-    let files = "the installed files from before are back";
+    let files = "restored the previous files";
     let back = match &run.conflict {
         Some(conflict) if run.has_restored => format!("{files}; the working copy cannot be rolled back: {conflict}"),
         Some(conflict) => format!("cannot roll back: {conflict}"),
-        None if run.has_earlier_revision() => "the revision before is back".to_owned(),
+        None if run.has_earlier_revision() => "rolled back to the previous revision".to_owned(),
         None if run.has_restored => files.to_owned(),
         None => "there is no earlier revision to roll back to".to_owned(),
     };

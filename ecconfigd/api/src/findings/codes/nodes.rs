@@ -85,7 +85,8 @@ kinds! {
          it and run `eccfg node retry {NODE}`.");
     UPDATE_BLOCKED_BY_EDITS = bad("update-blocked-by-edits", topic::TARGET,
         "Manual edits, or a machine's own files, are in the way of an update",
-        "`eccfg node diff {NODE}` shows them. Commit them with `eccfg adopt`, or save and drop them with `eccfg node discard {NODE}`.");
+        "`eccfg node diff {NODE}` shows them. To keep them, run `eccfg adopt SERVICE --node {NODE}`. To save and drop \
+         them, run `eccfg node discard {NODE}`.");
     UPDATE_UNWRITABLE = bad("update-unwritable", topic::TARGET,
         "An update has failed on an immutable file, or a full or read-only disk",
         "Make the file or disk writable, and run `eccfg node retry {NODE}`.");
@@ -100,8 +101,8 @@ kinds! {
         "Enable and start the unit of {SUBJECT} on {NODE}.");
     FILES_EDITED = warn("files-edited", topic::EDITS,
         "Files were edited by hand",
-        "`eccfg node discard {NODE}` saves and drops the edits. To keep them, run `eccfg adopt SERVICE` or `eccfg \
-         commit` on the node.");
+        "`eccfg node diff {NODE}` shows the edits. To keep them, run `eccfg adopt SERVICE --node {NODE}`, or `eccfg \
+         commit` in the node's working copy. To save and drop them, run `eccfg node discard {NODE}`.");
     FACTS_OUTDATED = warn("facts-outdated", topic::TARGET,
         "The current facts of a machine would change a file, but are not committed",
         "Run `eccfg node facts {NODE} --commit`.")
@@ -168,11 +169,12 @@ kinds! {
         .reported();
     SETTING_OVERRIDDEN = warn("setting-overridden", topic::SERVICES,
         "A file of the machine overrides a committed setting",
-        "The message names the file on {NODE}, and says how to correct it. The agent does not change that file.")
+        "Change or remove the overriding line on {NODE}. The agent does not edit that file.")
         .reported();
     NOT_IN_FORCE = warn("not-in-force", topic::SERVICES,
         "A service runs without a part of its committed configuration",
-        "The message says how to correct this on {NODE}. A service that has refused its files may not start again.")
+        "Correct the cause on {NODE}, or in the repository if it is in a committed file. A service that has refused its \
+         files may not start again.")
         .reported();
     RETIREMENT_UNCONFIRMED = warn("retirement-unconfirmed", topic::SERVICES,
         "A retired service may still run, because the agent knows none of its units",

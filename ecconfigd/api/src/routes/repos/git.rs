@@ -521,7 +521,7 @@ async fn execute(
         let begun = app.begin_pushed_trial(caller, push, request).await;
         drop(permit);
         return match begun {
-            Ok(id) => app.end_pushed_trial(push, id).await,
+            Ok(trial) => app.end_pushed_trial(push, trial).await,
             Err(outcome) => outcome,
         };
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::released_texts::NOTE;
+use cluster_api::remedies::remedy_for;
 use cluster_api::units::HumanDuration;
 use cluster_api::verdict::{self, NodeOutcome};
 use cluster_api::{RevisionSpec, Rollout, redo};
@@ -75,6 +76,7 @@ impl PushOptions {
             match until_done(app, caller, repo, revision, timeout).await {
                 Ok(rollout) => {
                     lines.extend(verdict::lines(&rollout));
+                    lines.extend(decision(&rollout));
                     lines.extend(way_back(app, repo, &rollout).await);
                 }
                 Err(error) => lines.push(format!("cannot follow r{revision} on the nodes: {}", error.problem().detail)),
@@ -100,6 +102,13 @@ async fn partial_redo_notes(app: &App, caller: &Caller, repo: &RepoName, revisio
         Ok(left_out.into_iter().flat_map(|note| [note, redo::in_git(&revert.commits)]).collect())
     };
     app.blocking(find).await.unwrap_or_default()
+}
+
+/// Names the commands for the first node that waits for a decision.
+fn decision(rollout: &Rollout) -> Option<String> {
+    let mut nodes = rollout.nodes.iter();
+    let (name, node) = nodes.find(|(_, node)| verdict::needs_decision(node.state, node.failure.as_ref()))?;
+    Some(remedy_for(node.failure.as_ref()?, name, node.reason.as_deref()))
 }
 
 /// Says how a clone gets a pushed revision back, if its failure makes the cluster revert it.

@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::released_texts::NOTE;
 use cluster_api::units::HumanDuration;
-use cluster_api::{AccountRole, CommandInfo, CommandRequest, Problem, TrialRequest};
+use cluster_api::{AccountRole, CommandInfo, CommandRequest, Problem, TrialRequest, verdict};
 use cluster_daemon::delegation;
 use cluster_daemon::delegation::trial::{self, Revisions};
 use ecconfigd_replica::applied::{NodeEvidence, parse_reports};
@@ -40,6 +40,13 @@ const GRACE: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// The author's message would say nothing: the revisions are removed.
 const MESSAGE: &str = "Trial run";
+
+/// The trial run of a push, while the nodes answer.
+pub(crate) struct PushedTrial {
+    id: CommandId,
+    /// The notes about files that override the change.
+    overrides: Vec<String>,
+}
 
 impl Payload for TrialRequest {
     fn limit_bytes(limits: &Limits) -> usize {
@@ -154,7 +161,7 @@ impl App {
         caller: &Caller,
         push: &mut Push,
         request: PushRequest,
-    ) -> Result<CommandId, Outcome> {
+    ) -> Result<PushedTrial, Outcome> {
         let main = self.core.repos().get(&request.repo).map_err(|error| refusal(push, error))?.head_ref.clone();
         if !matches!(request.commands.as_slice(), [command] if command.name == main) {
             return Err(Outcome::all_refused(push, format!("only a push of {} alone can be tried", main.short())));
@@ -164,29 +171,50 @@ impl App {
         let nodes = nodes.map_err(|error| refusal(push, error))?;
         match self.core.trials().store_pushed(&caller.actor(), request).await {
             Ok(Ok(trial)) => {
+                let overrides = self.overrides(&trial, nodes.clone()).await;
                 let sent = self.send_trial(caller, trial, nodes, TIMEOUT).await;
-                sent.map_err(|error| refusal(push, error))
+                sent.map(|id| PushedTrial { id, overrides }).map_err(|error| refusal(push, error))
             }
             Ok(Err(outcome)) => Err(outcome_of(outcome)),
             Err(error) => Err(refusal(push, error)),
         }
     }
 
+    /// Names the files of these nodes that take the place of a changed one. A failure only costs the notes.
+    async fn overrides(&self, trial: &Trial, nodes: Vec<NodeName>) -> Vec<String> {
+        let core = self.core.clone();
+        let heads = trial.heads.clone();
+        let found =
+            self.blocking(move || Ok(core.trials().overriding_files(&heads, &nodes)?)).await.unwrap_or_default();
+        verdict::forecast(found.iter().map(|(node, files)| (node, Vec::new(), files.clone())))
+    }
+
     /// Waits for the answers to the trial run of a push.
-    pub(crate) async fn end_pushed_trial(&self, push: &mut Push, id: CommandId) -> Outcome {
-        let info = match self.command_answers(id, TIMEOUT + GRACE).await {
+    pub(crate) async fn end_pushed_trial(&self, push: &mut Push, trial: PushedTrial) -> Outcome {
+        let info = match self.command_answers(trial.id, TIMEOUT + GRACE).await {
             Ok(info) => info,
             Err(error) => {
                 return Outcome::all_refused(push, "the answers are lost").with_message(error.problem().detail.clone());
             }
         };
-        let mut outcome = match info.failed.len() + info.waiting.len() {
-            0 => Outcome { refs: vec![RefOutcome::Unmoved; push.commands.len()], ..Outcome::default() },
-            count => Outcome::all_refused(push, format!("{count} of {} nodes do not accept it", info.nodes.len())),
+        let mut outcome = match failure(&info) {
+            None => Outcome { refs: vec![RefOutcome::Unmoved; push.commands.len()], ..Outcome::default() },
+            Some(why) => Outcome::all_refused(push, why),
         };
         outcome.messages = lines(&info);
+        outcome.messages.extend(trial.overrides.iter().map(|line| format!("{NOTE}{line}")));
         outcome.with_message(format!("{NOTE}this was a trial run: nothing was pushed"))
     }
+}
+
+/// `None` if all nodes accept the change.
+fn failure(info: &CommandInfo) -> Option<String> {
+    let failed = [info.failed.as_slice(), &info.waiting].concat();
+    let has_answered = |node: &String| {
+        !info.waiting.contains(node) && info.answers.get(node).is_some_and(|answer| answer.code != trial::SILENT)
+    };
+    let silent: Vec<String> = failed.iter().filter(|node| !has_answered(node)).cloned().collect();
+    (!failed.is_empty()).then(|| trial::failure(info.nodes.len(), &failed, &silent))
 }
 
 /// What the nodes answered, as `eccfg try` shows it.

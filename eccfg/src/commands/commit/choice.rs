@@ -1,0 +1,101 @@
+//! Which new and deleted files a commit or a trial run has.
+
+use std::collections::BTreeSet;
+
+use cluster_api::name_lists::with_commas;
+use cluster_api::text::shell_word;
+use eccfg_base::leftovers::is_untracked_leftover;
+use repos::RepoPath;
+use repos::worktree::{ChangeKind, Status};
+
+use super::ask;
+use crate::context::Context;
+use crate::error::CommandError;
+use crate::output::Ui;
+
+/// Which files a commit has besides those that are edited.
+#[derive(clap::Args, Debug, Clone, Copy)]
+pub(in crate::commands) struct Choice {
+    /// Add every untracked file, without asking
+    #[arg(long, alias = "a")]
+    add_all: bool,
+    /// Delete every missing file, without asking
+    #[arg(long)]
+    delete_all: bool,
+    /// The same as --add-all --delete-all
+    #[arg(short = 'A')]
+    add_and_delete_all: bool,
+}
+
+/// The local changes that are not committed.
+#[derive(Default)]
+pub(super) struct LeftOut {
+    pub(super) paths: BTreeSet<RepoPath>,
+    needs_add_all: bool,
+    needs_delete_all: bool,
+}
+
+impl Choice {
+    pub(super) const ALL: Self = Self { add_all: false, delete_all: false, add_and_delete_all: true };
+
+    /// Asks about untracked and missing files. Only changes below `scope` count. If there are `named` files, only these
+    /// count, and they may be leftovers.
+    pub(super) fn apply(
+        self,
+        status: &Status,
+        named: Option<&BTreeSet<RepoPath>>,
+        scope: Option<&RepoPath>,
+        cx: &mut Context<'_>,
+    ) -> Result<LeftOut, CommandError> {
+        let adds_all = self.add_all || self.add_and_delete_all;
+        let deletes_all = self.delete_all || self.add_and_delete_all;
+        let mut left_out = LeftOut::default();
+        let mut leftovers = Vec::new();
+        for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
+            let path = &change.path;
+            let is_meant =
+                named.is_none_or(|named| named.contains(path)) && scope.is_none_or(|scope| path.starts_with(scope));
+            if !is_meant {
+                left_out.paths.insert(path.clone());
+            } else if named.is_none() && is_untracked_leftover(change) {
+                leftovers.push(path.clone());
+            } else if change.kind == ChangeKind::Untracked && !adds_all && !ask(&format!("Add {path}?"), cx)? {
+                cx.ui.note(format!("{path} is untracked and not committed; --add-all adds it"));
+                left_out.paths.insert(path.clone());
+                left_out.needs_add_all = true;
+            } else if change.kind == ChangeKind::Missing
+                && !deletes_all
+                && !ask(&format!("{path} is missing; delete it from the repository?"), cx)?
+            {
+                cx.ui.note(format!("{path} is missing and not committed; --delete-all deletes it"));
+                left_out.paths.insert(path.clone());
+                left_out.needs_delete_all = true;
+            }
+        }
+        name_leftovers(&leftovers, cx.ui);
+        left_out.paths.extend(leftovers);
+        Ok(left_out)
+    }
+}
+
+impl LeftOut {
+    /// Names the option that would include the files.
+    pub(super) fn missing_option(&self) -> Option<&'static str> {
+        match (self.needs_add_all, self.needs_delete_all) {
+            (true, true) => Some("to include the new and the deleted files, repeat the command with -A"),
+            (true, false) => Some("to include the new files, repeat the command with --add-all"),
+            (false, true) => Some("to include the deleted files, repeat the command with --delete-all"),
+            (false, false) => None,
+        }
+    }
+}
+
+/// It is a warning, so that a script with `--quiet` loses no file unnoticed.
+pub(in crate::commands) fn name_leftovers(leftovers: &[RepoPath], ui: &mut Ui) {
+    let paths: Vec<String> = leftovers.iter().map(ToString::to_string).collect();
+    let Some(first) = paths.first().map(|path| shell_word(path)) else { return };
+    ui.warning(format!(
+        "left out what an editor or a merge has left behind: {}; to commit such a file, run `eccfg put {first} {first}`",
+        with_commas(&paths)
+    ));
+}
