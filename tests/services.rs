@@ -104,7 +104,7 @@ fn documented_nginx_example_judges_every_change() {
 const SERVICE: &str = r#"cat > /usr/local/bin/service <<'END'
 #!/usr/bin/perl
 $SIG{HUP} = sub { $signalled = 1 };
-sub load { select undef, undef, undef, 0.2; open my $file, $ARGV[0]; <$file> =~ /good/ or exit 1 }
+sub load { select undef, undef, undef, 0.2; open my $file, $ARGV[0]; <$file> =~ /good/ or die "$ARGV[0]:1: invalid word\n" }
 load;
 while (1) { select undef, undef, undef, 0.05; if ($signalled) { $signalled = 0; load } }
 END
@@ -133,8 +133,11 @@ fn service_that_ends_after_its_reload_fails() {
         let file = format!("{name}/conf");
         machine.commit(&file, "good", ReportState::Healthy);
         let report = machine.commit(&file, "bad", ReportState::Failed);
-        let expected = format!("verify of {name} failed: {why}; the revision before is back");
-        assert_eq!(report.detail, expected, "{report:#?}");
+        let logged = format!("; its log says: /etc/{file}:1: invalid word");
+        let expected = format!("verify of {name} failed: {why}; rolled back to the previous revision");
+        assert_eq!(report.detail.replace(&logged, ""), expected, "{report:#?}");
+        // The agent reads the log of a unit that is down. One that restarts may be up at that moment.
+        assert!(name == "restarts" || report.detail.contains(&logged), "{report:#?}");
         assert_eq!(machine.run(&format!("cat /etc/{file}; systemctl is-active {name}")), "good\nactive\n");
         machine.commit(&file, "good again", ReportState::Healthy);
     }

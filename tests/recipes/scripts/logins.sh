@@ -110,10 +110,10 @@ mv /etc/sudoers.d/{early,late}
 not as alice sudo --non-interactive true; finds 'asks alice for a password: /etc/sudoers.d/late has'
 groupadd --users dave ops
 printf '%s ALL=(ALL) NOPASSWD:ALL\n' %ops FORMER > /etc/sudoers.d/late; echo 'User_Alias FORMER = carol' >> /etc/sudoers
-echo '# again' >> logins/more.toml; warns 'dave keeps sudo.*sudoers.d/late has .%ops'
-grep -q 'warning: .*carol keeps sudo.*sudoers.d/late' ~/printed
+echo '# again' >> logins/more.toml; warns 'dave can use sudo.*sudoers.d/late has .%ops'
+grep -q 'warning: .*carol can use sudo.*sudoers.d/late' ~/printed
 as dave sudo --non-interactive true
-eventually prints 'dave keeps sudo' eccfg doctor
+eventually prints 'dave can use sudo' eccfg doctor
 sed -i /^@includedir/d /etc/sudoers
 not as alice sudo --non-interactive true; finds '/etc/sudoers does not include'
 

@@ -221,7 +221,13 @@ impl CommandRunner<'_> {
         }
         self.ran.failure = why_failed(&report).map(|reason| format!("{step} of {service} failed: {reason}"));
         if !ok && [Role::Reload.name(), Role::Verify.name()].contains(&step.as_str()) {
-            report.output.push_str(&self.journals().await);
+            let journals = self.journals().await;
+            report.output.push_str(&journals.text);
+            if let (Some(failure), Some(complaint)) = (&mut self.ran.failure, journals.complaint)
+                && !failure.contains(&complaint)
+            {
+                failure.push_str(&format!("; its log says: {complaint}"));
+            }
         }
         self.ran.reports.push(report);
         Ok(())

@@ -39,7 +39,7 @@ use cluster_api::error::Chain;
 pub(crate) use error::Error as StepError;
 use error::{Error, Result};
 pub(crate) use logins::{LISTS_OF_PEOPLE, displaced_keys};
-pub(crate) use machine::journal::last_lines;
+pub(crate) use machine::journal::{last_lines, own_lines};
 pub(crate) use machine::note::notes_directory;
 pub(crate) use machine::processes::from_ticks;
 use machine::program::print;

@@ -201,13 +201,18 @@ pub(crate) fn why_failed(report: &StepReport) -> Option<String> {
     (!report.ok).then(|| reason_in(report).map(str::to_owned).or(status).unwrap_or_default())
 }
 
+/// Whether a line of a program's output or log looks like the reason for a failure.
+pub(crate) fn is_complaint(line: &str) -> bool {
+    const WORDS: [&str; 8] = ["error", "emerg", "alert", "fatal", "fail", "invalid", "unknown", "bad "];
+    let line = line.to_ascii_lowercase();
+    WORDS.iter().any(|word| line.contains(word))
+}
+
 /// The line of a failed command's output that says why. Many programs end with a summary such as "test failed".
 fn reason_in(report: &StepReport) -> Option<&str> {
-    const WORDS: [&str; 8] = ["error", "emerg", "alert", "fatal", "fail", "invalid", "unknown", "bad "];
-    let has_reason = |line: &&str| WORDS.iter().any(|word| line.to_ascii_lowercase().contains(word));
     // A command that was ended has the agent's remark at the end.
     let mut own_lines = report.output.lines().filter(|line| !line.starts_with(NOT_HELD));
-    let found = own_lines.find(has_reason).filter(|_| report.exit.is_some());
+    let found = own_lines.find(|line| is_complaint(line)).filter(|_| report.exit.is_some());
     // Such a line only announces the reason.
     let found = found.map(|line| own_lines.next().filter(|_| line.ends_with("errors:")).map_or(line, str::trim));
     found.or_else(|| report.output.lines().next_back())

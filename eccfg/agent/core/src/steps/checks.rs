@@ -149,7 +149,8 @@ fn judge(cx: &mut Context<'_>, ran: Ran) -> Vec<Step> {
     cx.end(End::Refused(failure.into()));
     let mut steps = former_set_up(cx);
     steps.push(Step::deciding("", move |cx| {
-        let problems: String = cx.run.problems.iter().map(|one| format!("; with the revision before, {one}")).collect();
+        let problems: String =
+            cx.run.problems.iter().map(|one| format!("; with the previous revision, {one}")).collect();
         cx.end(End::Refused(Failure::of_commands(why + &problems, cx.run.reports.clone()).into()));
     }));
     steps

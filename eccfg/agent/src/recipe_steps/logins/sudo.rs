@@ -64,7 +64,7 @@ fn discrepancy(sudoers: &Sudoers, name: &str, has_sudo: bool) -> Option<Discrepa
         (true, Right::WithoutPassword) | (false, Right::None) => return None,
         (true, Right::WithPassword) => format!("sudo asks {name} for a password"),
         (true, Right::None) => format!("sudo refuses {name}"),
-        (false, _) => format!("{name} keeps sudo against the list"),
+        (false, _) => format!("{name} can use sudo, although no file of `logins` allows that"),
     };
     let (cause, reason, remedy) =
         if has_sudo && !files::text(SUDOERS).lines().any(|line| line == super::sudo_rule(name)) {

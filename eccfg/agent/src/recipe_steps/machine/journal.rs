@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::program::{journal, run};
+use super::program::{journal, journal_matching, run};
 
 /// systemd's own lines about a failure are about five of these.
 const LINES: usize = 15;
@@ -16,6 +16,11 @@ pub(crate) fn last_lines(unit: &str, since: Duration) -> String {
         return String::new();
     }
     format!("the journal of {unit} ends with:\n  {}", lines[lines.len().saturating_sub(LINES)..].join("\n  "))
+}
+
+/// Returns what the processes of a unit have logged since an uptime, without systemd's lines about the unit.
+pub(crate) fn own_lines(unit: &str, since: Duration) -> String {
+    journal_matching(&format!("_SYSTEMD_UNIT={unit}"), since)
 }
 
 /// Returns what units have logged since an uptime, with the lines that journald had not read yet.

@@ -70,9 +70,14 @@ pub(crate) fn systemctl(verb: &[&str], units: &[String]) -> Result {
 
 /// What the units that match a pattern have logged since an uptime.
 pub(crate) fn journal(units: &str, since: Duration) -> String {
+    journal_matching(&format!("--unit={units}"), since)
+}
+
+/// The same for any argument with which `journalctl` selects lines.
+pub(super) fn journal_matching(selection: &str, since: Duration) -> String {
     let since = time_at(since).duration_since(UNIX_EPOCH).unwrap_or_default();
     let since = format!("--since=@{:.3}", since.as_secs_f64());
-    let found = run(&["journalctl", "--quiet", "--output=cat", "--lines=1000", "--unit", units, &since]);
+    let found = run(&["journalctl", "--quiet", "--output=cat", "--lines=1000", selection, &since]);
     found.map(|output| output.stdout).unwrap_or_default()
 }
 
