@@ -91,6 +91,9 @@ pub struct NodeInfo {
     /// True if the caller may not see how the node is doing: its target, its reports, and all that follows from them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
+    /// True while the node gets no secrets, because no administrator has vouched for its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_approval: bool,
     /// True while a service is failing. That does not change `health`, which is about the target.
     #[serde(default)]
     pub degraded: bool,

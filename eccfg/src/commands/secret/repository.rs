@@ -1,6 +1,9 @@
 //! The secrets of one repository on the servers, and commits of their files.
 
-use cluster_api::{ClientError, RevisionSpec, SecretBytes, SecretVersion};
+use std::collections::BTreeSet;
+
+use cluster_api::name_lists::with_commas;
+use cluster_api::{ClientError, GLOBAL, RevisionSpec, SecretBytes, SecretGrant, SecretVersion};
 use cluster_daemon::client::{Call, escape};
 use cluster_documents::secrets::{Reference, path_of};
 use repos::worktree::WorkingCopy;
@@ -87,6 +90,31 @@ impl Repository {
         let names: Vec<&str> = secrets.iter().map(|(name, _)| *name).collect();
         let noun = if names.len() == 1 { "secret" } else { "secrets" };
         let message = options.message.clone().unwrap_or_else(|| format!("{verb} the {noun} {}", names.join(", ")));
+        let grants: Vec<_> = secrets.iter().filter_map(|(_, secret)| Some(&secret.as_ref()?.grant)).collect();
+        // Before the commit, because its wait would fail on these nodes.
+        self.warn_of_unapproved(&grants, cx).await;
         commit::deliver(&options.delivery, stored::request_of(&self.name, part), message, &self.client, wc, cx).await
+    }
+
+    /// Names the nodes that these grants cover, and that would get no value all the same. It is only advice.
+    async fn warn_of_unapproved(&self, grants: &[&SecretGrant], cx: &mut Context<'_>) {
+        let mut nodes = self.client.nodes().await.unwrap_or_default();
+        nodes.retain(|node| node.needs_approval && (self.name == GLOBAL || node.subcluster == self.name));
+        nodes.retain(|node| grants.iter().any(|grant| grant.covers(&node.name, &node.groups)));
+        let pools: BTreeSet<&String> = nodes.iter().filter_map(|node| Some(&node.pool.as_ref()?.name)).collect();
+        for pool in pools {
+            cx.ui.warning(format!(
+                "the pool {pool} gets no secrets until an administrator runs \
+                 `eccfg node token --pool {pool} --allow-secrets`"
+            ));
+        }
+        let names: Vec<&str> = nodes.iter().filter(|node| node.pool.is_none()).map(|node| node.name.as_str()).collect();
+        if !names.is_empty() {
+            cx.ui.warning(format!(
+                "{} will get no secrets without an approval; if you trust the machines, run `eccfg node approve {}`",
+                with_commas(&names),
+                names.join(" ")
+            ));
+        }
     }
 }

@@ -382,6 +382,7 @@ impl NodesView {
             role: Some(role(record, &self.group)),
             address: record.address.clone(),
             pool: self.core.pools().membership(record),
+            needs_approval: !self.core.secrets().is_approved(record)?,
             search_path: SearchPath::of_node(record.name.as_str(), &[]).directories().to_vec(),
             hidden: authorize(&self.caller, Action::ReadReports(&record.name)).is_err(),
             ..NodeInfo::default()
