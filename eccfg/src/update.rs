@@ -171,6 +171,18 @@ pub async fn advance_to(
     }
 }
 
+/// Moves the working copy to these revisions, also if they are older than its own.
+pub(crate) async fn move_to(
+    client: &ConfigClient,
+    wc: &WorkingCopy,
+    targets: &Targets,
+    options: &StageOptions,
+) -> Result<UpdateSummary, UpdateError> {
+    fetch(client, wc, targets).await?;
+    let repos = revision_changes(wc, targets)?;
+    finish(wc, stage(wc, targets, options).await?, repos).await
+}
+
 /// Those of `targets` that are not older than the working copy's revisions.
 fn without_older(wc: &WorkingCopy, targets: &Targets) -> Result<Targets, WorktreeError> {
     let mut kept = Targets::new();

@@ -1,6 +1,6 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
 //! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh`,
-//! `journals.sh` or `verdict.sh`.
+//! `journals.sh`, `verdict.sh` or `daily.sh`.
 //!
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services/managed.md`.
 
@@ -15,7 +15,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,journals,verdict}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,journals,verdict,daily}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -50,6 +50,14 @@ stories! {
     revert_of_a_revert_is_checked,
     #[ignore = "release tier"]
     stopped_canary_keeps_its_commit,
+    leftovers_reach_no_commit_and_no_preview,
+    empty_commit_names_the_missing_option,
+    adopted_conflict_is_left_in_the_working_copy,
+    discard_in_a_group_stops_at_a_failure,
+    trials_name_overrides_and_silent_nodes,
+    refusal_names_the_command_that_grants,
+    header_in_a_variable_needs_its_edition,
+    secret_names_nodes_without_approval,
     node_removes_itself_and_no_other,
     own_removal_waits_for_its_version,
     replaced_or_cut_off_machine_leaves_alone,

@@ -71,7 +71,7 @@ pub(super) async fn run(args: &Args, wc: WorkingCopy, node: String, cx: &mut Con
     if args.dry_run {
         return preview(&proposals, &receivers, cx);
     }
-    commit_found(found, args.message_for(&node), args.wait, &wc, cx).await
+    commit_found(found, args, &node, &wc, cx).await
 }
 
 async fn find_receivers(
@@ -103,8 +103,8 @@ fn proposals_of(found: &Found) -> Vec<Proposal> {
 /// there would keep the agent from the next update.
 async fn commit_found(
     found: Found,
-    message: String,
-    wait: bool,
+    args: &Args,
+    node: &str,
     wc: &WorkingCopy,
     cx: &mut Context<'_>,
 ) -> Result<u8, CommandError> {
@@ -114,14 +114,18 @@ async fn commit_found(
     let (paths, earlier) = blocking(move || write(&copy, &found)).await?;
     // Before the commit, whose entry may reach the agent at once.
     local_agent::mark_adopted(&on_machine, true).await;
-    let committed = commit::run(&commit::Args::of_files(paths, message, wait), cx).await;
+    let committed = commit::run(&commit::Args::of_files(paths, args.message_for(node), args.wait), cx).await;
     match committed {
         Err(error) if has_committed_nothing(&error) => {
             local_agent::mark_adopted(&on_machine, false).await;
             let copy = wc.clone();
             blocking(move || write(&copy, &earlier)).await?;
             let CommandError::Conflict { paths, .. } = error else { return Err(error) };
-            let hint = "`eccfg revert FILE` saves and drops the edit; then make it again in a working copy".to_owned();
+            let hint = format!(
+                "to merge both versions, run `eccfg adopt {} --node {node}` in a working copy of your own\n\
+                 to save and drop the edit, run `eccfg revert FILE`",
+                args.service
+            );
             Err(CommandError::Conflict {
                 message: "others have changed the same lines; nothing was committed".into(),
                 paths,

@@ -1,6 +1,7 @@
 //! `eccfg adopt`.
 
 mod absence;
+mod conflict;
 mod local;
 mod receivers;
 pub(super) mod remote;
@@ -26,6 +27,9 @@ use crate::local_agent;
 ///
 /// If the service is waiting because it would replace the machine's own files, those files are committed too, and all
 /// files go to the node's own layer. The command names the other nodes that would get a file.
+///
+/// If a commit has changed the same lines as an edit, nothing is committed and the exit status is 3. With --node, your
+/// working copy then has both versions, as after `eccfg pull --manual`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg adopt nginx --dry-run
@@ -110,7 +114,7 @@ fn preview(proposals: &[Proposal], receivers: &Receivers, cx: &mut Context<'_>) 
 }
 
 fn nothing_adopted(hint: &str) -> CommandError {
-    CommandError::failed("nothing was committed: see what was left out").or_hint(hint)
+    CommandError::failed("nothing was committed, because the files above were left out").or_hint(hint)
 }
 
 fn has_committed_nothing(error: &CommandError) -> bool {

@@ -58,7 +58,12 @@ pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result
     if delivered.as_ref().is_err_and(|error| !args.wait || super::has_committed_nothing(error)) {
         mark_edits(&client, node, &work, Mark::Undone).await;
     }
-    delivered
+    match delivered {
+        Err(CommandError::Conflict { paths, .. }) if !paths.is_empty() => {
+            Err(super::conflict::hand_over(&work, node, paths, &client, cx).await)
+        }
+        delivered => delivered,
+    }
 }
 
 /// Asks a node what was done there by hand.
@@ -71,7 +76,12 @@ pub(crate) async fn fetch(
     for path in &mut query.paths {
         *path = std::path::Path::new(path).components().collect::<std::path::PathBuf>().display().to_string();
     }
-    Ok(client.hand_work(node, &query).await?)
+    client.hand_work(node, &query).await.map_err(|error| match CommandError::from(error) {
+        CommandError::Conflict { message, paths, hint } => {
+            CommandError::Conflict { message: format!("cannot read the files of {node}: {message}"), paths, hint }
+        }
+        other => other,
+    })
 }
 
 /// Names the files that are neither shown nor adopted.

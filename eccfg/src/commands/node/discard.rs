@@ -1,9 +1,12 @@
 //! `eccfg node discard`.
 
+use cluster_api::name_lists::with_commas;
 use cluster_api::text::{printable, shell_word};
 use cluster_api::units::HumanDuration;
-use cluster_api::{CommandEvent, CommandRequest};
+use cluster_api::{ALL_NODES, CommandEvent, CommandRequest};
+use serde::Serialize;
 
+use crate::client::ConfigClient;
 use crate::commands::delegation;
 use crate::commands::wait::DEFAULT_TIMEOUT;
 use crate::connect::Access;
@@ -18,47 +21,105 @@ use crate::local_agent::RevertedFiles;
 /// installation, and approves anything else that its first installation is waiting for. A blocked update then
 /// continues.
 ///
+/// With --group, the nodes take their turns in the order of their names, and the command stops at the first failure.
+///
 /// `eccfg node diff` shows the edits before you discard them. You need the `control` permission.
 #[derive(clap::Args, Debug)]
+#[command(override_usage = "eccfg node discard [OPTIONS] <NODE> [SERVICE]
+       eccfg node discard [OPTIONS] --group <GROUP> [SERVICE]")]
 pub struct Args {
-    /// The node
-    #[arg(value_name = "NODE")]
-    node: String,
+    /// The node; left out with --group
+    #[arg(value_name = "NODE", required_unless_present = "group")]
+    node: Option<String>,
     /// Only the edits of this service [default: all]
-    #[arg(value_name = "SERVICE")]
+    #[arg(value_name = "SERVICE", conflicts_with = "group")]
     service: Option<String>,
-    /// Time out after this long
+    /// All nodes of this group, or of `all`
+    #[arg(long, value_name = "GROUP")]
+    group: Option<String>,
+    /// Time out after this long, on each node
     #[arg(long, value_name = "DURATION", default_value = DEFAULT_TIMEOUT)]
     timeout: HumanDuration,
+}
+
+/// A line of `--json` for a group.
+#[derive(Serialize)]
+struct OnNode<'a> {
+    node: &'a str,
+    #[serde(flatten)]
+    files: &'a RevertedFiles,
+}
+
+impl Args {
+    /// With `--group`, the only argument is the service.
+    fn service(&self) -> Option<&str> {
+        if self.group.is_some() { self.node.as_deref() } else { self.service.as_deref() }
+    }
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    let service = args.service.as_deref().map(|service| format!(" {}", shell_word(service))).unwrap_or_default();
+    let nodes = match &args.group {
+        Some(group) => members(&client, group).await?,
+        None => Vec::from_iter(args.node.clone()),
+    };
+    for (turn, node) in nodes.iter().enumerate() {
+        if let Err(error) = discard_on(node, args, &client, cx).await {
+            let others = &nodes[turn + 1..];
+            if !others.is_empty() {
+                cx.ui.warning(format!("stopped at {node}; nothing was discarded on {}", with_commas(others)));
+            }
+            return Err(error);
+        }
+    }
+    Ok(0)
+}
+
+/// Returns the nodes of a group, sorted by name.
+async fn members(client: &ConfigClient, group: &str) -> Result<Vec<String>, CommandError> {
+    let mut nodes = client.nodes().await?;
+    nodes.retain(|node| group == ALL_NODES || node.groups.iter().any(|own| own == group));
+    // A server may run without an agent, and then has no files.
+    nodes.retain(|node| node.hidden || node.reports.iter().any(|report| report.program == "agent"));
+    if nodes.is_empty() {
+        let error = CommandError::failed(format!("the group {} has no node with an agent", printable(group)));
+        return Err(error.or_hint("`eccfg membership` shows the groups"));
+    }
+    Ok(nodes.into_iter().map(|node| node.name).collect())
+}
+
+async fn discard_on(node: &str, args: &Args, client: &ConfigClient, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    let service = args.service().map(|service| format!(" {}", shell_word(service))).unwrap_or_default();
     let request = CommandRequest {
         command: format!("agent discard{service}"),
-        nodes: vec![args.node.clone()],
+        nodes: vec![node.to_owned()],
         timeout: Some(args.timeout.to_string()),
         ..CommandRequest::default()
     };
     let command = client.send_command(&request, true).await?;
-    let (ended, _) = delegation::watch(&client, &command, args.timeout.get(), print, cx).await?;
-    Ok(u8::from(!ended.failed.is_empty()))
+    let print = |event: &CommandEvent, cx: &mut Context<'_>| print(event, args.group.is_some(), cx);
+    let (ended, _) = delegation::watch(client, &command, args.timeout.get(), print, cx).await?;
+    if ended.failed.is_empty() { Ok(()) } else { Err(CommandError::failed(format!("{node} has not answered"))) }
 }
 
-fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError> {
+fn print(event: &CommandEvent, names_node: bool, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    let node = &event.node;
     if let Some(error) = &event.error {
-        return Err(CommandError::failed(format!("{}: {}", event.node, printable(error))));
+        let error = CommandError::failed(format!("{node}: {}", printable(error)));
+        return Err(error.or_hint(&format!("`eccfg status --node {node}` shows its agent and its services")));
     }
     let Some(files) = event.ok.clone().and_then(|answer| serde_json::from_value::<RevertedFiles>(answer).ok()) else {
         return Ok(());
     };
-    if cx.ui.json() {
+    if cx.ui.json() && names_node {
+        cx.ui.json_line(&OnNode { node, files: &files })?;
+    } else if cx.ui.json() {
         cx.ui.json_document(&files)?;
     } else {
-        files.reverted.iter().try_for_each(|path| cx.ui.line(format!("Discarded {}", printable(path))))?;
-        files.accepted.iter().try_for_each(|path| cx.ui.line(format!("Accepted  {}", printable(path))))?;
+        let on = if names_node { format!(" on {node}") } else { String::new() };
+        files.reverted.iter().try_for_each(|path| cx.ui.line(format!("Discarded {}{on}", printable(path))))?;
+        files.accepted.iter().try_for_each(|path| cx.ui.line(format!("Accepted  {}{on}", printable(path))))?;
     }
     if !files.left.is_empty() {
         let message = if files.left.iter().all(|path| files.accepted.contains(path)) {
@@ -68,7 +129,7 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
         };
         cx.ui.note("your consent for the machine's own files lasts, also while the update waits for another service");
         let error = CommandError::failed(message);
-        return Err(error.or_hint(&format!("`eccfg status --node {}` says why", event.node)));
+        return Err(error.or_hint(&format!("`eccfg status --node {node}` says why")));
     }
     for path in &files.given_up {
         let fate = if files.accepted.contains(path) {
@@ -79,7 +140,7 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
         cx.ui.note(format!("{} {fate}", printable(path)));
     }
     if files.reverted.is_empty() && files.given_up.is_empty() && files.accepted.is_empty() {
-        cx.ui.note(format!("there was nothing to discard on {}", event.node));
+        cx.ui.note(format!("there was nothing to discard on {node}"));
     }
     Ok(())
 }
