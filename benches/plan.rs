@@ -25,6 +25,9 @@ fn main() {
     for has_rules in [false, true] {
         one_changed_file(has_rules);
     }
+    for count in [0, 100] {
+        unrelated_commit(count);
+    }
 }
 
 fn first_secrets(count: usize) {
@@ -61,12 +64,29 @@ fn one_changed_file(has_rules: bool) {
     node.measure(&what, ROUNDS, |round| vec![file(0, &round.to_string())]);
 }
 
+fn unrelated_commit(edits: usize) {
+    let node = Node::start(&[]);
+    let directory = node.server.dir.path().canonicalize().unwrap().display().to_string();
+    let mut services = format!("[service.app]\ninstall = [{{ from = 'app', to = '{directory}/app' }}]\n");
+    services.push_str("debounce = '0s'\n[service.base]\nhealth = ['true']\n");
+    for number in 0..edits {
+        let path = format!("{directory}/edited{number}");
+        std::fs::write(&path, "LEVEL=0\n").unwrap();
+        services
+            .push_str(&format!("edits.e{number} = {{ path = '{path}', line = 'LEVEL=1', matching = '^LEVEL=' }}\n"));
+    }
+    let file = |round: u32| ("default/app/a.conf".to_owned(), round.to_string());
+    node.install(&[("default/services.toml".to_owned(), services), file(u32::MAX)]);
+    node.measure(&format!("an unrelated commit beside {edits} edits"), 5 * ROUNDS, |round| vec![file(round)]);
+}
+
 struct Node {
     agent: Agent,
     server: Server,
 }
 
 impl Node {
+    /// Without services of its own, the node is managed.
     fn start(services: &[String]) -> Self {
         let server = Server::start();
         let mut declared = String::new();
@@ -78,6 +98,7 @@ impl Node {
             ));
         }
         let mut agent = Agent::new(&server, &declared);
+        std::fs::write(agent.config.join("boot.toml"), format!("managed = {}", services.is_empty())).unwrap();
         agent.spawn();
         server.report("n1", server.head("default").revision, &[ReportState::Healthy]);
         ok(server.eccfg(&server.dir.path().join("operator")).args(["bootstrap", "--clustername", "default"]));

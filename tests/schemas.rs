@@ -37,10 +37,13 @@ impl Comparison {
         for (key, value) in &keys {
             assert!(value["description"].is_string(), "{path}{key} has no description");
             let below = format!("{path}{key}.");
-            if value["type"] == "object" {
+            if is_table(value) {
                 tables += self.compare(value, &below, &format!("{header}[{path}{key}]\n"));
             } else if value["items"]["type"] == "object" {
                 tables += self.compare(&value["items"], &below, &format!("{header}[[{path}{key}]]\n"));
+            } else if value["type"] == "object" {
+                let text = format!("{header}{key}.word = 'word'\n");
+                (self.gate)(text.as_bytes()).expect(&text);
             } else {
                 let text = format!("{header}{key} = {}\n", self.example(value));
                 (self.gate)(text.as_bytes()).expect(&text);
@@ -73,13 +76,18 @@ impl Comparison {
     }
 }
 
+/// False for a table whose keys the user chooses, and whose values are strings.
+fn is_table(value: &Value) -> bool {
+    value["type"] == "object" && value["additionalProperties"]["type"] != "string"
+}
+
 #[test]
 fn services_schema_agrees_with_the_gate() {
     let comparison = Comparison {
         schema: serde_json::from_str(SERVICES).unwrap(),
         gate: |data| services::check_source("default/services.toml", data),
     };
-    assert_eq!(comparison.compare(&comparison.schema, "", ""), 8);
+    assert_eq!(comparison.compare(&comparison.schema, "", ""), 9);
     let recipes = comparison.schema.pointer("/properties/service/additionalProperties/properties/use/examples");
     assert_eq!(recipes, Some(&json!(Recipes::default().names().unwrap())));
 }
@@ -108,7 +116,7 @@ impl Defaults {
         }
         let mut defaults = 0;
         for (key, value) in table["properties"].as_object().unwrap() {
-            if value["type"] == "object" {
+            if is_table(value) {
                 defaults += self.compare(value, &format!("{pointer}/{key}"));
             } else if value["items"]["type"] == "object" {
                 defaults += self.compare(&value["items"], &format!("{pointer}/{key}/0"));
@@ -117,7 +125,7 @@ impl Defaults {
                 explicit.pointer_mut(pointer).unwrap()[key] = default.clone();
                 assert_eq!(self.meaning_of(&explicit), self.meaning_of(&self.document), "{pointer}/{key}");
                 defaults += 1;
-            } else if value["type"] != "string" && value["type"] != "array" {
+            } else if value["type"] == "boolean" || value["type"] == "integer" || value["type"].is_null() {
                 let description = value["description"].as_str().unwrap();
                 assert!(description.contains(" Default: "), "{pointer}/{key} has no default");
             }

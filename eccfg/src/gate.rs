@@ -200,8 +200,14 @@ impl Directory<'_> {
         };
         // The servers' limits are not known here, so a file over the default ones is only a note.
         let former_trees = &Default::default();
-        let context =
-            gate::Context { nodes, limits: &limits, may_quote: true, was_accepted: &|_, _| true, former_trees };
+        let context = gate::Context {
+            nodes,
+            limits: &limits,
+            may_quote: true,
+            claims_revert: false,
+            was_accepted: &|_, _| true,
+            former_trees,
+        };
         check_tree(&tree, Reached { version, obstacle: None }, context).map_err(unreadable)
     }
 }

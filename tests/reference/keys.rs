@@ -26,7 +26,8 @@ fn sections(heading: &str, description: &str, prefix: &str, schema: &Value) -> S
         below += &sections(&heading, description, &format!("{path}."), inner);
         if !prefix.is_empty() {
             let anchor = path.to_lowercase().replace('.', "");
-            rows.push([format!("`{key}`"), "list of tables".into(), String::new(), format!("See [below](#{anchor}).")]);
+            let kind = if value["type"] == "array" { "list of tables" } else { "tables" };
+            rows.push([format!("`{key}`"), kind.into(), String::new(), format!("See [below](#{anchor}).")]);
         }
     }
     if rows.is_empty() {
@@ -38,7 +39,9 @@ fn sections(heading: &str, description: &str, prefix: &str, schema: &Value) -> S
 
 /// Returns the heading, the path and the schema of the table that a key opens, if it opens one.
 fn inner_table<'a>(path: &str, value: &'a Value) -> Option<(String, String, &'a Value)> {
-    if value["additionalProperties"].is_object() {
+    if value["additionalProperties"]["type"] == "string" {
+        None
+    } else if value["additionalProperties"].is_object() {
         Some((format!("`[{path}.NAME]`"), format!("{path}.NAME"), &value["additionalProperties"]))
     } else if value["items"]["type"] == "object" {
         Some((format!("`[[{path}]]`"), path.to_owned(), &value["items"]))
@@ -71,6 +74,7 @@ fn type_name(value: &Value) -> &str {
     }
     match value["type"].as_str().unwrap() {
         "array" => "list",
+        "object" => "table",
         other => other,
     }
 }

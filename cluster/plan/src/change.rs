@@ -15,7 +15,7 @@ use cluster_documents::{DocumentKind, Files, FilesError};
 use crate::daemons::DAEMONS;
 use crate::planner::{Node, Part};
 use crate::tree::{NodeTree, name_in_layer};
-use crate::{CLUSTER_FILE, DaemonDiff, Names, NodeSpec, PlanDiff, PlanError, Planner, Scope, ServiceDiff};
+use crate::{CLUSTER_FILE, DaemonDiff, Names, NodeSpec, PlanDiff, PlanError, Planner, Scope, ServiceDiff, blocks};
 
 /// A change of a subcluster's tree, with the nodes that get it.
 #[derive(Clone, Copy)]
@@ -98,6 +98,9 @@ impl<'a> Change<'a> {
         if has_other_layers {
             daemons = DAEMONS.to_vec();
         }
+        if self.may_redeclare {
+            scope.add_declared_paths(&after.services);
+        }
         scope.add_neighbours(&[before.services.as_slice(), &after.services].concat());
 
         let part = Part { scope: &scope, readable: self.changed, daemons: &daemons };
@@ -133,6 +136,9 @@ impl<'a> Change<'a> {
 
     fn touched(&self, node: &Node<'a>) -> Result<Scope, FilesError> {
         let mut scope = Scope::default();
+        let named = node.services.iter().flat_map(|service| service.blocks());
+        let touched = named.filter(|name| blocks::is_touched(&node.tree, name, self.changed));
+        scope.add(blocks::FROM, Rc::new(Names::Only(touched.map(str::to_owned).collect())));
         if node.services.iter().all(|service| service.declared.directories.is_empty()) {
             return Ok(scope);
         }

@@ -41,11 +41,19 @@ fn is_local(service: &Service) -> bool {
 fn find(services: &[ServicePlan<'_>]) -> BTreeMap<usize, Conflict> {
     let mut found = BTreeMap::new();
     let mut claims: BTreeMap<String, Claim<'_>> = BTreeMap::new();
+    let declared = declared_paths(services);
     for (index, plan) in services.iter().enumerate() {
         for file in plan.with_usage(Usage::Installed) {
             let Some(path) = file.path() else { continue };
             let claim = Claim { index, service: plan.service.name(), source: &file.source.path };
-            if let Some(finding) = leaving_link(file) {
+            if let Some((declared_path, other)) = with_parents(&path).find_map(|outer| declared.get_key_value(outer)) {
+                let other = *other;
+                // A file that the repository has let go may be edited.
+                if !file.source.is_left {
+                    let finding = declared_otherwise(&path, declared_path, &claim, &services[other].service);
+                    found.entry(index).or_insert(Conflict { finding, other });
+                }
+            } else if let Some(finding) = leaving_link(file) {
                 found.entry(index).or_insert(Conflict { finding, other: index });
             } else if let Some(first) = claims.get(&path) {
                 // Services may get their packages from the same source.
@@ -72,6 +80,25 @@ fn find(services: &[ServicePlan<'_>]) -> BTreeMap<usize, Conflict> {
         }
     }
     found
+}
+
+/// Returns the paths of all edits and links, each with the index of its service.
+fn declared_paths<'p>(services: &'p [ServicePlan<'_>]) -> BTreeMap<&'p str, usize> {
+    let mut paths = BTreeMap::new();
+    for (index, plan) in services.iter().enumerate() {
+        if let Some(declared) = plan.service.declared_files() {
+            paths.extend(declared.paths().into_iter().map(|path| (path, index)));
+        }
+    }
+    paths
+}
+
+/// `declared_path` is the file's path, or lies above it.
+fn declared_otherwise(path: &str, declared_path: &str, claim: &Claim<'_>, other: &Service) -> Finding {
+    let is_edited = other.declared_files().is_some_and(|declared| declared.is_edited(declared_path));
+    let key = if is_edited { "edits" } else { "links" };
+    let message = format!("{} installs {path}, and `{key}` of {} changes {declared_path}", claim.service, other.name());
+    Finding::whole(claim.source, message).with_hint(format!("delete this file, or that entry of `{key}`"))
 }
 
 fn shared_path(path: &str, first: &Claim<'_>, second: &Claim<'_>) -> Finding {

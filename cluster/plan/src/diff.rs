@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use cluster_documents::schema::declared_files::{DeclaredFiles, Edit};
 use cluster_documents::{DocumentKind, services};
 
 use crate::{DaemonPlan, FileKey, LayerPath, Plan, PlanError, PlannedFile, Service, ServicePlan, Usage, programs};
@@ -136,6 +137,37 @@ impl<'d, 'a> ServiceDiff<'d, 'a> {
         pairs.into_values().filter(|file| reach.includes(file)).collect()
     }
 
+    /// Returns the paths of the machine whose edits or link differ. A block that cannot be rendered counts as another one.
+    pub fn changed_declared_paths(&self) -> BTreeSet<&'d str> {
+        let before = self.before.and_then(|plan| plan.service.declared_files());
+        let after = self.after.and_then(|plan| plan.service.declared_files());
+        let mut paths: BTreeSet<&str> = before.into_iter().chain(after).flat_map(DeclaredFiles::paths).collect();
+        let Some((before, after)) = before.zip(after) else { return paths };
+        let mut blocks = self.files();
+        blocks.retain(|file| file.file().key.usage == Usage::Block && file.differs().unwrap_or(true));
+        let has_other_block = |edit: &Edit| blocks.iter().any(|file| edit.block() == Some(&file.file().key.name));
+        paths.retain(|path| {
+            before.links.get(*path) != after.links.get(*path)
+                || !before.edits_of(path).eq(after.edits_of(path))
+                || after.edits_of(path).any(has_other_block)
+        });
+        paths
+    }
+
+    /// Returns the changed edits and links of other services in the directories of this service's program.
+    pub(crate) fn guest_paths(&self) -> Vec<&'d str> {
+        let program = &self.service().declared;
+        let mut found = Vec::new();
+        if self.after.is_none() || !programs::is_program(program) {
+            return found;
+        }
+        for guest in self.diff.services() {
+            let is_inside = |path: &&str| programs::name_in_program(program, &guest.service().declared, path).is_some();
+            found.extend(guest.changed_declared_paths().into_iter().filter(is_inside));
+        }
+        found
+    }
+
     /// Returns the files of other services that may differ in the directories of this service's program.
     pub(crate) fn guest_files(&self) -> Vec<GuestFile<'a>> {
         let mut found = Vec::new();
@@ -163,6 +195,7 @@ impl<'d, 'a> ServiceDiff<'d, 'a> {
         let mut used = files.iter().filter(|file| file.file().key.usage != Usage::LeftOut);
         used.any(|file| file.differs().unwrap_or(true))
             || self.guest_files().iter().any(|guest| guest.file.differs().unwrap_or(true))
+            || !self.guest_paths().is_empty()
     }
 }
 

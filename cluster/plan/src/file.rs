@@ -10,8 +10,8 @@ use cluster_documents::secrets::Reference;
 use cluster_documents::{FileKind, Finding};
 use cluster_templates::{LayerFile, PlannedContent, RevealedBytes};
 
-use crate::PlanError;
 use crate::tree::NodeTree;
+use crate::{Patterns, PlanError, Service};
 
 /// What a service does with a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +22,8 @@ pub enum Usage {
     LeftOut,
     /// The service reads it in the working copy, because `paths` names it. It is never rendered.
     Read,
+    /// An edit keeps it as a block in a file of the machine.
+    Block,
 }
 
 /// A file of an installed directory, in whichever layer has it.
@@ -37,7 +39,7 @@ pub struct LayerPath {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileKey {
     pub usage: Usage,
-    /// The directory of the layers. Empty for a file that is read.
+    /// The directory of the layers. Empty for a file that is read, and for a block.
     pub from: String,
     /// Below that directory, and without `.j2`. For a file that is read: its path in the working copy.
     pub name: String,
@@ -79,6 +81,19 @@ impl<'a> PlannedFile<'a> {
         self.destination.as_ref().map(|destination| format!("{}/{}", destination.to, self.key.name))
     }
 
+    /// Whether a service is still responsible for the place of this former file. Only then does the agent remove the file.
+    pub(crate) fn is_covered_by(&self, service: &Service) -> bool {
+        if matches!(self.key.usage, Usage::Read | Usage::Block) {
+            return true;
+        }
+        let former_place = self.destination.as_ref().map(|destination| &destination.to);
+        service.declared.directories.iter().any(|directory| {
+            let place = directory.destination.as_ref().map(|destination| &destination.to);
+            let is_named = directory.files.as_ref().is_none_or(|files| Patterns::default().any(files, &self.key.name));
+            directory.from == self.key.from && place == former_place && is_named
+        })
+    }
+
     pub fn is_template(&self) -> bool {
         self.key.usage != Usage::Read && self.source.is_template()
     }
@@ -97,7 +112,11 @@ impl<'a> PlannedFile<'a> {
             let data = self.tree.files.read(&self.source.path)?.unwrap_or_default();
             return Ok(PlannedContent { data, secrets: Vec::new() });
         }
-        self.tree.evaluate(|renderer| renderer.planned(&self.source))
+        let content = self.tree.evaluate(|renderer| renderer.planned(&self.source))?;
+        if self.key.usage == Usage::Block {
+            crate::blocks::check(&self.source.path, &content)?;
+        }
+        Ok(content)
     }
 
     /// Returns its permissions on the machine. `None` for a link, an absent file, and an unknown destination.

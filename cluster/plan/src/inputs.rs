@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use cluster_api::spec::DeclaredService;
-use cluster_documents::{Files, SearchPath};
+use cluster_documents::{Files, FilesError, SearchPath};
 use cluster_templates::FILE_RULES;
 
 use crate::control::data::DataNames;
 use crate::control::working_copy::ReadPaths;
+use crate::error::unless_mistake;
 use crate::listing::is_shared;
 use crate::tree::NodeTree;
 use crate::{CLUSTER_FILE, Names, PlanError, PlannedFile, Planner, Usage};
@@ -55,6 +56,22 @@ impl<'a> Inputs<'a> {
                 }
             }
         }
+        Ok(found)
+    }
+
+    /// Returns those of `sources` that a block is made of on a node, and those of `inputs` that it depends on. A block with a
+    /// mistake has none.
+    pub fn of_block(
+        &self,
+        node: &str,
+        name: &str,
+        sources: &BTreeSet<String>,
+        inputs: &BTreeSet<String>,
+    ) -> Result<Vec<String>, FilesError> {
+        let file = unless_mistake(crate::blocks::file(&self.planner.tree(node, self.subcluster), name))?;
+        let Some(file) = file else { return Ok(Vec::new()) };
+        let mut found = sources_among(node, &file, inputs);
+        found.extend(sources.get(&file.source.path).cloned());
         Ok(found)
     }
 

@@ -17,6 +17,7 @@
 //! Non-goals: git, accounts, and the machine. Owners stay names here.
 
 pub mod adoption;
+mod blocks;
 mod change;
 mod conflicts;
 pub mod control;
@@ -52,6 +53,7 @@ pub use conflicts::stays_inside;
 pub use diff::{DaemonDiff, FileDiff, PlanDiff, ServiceDiff};
 pub use error::PlanError;
 pub use file::{FileKey, LayerPath, PlannedFile, Usage, executable_mode};
+pub use gate::essential::is_essential;
 pub use impact::Impact;
 pub use patterns::Patterns;
 pub use plan::{DaemonPlan, Files as PlannedFiles, Plan, ServicePlan, Settings};

@@ -169,7 +169,7 @@ pub fn text_of(files: &[PlannedFile<'_>], asked: &str) -> Result<Vec<u8>, PlanEr
 }
 
 /// Returns the file or the template that the node's layers have for a name, before any rules.
-fn most_specific(tree: &NodeTree<'_>, name: &str) -> Result<Option<LayerFile>, PlanError> {
+pub(crate) fn most_specific(tree: &NodeTree<'_>, name: &str) -> Result<Option<LayerFile>, PlanError> {
     for layer in tree.layers.directories() {
         let template = format!("{layer}/{name}{EXTENSION}");
         if let Some(kind @ FileKind::File { .. }) = tree.files.kind(&template)? {

@@ -42,6 +42,13 @@ pub struct ServicePlan<'a> {
     pub(crate) tree: Rc<NodeTree<'a>>,
 }
 
+impl Plan<'_> {
+    /// Whether a service edits this file of the machine.
+    pub(crate) fn edits(&self, path: &str) -> bool {
+        self.services.iter().filter_map(|plan| plan.service.declared_files()).any(|declared| declared.is_edited(path))
+    }
+}
+
 impl<'a> ServicePlan<'a> {
     /// Returns the files with this usage. A service whose plan cannot be made has none.
     pub fn with_usage(&self, usage: Usage) -> impl Iterator<Item = &Rc<PlannedFile<'a>>> {

@@ -16,7 +16,7 @@ use crate::services::Catalog;
 use crate::tree::NodeTree;
 use crate::{
     DaemonPlan, FileKey, LayerPath, Names, NodeSpec, Patterns, Plan, PlanError, PlannedFile, PlannedFiles, Scope,
-    Service, ServicePlan, Settings, Usage, conflicts,
+    Service, ServicePlan, Settings, Usage, blocks, conflicts,
 };
 
 /// A tree that is laid out like a working copy.
@@ -211,6 +211,10 @@ impl<'a> Planner<'a> {
             let Some(names) = part.scope.of(&directory.from) else { continue };
             let repetition = directories[..index].iter().filter(|earlier| earlier.from == directory.from).count();
             files.extend(self.directory_files(tree, directory, repetition, names)?);
+        }
+        let planned_blocks = part.scope.of(blocks::FROM);
+        for name in service.blocks().filter(|name| planned_blocks.is_some_and(|names| names.contains(name))) {
+            files.push(blocks::file(tree, name)?);
         }
         Ok(files.into_iter().map(|file| (file.key.clone(), Rc::new(file))).collect())
     }

@@ -9,7 +9,7 @@ use cluster_api::spec::InstalledDirectory;
 use cluster_templates::{FILE_RULES, RULES_FILE, rendered_name};
 
 use crate::tree::{NodeTree, below, is_within, name_in_layer};
-use crate::{PlanError, Service};
+use crate::{PlanError, Service, blocks};
 
 /// Names in one directory of the layers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,15 @@ pub enum Names {
 /// The touched names, by directory of the layers. A directory without any is missing.
 #[derive(Debug, Clone, Default)]
 pub struct Scope(BTreeMap<String, Rc<Names>>);
+
+impl Names {
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(names) => names.contains(name),
+        }
+    }
+}
 
 impl Scope {
     pub fn of(&self, from: &str) -> Option<&Names> {
@@ -44,6 +53,18 @@ impl Scope {
     pub(crate) fn add_service(&mut self, service: &Service) {
         for from in service.declared.sources() {
             self.add(from, Rc::new(Names::All));
+        }
+        self.add(blocks::FROM, Rc::new(Names::Only(service.blocks().map(str::to_owned).collect())));
+    }
+
+    /// Adds the names that would be installed at a path which one of the services edits, or makes a link.
+    pub(crate) fn add_declared_paths(&mut self, services: &[Rc<Service>]) {
+        let declared = services.iter().filter_map(|service| service.declared_files());
+        let paths: Vec<&str> = declared.flat_map(|declared| declared.paths()).collect();
+        for directory in services.iter().flat_map(|service| &service.declared.directories) {
+            let Some(destination) = &directory.destination else { continue };
+            let names = paths.iter().filter_map(|path| below(path, &destination.to));
+            self.add(&directory.from, Rc::new(Names::Only(names.map(str::to_owned).collect())));
         }
     }
 

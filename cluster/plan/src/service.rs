@@ -3,6 +3,7 @@
 use cluster_api::spec::{Declarations, DeclaredBy, DeclaredService, Destination, InstalledDirectory};
 use cluster_documents::recipes;
 use cluster_documents::schema::agent::{self, Install};
+use cluster_documents::schema::declared_files::DeclaredFiles;
 use cluster_documents::services::Entry;
 
 /// What is known about a service.
@@ -43,6 +44,16 @@ impl Service {
             services.push(Self { declared, entry: None });
         }
         services
+    }
+
+    /// Returns its edits and links, if the tree declares it.
+    pub fn declared_files(&self) -> Option<&DeclaredFiles> {
+        self.entry.as_ref().map(|entry| &entry.service.declared_files).filter(|declared| !declared.is_empty())
+    }
+
+    /// Returns the names of its blocks in the layers.
+    pub fn blocks(&self) -> impl Iterator<Item = &str> {
+        self.declared_files().into_iter().flat_map(DeclaredFiles::blocks)
     }
 
     /// Whether it stands for the `sources` of a service.

@@ -20,7 +20,14 @@ pub fn check_for(proposal: &Proposal<'_>, limits: &GateLimits, may_quote: bool) 
     let nodes = &specs(&proposal.nodes);
     gate::check(
         proposal,
-        Context { nodes, limits, may_quote, was_accepted: &|_, _| false, former_trees: &Default::default() },
+        Context {
+            nodes,
+            limits,
+            may_quote,
+            claims_revert: false,
+            was_accepted: &|_, _| false,
+            former_trees: &Default::default(),
+        },
     )
 }
 
@@ -30,7 +37,14 @@ pub fn check_tree(tree: &Tree<'_>, limits: &GateLimits) -> Result<Report, FilesE
     gate::check_tree(
         tree,
         Reached::newest(),
-        Context { nodes, limits, may_quote: true, was_accepted: &|_, _| false, former_trees: &Default::default() },
+        Context {
+            nodes,
+            limits,
+            may_quote: true,
+            claims_revert: false,
+            was_accepted: &|_, _| false,
+            former_trees: &Default::default(),
+        },
     )
 }
 

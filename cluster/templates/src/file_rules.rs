@@ -29,6 +29,7 @@ struct Raw {
     when: Option<String>,
     mode: Option<FileMode>,
     absent: Option<bool>,
+    leave: Option<bool>,
     install: Option<bool>,
 }
 
@@ -43,6 +44,8 @@ pub struct Rule {
     mode: Option<u32>,
     /// Where `absent = true` is written.
     pub absent: Option<Snippet>,
+    /// Where `leave = true` is written.
+    pub leave: Option<Snippet>,
     is_installed: bool,
 }
 
@@ -72,6 +75,7 @@ impl Rule {
                 when: snippet("when", raw.when),
                 mode: raw.mode.map(|mode| mode.0),
                 absent: snippet("absent", raw.absent.unwrap_or(false).then(String::new)),
+                leave: snippet("leave", raw.leave.unwrap_or(false).then(String::new)),
                 is_installed: raw.install.unwrap_or(true),
                 key: Snippet::new(&table.file, table.key_at, key),
             };
@@ -90,7 +94,15 @@ impl Rule {
         if self.mode.is_some_and(|mode| mode > 0o777 || mode & 0o400 == 0) {
             return Some(self.key.finding("the mode must be at most 0777, and let the owner read"));
         }
+        if let (Some(leave), Some(_)) = (&self.leave, &self.absent) {
+            return Some(leave.finding("a file cannot both be absent and be left to the machine"));
+        }
         invalid_name(&self.key.text, &self.key)
+    }
+
+    /// Where the key is written by which the node gets no file.
+    pub fn without_file(&self) -> Option<&Snippet> {
+        self.absent.as_ref().or(self.leave.as_ref())
     }
 
     /// The name that its file would have without it.
@@ -147,10 +159,12 @@ impl Renderer<'_> {
         // All sources are taken out first, so that the order of the rules decides no collision.
         let mut made = Vec::new();
         for rule in rules.iter() {
-            let file = match &rule.absent {
-                Some(absent) => Some(LayerFile {
+            self.refuse_left(rule, set.get(rule.source()))?;
+            let file = match rule.without_file() {
+                Some(key) => Some(LayerFile {
                     is_absent: true,
-                    ..LayerFile::new(absent.file.clone(), FileKind::File { executable: false })
+                    is_left: rule.leave.is_some(),
+                    ..LayerFile::new(key.file.clone(), FileKind::File { executable: false })
                 }),
                 None => set.remove(rule.source()).map(|file| LayerFile { mode: rule.mode, ..file }),
             };
@@ -161,9 +175,9 @@ impl Renderer<'_> {
             }
             let each = rule.each.clone().map(std::sync::Arc::new);
             for (name, index) in self.names(rule)? {
-                if rule.absent.is_some() && name == rule.source() {
+                if rule.without_file().is_some() && name == rule.source() {
                     set.remove(&name);
-                } else if rule.absent.is_some() && rule.when.is_none() {
+                } else if rule.without_file().is_some() && rule.when.is_none() {
                     set.remove(rule.source());
                 }
                 made.push((
@@ -186,6 +200,20 @@ impl Renderer<'_> {
             }
         }
         Ok(())
+    }
+
+    /// A rule with `leave` overrides the files of less specific layers. Any other file would silently have no effect.
+    fn refuse_left(&self, rule: &Rule, file: Option<&LayerFile>) -> Result<(), ConfError> {
+        let (Some(leave), Some(file)) = (&rule.leave, file) else { return Ok(()) };
+        let layers = self.conf.search_path().directories();
+        let rank = |path: &str| layers.iter().position(|layer| path.split('/').next() == Some(layer));
+        if rank(&file.path) > rank(&leave.file) {
+            return Ok(());
+        }
+        let Finding { file: rules, line, .. } = leave.finding("");
+        let message = format!("{} is no longer managed, because {rules}:{line} has `leave = true`", rule.source());
+        let hint = "to manage the file again, delete that rule; otherwise run `eccfg forget` for this file too";
+        Err(refused(Finding::whole(&file.path, message).with_hint(hint)))
     }
 
     fn names(&self, rule: &Rule) -> Result<Names, ConfError> {

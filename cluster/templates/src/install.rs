@@ -24,19 +24,21 @@ pub struct LayerFile {
     pub mode: Option<u32>,
     /// The node must not have a file of this name. `path` is that of the `.files.toml` that says so.
     pub is_absent: bool,
+    /// With `is_absent`: the repository has no file for this name, and what the machine has there stays.
+    pub is_left: bool,
     pub item: Option<Item>,
 }
 
 impl LayerFile {
     pub fn new(path: String, kind: FileKind) -> Self {
-        Self { path, kind, mode: None, is_absent: false, item: None }
+        Self { path, kind, mode: None, is_absent: false, is_left: false, item: None }
     }
 
     /// Whether two files differ at most in their source and their content.
     pub fn is_installed_like(&self, other: &Self) -> bool {
         // A new field does not compile until it is decided whether it counts.
-        let Self { kind, mode, is_absent, path: _, item: _ } = self;
-        *kind == other.kind && *mode == other.mode && *is_absent == other.is_absent
+        let Self { kind, mode, is_absent, is_left, path: _, item: _ } = self;
+        *kind == other.kind && *mode == other.mode && *is_absent == other.is_absent && *is_left == other.is_left
     }
 
     /// True if the file is rendered for each node. A link is none, whatever its name.

@@ -2,8 +2,11 @@
 //! and the commands that check and reload them. It is never read from a repository. `services.toml` has the same
 //! keys, for machines that have agreed to it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use super::declared_files::{self, DeclaredFiles, RawEdit};
 use super::prerequisites::{self, OnRemoval, Prerequisites, RawDirectory, RawSetup, RawUser};
 use super::values::{FileMode, PathGlob};
 use super::{Checker, Context, DocumentKind, Schema};
@@ -40,6 +43,8 @@ pub struct RawService {
     pub r#use: Option<String>,
     pub paths: Option<Vec<PathGlob>>,
     pub install: Option<Vec<RawInstall>>,
+    pub edits: Option<BTreeMap<String, RawEdit>>,
+    pub links: Option<BTreeMap<String, String>>,
     pub check: Option<Vec<String>>,
     pub reload: Option<Vec<String>>,
     pub verify: Option<Vec<String>>,
@@ -96,6 +101,8 @@ pub struct Service {
     pub paths: Vec<PathGlob>,
     /// The files that are installed where the service reads them.
     pub install: Vec<Install>,
+    /// For a service of `services.toml`: its edits and links.
+    pub declared_files: DeclaredFiles,
     /// argv that validates the staged tree before the exchange.
     pub check: Option<Vec<String>>,
     /// argv that makes the service read its files again.
@@ -202,7 +209,8 @@ impl Schema for Agent {
     type Raw = RawAgent;
 
     fn complete(document: &mut Document) -> Result<(), Findings> {
-        crate::recipes::complete(document)
+        crate::recipes::complete(document)?;
+        declared_files::refuse_in_agent_toml(document)
     }
 
     fn resolve(raw: RawAgent, _: &Context<'_>, check: &mut Checker<'_>) -> Self {
@@ -216,6 +224,7 @@ impl Schema for Agent {
             services.push(service);
         }
         check_whole_directories(&services, check);
+        declared_files::check_owners(&services, check);
         check_order(&services, check);
         prerequisites::check_removals(&services, check);
         Self { services, existing: raw.existing.unwrap_or_default() }
@@ -236,16 +245,19 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
     check_words(raw.units.as_deref(), "unit", ":-._@\\", &path.key("units"), check);
     let has_software =
         !prerequisites.is_empty() || raw.packages.iter().chain(&raw.units).any(|names| !names.is_empty());
+    let declared_files = declared_files::resolve(&raw, path, check);
+    // An empty table counts too, because deleting the last edit or link leaves one.
+    let has_files = raw.edits.is_some() || raw.links.is_some() || raw.install.iter().any(|entries| !entries.is_empty());
     let entries = raw.install.unwrap_or_default().into_iter().enumerate();
     let install: Vec<_> =
         entries.map(|(index, raw)| resolve_install(raw, &path.key("install").index(index), check)).collect();
     let paths = raw.paths.unwrap_or_default();
     let has_steps = raw.check.is_some() || raw.reload.is_some() || raw.verify.is_some();
     // A service that is only watched needs no files.
-    if paths.is_empty() && install.is_empty() && !has_software && (has_steps || raw.health.is_none()) {
-        check.missing(path, "paths");
+    if paths.is_empty() && !has_files && !has_software && (has_steps || raw.health.is_none()) {
+        declared_files::refuse_without_files(path, check);
     }
-    if !has_steps && raw.health.is_none() && install.is_empty() && !has_software {
+    if !has_steps && raw.health.is_none() && !has_files && !has_software {
         check.refuse(path, "a service needs at least one of install, check, reload, verify and health");
     }
     for (key, argv) in [("check", &raw.check), ("reload", &raw.reload), ("verify", &raw.verify)] {
@@ -272,6 +284,7 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         name: raw.name.unwrap_or_default(),
         paths,
         install,
+        declared_files,
         check: raw.check,
         reload: raw.reload,
         verify: raw.verify,

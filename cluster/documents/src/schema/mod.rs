@@ -10,6 +10,8 @@ pub mod boot;
 pub mod cidr;
 pub mod cluster;
 pub mod console_certificate;
+#[doc(hidden)]
+pub mod declared_files;
 pub mod duravip;
 pub mod eccfg;
 pub mod ecconfigd;

@@ -28,11 +28,12 @@ use crate::{
 pub type Rule = fn(&Judge<'_>, &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError>;
 
 /// The first rule that objects decides.
-pub const RULES: [Rule; 7] = [
+pub const RULES: [Rule; 8] = [
     declarations_stay,
     read_files_of_commands_stay,
     installed_files_of_commands_stay,
     guest_files_of_commands_stay,
+    blocks_stay,
     controlled_keys_of_daemons_stay,
     protecting_lists_stay,
     files_with_secrets_stay,
@@ -119,7 +120,9 @@ pub fn installed_files_of_commands_stay(judge: &Judge<'_>, case: &Case<'_, '_>) 
         if let Some(error) = service.former_error().or(service.error()) {
             return Ok(case.doubts(&declared.name, cause_of(error)?, FAILS));
         }
-        for file in service.files().iter().filter(|file| file.file().key.usage != Usage::Read) {
+        for file in
+            service.files().iter().filter(|file| matches!(file.file().key.usage, Usage::Installed | Usage::LeftOut))
+        {
             let source = &file.file().source.path;
             match judge.compare_file(file, |side| judge.data.includes(declared, side))? {
                 Outcome::Harmless => {}
@@ -148,6 +151,28 @@ fn guest_files_of_commands_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Resul
                 Outcome::Harmless => {}
                 Outcome::Differs => return Ok(case.differs(&program.name, source)),
                 Outcome::Unknown(doubt) => return Ok(case.doubts(&program.name, source, doubt)),
+            }
+        }
+    }
+    Ok(Verdict::Free)
+}
+
+/// A block may go into any file of the machine, whatever its service says about its own files.
+pub fn blocks_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError> {
+    for service in case.diff.services().into_iter().filter(|service| service.service().blocks().next().is_some()) {
+        let name = service.service().name();
+        if let Some(error) = service.former_error().or(service.error()) {
+            return Ok(case.doubts(name, cause_of(error)?, FAILS));
+        }
+        for file in service.files().iter().filter(|file| file.file().key.usage == Usage::Block) {
+            let source = &file.file().source.path;
+            if judge.is_out_of_time() {
+                return Ok(case.doubts(name, source, OUT_OF_TIME));
+            }
+            match unless_mistake(file.differs())? {
+                Some(false) => {}
+                Some(true) => return Ok(case.differs(name, source)),
+                None => return Ok(case.doubts(name, source, FAILS)),
             }
         }
     }

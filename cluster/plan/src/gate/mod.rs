@@ -24,6 +24,7 @@ mod content;
 mod costly;
 mod density;
 mod duplicates;
+pub(crate) mod essential;
 mod keys;
 mod layers;
 mod logins;
@@ -200,6 +201,8 @@ pub struct Context<'a> {
     pub limits: &'a GateLimits,
     /// Without it, the report does not say why a template fails: that can show any of its inputs.
     pub may_quote: bool,
+    /// The change calls itself a revert. Then a deleted file gives way to the one that the machine had before.
+    pub claims_revert: bool,
     pub was_accepted: WasAccepted<'a>,
     /// The trees before the change, by repository, where [`ProposedRepo::before`] has moved files at their new paths.
     pub former_trees: &'a BTreeMap<String, &'a dyn Files>,

@@ -13,6 +13,7 @@ use cluster_api::units::HumanDuration;
 use cluster_documents::{Findings, MemoryFiles, Mounted, Overlay};
 use cluster_templates::{FILE_RULES, RULES_FILE, rendered_name};
 
+use super::essential;
 use super::nodes::in_repo;
 use super::rendered::RenderedSyntax;
 use super::{Collector, Context, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRepo};
@@ -20,14 +21,14 @@ use crate::change::may_redeclare;
 use crate::error::unless_mistake;
 use crate::listing::Listings;
 use crate::tree::below;
-use crate::{Change, Comparison, FileDiff, Names, NodeSpec, PlanError, PlannedFile, Usage};
+use crate::{Change, Comparison, FileDiff, Names, NodeSpec, PlanDiff, PlanError, PlannedFile, Service, Usage};
 
 pub(super) fn check(
     proposal: &Proposal<'_>,
     context: Context<'_>,
     collector: &mut Collector,
 ) -> Result<(), FilesError> {
-    let Context { nodes, limits, former_trees, .. } = context;
+    let Context { nodes, limits, former_trees, claims_revert, .. } = context;
     let budget = Budget { begun: Instant::now(), time: limits.render_time };
     let nothing = MemoryFiles::default();
     let no_global = ProposedRepo { files: &nothing, before: None, changes: Vec::new() };
@@ -55,6 +56,7 @@ pub(super) fn check(
             comparison,
             // With other layers or services, every file may be another one.
             meanwhile: meanwhile.filter(|paths| !may_redeclare(paths)),
+            claims_revert,
             budget: &budget,
             syntax: RenderedSyntax::new(own.files, global.files),
             whole_directories: Listings::default(),
@@ -154,6 +156,7 @@ struct Checker<'a> {
     comparison: Comparison<'a>,
     /// What others have changed since this change was accepted. Only what both affect is checked again.
     meanwhile: Option<BTreeSet<String>>,
+    claims_revert: bool,
     budget: &'a Budget,
     syntax: RenderedSyntax<'a>,
     whole_directories: Listings,
@@ -191,12 +194,17 @@ impl<'a> Checker<'a> {
     /// Reports the services of a node whose files cannot be listed. Returns the templates to render for the others.
     fn check_lists(&mut self, change: &Change<'a>, spec: &'a NodeSpec) -> Result<Vec<Template<'a>>, FilesError> {
         let mut templates = Vec::new();
-        for service in change.diff_or_whole(spec)?.services() {
+        let diff = change.diff_or_whole(spec)?;
+        for service in diff.services() {
             if let Some(error) = service.error() {
                 self.add(&spec.name, error.findings()?.clone(), service.known_error())?;
             }
             let files = service.files();
             self.note_broken_directories(&spec.name, &files)?;
+            if service.after.is_some() && service.error().is_none() {
+                self.check_removals(&spec.name, &diff, service.service(), &files)?;
+                self.check_blocks(&spec.name, &files)?;
+            }
             for FileDiff { before, after } in files {
                 let Some(after) = after.filter(|file| file.key.usage == Usage::Installed && file.is_template()) else {
                     continue;
@@ -207,6 +215,34 @@ impl<'a> Checker<'a> {
             }
         }
         Ok(templates)
+    }
+
+    fn check_removals(
+        &mut self,
+        node: &'a str,
+        diff: &PlanDiff<'a>,
+        service: &Service,
+        files: &[FileDiff<'a>],
+    ) -> Result<(), FilesError> {
+        if self.claims_revert {
+            return Ok(());
+        }
+        for file in files.iter().filter(|file| file.file().key.usage == Usage::Installed) {
+            if let Some(finding) = essential::left_secret(file)?.or_else(|| essential::deletion(diff, service, file)) {
+                self.add(node, finding.into(), None)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_blocks(&mut self, node: &'a str, files: &[FileDiff<'a>]) -> Result<(), FilesError> {
+        for FileDiff { before, after } in files.iter().filter(|file| file.file().key.usage == Usage::Block) {
+            if let Some(error) = after.as_ref().and_then(|block| block.content().err()) {
+                let former = before.as_ref().and_then(|block| block.content().err());
+                self.add(node, error.findings()?.clone(), former.as_ref())?;
+            }
+        }
+        Ok(())
     }
 
     /// A changed file does not arrive while another name of its directory has a mistake. That is worth a note.

@@ -196,12 +196,15 @@ impl Checker<'_> {
     /// A rule may be about a file that only some layers have. If none has it, its name is misspelt.
     fn file_rules(&self, document: Document, directory: &str) -> Result<Vec<Finding>, ConfError> {
         let (rules, paths) = (Rule::all(&Effective::from_document(document))?, self.files.list("")?);
+        if let Some(leave) = rules.iter().find_map(|rule| rule.leave.as_ref()) {
+            self.require(Feature::MachineFiles, "rules with `leave`", &leave.file)?;
+        }
         let mut known = BTreeSet::new();
         for name in paths.iter().filter_map(|path| path.split_once('/')?.1.strip_prefix(directory)) {
             known.insert(rendered_name(name).unwrap_or(name));
             known.extend(name.match_indices('/').map(|(end, _)| &name[..end]));
         }
-        let unused = rules.iter().filter(|rule| rule.absent.is_none() && !known.contains(rule.source()));
+        let unused = rules.iter().filter(|rule| rule.without_file().is_none() && !known.contains(rule.source()));
         Ok(unused
             .map(|rule| {
                 rule.key.finding(format!("no layer has {directory}{}, so this table has no effect", rule.key.text))

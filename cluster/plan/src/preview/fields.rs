@@ -1,6 +1,7 @@
 //! What previews of a change show beside the contents of files. A field that is added here appears in all of them.
 //! Only files that differ get here, so a field has to follow from the `source` or the `destination` of its file.
 
+use cluster_documents::location::quoted_key;
 use cluster_documents::schema::agent::{self, Install};
 use cluster_documents::schema::prerequisites::OnRemoval;
 use cluster_documents::services::Metrics;
@@ -24,7 +25,7 @@ pub(super) enum Field {
 /// Returns the properties of a file.
 pub(super) fn file_fields(file: &PlannedFile<'_>) -> Result<Vec<Field>, PlanError> {
     let mut fields = Vec::new();
-    if file.source.is_absent {
+    if file.source.is_absent && !file.source.is_left {
         fields.push(Field::Absent);
     }
     if let Some(path) = file.path() {
@@ -52,6 +53,7 @@ fn service_keys(service: &agent::Service) -> Table {
         name: _,
         paths,
         install,
+        declared_files,
         check,
         reload,
         verify,
@@ -74,6 +76,13 @@ fn service_keys(service: &agent::Service) -> Table {
     put(&mut keys, "units", units.clone());
     put_list(&mut keys, "after", after.clone());
     put_list(&mut keys, "install", install.iter().map(install_keys).collect());
+    for edit in &declared_files.edits {
+        let key = format!("edits.{}", quoted_key(&edit.name));
+        put(&mut keys, &key, Some(Table::try_from(edit).expect("an edit has only strings")));
+    }
+    for (path, target) in &declared_files.links {
+        put(&mut keys, &format!("links.{}", quoted_key(path)), Some(target.as_str()));
+    }
     put_list(&mut keys, "paths", texts(paths));
     put_list(&mut keys, "data", texts(data));
     put(&mut keys, "runs_commands", Some(*runs_commands));
@@ -122,7 +131,7 @@ fn put_list(keys: &mut Table, key: &str, values: Vec<impl Into<Value>>) {
 pub(super) fn settings_text<'p, 'a: 'p>(services: impl Iterator<Item = &'p ServicePlan<'a>>) -> String {
     let mut text = String::new();
     for entry in services.filter_map(|plan| plan.service.entry.as_ref()) {
-        text.push_str(&format!("[service.{}]\n", cluster_documents::location::quoted_key(&entry.service.name)));
+        text.push_str(&format!("[service.{}]\n", quoted_key(&entry.service.name)));
         for (key, value) in service_keys(&entry.service) {
             text.push_str(&format!("{key} = {value}\n"));
         }

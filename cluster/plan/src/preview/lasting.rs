@@ -51,6 +51,9 @@ fn removal(service: &agent::Service) -> String {
         retirement(service)
     } else {
         staying.insert(0, "its files without secrets".to_owned());
+        if !service.declared_files.is_empty() {
+            staying.insert(1, "its edits and links".to_owned());
+        }
         format!("forgets {name}, which keeps running and stays enabled unless this reverts its first installation")
     };
     let mut remark = format!("{effect}. What stays: {}", staying.join(", "));

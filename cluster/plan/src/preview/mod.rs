@@ -4,6 +4,7 @@
 //!
 //! Invariant: no item has a private key.
 
+mod declared;
 mod fields;
 mod lasting;
 
@@ -18,7 +19,7 @@ use crate::gate::is_new_mistake;
 use crate::reload::{UnitReload, managed_units, recipe_of};
 use crate::secrets::Refusals;
 use crate::{
-    Comparison, FileDiff, Patterns, PlanDiff, PlanError, PlannedFile, Service, ServiceDiff, ServicePlan, Usage, impact,
+    Comparison, FileDiff, PlanDiff, PlanError, PlannedFile, Service, ServiceDiff, ServicePlan, Usage, impact,
     private_keys,
 };
 
@@ -148,10 +149,16 @@ impl Preview {
                 }
             }
             (Some(after), None) => {
+                let (released, files): (Vec<_>, Vec<_>) =
+                    service.files().into_iter().partition(|file| is_released(diff, file));
                 let items = self.items.len();
-                self.add_files(comparison, &service.files(), after)?;
+                self.add_files(comparison, &files, after)?;
+                self.items.extend(declared::items(service));
                 if self.items.len() > items {
-                    self.actions.extend(action_of(service));
+                    self.actions.extend(action_of(service, &files));
+                }
+                for file in released.iter().filter_map(|file| file.before.as_deref()) {
+                    self.add_abandoned(file);
                 }
             }
         }
@@ -164,18 +171,18 @@ impl Preview {
     /// Adds a service in whose directory the files of other services change. Follows those services.
     fn add_program(&mut self, service: ServiceDiff<'_, '_>) {
         let program = service.service().name();
+        let mut names: Vec<String> = service.guest_paths().into_iter().map(str::to_owned).collect();
         for guest in service.guest_files() {
             let file = guest.file.file();
-            if !file.path().is_some_and(|path| self.written.contains_key(&path)) {
-                continue;
-            }
-            let name = file.name();
+            names.extend(file.path().filter(|path| self.written.contains_key(path)).map(|_| file.name()));
+        }
+        for name in names {
             for item in self.items.iter_mut().filter(|item| item.name == name) {
                 item.remarks.push(format!("is in the directory of {program}, which is checked and reloaded with it"));
             }
             self.services.push(program.to_owned());
             if !self.actions.iter().any(|action| action.service == program) {
-                self.actions.extend(action_of(service));
+                self.actions.extend(action_of(service, &[]));
             }
         }
     }
@@ -188,7 +195,7 @@ impl Preview {
         plan: &ServicePlan<'_>,
     ) -> Result<(), FilesError> {
         for file in files.iter().filter(|file| file.file().key.usage != Usage::LeftOut) {
-            let is_covered = plan.service.is_sources() || is_still_covered(file.file(), &plan.service);
+            let is_covered = plan.service.is_sources() || file.file().is_covered_by(&plan.service);
             if file.after.is_none() && !is_covered && !has_secret(file.file()) {
                 self.add_abandoned(file.file());
             } else {
@@ -299,7 +306,7 @@ impl Preview {
 }
 
 /// Returns what the agent does to a service whose files change. The commands of `agent.toml` are not known.
-fn action_of(diff: ServiceDiff<'_, '_>) -> Option<Action> {
+fn action_of(diff: ServiceDiff<'_, '_>, files: &[FileDiff<'_>]) -> Option<Action> {
     let service = diff.service();
     let declared = &service.entry.as_ref()?.service;
     let reload = declared.reload.as_deref().unwrap_or_default();
@@ -312,30 +319,24 @@ fn action_of(diff: ServiceDiff<'_, '_>) -> Option<Action> {
     } else {
         UnitReload::parse(reload).and_then(|command| Verb::of_systemctl(&command.verb)).unwrap_or(Verb::Reload)
     };
-    let files = diff.files();
     let leaving = files.iter().filter(|file| file.after.is_none()).map(FileDiff::file);
-    let removed = leaving.filter(|file| !file.source.is_absent && is_still_covered(file, service));
+    let removed = leaving.filter(|file| !file.source.is_absent && file.is_covered_by(service));
     let paths = removed.filter(|file| file.key.usage == Usage::Installed).filter_map(PlannedFile::path);
     Some(Action::new(service.name(), verb, paths.collect()))
+}
+
+/// Whether the repository has no file for a path any more, and the machine keeps the one that it has.
+fn is_released(diff: &PlanDiff<'_>, file: &FileDiff<'_>) -> bool {
+    match &file.after {
+        Some(after) => after.source.is_left,
+        None => file.file().source.is_left || file.file().path().is_some_and(|path| diff.after.edits(&path)),
+    }
 }
 
 /// The agent leaves no such file behind.
 fn has_secret(file: &PlannedFile<'_>) -> bool {
     let is_rendered = file.key.usage == Usage::Installed && file.is_template() && !file.source.is_absent;
     is_rendered && file.content().is_ok_and(|content| !content.secrets.is_empty())
-}
-
-/// Whether a service is still responsible for the place of a file that it had. Only then does the agent remove the file.
-fn is_still_covered(file: &PlannedFile<'_>, service: &Service) -> bool {
-    if file.key.usage == Usage::Read {
-        return true;
-    }
-    let former_place = file.destination.as_ref().map(|destination| &destination.to);
-    service.declared.directories.iter().any(|directory| {
-        let place = directory.destination.as_ref().map(|destination| &destination.to);
-        let is_named = directory.files.as_ref().is_none_or(|files| Patterns::default().any(files, &file.key.name));
-        directory.from == file.key.from && place == former_place && is_named
-    })
 }
 
 /// A file on one side of the change.

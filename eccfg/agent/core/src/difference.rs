@@ -5,6 +5,8 @@
 //! | the revert or rollback of its first installation | withdrawn | as before it | as before it |
 //! | a commit, with `on_removal = "retire"` | retired, and withdrawn | stopped and disabled | as before it |
 //! | any other commit | forgotten | stay | stay, except those with secrets |
+//!
+//! An edit or a link that a service gives up is always withdrawn.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,18 +34,23 @@ impl Difference {
         let mut difference = Self::default();
         let mut services = to.services().to_vec();
         for old in from.managed() {
-            if is_withdrawn(&old.name) {
-                let is_given_up = |entry: &&InstallEntry| !to.services().iter().any(|new| new.has_directory(entry));
-                difference.withdrawn.extend(old.install.iter().filter(is_given_up).cloned());
+            let stays = to.get(&old.name);
+            if stays.is_none_or(|new| new.install != old.install) {
+                let leaves =
+                    |entry: &&InstallEntry| is_withdrawn(&old.name) || (entry.is_declared_path() && stays.is_some());
+                let is_given_up = |entry: &&InstallEntry| !to.services().iter().any(|new| new.has_entry(entry));
+                difference.withdrawn.extend(old.install.iter().filter(leaves).filter(is_given_up).cloned());
             }
-            match to.get(&old.name) {
+            match stays {
                 Some(new) if new.is_idle && !old.is_idle => {
                     difference.stopping.insert(old.name.clone());
                 }
                 Some(_) => {}
                 None if is_withdrawn(&old.name) => {
                     difference.stopping.insert(old.name.clone());
-                    services.push(Arc::new(Service { is_idle: true, install: Vec::new(), ..Service::clone(old) }));
+                    let without_files =
+                        Service { install: Vec::new(), declared_files: Default::default(), ..Service::clone(old) };
+                    services.push(Arc::new(Service { is_idle: true, ..without_files }));
                 }
                 None => difference.forgotten.push(Arc::clone(old)),
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::spec::{DeclaredBy, DeclaredService};
 use cluster_documents::schema::agent::{Install, Watch};
+use cluster_documents::schema::declared_files::DeclaredFiles;
 use cluster_documents::schema::prerequisites::{Package, Prerequisites};
 use cluster_documents::schema::service_order;
 use cluster_documents::schema::values::PathGlob;
@@ -35,6 +36,7 @@ pub struct Service {
     pub declaration: DeclaredService,
     /// The paths of the working copy that it reads.
     pub paths: Vec<PathGlob>,
+    /// Its directories, and an entry for each path of `declared_files`.
     pub install: Vec<InstallEntry>,
     /// Each command is empty if the service has none.
     pub check: Vec<String>,
@@ -63,6 +65,7 @@ pub struct Service {
     pub after: Vec<String>,
 
     // Only a service of `services.toml` has the rest.
+    pub declared_files: DeclaredFiles,
     pub packages: Vec<String>,
     /// The units that the agent starts and enables.
     pub units: Vec<String>,
@@ -73,11 +76,13 @@ pub struct Service {
     pub sources: Option<DeclaredService>,
     /// `on_removal = "retire"`.
     pub retires: bool,
-    /// It installs directories, and the plan has no file for it. So it must not be started.
+    /// It installs directories, and the plan has no file in them.
+    pub lacks_files: bool,
+    /// It lacks files, and has no edit or link either. So it must not be started.
     pub is_idle: bool,
 }
 
-/// An entry of a service's `install`.
+/// An entry of a service's `install`, or one path that it edits or makes a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallEntry {
     pub service: String,
@@ -90,6 +95,18 @@ pub struct InstallEntry {
 pub struct OwnKeys {
     pub mode: bool,
     pub owner: bool,
+}
+
+impl InstallEntry {
+    /// Whether it stands for an edited file or a link. It then has no `from`, and covers only that path.
+    pub fn is_declared_path(&self) -> bool {
+        self.install.from.is_empty()
+    }
+
+    /// Whether it stands for the edited file or the link at this path.
+    pub fn declares(&self, path: &str) -> bool {
+        self.is_declared_path() && self.install.covers(path)
+    }
 }
 
 impl Plan {
@@ -164,7 +181,7 @@ impl Plan {
     pub(crate) fn is_declared_like(&self, other: &Self) -> bool {
         let is_same = |service: &Arc<Service>| {
             let Some(its) = other.get(&service.name) else { return false };
-            **its == Service { is_idle: its.is_idle, ..Service::clone(service) }
+            **its == Service { is_idle: its.is_idle, lacks_files: its.lacks_files, ..Service::clone(service) }
         };
         let has_same_tables = self.metrics == other.metrics && self.maintenance == other.maintenance;
         has_same_tables && self.services.len() == other.services.len() && self.services.iter().all(is_same)
@@ -201,8 +218,16 @@ impl Service {
         self.watch.as_ref()?.health.as_deref()
     }
 
-    /// Whether it installs the same directory of the layers at the same place.
-    pub(crate) fn has_directory(&self, other: &InstallEntry) -> bool {
+    /// Returns its entries of `install`, without those of edits and links.
+    pub fn directories(&self) -> Vec<InstallEntry> {
+        self.install.iter().filter(|entry| !entry.is_declared_path()).cloned().collect()
+    }
+
+    /// Whether it installs the same directory of the layers at the same place, or has the same single path.
+    pub(crate) fn has_entry(&self, other: &InstallEntry) -> bool {
+        if other.is_declared_path() {
+            return self.install.iter().any(|own| own.install == other.install);
+        }
         self.install.iter().any(|own| own.install.from == other.install.from && own.install.to == other.install.to)
     }
 
@@ -215,7 +240,8 @@ impl Service {
     /// Whether it has the same places, commands and prerequisites. Keys such as `health` need no reload.
     pub(crate) fn loads_like(&self, other: &Self) -> bool {
         let has_same_commands = self.check == other.check && self.reload == other.reload && self.verify == other.verify;
-        let has_same_places = self.install == other.install && self.paths == other.paths;
+        let has_same_places =
+            self.install == other.install && self.declared_files == other.declared_files && self.paths == other.paths;
         has_same_commands && has_same_places && self.units == other.units && self.needs_like(other)
     }
 

@@ -146,10 +146,13 @@ fn plan_of(
     let mut doubt = None;
     for one in &planned.services {
         let Some(mut service) = declared_service(one, &planned.services) else { continue };
-        if !service.install.is_empty() && service.paths.is_empty() {
+        if !service.declaration.directories.is_empty() && service.paths.is_empty() {
             match one.any_name() {
                 Ok(Some(file)) => samples.push(file),
-                Ok(None) => service.is_idle = true,
+                Ok(None) => {
+                    service.lacks_files = true;
+                    service.is_idle = service.declared_files.is_empty();
+                }
                 // The comparison of its files refuses the service.
                 Err(PlanError::Mistake(_)) => {}
                 Err(error) => doubt = Some(error),

@@ -45,6 +45,8 @@ pub struct Selection {
     pub known: Option<Known>,
     /// Paths of the machine: only these files, or those below these directories. Empty for all.
     pub named: Vec<String>,
+    /// The files that the repository has let go. They count only if they are named.
+    pub left: BTreeSet<MachinePath>,
     pub layer: String,
     /// `layer` is the node's own, and also gets the edited files.
     pub is_for_node: bool,
@@ -61,7 +63,8 @@ impl Selection {
     }
 
     fn includes(&self, path: &str) -> bool {
-        self.named.is_empty() || self.named.iter().any(|named| is_within(path, named))
+        let is_within_named = self.named.is_empty() || self.named.iter().any(|named| is_within(path, named));
+        is_within_named && (self.names(path) || !self.left.contains(path))
     }
 
     fn names(&self, path: &str) -> bool {
@@ -192,7 +195,7 @@ pub fn find_all(
 ) -> Result<Option<Found>, AccessError> {
     let mut found = Found::of_deleted(deleted(selection, entries, wanted), wanted);
     let mut exists = false;
-    for entry in entries {
+    for entry in entries.iter().filter(|entry| !entry.is_declared_path()) {
         let Some(inner) = find(entry, wanted, selection)? else {
             // It may only be unmounted.
             found.deleted.retain(|file| !is_within(&file.path, &entry.install.to));

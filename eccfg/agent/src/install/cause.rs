@@ -58,7 +58,7 @@ impl NotInstallable {
                 NodeFailure { service: Some(service.clone()), ..FailureCause::Edits.into() }
             }
             Self::Immutable(path) => NodeFailure { path: Some(path.clone()), ..at(FailureCause::ImmutableFile, path) },
-            Self::Taken { service, .. } => {
+            Self::Taken { service, .. } | Self::Lines { service, .. } | Self::Claimed { service, .. } => {
                 NodeFailure { service: Some(service.clone()), ..FailureCause::Change.into() }
             }
             Self::Occupied { path, .. }
@@ -76,7 +76,10 @@ impl NotInstallable {
 
 /// The service that installs into the nearest directory above a path. `None` if several do.
 fn service_at(path: &str, entries: &[InstallEntry]) -> Option<String> {
-    let above = || entries.iter().filter(|entry| is_within(path, &entry.install.to));
+    if let Some(single) = entries.iter().find(|entry| entry.declares(path)) {
+        return Some(single.service.clone());
+    }
+    let above = || entries.iter().filter(|entry| !entry.is_declared_path() && is_within(path, &entry.install.to));
     let nearest = above().max_by_key(|entry| entry.install.to.len())?;
     let is_shared = above().any(|other| other.install.to == nearest.install.to && other.service != nearest.service);
     (!is_shared).then(|| nearest.service.clone())

@@ -1,13 +1,16 @@
 //! Brings the files of an installation to their new state, or back to the old one.
 //!
 //! Both are idempotent and may follow each other after an interruption at any point. A file that is in
-//! neither state was edited meanwhile: it is saved before it is replaced.
+//! neither state was edited meanwhile: it is saved before it is replaced. If the installation changes only some of its
+//! lines, those are changed in the file as it is now.
 
 use eccfg_agent_core::MachinePath;
 
-use super::access::{self, AccessError, FileState, Ownership};
+use super::access::{self, AccessError, FileState, Kind, Ownership};
+use super::decide::edits::with_content;
 use super::journal::Journal;
 use super::labels::Labels;
+use super::lines::{self, EditedFile, Text};
 use super::plan::Change;
 use super::saved::Saved;
 use super::whole;
@@ -103,6 +106,10 @@ impl<'a> Changer<'a> {
             return Ok(());
         }
         if there != *other {
+            if let Some((state, data)) = self.rebased(&change.path, side, place) {
+                let is_done = there.as_ref() == Some(&state);
+                return if is_done { Ok(()) } else { access::put(place, &state, &data, self.ownership, None) };
+            }
             self.save(&change.path, place)?;
         }
         match wanted {
@@ -113,8 +120,26 @@ impl<'a> Changer<'a> {
         Ok(())
     }
 
+    /// Returns a file that another program has changed, with the edits of one side. `None` if they do not apply to it.
+    fn rebased(&self, path: &str, side: Side, place: &str) -> Option<(FileState, Vec<u8>)> {
+        let plan = Some(&self.journal.plan).filter(|plan| plan.only_edits(path))?;
+        let (from, to) = match side {
+            Side::New => (&plan.earlier, &plan.inventory),
+            Side::Old => (&plan.inventory, &plan.earlier),
+        };
+        let accepted = from.edits.get(path).cloned().unwrap_or_default();
+        let desired = to.edits.get(path).map(EditedFile::rules).unwrap_or_default();
+        let (state, data) = access::read(place).ok()?.filter(|(state, _)| matches!(state.kind, Kind::File { .. }))?;
+        let mut text = Text::decode(&data, accepted.encoding).ok()?;
+        lines::transition(&mut text, &accepted, &desired).ok()?;
+        let data = text.encode().ok()?;
+        Some((with_content(&state, &data), data))
+    }
+
     fn put(&self, path: &str, place: &str, state: &FileState) -> Result<(), AccessError> {
-        access::put(place, state, self.journal.content(state), self.ownership, self.labels.of_file(path, state))
+        // An edited file keeps the label that it has.
+        let label = self.labels.of_file(path, state).filter(|_| !self.journal.plan.only_edits(path));
+        access::put(place, state, self.journal.content(state), self.ownership, label)
     }
 
     pub(super) fn save(&self, path: &str, place: &str) -> Result<(), AccessError> {

@@ -12,8 +12,10 @@
 //! | otherwise, nothing was accepted | anything | saved, then replaced; see [`own`](super::own) |
 //! | nothing | as accepted | removed; a revert restores the [former](super::former) file |
 //! | nothing, `agent.toml` no longer has the entry or the name | anything | it stays, and is forgotten |
+//! | nothing, by `leave` or because the file is edited now | anything | the same |
 
 mod absent;
+pub(super) mod edits;
 mod obstacles;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,19 +65,22 @@ struct Decision<'a> {
     removed: BTreeSet<MachinePath>,
     /// The paths that are written, each with its entry of `agent.toml`.
     written: Vec<(MachinePath, &'a InstallEntry)>,
-    /// The contents of former files that come back.
+    /// The contents of former files that come back, and of edited files.
     restored: Vec<Vec<u8>>,
+    /// The former files that come back with edits, each with its content.
+    originals: BTreeMap<MachinePath, (FileState, Vec<u8>)>,
 }
 
 /// Returns the plan, and the contents that it needs beside those of the wanted files.
 pub(super) fn decide(facts: Facts<'_>) -> Result<(ChangeSet, Vec<Vec<u8>>), NotInstallable> {
     // Also a link above one of the directories, which a file could replace.
     let is_own = |path: &&MachinePath| facts.own.iter().any(|own| is_within(path, own) || is_within(own, path));
-    if let Some(path) = facts.wanted.files.keys().chain(facts.wanted.absent.keys()).find(is_own) {
+    let Wanted { files, absent, edits, .. } = facts.wanted;
+    if let Some(path) = files.keys().chain(absent.keys()).chain(edits.keys()).find(is_own) {
         return Err(NotInstallable::Own(path.to_string()));
     }
-    let (plan, edited, removed, written, restored) = Default::default();
-    let mut decision = Decision { facts, plan, edited, removed, written, restored };
+    let (plan, edited, removed, written, restored, originals) = Default::default();
+    let mut decision = Decision { facts, plan, edited, removed, written, restored, originals };
     // Removals first: a directory may take the place of a file, and a file that of a directory.
     let leaving = facts.leaving();
     for (path, installed) in &leaving {
@@ -90,6 +95,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<(ChangeSet, Vec<Vec<u8>>), NotI
     for (path, file) in &facts.wanted.files {
         decision.install(path, file)?;
     }
+    decision.edit_files()?;
     decision.finish()
 }
 
@@ -106,7 +112,7 @@ impl<'a> Facts<'a> {
     }
 
     fn entry_of(self, installed: &InstalledFile) -> Option<&'a InstallEntry> {
-        self.entries.iter().find(|entry| installed.belongs_to(entry))
+        self.entries.iter().find(|entry| installed.belongs_to(entry) && !entry.is_declared_path())
     }
 
     fn is_of_service(self, installed: &InstalledFile, service: &str) -> bool {
@@ -131,12 +137,23 @@ impl<'a> Facts<'a> {
 impl<'a> Decision<'a> {
     fn remove(&mut self, path: &str, installed: &InstalledFile) -> Result<(), NotInstallable> {
         self.plan.earlier.files.insert(MachinePath::new(path), installed.clone());
+        if self.facts.wanted.edits.contains_key(path) {
+            self.hand_over(path, installed);
+            return Ok(());
+        }
         let is_its = |entry: &&InstallEntry| installed.belongs_to(entry) && entry.install.covers(path);
-        let is_given_back = self.facts.wanted.given_back.contains(path);
+        let is_given_back = self.facts.wanted.given_back.contains(path) && !installed.is_declared_link();
         let Some(entry) = self.facts.entries.iter().find(is_its).filter(|_| !is_given_back) else {
             self.set_former(path, None);
             return Ok(());
         };
+        let undone = self.facts.undone;
+        let restores = undone.covers(path) && !undone.keeps_away(&entry.service, path);
+        // The servers refuse such a deletion, but older commits have it.
+        if cluster_plan::is_essential(path) && !restores && !self.facts.wanted.absent.contains_key(path) {
+            self.set_former(path, None);
+            return Ok(());
+        }
         self.note(entry, path);
         // What an operator has put in the file's place stays.
         let there = match access::state(path) {
@@ -148,8 +165,6 @@ impl<'a> Decision<'a> {
             self.edited.insert(MachinePath::new(path), entry.service.clone());
             return Ok(());
         }
-        let undone = self.facts.undone;
-        let restores = undone.covers(path) && !undone.keeps_away(&entry.service, path);
         match self.returning(path).filter(|_| restores) {
             Some(former) => self.restore(entry, path, there, former, is_edited),
             None => self.change(entry, path, there, None, is_edited),
@@ -226,9 +241,12 @@ impl<'a> Decision<'a> {
     /// Follows the removal of the installed files that leave.
     fn note_emptied(&mut self) {
         let Facts { wanted, inventory, .. } = self.facts;
-        for service in self.plan.services.keys() {
+        for (service, paths) in &self.plan.services {
+            if paths.iter().all(|path| inventory.files.get(path).is_some_and(InstalledFile::is_declared_link)) {
+                continue;
+            }
             let is_its = |installed| self.facts.is_of_service(installed, service);
-            let has_files = wanted.files.values().any(|file| file.service == *service)
+            let has_files = wanted.files.values().any(|file| file.service == *service && !file.is_declared_link())
                 || inventory.files.iter().any(|(path, installed)| !wanted.covers(path) && is_its(installed));
             if !has_files {
                 self.plan.emptied.insert(service.clone());
@@ -367,6 +385,7 @@ impl<'a> Decision<'a> {
             return Err(NotInstallable::Edited { paths: self.edited.into_keys().map(String::from).collect(), service });
         }
         self.plan.directories = self.missing_directories()?;
+        self.return_empty_directories();
         self.record_directories();
         let (Facts { entries, own, .. }, mut plan) = (self.facts, self.plan);
         for root in &plan.roots {

@@ -7,7 +7,7 @@ use eccfg_agent_core::work::files::Clash;
 use eccfg_agent_core::{InstallEntry, MachinePath};
 
 use super::adopt::Known;
-use super::inventory::{InstalledFile, below};
+use super::inventory::{Inventory, below};
 use super::{InstallError, Installer, access, change, decide};
 
 /// The files of a service that an update checks for edits. For further ones it relies on the last scan, so that its cost does
@@ -25,7 +25,8 @@ impl Installer {
     }
 
     pub(super) fn edited_at(&mut self, now: SystemTime) -> Vec<MachinePath> {
-        edited_among(&self.inventory.files, &mut self.seen, now)
+        let paths = self.inventory.files.keys().chain(self.inventory.edits.keys());
+        edited_among(paths, &self.inventory, &mut self.seen, now)
     }
 
     /// Returns the files of these entries that are edited once the present installation has written its own. `scanned` is the
@@ -37,10 +38,8 @@ impl Installer {
             paths.retain(|path| !changed.contains(*path));
         }
         paths.retain(|path| !self.is_edit_committed(path) && !is_lost(path));
-
-        let mut files: Vec<_> = paths.into_iter().filter_map(|path| self.inventory.files.get_key_value(path)).collect();
-        files.retain(|(path, file)| is_of_any(path, file, entries));
-        let mut edited = edited_among(files, &mut self.seen, SystemTime::now());
+        paths.retain(|path| self.inventory.is_of(path, entries));
+        let mut edited = edited_among(paths, &self.inventory, &mut self.seen, SystemTime::now());
         edited.extend(self.edited_since_written(entries));
         edited
     }
@@ -48,11 +47,9 @@ impl Installer {
     /// Returns the files of these entries that the present installation has changed, and that were edited afterwards.
     fn edited_since_written(&self, entries: &[InstallEntry]) -> Vec<MachinePath> {
         let Some(plan) = self.current() else { return Vec::new() };
-        let changed = plan.services.values().flatten().filter_map(|path| plan.inventory.files.get_key_value(path));
-        let own = changed.filter(|(path, file)| is_of_any(path, file, entries)).take(CHECKED_IN_UPDATE);
-        own.filter(|(path, file)| !is_lost(path) && decide::is_edited(path, file))
-            .map(|(path, _)| path.clone())
-            .collect()
+        let changed = plan.services.values().flatten();
+        let own = changed.filter(|path| plan.inventory.is_of(path, entries)).take(CHECKED_IN_UPDATE);
+        own.filter(|path| !is_lost(path) && is_edited(path, &plan.inventory)).cloned().collect()
     }
 
     /// Whether `eccfg adopt` has committed a file as it is now.
@@ -75,16 +72,21 @@ impl Installer {
         let edited =
             self.edited().into_iter().filter(|path| directories.iter().any(|outer| change::is_within(path, outer)));
         let accepted = |path: MachinePath| {
-            let state = self.inventory.files[&path].state.clone();
-            (path, state)
+            let state = self.inventory.files.get(&path)?.state.clone();
+            Some((path, state))
         };
-        let installed = directories.iter().flat_map(|directory| below(&self.inventory.files, directory));
+        let mut installed = BTreeSet::new();
+        for directory in directories {
+            installed.extend(below(&self.inventory.files, directory).map(|(path, _)| path.clone()));
+            // A file with edits cannot be committed.
+            installed.extend(below(&self.inventory.edits, directory).map(|(path, _)| path.clone()));
+        }
         let secret = self.inventory.files.iter().filter(|(_, file)| !file.secrets.is_empty());
         Known {
             secret: secret.map(|(path, _)| path.clone()).collect(),
-            edited: edited.map(accepted).collect(),
+            edited: edited.filter_map(accepted).collect(),
             in_the_way: BTreeSet::new(),
-            installed: installed.map(|(path, _)| path.clone()).collect(),
+            installed,
         }
     }
 
@@ -103,7 +105,7 @@ impl Installer {
     /// Lets the next plan replace the edits of the files that these entries install. Returns the edited files.
     pub(crate) fn discard_edits_of(&mut self, entries: &[InstallEntry]) -> Vec<MachinePath> {
         let mut edited = self.edited();
-        edited.retain(|path| is_of_any(path, &self.inventory.files[path], entries));
+        edited.retain(|path| self.inventory.is_of(path, entries));
         self.discarded.extend(edited.iter().cloned());
         edited
     }
@@ -111,7 +113,12 @@ impl Installer {
     /// Whether this is a file that is installed or that a service waits for, or a directory with one.
     pub(crate) fn has_installed(&self, path: &str) -> bool {
         let waited_for = self.waiting.values().flat_map(|waiting| waiting.paths(Clash::Replaced));
-        self.inventory.files.keys().chain(waited_for).any(|installed| change::is_within(installed, path))
+        self.inventory
+            .files
+            .keys()
+            .chain(self.inventory.edits.keys())
+            .chain(waited_for)
+            .any(|installed| change::is_within(installed, path))
     }
 
     /// Lets the next plan replace edits of these files, or of all below these directories. Returns the edited
@@ -126,9 +133,11 @@ impl Installer {
     }
 }
 
-/// Several services can install below one directory.
-fn is_of_any(path: &str, file: &InstalledFile, entries: &[InstallEntry]) -> bool {
-    entries.iter().any(|entry| file.belongs_to(entry) && entry.install.covers(path))
+fn is_edited(path: &str, inventory: &Inventory) -> bool {
+    match inventory.files.get(path) {
+        Some(installed) => decide::is_edited(path, installed),
+        None => inventory.edits.get(path).is_some_and(|edited| decide::edits::has_drifted(path, edited)),
+    }
 }
 
 fn is_lost(path: &str) -> bool {
@@ -137,15 +146,16 @@ fn is_lost(path: &str) -> bool {
 
 /// Reads only the files that have changed since they were `seen`.
 fn edited_among<'a>(
-    files: impl IntoIterator<Item = (&'a MachinePath, &'a InstalledFile)>,
+    paths: impl IntoIterator<Item = &'a MachinePath>,
+    inventory: &Inventory,
     seen: &mut BTreeMap<MachinePath, (Option<access::Stamp>, bool)>,
     now: SystemTime,
 ) -> Vec<MachinePath> {
     let mut edited = Vec::new();
-    for (path, installed) in files {
+    for path in paths {
         let stamp = access::stamp(path).ok().flatten();
         let known = seen.get(path).filter(|(seen, _)| *seen == stamp).map(|(_, is_edited)| *is_edited);
-        let is_edited = known.unwrap_or_else(|| decide::is_edited(path, installed));
+        let is_edited = known.unwrap_or_else(|| is_edited(path, inventory));
         if known.is_none() && !stamp.is_some_and(|stamp| stamp.is_racy(now)) {
             seen.insert(path.clone(), (stamp, is_edited));
         }

@@ -19,7 +19,7 @@ use super::access::{self, Kind};
 use super::adopt::{self, Found, Known, Selection, find_all};
 use super::change::is_within;
 use super::own::Waiting;
-use super::wanted::{WantedFile, source_entries, wanted_files};
+use super::wanted::{WantedFile, left_files, source_entries, wanted_files};
 use crate::recipe_steps;
 
 type WantedFiles = BTreeMap<MachinePath, WantedFile>;
@@ -42,9 +42,11 @@ impl Installer {
         query: &HandWorkQuery,
     ) -> Result<HandWork, Failure> {
         let mut wanted = wanted_beside(service, plan, tree, spec)?;
-        let selection = self.selection(service, &spec.name, query, &wanted)?;
+        let left = left_files(tree, &spec.with_only(vec![service.declaration.clone()]));
+        let selection = Selection { left, ..self.selection(service, &spec.name, query, &wanted)? };
         let in_the_way = selection.known.as_ref().map(|known| known.in_the_way.clone()).unwrap_or_default();
         let mut found = search(&service.install, &wanted, &selection)?;
+        self.leave_out_declared(&mut found, service, &in_the_way, &spec.name);
 
         // The other files beside the sources belong to the machine's other programs.
         let places = source_entries(service);
@@ -70,6 +72,32 @@ impl Installer {
         Ok(work)
     }
 
+    /// Only `services.toml` can keep what was done by hand to an edit or a link.
+    fn leave_out_declared(
+        &mut self,
+        found: &mut Found,
+        service: &Service,
+        in_the_way: &BTreeSet<MachinePath>,
+        node: &str,
+    ) {
+        let declared = &service.declared_files;
+        let edited = self.edited();
+        for path in declared.paths() {
+            let why = if in_the_way.contains(path) {
+                "`links` would replace this file"
+            } else if !edited.iter().any(|other| other.as_str() == path) {
+                continue;
+            } else if declared.is_edited(path) {
+                "lines that `edits` own were changed by hand"
+            } else {
+                "it differs from its entry in `links`"
+            };
+            let remedy = format!("change services.toml to match, or run `eccfg node discard {node} {}`", service.name);
+            found.left_out.push((path.to_owned(), format!("{why}; {remedy}")));
+            found.misses_edit = true;
+        }
+    }
+
     fn selection(
         &mut self,
         service: &Service,
@@ -80,7 +108,8 @@ impl Installer {
         let waiting = self.waiting().get(&service.name);
         let changed = waiting.iter().flat_map(|one| one.paths(Clash::Replaced).chain(one.paths(Clash::Reconfigured)));
         let in_the_way: BTreeSet<MachinePath> = changed.cloned().collect();
-        let directories: Vec<_> = service.install.iter().map(|entry| MachinePath::new(&entry.install.to)).collect();
+        let directories: Vec<_> =
+            service.directories().iter().map(|entry| MachinePath::new(&entry.install.to)).collect();
         for path in query.paths.iter().filter(|path| !in_the_way.contains(path.as_str())) {
             if !directories.iter().any(|directory| is_within(path, directory)) {
                 return Err(Failure::new(format!("{path} is in no directory of {}", service.name)));
@@ -103,7 +132,8 @@ impl Installer {
         let mut known = Known { in_the_way, ..self.known(&directories) };
         // The update that waits may revert their adoption.
         known.installed.retain(|path| !(is_waiting && self.is_adopted(path, node)));
-        Ok(Selection { known: Some(known), named: query.paths.clone(), layer: layer.to_owned(), is_for_node })
+        let named = query.paths.clone();
+        Ok(Selection { known: Some(known), named, layer: layer.to_owned(), is_for_node, ..Selection::default() })
     }
 
     fn describe_found(

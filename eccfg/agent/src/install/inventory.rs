@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, NewDirectory};
 use super::former::Former;
+use super::lines::EditedFile;
 use crate::with_spare;
 
 pub(super) const FILE: &str = "installed.json";
@@ -39,6 +40,9 @@ pub(crate) struct Inventory {
     /// The paths at which `.files.toml` allows no file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) absent: BTreeMap<MachinePath, AbsentFile>,
+    /// The files of the machine in which `edits` own lines.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) edits: BTreeMap<MachinePath, EditedFile>,
     /// Files with secrets that no service has any more. They are removed when no way back needs them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) abandoned: BTreeSet<MachinePath>,
@@ -80,6 +84,11 @@ pub(crate) struct Displaced {
 }
 
 impl InstalledFile {
+    /// Whether `links` has made it, and no directory of the layers.
+    pub(super) fn is_declared_link(&self) -> bool {
+        self.from.is_empty()
+    }
+
     /// True if `agent.toml` still has the entry.
     pub(crate) fn belongs_to(&self, entry: &InstallEntry) -> bool {
         (&self.from, &self.to) == (&entry.install.from, &entry.install.to)
@@ -92,12 +101,27 @@ impl Inventory {
         with_spare::load(&data.join(FILE))
     }
 
-    /// Returns the paths at which an entry of `install` has a file, or allows none.
+    /// Whether a file is installed at a path, or has edits.
+    pub(super) fn has(&self, path: &str) -> bool {
+        self.files.contains_key(path) || self.edits.contains_key(path)
+    }
+
+    /// Whether one of these entries has the file at a path. Several services can install below one directory.
+    pub(super) fn is_of(&self, path: &str, entries: &[InstallEntry]) -> bool {
+        let has_file = |entry: &InstallEntry| match self.files.get(path) {
+            Some(file) => file.belongs_to(entry),
+            None => entry.is_declared_path() && self.edits.contains_key(path),
+        };
+        entries.iter().any(|entry| has_file(entry) && entry.install.covers(path))
+    }
+
+    /// Returns the paths at which an entry of `install` has a file or edits, or allows no file.
     pub(super) fn paths_of<'a>(&'a self, entry: &'a InstallEntry) -> impl Iterator<Item = &'a MachinePath> {
         let files =
             below(&self.files, &entry.install.to).filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
         let absent = self.absent.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
-        files.chain(absent).filter(|path| entry.install.covers(path))
+        let edited = below(&self.edits, &entry.install.to).filter(|_| entry.is_declared_path()).map(|(path, _)| path);
+        files.chain(absent).chain(edited).filter(|path| entry.install.covers(path))
     }
 
     /// Replaces the entries of one part of the inventory by those of another. Returns false if that changes nothing.
@@ -108,6 +132,7 @@ impl Inventory {
         is_other
             | replace(&mut self.files, &old.files, &new.files)
             | replace(&mut self.absent, &old.absent, &new.absent)
+            | replace(&mut self.edits, &old.edits, &new.edits)
             | replace(&mut self.former, &old.former, &new.former)
             | replace(&mut self.displaced, &old.displaced, &new.displaced)
     }

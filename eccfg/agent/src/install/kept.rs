@@ -131,14 +131,21 @@ impl Installer {
         }
         wanted.absent.clone_from(&journal.plan.earlier.absent);
         scope.extend(wanted.absent.keys().chain(journal.plan.inventory.absent.keys()).cloned());
+        let has_entry = |path: &str| entries.iter().any(|entry| entry.declares(path));
+        for (path, edited) in journal.plan.earlier.edits.iter().filter(|(path, _)| has_entry(path)) {
+            wanted.edits.insert(path.clone(), edited.rules());
+            if !journal.plan.services.values().any(|paths| paths.contains(path)) || later.contains_key(path) {
+                wanted.recalled_edits.insert(path.clone(), edited.clone());
+            }
+        }
+        scope.extend(wanted.edits.keys().chain(journal.plan.inventory.edits.keys()).cloned());
         for entry in entries.iter().filter(|entry| spared.contains(&entry.service)) {
             for inventory in [&journal.plan.earlier, &journal.plan.inventory] {
-                let files = inventory.files.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
-                let absent = inventory.absent.iter().filter(|(_, file)| file.belongs_to(entry)).map(|(path, _)| path);
-                for path in files.chain(absent) {
+                for path in inventory.paths_of(entry) {
                     scope.remove(path);
                     wanted.files.remove(path);
                     wanted.absent.remove(path);
+                    wanted.edits.remove(path);
                     wanted.recalled.remove(path);
                 }
             }

@@ -2,7 +2,7 @@
 //!
 //! A committer decides contents; the machine's own file decides places, owners and modes. In the order of an
 //! update:
-//! 1. [`wanted`] takes the node's plan, and [`decide`] compares it with the machine.
+//! 1. [`wanted`] takes the node's plan, with its edits and links ([`declared`]), and [`decide`] compares it with the machine.
 //! 2. A check sees the result at its real place ([`preview`]).
 //! 3. The [`journal`] is written, then the files are changed ([`change`], [`whole`]).
 //! 4. Once the services have accepted them, they enter the [`inventory`]. Otherwise the old ones are
@@ -20,6 +20,7 @@ mod adopt;
 pub(crate) mod cause;
 mod change;
 mod decide;
+mod declared;
 mod edits;
 mod former;
 mod hand_work;
@@ -27,6 +28,7 @@ mod inventory;
 mod journal;
 mod kept;
 mod labels;
+mod lines;
 pub(crate) mod lost_secrets;
 mod mounts;
 pub(crate) mod origins;
@@ -60,6 +62,7 @@ use access::{AccessError, Ownership, Stamp};
 pub use adopt::{AdoptedFile, DeletedFile, Found, Selection, find_all};
 use change::{Changer, Side};
 use decide::Facts;
+pub(crate) use declared::declared_entry;
 pub(crate) use edits::Returned;
 use inventory::{Inventory, above, below};
 use journal::{Journal, JournalError};
@@ -71,8 +74,8 @@ pub(crate) use plan::NotInstallable;
 use saved::Saved;
 pub(crate) use undone::{ChangedServices, changed_services};
 pub(crate) use wanted::source_entries;
-pub use wanted::wanted_files;
 use wanted::{Permissions, Selected, Wanted, WantedError};
+pub use wanted::{left_files, wanted_files};
 
 /// In the data directory: the journal of an installation that is checked, and of one that has begun.
 const NEXT: &str = "install.next";
@@ -199,7 +202,7 @@ impl Installer {
 
     /// True if nothing is installed.
     pub(crate) fn is_empty(&self) -> bool {
-        self.inventory.files.is_empty() && self.inventory.absent.is_empty()
+        self.inventory.files.is_empty() && self.inventory.absent.is_empty() && self.inventory.edits.is_empty()
     }
 
     /// Returns the installed files below a directory.
@@ -279,14 +282,17 @@ impl Installer {
                 Err(error) => return Ok(Err(error.into())),
             }
         }
+        let entries: Vec<InstallEntry> =
+            request.parts.iter().flat_map(Part::entries).chain(request.withdrawn.to_vec()).collect();
         if let Some(lost) = &lost {
             wanted.limit_to(lost);
-        } else if let Err(refusal) = wanted.leave_out(request.untouched, &self.inventory) {
+        } else if let Err(refusal) = wanted.leave_out(request.untouched, &entries, &self.inventory) {
+            return Ok(Err(refusal));
+        }
+        if let Err(refusal) = declared::refuse_conflicts(&wanted, request.parts) {
             return Ok(Err(refusal));
         }
         let undone = undone::with_withdrawn(&request.layers.undone, request.withdrawn, &self.inventory);
-        let entries: Vec<InstallEntry> =
-            request.parts.iter().flat_map(Part::entries).chain(request.withdrawn.to_vec()).collect();
         self.plan_wanted(wanted, &undone, &entries, request.revisions, request.layers.keep_as)
     }
 
@@ -295,6 +301,7 @@ impl Installer {
         self.select(request, part, |selected| {
             let mut wanted = Wanted::of(selected, &part.entries(), Permissions::of)?;
             self.secrets.reveal(selected, &mut wanted, request.layers.is_hypothetical)?;
+            declared::add(&mut wanted, request, part)?;
             Ok(wanted)
         })
     }
@@ -363,7 +370,8 @@ impl Installer {
         // planned again after a restart, and should not wait for a disk.
         let must_outlast_restart = !plan.services.is_empty() && !undone.is_everything;
         // A way back also needs the entries of files that the update only forgets.
-        let forgets_files = plan.earlier.files.keys().any(|path| !plan.inventory.files.contains_key(path));
+        let forgets_files = plan.earlier.files.keys().any(|path| !plan.inventory.files.contains_key(path))
+            || plan.earlier.edits.keys().any(|path| !plan.inventory.edits.contains_key(path));
         let needs_journal = !plan.changes.is_empty() || must_outlast_restart || (kept_as.is_some() && forgets_files);
         if !needs_journal {
             self.unrecorded = Some(plan);
@@ -391,9 +399,9 @@ impl Installer {
         let plan = self.current()?;
         let paths = plan.services.get(service)?;
         let is_written = plan.changes.iter().any(|change| paths.contains(&change.path));
-        let is_known = paths.iter().any(|path| self.inventory.files.contains_key(path));
+        let is_known = paths.iter().any(|path| self.inventory.has(path));
         // The others must be absent, and are.
-        let present = paths.iter().filter(|path| plan.inventory.files.contains_key(*path));
+        let present = paths.iter().filter(|path| plan.inventory.has(path));
         (!is_written && !is_known).then(|| present.map(ToString::to_string).collect())
     }
 
@@ -470,7 +478,7 @@ impl Installer {
     pub(crate) fn remarks(&self) -> Vec<String> {
         let Some(plan) = self.current() else { return Vec::new() };
         let mut remarks = Vec::new();
-        let count = plan.changes.iter().filter(|change| change.is_foreign).count();
+        let count = plan.changes.iter().filter(|change| change.is_foreign && !plan.only_edits(&change.path)).count();
         if count > 0 {
             let files = if count == 1 { "file" } else { "files" };
             remarks.push(format!("{count} replaced {files} saved in {}", Saved::new(&self.data).root().display()));
@@ -559,7 +567,7 @@ impl Installer {
     /// Forgets the installation, and what is known about its files.
     fn end(&mut self) {
         let plan = self.begun.take().map(|journal| journal.plan).or(self.unrecorded.take()).unwrap_or_default();
-        for path in plan.services.values().flatten().chain(plan.earlier.files.keys()) {
+        for path in plan.services.values().flatten().chain(plan.earlier.files.keys()).chain(plan.earlier.edits.keys()) {
             self.seen.remove(path);
         }
     }

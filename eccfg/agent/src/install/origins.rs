@@ -142,7 +142,8 @@ impl Origins {
             // Otherwise the machine's former file is back, and no operator has ever given it up.
             let former = plan.earlier.former.get(path).filter(|former| former.is_taken_over);
             let was_agreed = former.is_some_and(|former| Digest::of(&former.state) != Digest::of(&file.state));
-            if is_forgotten || was_agreed || Digest::at(path).is_none() {
+            let is_declared = file.is_declared_link() || plan.inventory.edits.contains_key(path);
+            if is_forgotten || was_agreed || is_declared || Digest::at(path).is_none() {
                 self.left.insert(path.clone());
                 has_changed = true;
             }
@@ -238,7 +239,8 @@ impl Replaced {
 impl Listing {
     /// Lists the directories of these entries, and `/etc`, where later services may install. Blocks.
     pub(crate) fn of(entries: &[InstallEntry]) -> Self {
-        Self::of_directories(entries.iter().map(|entry| entry.install.to.clone()).chain(["/etc".to_owned()]).collect())
+        let directories = entries.iter().filter(|entry| !entry.is_declared_path());
+        Self::of_directories(directories.map(|entry| entry.install.to.clone()).chain(["/etc".to_owned()]).collect())
     }
 
     pub(super) fn of_directories(directories: BTreeSet<String>) -> Self {

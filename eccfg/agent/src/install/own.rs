@@ -154,6 +154,9 @@ impl Installer {
     /// Whether an entry has installed a file of the same name from `source`. A list of people does not count, because
     /// it displaces other files.
     pub(super) fn is_source(&self, source: &TreePath, entry: &InstallEntry) -> bool {
+        if entry.is_declared_path() {
+            return false;
+        }
         let Some((_, name)) = source.split_once(format!("/{}/", entry.install.from).as_str()) else { return false };
         let path = format!("{}/{}", entry.install.to, name.strip_suffix(EXTENSION).unwrap_or(name));
         !path.starts_with(recipe_steps::LISTS_OF_PEOPLE)
@@ -195,7 +198,8 @@ impl Installer {
                         files.insert(MachinePath::new(&path), Digest::at(&path).unwrap_or_else(Digest::unknown));
                     }
                 }
-                if self.inventory.files.contains_key(path) && !unadopted.contains(path) {
+                let is_installed = self.inventory.files.contains_key(path) && !unadopted.contains(path);
+                if is_installed || selected.files[path].1.source.is_left {
                     continue;
                 }
                 let is_absent = selected.files[path].1.source.is_absent;
@@ -211,10 +215,25 @@ impl Installer {
                     Err(_) => files.extend(self.obstacles(path, request.layers.undone.covers(path))),
                 }
             }
+            files.extend(self.under_links(service));
             let reverts_adoption = request.layers.keeps_own_files && self.has_own(&unadopted);
             found.insert(service.name.clone(), Survey { differing: files, planned, reverts_adoption });
         }
         Ok(found)
+    }
+
+    /// Returns the regular files whose places the new links of a service would take. A link there needs no consent.
+    fn under_links(&self, service: &Service) -> BTreeMap<MachinePath, Digest> {
+        let mut files = BTreeMap::new();
+        for path in service.declared_files.links.keys().filter(|path| !self.inventory.files.contains_key(path.as_str()))
+        {
+            if let Ok(Some(there)) = access::state(path)
+                && matches!(there.kind, access::Kind::File { .. })
+            {
+                files.insert(MachinePath::new(path), Digest::of(&there));
+            }
+        }
+        files
     }
 
     /// Returns the one selected file, unless it must be absent or has a mistake.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AccessError, FileState, NewDirectory};
 use super::inventory::Inventory;
+use super::lines::LineError;
 use super::wanted::WantedError;
 
 /// The change of one path.
@@ -59,6 +60,15 @@ pub(crate) struct ChangeSet {
     pub(crate) kept_as: Option<u64>,
 }
 
+impl ChangeSet {
+    /// Whether it changes only lines of a file, which is the machine's before and after it.
+    pub(super) fn only_edits(&self, path: &str) -> bool {
+        let sides = [&self.earlier, &self.inventory];
+        sides.iter().any(|side| side.edits.contains_key(path))
+            && !sides.iter().any(|side| side.files.contains_key(path))
+    }
+}
+
 /// Why an update cannot be installed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotInstallable {
@@ -67,6 +77,10 @@ pub(crate) enum NotInstallable {
     Edited { paths: Vec<String>, service: String },
     #[error("{service} takes over {path} from {holder}, which is held back")]
     Taken { path: String, service: String, holder: String },
+    #[error("{service} cannot edit {path}: {why}")]
+    Lines { path: String, service: String, why: LineError },
+    #[error("{other} installs {path}, so {service} cannot have it in `edits` or `links`")]
+    Claimed { path: String, service: String, other: String },
     #[error("{path} is a directory with {other}, which the agent has not installed; move that away")]
     Occupied { path: String, other: String },
     #[error("{to} cannot be exchanged as a whole: {mount} is a mount point")]

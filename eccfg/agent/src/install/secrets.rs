@@ -205,7 +205,8 @@ impl Inventory {
         for (path, file) in plan.earlier.files.iter().filter(|(_, file)| !file.secrets.is_empty()) {
             let is_handled = self.files.contains_key(path) || plan.services.values().any(|paths| paths.contains(path));
             let former = plan.earlier.former.get(path).and_then(|former| content_of(&former.state.kind));
-            if !is_handled && former != content_of(&file.state.kind) {
+            let must_stay = plan.given_back.contains(path) || cluster_plan::is_essential(path);
+            if !is_handled && !must_stay && former != content_of(&file.state.kind) {
                 self.abandoned.insert(path.clone());
             }
         }

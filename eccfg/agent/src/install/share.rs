@@ -154,6 +154,7 @@ impl Inventory {
     fn retain(&mut self, has_path: &dyn Fn(&str) -> bool) {
         self.files.retain(|path, _| has_path(path));
         self.absent.retain(|path, _| has_path(path));
+        self.edits.retain(|path, _| has_path(path));
         self.former.retain(|path, _| has_path(path));
         self.displaced.retain(|path, _| has_path(path));
     }

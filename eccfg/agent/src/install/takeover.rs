@@ -97,7 +97,7 @@ pub(super) fn reconfigured(survey: &Survey) -> Collisions {
 fn configuration(takeover: &Takeover, service: &Service, survey: &Survey) -> BTreeSet<String> {
     let planned = survey.planned.iter().chain(survey.differing.keys()).map(ToString::to_string);
     let units = takeover.unit_files.iter().filter(|file| !SYSTEM_UNITS.iter().any(|system| is_within(file, system)));
-    planned.chain(units.cloned()).chain(service.install.iter().flat_map(adopt::settings_of)).collect()
+    planned.chain(units.cloned()).chain(service.directories().iter().flat_map(adopt::settings_of)).collect()
 }
 
 /// Returns the files that come into force only by a restart, if the service's `reload` makes one.

@@ -23,6 +23,8 @@ use super::wanted::WantedFile;
 use super::*;
 use crate::fault::crash;
 
+mod declared;
+
 const CLUSTER: &str = "[node.n1]\ngroups = [\"relays\"]";
 
 /// A machine whose service `app` reads a directory.

@@ -27,7 +27,10 @@ pub(super) fn with_withdrawn(undone: &Undone, withdrawn: &[InstallEntry], invent
     let mut undone = undone.clone();
     for entry in withdrawn {
         undone.paths.extend(inventory.paths_of(entry).cloned());
-        undone.services.insert(entry.service.clone());
+        // A plain commit can give up an edit or a link, and must not replace the service's files that were edited by hand.
+        if !entry.is_declared_path() {
+            undone.services.insert(entry.service.clone());
+        }
     }
     undone
 }
@@ -47,6 +50,7 @@ pub(crate) fn changed_services(
     for service in diff.services().into_iter().filter(ServiceDiff::differs) {
         let revert = found.entry(service.service().name().to_owned()).or_default();
         revert.withdraws |= diff.after.mistake.is_none() && loses_a_directory(&service);
+        revert.files.extend(service.changed_declared_paths().into_iter().map(MachinePath::new));
         for file in service.files().iter().filter(|file| file.file().key.usage == Usage::Installed) {
             if file.differs().unwrap_or(true) {
                 revert.files.extend(file.sides().filter_map(PlannedFile::path).map(MachinePath::new));

@@ -15,6 +15,7 @@ use super::InstallError;
 use super::access::{FileState, Kind, hash};
 use super::former::Former;
 use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
+use super::lines::{EditedFile, Rule};
 use super::plan::NotInstallable;
 use super::secrets;
 use eccfg_base::ownership::{self, OwnershipError};
@@ -25,6 +26,8 @@ pub(crate) struct Wanted {
     /// By their paths on the machine.
     pub(crate) files: BTreeMap<MachinePath, WantedFile>,
     pub(crate) absent: BTreeMap<MachinePath, AbsentFile>,
+    /// The edits of each file of the machine, in their order.
+    pub(crate) edits: BTreeMap<MachinePath, Vec<Rule>>,
     /// The paths that were planned. At all others the accepted plan holds. `None`: all paths.
     pub(crate) scope: Option<BTreeSet<MachinePath>>,
     /// A file that is taken over may keep an owner, or a writing group, that its service does not give it.
@@ -33,7 +36,9 @@ pub(crate) struct Wanted {
     pub(crate) recalled: BTreeMap<MachinePath, InstalledFile>,
     /// What the machine had at the paths of `recalled`.
     pub(crate) recalled_former: BTreeMap<MachinePath, Former>,
-    /// Adopted files that leave the inventory, and stay as they are.
+    /// The edits that the undone update has forgotten.
+    pub(crate) recalled_edits: BTreeMap<MachinePath, EditedFile>,
+    /// Files that leave the inventory, and stay as they are: adopted ones on a way back, and those with `leave`.
     pub(crate) given_back: BTreeSet<MachinePath>,
 }
 
@@ -47,6 +52,8 @@ impl Wanted {
     pub(super) fn add(&mut self, mut other: Self) {
         self.files.append(&mut other.files);
         self.absent.append(&mut other.absent);
+        self.edits.append(&mut other.edits);
+        self.given_back.append(&mut other.given_back);
         self.scope = other.scope;
     }
 
@@ -54,6 +61,7 @@ impl Wanted {
     pub(super) fn limit_to(&mut self, paths: &BTreeSet<MachinePath>) {
         self.files.retain(|path, _| paths.contains(path));
         self.absent.clear();
+        self.edits.clear();
         self.scope = Some(self.files.keys().cloned().collect());
     }
 
@@ -61,6 +69,7 @@ impl Wanted {
     pub(super) fn leave_out(
         &mut self,
         untouched: &[InstallEntry],
+        entries: &[InstallEntry],
         inventory: &Inventory,
     ) -> Result<(), NotInstallable> {
         if untouched.is_empty() {
@@ -77,9 +86,15 @@ impl Wanted {
                 return Err(NotInstallable::Taken { path: path.to_string(), service: file.service.clone(), holder });
             }
         }
+        for (path, holder) in holders.iter().filter(|(path, _)| self.edits.contains_key(*path)) {
+            if let Some(entry) = entries.iter().find(|entry| entry.declares(path)) {
+                let holder = (*holder).to_owned();
+                return Err(NotInstallable::Taken { path: path.to_string(), service: entry.service.clone(), holder });
+            }
+        }
         self.absent.retain(|path, _| !holders.contains_key(path));
-        let accepted = inventory.files.keys().chain(inventory.absent.keys());
-        let all = accepted.chain(self.files.keys()).chain(self.absent.keys());
+        let accepted = inventory.files.keys().chain(inventory.absent.keys()).chain(inventory.edits.keys());
+        let all = accepted.chain(self.files.keys()).chain(self.absent.keys()).chain(self.edits.keys());
         self.scope = Some(all.filter(|path| !holders.contains_key(*path)).cloned().collect());
         Ok(())
     }
@@ -106,6 +121,11 @@ pub struct WantedFile {
 impl WantedFile {
     pub(crate) fn is_link(&self) -> bool {
         matches!(self.state.kind, Kind::Link { .. })
+    }
+
+    /// Whether `links` has made it, and no directory of the layers.
+    pub(super) fn is_declared_link(&self) -> bool {
+        self.from.is_empty()
     }
 
     /// Its entry in the inventory, once it is installed with this state.
@@ -205,6 +225,14 @@ pub fn wanted_files(
     Ok(Wanted::of(&Selected::whole(&plan)?, entries, Permissions::without_owner)?.files)
 }
 
+/// Returns the paths that `.files.toml` leaves to a node's machine.
+pub fn left_files(files: &dyn Files, spec: &NodeSpec) -> BTreeSet<MachinePath> {
+    let Ok(planner) = Planner::new(files) else { return BTreeSet::new() };
+    let plan = planner.plan(spec);
+    let installed = plan.services.iter().flat_map(|service| service.with_usage(Usage::Installed));
+    installed.filter(|file| file.source.is_left).filter_map(|file| file.path()).map(MachinePath::new).collect()
+}
+
 /// Returns the places of a service's `sources`.
 pub(crate) fn source_entries(service: &Service) -> Vec<InstallEntry> {
     let entry = |install| InstallEntry { service: service.name.clone(), install, own: OwnKeys::default() };
@@ -295,7 +323,7 @@ impl Wanted {
         permissions_of: fn(&InstallEntry) -> Result<Permissions, WantedError>,
     ) -> Result<Self, WantedError> {
         let mut wanted = Self { scope: selected.scope.clone(), ..Self::default() };
-        for entry in entries {
+        for entry in entries.iter().filter(|entry| !entry.is_declared_path()) {
             let Install { from, to, .. } = &entry.install;
             let mut files = below(&selected.files, to)
                 .filter(|(_, (service, file))| *service == entry.service && is_of(file, &entry.install))
@@ -306,7 +334,9 @@ impl Wanted {
             }
             let permissions = permissions_of(entry)?;
             for (path, (_, file)) in files {
-                if file.source.is_absent {
+                if file.source.is_left {
+                    wanted.given_back.insert(path.clone());
+                } else if file.source.is_absent {
                     wanted.absent.insert(path.clone(), AbsentFile { from: from.clone(), to: to.clone() });
                 } else {
                     let file = WantedFile::of(file, entry, permissions);

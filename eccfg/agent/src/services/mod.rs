@@ -19,6 +19,7 @@ use eccfg_agent_core::work::commands::Proof;
 use eccfg_agent_core::{InstallEntry, OwnKeys, Service};
 
 use self::systemd::UnitCommand;
+use crate::install::declared_entry;
 use crate::recipe_steps::has_proof;
 
 /// Returns a service of `agent.toml`. `used` is its key `use`.
@@ -34,8 +35,12 @@ pub(crate) fn service_of_entry(Entry { service: document, written }: &Entry, dec
         Some(entry) => OwnKeys { mode: entry.mode.is_some(), owner: entry.owner.is_some() },
         None => OwnKeys::default(),
     };
-    let service = service_of(document, declaration, written.r#use.as_deref(), own);
+    let mut service = service_of(document, declaration, written.r#use.as_deref(), own);
+    service
+        .install
+        .extend(document.declared_files.paths().into_iter().map(|path| declared_entry(&document.name, path)));
     Service {
+        declared_files: document.declared_files.clone(),
         packages: document.packages.clone(),
         units: managed_units(document.units.as_deref(), &service.reload),
         prerequisites: document.prerequisites.clone(),

@@ -11,7 +11,7 @@ use ecconfigd_replica::in_process::Leader;
 use ecconfigd_replica::tree_files::TreeFiles;
 use repos::Oid;
 
-use super::node::{Files, Node, OWN_FILE, SERVICES, value_of};
+use super::node::{EDITED, Files, Node, OWN_FILE, SERVICES, value_of};
 use super::{Promise, Violation};
 
 /// Revision numbers: of `default`, and of `global`.
@@ -147,6 +147,18 @@ pub(super) fn remembers_lost(leader: &Leader, node: &Node) -> bool {
     leader.view().epoch() > 0 && named.into_iter().any(|heads| is_lost(leader, heads))
 }
 
+/// Checks that the edited file has the block of the accepted plan, and nothing else has changed in it.
+fn check_block(node: &Node, plan: &Files) -> Result<(), Violation> {
+    let has_edit = node.driver.agent().plan().get("c").is_some_and(|c| !c.declared_files.is_empty());
+    let mut expected = vec!["own"];
+    if has_edit {
+        let text = plan.get("c/x").map(String::as_str);
+        expected.extend([Some("# BEGIN eccluster x"), text, Some("# END eccluster x")].into_iter().flatten());
+    }
+    let edited = std::fs::read_to_string(node.dir.join(EDITED)).unwrap();
+    require(edited.lines().eq(expected), Promise::Plan, || format!("{} has {edited:?} for {plan:?}", node.name))
+}
+
 impl Model {
     /// Notes that the heads of the repositories have gone back from `lost` to `kept`.
     pub(super) fn restore(&mut self, lost: At, kept: At) {
@@ -197,6 +209,7 @@ impl Model {
             let how = || format!("{name} at {applied:?} has {files:?} instead of {plan:?}");
             require(is_own || is_planned(path, files.get(path)), Promise::Plan, how)?;
         }
+        check_block(node, &plan)?;
         let deletes_own =
             |commit: &Commit| !commit.is_revert && commit.text.is_none() && commit.names.iter().any(|name| name == own);
         // A node that misses a restore, and then gets new revisions, may take lost commits back like a deletion.

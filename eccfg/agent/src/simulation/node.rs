@@ -40,6 +40,9 @@ pub(super) const SERVICES: [&str; 3] = ["a", "b", "c"];
 pub(super) const OWN_FILE: (&str, &str, u32) = ("a/x", "of the machine", 0o600);
 /// A file with this word fails `verify`.
 pub(super) const BAD: &str = "BAD";
+/// A file of the machine. On a managed node, `c` keeps a copy of `c/x` in it as a block.
+pub(super) const EDITED: &str = "edited/file";
+pub(super) const BLOCK: &str = "{% include 'c/x' ignore missing %}";
 const RECORD: &str = "data/state.json";
 const RECORD_WHILE_FULL: &str = "state.json";
 
@@ -79,9 +82,10 @@ impl Node {
         now: Now,
         broken: Option<Promise>,
     ) -> Node {
-        for directory in ["data", "etc/a"] {
+        for directory in ["data", "edited", "etc/a"] {
             std::fs::create_dir_all(dir.join(directory)).unwrap();
         }
+        std::fs::write(dir.join(EDITED), "own\n").unwrap();
         let (path, text, mode) = OWN_FILE;
         std::fs::write(dir.join("etc").join(path), text).unwrap();
         std::fs::set_permissions(dir.join("etc").join(path), std::fs::Permissions::from_mode(mode)).unwrap();
@@ -231,8 +235,12 @@ fn set_health(reporter: &Reporter, state: ServiceHealth) {
 }
 
 /// Returns the `services.toml` of a managed machine in this directory.
-pub(super) fn services_toml(dir: &Path) -> String {
-    SERVICES.map(|service| format!("[service.{service}]\n{}", keys_of(service, dir))).concat()
+pub(super) fn services_toml(dir: &Path, has_edits: bool) -> String {
+    let mut text = SERVICES.map(|service| format!("[service.{service}]\n{}", keys_of(service, dir))).concat();
+    if has_edits {
+        text.push_str(&format!("edits.x = {{ path = \"{}/{EDITED}\", block = \"block\" }}\n", dir.display()));
+    }
+    text
 }
 
 fn keys_of(name: &str, dir: &Path) -> String {

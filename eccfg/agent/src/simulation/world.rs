@@ -25,7 +25,7 @@ use self::server_faults::Backup;
 use super::model::{
     Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, remembers_lost, require, revisions, tree,
 };
-use super::node::{BAD, Connection, Node, SERVICES, client, services_toml};
+use super::node::{BAD, BLOCK, Connection, Node, SERVICES, client, services_toml};
 use super::restores::{Answers, Vault, check_restored};
 use super::rings::{Paused, check_confirmed, check_evidence, check_stay, running};
 use super::services::{check_alone, check_secrets, check_shown, inputs};
@@ -129,9 +129,10 @@ impl World {
         let mut first = vec![change(".rollout.toml", Some(&policy)), change(SECRET, Some(&reference(&version(0))))];
         first.extend(SERVICES.map(|service| change(&format!("default/{service}/base"), Some("base"))));
         first.push(change("default/b/pw.j2", Some("{{ secret('pw') }}")));
+        first.push(change("default/block.j2", Some(BLOCK)));
         first.extend((seed % 4 == 3).then(|| change("w0/a/x", Some("own"))));
         for index in (0..NODES).filter(|index| is_managed(seed, *index, broken)) {
-            let services = services_toml(&dir.path().canonicalize().unwrap().join(format!("w{index}")));
+            let services = services_toml(&dir.path().canonicalize().unwrap().join(format!("w{index}")), reached > 4);
             first.push(change(&format!("w{index}/services.toml"), Some(&services)));
         }
         leader.commit("admin", (&repo(1), 0), vec![change("motd", Some("hello"))], "First", None).unwrap();
@@ -538,6 +539,7 @@ impl World {
         let known = locked(&node.driver.effects.installer).known(&[root]);
         let named = (self.broken == Some(Promise::Adopt)).then(|| leftover.display().to_string());
         let selection = Selection {
+            left: Default::default(),
             known: Some(known),
             named: named.into_iter().collect(),
             layer: "default".into(),

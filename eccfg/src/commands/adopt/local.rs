@@ -45,8 +45,13 @@ pub(super) async fn run(args: &Args, wc: WorkingCopy, node: String, cx: &mut Con
     let named = args.files.iter().map(|file| named(&cx.environment.absolute(file), &directories));
     let named = named.collect::<Result<_, _>>()?;
     let layer = if args.own_layer { &node } else { args.layer.as_deref().unwrap_or("default") }.to_owned();
-    let selection =
-        Selection { known: local_agent::known(&directories).await, named, layer, is_for_node: args.own_layer };
+    let selection = Selection {
+        known: local_agent::known(&directories).await,
+        named,
+        layer,
+        is_for_node: args.own_layer,
+        ..Selection::default()
+    };
     let (copy, of_node) = (wc.clone(), node.clone());
     let mut found = blocking(move || {
         let all: Vec<InstallEntry> = services.iter().flat_map(all_entries).collect();
@@ -197,8 +202,10 @@ fn search(
     // `--from` may name a directory that no service of the node has.
     let declarations = Declarations { services: every.iter().map(declare).collect(), systems: None };
     let spec = NodeSpec::new(node, subcluster.unwrap_or("default"), declarations);
-    let wanted = wanted_files(&CommittedFiles::open(wc)?, &spec, &every)
-        .map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
+    let files = CommittedFiles::open(wc)?;
+    let selection = &Selection { left: crate::agent::install::left_files(&files, &spec), ..selection.clone() };
+    let wanted =
+        wanted_files(&files, &spec, &every).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
     let found =
         find_all(entries, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
     let is_known = |path: &&String| {

@@ -20,6 +20,9 @@ use crate::rollout::{self, Heads};
 use crate::state::View;
 use crate::tree_files::TreeFiles;
 
+/// A fingerprint for which no change was judged.
+const NO_SERVICE: u64 = 0;
+
 impl Core {
     /// `asked` replaces the newest revisions, and `systems` what the node has reported.
     pub fn clearance(&self, node: &NodeName, asked: BTreeMap<RepoName, Head>, systems: &[String]) -> Result<Clearance> {
@@ -95,13 +98,16 @@ impl Case<'_> {
         let mut layers = sources.iter().filter_map(|path| path.split('/').next());
         let depends_on_groups = layers.any(|layer| ![node, "default", "global"].contains(&layer));
         let inputs = Inputs::new(files, self.node.subcluster.as_str())?;
-        for Service { declared: service, .. } in
-            catalog.services(node, systems)?.entries.values().flat_map(Service::all_of)
-        {
-            let unjudged = self.unjudged(VettingRecord::fingerprint(&service));
+        for planned in catalog.services(node, systems)?.entries.values().flat_map(Service::all_of) {
+            let service = &planned.declared;
+            let unjudged = self.unjudged(VettingRecord::fingerprint(service));
             let mut used = BTreeSet::new();
             if service.runs_commands && !unjudged.is_empty() {
-                used = inputs.controlled(node, &service, &unjudged)?;
+                used = inputs.controlled(node, service, &unjudged)?;
+            }
+            for block in planned.blocks() {
+                // Once an edit names the block's file, every change of that file has `control`.
+                used.extend(inputs.of_block(node, block, &self.unjudged(NO_SERVICE), &unjudged)?);
             }
             used.extend(unjudged.get(CLUSTER_FILE).filter(|_| depends_on_groups).cloned());
             found.extend(used.into_iter().map(|path| (path, Some(service.name.clone()))));

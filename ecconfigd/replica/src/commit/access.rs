@@ -133,8 +133,11 @@ impl BatchBuilder {
             return Err(Error::Forbidden(format!("{user} may not keep changes of {repo} that it may not read")));
         }
         self.check_access(repo, &reader, &changes)?;
-        let proposed =
-            [(repo.clone(), Proposed { reader: &reader, before, tree, changes: &changes, is_copy: false })].into();
+        let proposed = [(
+            repo.clone(),
+            Proposed { reader: &reader, before, tree, changes: &changes, is_copy: false, claims_revert: false },
+        )]
+        .into();
         let authority = Authority { builder: self, proposed: &proposed, recorder: &Recorder::default() };
         authority.check_effect(Instant::now() + self.limits.render_time)
     }

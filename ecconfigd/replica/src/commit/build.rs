@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster_api::version::Feature;
-use cluster_api::{ConflictPath, Finding, RevisionSpec};
+use cluster_api::{ConflictPath, Finding, Revert, RevisionSpec};
 use cluster_plan::gate::GateLimits;
 use repos::{
-    ApplyError, ApplyProblem, Change, Conflict, ConflictKind, Content, Draft, NewCommit, ObjectKind, Oid, RefName,
-    RepoPath, Signature, TreeChange,
+    ApplyError, ApplyProblem, Change, Conflict, ConflictKind, Content, Draft, NewCommit, ObjectKind, Oid, Reader,
+    RefName, RepoPath, Signature, TreeChange,
 };
 use serde::{Deserialize, Serialize};
 
@@ -403,12 +403,14 @@ impl BatchBuilder {
         let mut proposed = self.pending_trees();
         for (name, candidate) in candidates {
             let pending = &self.pending[name];
+            let commit = Reader::commit(&pending.draft, candidate.head.commit);
             let part = Proposed {
                 reader: &pending.draft,
                 before: pending.tree,
                 tree: candidate.tree,
                 changes: &candidate.changes,
                 is_copy,
+                claims_revert: commit.is_ok_and(|commit| Revert::is_claimed_by(&commit.message)),
             };
             proposed.insert(name.clone(), part);
         }
@@ -440,6 +442,7 @@ impl BatchBuilder {
                         tree: pending.tree,
                         changes: &[],
                         is_copy: false,
+                        claims_revert: false,
                     },
                 )
             })

@@ -30,6 +30,8 @@ pub(super) struct Proposed<'a> {
     pub(super) changes: &'a [Change],
     /// The files are templates or those of another repository, so they have been accepted before.
     pub(super) is_copy: bool,
+    /// Its message calls it a revert.
+    pub(super) claims_revert: bool,
 }
 
 /// The path rules for the trees that a repository's nodes check out. A working copy mounts `global` under
@@ -77,8 +79,16 @@ pub(super) fn run(
     let originals = proposed.iter().filter(|(_, repo)| !repo.is_copy);
     let trees: Vec<_> = originals.map(|(name, repo)| (name, TreeFiles::new(repo.reader, repo.before))).collect();
     let former_trees = &trees.iter().map(|(name, tree)| (name.to_string(), tree as &dyn gate::Files)).collect();
-    let context =
-        gate::Context { nodes: &specs, limits: &builder.limits, may_quote, was_accepted: &was_accepted, former_trees };
+    // Nothing may hold up the cluster's own commits.
+    let claims_revert = builder.client.actor.client().is_none() || proposed.values().any(|repo| repo.claims_revert);
+    let context = gate::Context {
+        nodes: &specs,
+        limits: &builder.limits,
+        may_quote,
+        claims_revert,
+        was_accepted: &was_accepted,
+        former_trees,
+    };
     let unlimited = proposed.iter().map(|(name, repo)| (name.to_string(), unlimited_files(repo))).collect();
     gate::check_limited(&proposal, context, &unlimited).map_err(Error::internal)
 }

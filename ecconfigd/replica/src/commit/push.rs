@@ -378,9 +378,10 @@ impl BatchBuilder {
             return Ok(Err(refused));
         }
         let (mut proposed, before) = (self.pending_trees(), old_tree.unwrap_or(Oid::EMPTY_TREE));
+        let claims_revert = cluster_api::Revert::is_claimed_by(&commit.message);
         proposed.insert(
             request.repo.clone(),
-            Proposed { reader, before, tree: commit.tree, changes: &changes, is_copy: false },
+            Proposed { reader, before, tree: commit.tree, changes: &changes, is_copy: false, claims_revert },
         );
         let verdict = match self.validate(&proposed, former) {
             Ok(Some(verdict)) => verdict,

@@ -41,6 +41,9 @@ pub fn check_services(document: &Document, reached: &Reached, is_own_recipe: &dy
         for key in SERVICE_KEYS {
             refuse(Feature::Prerequisites, &[service, &[key]].concat(), &|_| true);
         }
+        for key in ["edits", "links"] {
+            refuse(Feature::MachineFiles, &[service, &[key]].concat(), &|_| true);
+        }
         refuse(Feature::Prerequisites, &[service, &["packages", "*"]].concat(), &|entry| entry.contains('='));
         refuse(Feature::MachineFiles, &[service, &["removes"]].concat(), &|_| true);
     }

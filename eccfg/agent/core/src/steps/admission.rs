@@ -97,9 +97,9 @@ fn uses_new_files(cx: &Context<'_>, name: &str, is_all_new: bool) -> bool {
     if cx.memory.settings.local.contains(name) {
         return false;
     }
-    let before = cx.run.from.get(name).map(|service| (&service.declaration, &service.sources));
-    let after = cx.run.to.get(name).map(|service| (&service.declaration, &service.sources));
-    is_all_new || before != after
+    let Some((before, after)) = cx.run.from.get(name).zip(cx.run.to.get(name)) else { return true };
+    let has_same_blocks = before.declared_files.blocks().eq(after.declared_files.blocks());
+    is_all_new || before.declaration != after.declaration || before.sources != after.sources || !has_same_blocks
 }
 
 /// It follows the prerequisites, which may add facts.

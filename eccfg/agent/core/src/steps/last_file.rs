@@ -3,26 +3,33 @@
 //!
 //! Invariant: the verdict depends on the history alone, and not on which of its revisions the node has seen.
 
+use std::sync::Arc;
+
 use cluster_api::FailureCause;
 
 use super::{Context, Step};
 use crate::refusal::blame;
 use crate::revisions::revision_in;
 use crate::work::queries::{Query, Removal};
-use crate::{Heads, Refusal};
+use crate::{Heads, Refusal, Service};
 
 /// How many commits are searched beyond those that the node lacks. An older removal of files is forgiven.
 const SEARCHED_COMMITS: u64 = 200;
 
-/// Guards the services that the plan leaves idle.
+/// Guards the services that the plan leaves without files.
 pub(super) fn guard_plan(cx: &mut Context<'_>) -> Vec<Step> {
-    let becomes_idle = |name: &String| cx.run.to.get(name).is_some_and(|new| new.is_idle);
-    cx.run.from.running().map(|old| old.name.clone()).filter(becomes_idle).map(guard).collect()
+    let is_emptied = |old: &&Arc<Service>| cx.run.to.get(&old.name).is_some_and(|new| loses_files(old, new));
+    cx.run.from.running().filter(is_emptied).map(|old| guard(old.name.clone())).collect()
+}
+
+/// The last file may give way to an edit, and a service that has only edits may lose them.
+fn loses_files(old: &Service, new: &Service) -> bool {
+    !old.lacks_files && (new.is_idle || (new.lacks_files && new.declared_files == old.declared_files))
 }
 
 /// Guards the services whose installed files all leave, although they still install directories.
 pub(super) fn guard_installed(cx: &mut Context<'_>) -> Vec<Step> {
-    let installs = |name: &&String| cx.run.to.get(name).is_some_and(|service| !service.install.is_empty());
+    let installs = |name: &&String| cx.run.to.get(name).is_some_and(|service| !service.directories().is_empty());
     cx.run.compared.emptied.difference(&cx.run.may_empty).filter(installs).cloned().map(guard).collect()
 }
 

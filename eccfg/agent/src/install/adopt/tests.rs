@@ -154,5 +154,5 @@ fn only_public_differences_are_found() {
 fn after_edits(wanted: &BTreeMap<MachinePath, WantedFile>, edited: &[&str]) -> Selection {
     let edited = edited.iter().map(|path| (MachinePath::new(*path), wanted[*path].state.clone())).collect();
     let known = Known { installed: wanted.keys().cloned().collect(), edited, ..Known::default() };
-    Selection { known: Some(known), named: Vec::new(), layer: "default".into(), is_for_node: false }
+    Selection { known: Some(known), layer: "default".into(), ..Selection::default() }
 }

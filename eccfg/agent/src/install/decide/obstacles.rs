@@ -12,7 +12,7 @@ use rustix::fs::{self, FileType};
 use super::Decision;
 use crate::install::access::{self, AccessError, FileState, Kind, NewDirectory};
 use crate::install::change::is_within;
-use crate::install::inventory::{Displaced, above, below};
+use crate::install::inventory::{Displaced, InstalledFile, above, below};
 use crate::install::plan::NotInstallable;
 use crate::install::wanted::Permissions;
 
@@ -35,11 +35,14 @@ impl<'a> Decision<'a> {
         let to = &entry.install.to;
         let mut inside = above(path).filter(|directory| directory.len() > to.len());
         let file_above = inside.find_map(|directory| Some((directory, access::state(directory).ok()??)));
+        let is_directory = matches!(access::directory(path), Ok(Some(_)));
         match file_above {
             Some((directory, state)) if is_forced || matches!(state.kind, Kind::File { .. }) => {
                 self.change(entry, directory, Some(state), None, true);
             }
-            None if matches!(access::directory(path), Ok(Some(_))) && (is_forced || self.is_own_directory(path)) => {
+            // A declared link replaces only an empty directory.
+            None if is_directory && entry.is_declared_path() => self.clear(entry, path, path, false)?,
+            None if is_directory && (is_forced || self.is_own_directory(path)) => {
                 self.clear(entry, path, path, is_forced)?;
             }
             _ => return Err(obstacle.into()),
@@ -83,6 +86,18 @@ impl<'a> Decision<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Plans the return of the empty directories whose places the leaving links have taken.
+    pub(super) fn return_empty_directories(&mut self) {
+        let inventory = self.facts.inventory;
+        let is_link = |path: &&MachinePath| inventory.files.get(*path).is_some_and(InstalledFile::is_declared_link);
+        for path in self.removed.iter().filter(is_link) {
+            let is_planned = self.plan.directories.iter().any(|directory| directory.path == *path);
+            if let Some(displaced) = inventory.displaced.get(path).filter(|_| !is_planned) {
+                self.plan.directories.push(displaced.directory.clone());
+            }
+        }
     }
 
     /// Records the directories that the plan creates and replaces.

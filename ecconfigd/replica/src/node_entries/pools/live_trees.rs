@@ -53,6 +53,7 @@ fn check_at(core: &Core, view: &View, subcluster: &RepoName, head: Head, global:
         nodes: &specs,
         limits: &core.pools().gate_limits(),
         may_quote: true,
+        claims_revert: false,
         was_accepted: &|_, _| false,
         former_trees: &BTreeMap::new(),
     };
