@@ -4,7 +4,7 @@
 use clap::Command;
 
 const GROUPS: &[(&str, &str)] = &[
-    ("Change the configuration", "status diff commit pull put delete resolve adopt secret"),
+    ("Change the configuration", "status diff commit pull put delete forget resolve adopt secret"),
     ("Check a change before you commit it", "validate render effective try"),
     ("Deploy from a git host", "deploy source"),
     ("Follow a change, or undo it", "wait rollout confirm revert rollback redo log show watch"),

@@ -26,6 +26,7 @@ const COMMANDS: &[&[&str]] = &[
     &["revert"],
     &["rollback"],
     &["redo"],
+    &["forget"],
     &["adopt"],
     &["resolve"],
     &["delete"],

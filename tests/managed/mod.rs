@@ -1,6 +1,6 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
 //! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh`,
-//! `journals.sh`, `verdict.sh` or `daily.sh`.
+//! `edits.sh`, `journals.sh`, `verdict.sh` or `daily.sh`.
 //!
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services/managed.md`.
 
@@ -15,7 +15,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,journals,verdict,daily}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,edits,journals,verdict,daily}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -65,6 +65,16 @@ stories! {
     gate_names_mistakes_of_declarations,
     #[ignore = "release tier"]
     wait_names_a_log_input_in_use,
+    edit_is_applied_rolled_back_and_dropped,
+    #[ignore = "release tier"]
+    edit_stays_unless_its_service_is_retired,
+    block_follows_its_template_and_needs_control,
+    planted_block_waits_for_acceptance,
+    #[ignore = "release tier"]
+    link_needs_consent_only_for_a_file,
+    installed_path_cannot_be_edited,
+    essential_file_is_forgotten_and_not_deleted,
+    forgotten_file_stays_also_on_a_stopped_node,
     own_file_waits_until_it_is_adopted,
     discarded_own_file_is_saved_and_named,
     #[ignore = "system tier"]

@@ -22,6 +22,7 @@ mod deploy;
 mod diff;
 mod doctor;
 mod effective;
+mod forget;
 mod group;
 mod import;
 mod log;
@@ -94,6 +95,7 @@ pub enum Command {
     Adopt(adopt::Args),
     Resolve(resolve::Args),
     Delete(delete::Args),
+    Forget(forget::Args),
     Clone(clone::Args),
     Overlay(overlay::Args),
     Put(put::Args),
@@ -166,6 +168,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Rollout(args) => rollout::run(&args, cx).await,
         Command::Status(args) => status::run(&args, cx).await,
         Command::Diff(args) => diff::run(&args, cx).await,
+        Command::Forget(args) => forget::run(&args, cx).await,
         Command::Redo(args) => redo::run(&args, cx).await,
         Command::Revert(args) => revert::run(&args, cx).await,
         Command::Rollback(args) => rollback::run(&args, cx).await,
