@@ -26,7 +26,7 @@ pub fn for_unknown(written: &str, known: &[&str]) -> Option<String> {
     }
     match known {
         [] => None,
-        _ if known.len() > 30 => None,
+        _ if known.len() > 40 => None,
         _ => Some(format!("known here: {}", known.join(", "))),
     }
 }
