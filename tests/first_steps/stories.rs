@@ -40,6 +40,7 @@ stories! {
     security: "release tier",
     services: "release tier",
     snapshot: "release tier",
+    system_files: "release tier",
     templates_and_secrets: "release tier",
     troubleshooting: "release tier",
 }
