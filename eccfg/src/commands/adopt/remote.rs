@@ -101,7 +101,7 @@ pub(crate) fn note_others(work: &HandWork, cx: &mut Context<'_>) {
     }
 }
 
-fn decode(version: &FileVersion) -> Result<(Mode, Vec<u8>), CommandError> {
+pub(super) fn decode(version: &FileVersion) -> Result<(Mode, Vec<u8>), CommandError> {
     version
         .mode
         .parse()
