@@ -143,6 +143,18 @@ fn removal_takes_nothing_along() {
 
 #[test]
 #[ignore = "release tier"]
+fn reach_is_noted_before_a_removal() {
+    play("reach_is_noted_before_a_removal", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn removed_package_gives_way_to_its_rival() {
+    play("removed_package_gives_way_to_its_rival", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn dnf_removes_like_apt() {
     play("dnf_removes_like_apt", &["createrepo-c", "dnf", "rpm"]);
 }

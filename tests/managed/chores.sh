@@ -85,6 +85,44 @@ removal_takes_nothing_along() {
   is_installed library
 }
 
+reach_is_noted_before_a_removal() {
+  use_own_packages
+  deb network 1 '' network.service
+  apt update; apt install network
+  mkdir /etc/systemd/system/network.service.d
+  printf '[Service]\nExecStop=cp /var/lib/eccluster/agent/n1/reached.json /root/reached\n' \
+    > /etc/systemd/system/network.service.d/note.conf
+  systemctl daemon-reload
+  start
+  base "removes = ['network']\nstay_connected = true\nverify = ['false']\ntimeout = '2s'"
+  fails commit | has 'verify of base failed'
+  has ':2027' < /root/reached
+  eventually 'is_installed network'
+  eventually "state network | has '<active enabled>'"
+}
+
+removed_package_gives_way_to_its_rival() {
+  use_own_packages
+  deb clock 1 '' clock.service
+  deb ntp 1 'Conflicts: clock\n' ntp.service
+  apt update; apt install clock
+  start
+  base "packages = ['sed']"; commit
+  base "packages = ['ntp']\nremoves = ['clock']"; commit
+  is_installed ntp
+  state clock | has '<inactive'
+  undo
+  eventually "state clock | has '<active enabled>'"
+  fails is_installed ntp
+
+  # Each update follows the clean-up of the one before. A deleted entry installs nothing.
+  base "packages = ['ntp']\nremoves = ['clock']"; commit
+  base "packages = ['sed']"; commit
+  base "packages = ['sed', 'grep']"; commit
+  is_installed ntp
+  fails is_installed clock
+}
+
 dnf_removes_like_apt() {
   pose_as_fedora
   package_for_dnf library 1

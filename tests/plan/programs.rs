@@ -26,6 +26,8 @@ const SERVICES: &str = r#"
     [service.site]
     install = [{ from = "site", to = "/etc/nginx" }, { from = "www", to = "/srv/www" }]
     runs_commands = false
+    [service.shop]
+    install = [{ from = "shop", to = "/srv/shop" }, { from = "shop-sysctl", to = "/etc/sysctl.d" }]
     [service.tools]
     install = [{ from = "tools", to = "/usr/local" }]
 "#;
@@ -60,6 +62,8 @@ fn guest_file_changes_the_program_too() {
         ("etc/postfix/main.cf", "files"),
         ("etc/nftables.conf", "files"),
         ("etc/systemd/system/a.service", "files"),
+        // Only its second entry installs there.
+        ("etc/sysctl.d/a.conf", "files"),
         ("tools/bin/a", "tools"),
     ] {
         let services = adding(name, |_, change| change.services_on(&node()).unwrap());

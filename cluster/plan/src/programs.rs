@@ -1,8 +1,8 @@
 //! A directory belongs to its program, whichever service brings a file there.
 //!
-//! The directory of a program is the `install.to` of a built-in recipe that reloads something. A service that installs to
-//! it stands for that program on its node. Another service with a file in the directory is a *guest*. A change of that
-//! file is a change of the program's service too, and needs the permissions that the program's own files need.
+//! The directory of a program is the `install.to` of a built-in recipe that reloads something. A service whose first
+//! entry installs to it stands for that program on its node. Another service with a file there is a *guest*. A change of
+//! that file is a change of the program's service too, and needs the permissions that the program's own files need.
 //!
 //! Invariant: only declarations decide, so servers and agents agree about the services of `agent.toml` too.
 
@@ -60,9 +60,13 @@ pub(crate) fn installed(service: &DeclaredService) -> impl Iterator<Item = Direc
     entries.filter_map(|entry| Some(Directory { from: &entry.from, to: &entry.destination.as_ref()?.to }))
 }
 
-/// Returns the directories of programs that a service installs to.
+/// Returns the directories of programs that a service installs to. A further entry, such as an application's
+/// file for `/etc/sysctl.d`, counts only if it is a recipe's.
 fn directories(service: &DeclaredService) -> impl Iterator<Item = Directory<'_>> {
-    installed(service).filter(|one| is_of_recipe(service, *one) || DIRECTORIES.iter().any(|known| known.to == one.to))
+    let first = installed(service)
+        .take(1)
+        .filter(|one| DIRECTORIES.iter().any(|known| known.to == one.to) || is_of_recipe(service, *one));
+    first.chain(installed(service).skip(1).filter(|one| is_of_recipe(service, *one)))
 }
 
 /// A service that installs the directory as the recipe does has the program's own files.

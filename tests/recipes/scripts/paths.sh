@@ -98,6 +98,10 @@ revert_restores_an_ignored_file() {
   rm etc/cron.d/old.cron; accept_quietly
   undo; said 'warning: .*old.cron: cron ignores a name'
   test -e /etc/cron.d/old.cron
+
+  # An accepted file is installed again.
+  rm /etc/cron.d/old.cron; systemctl restart eccfg-agent
+  eventually test -e /etc/cron.d/old.cron
 }
 
 guest_file_checks_and_reloads_its_program() {
@@ -111,6 +115,8 @@ guest_file_checks_and_reloads_its_program() {
   printf '[service.nginx]\nuse = "nginx"\ntimeout = "6s"\n' >> services.toml; accept
   page 8080 0; accept; eventually serves 0
   page nonsense:x 0; refuse 'check of nginx failed'
+  page 8099 0; refuse 'verify of nginx failed'
+  grep -q 8080 /etc/nginx/conf.d/page.conf; serves 0
 
   echo 'gzip_vary on;' > nginx/conf.d/own.conf; accept
   page 8080 1

@@ -34,6 +34,9 @@ const SYSTEMS: &str = "on";
 /// The key of a service whose files can run commands: changing them needs the right `control`.
 const RUNS_COMMANDS: &str = "runs_commands";
 
+/// Repositories had a directory `bin` before this recipe. It needs `control` only where a service installs it.
+const SCRIPTS: &str = "scripts";
+
 /// Stands for the name of the service that uses a recipe.
 const SERVICE: &str = "<service>";
 
@@ -162,12 +165,12 @@ pub struct Marked {
     pub data: Vec<String>,
 }
 
-/// The directories of the layers that the marked recipes of the program install.
+/// The directories of the layers that the marked recipes of the program install, except that of `scripts`.
 pub fn directories_with_commands() -> &'static BTreeMap<String, Marked> {
     static DIRECTORIES: OnceLock<BTreeMap<String, Marked>> = OnceLock::new();
     DIRECTORIES.get_or_init(|| {
         let mut directories = BTreeMap::new();
-        for (name, text) in BUILT_IN {
+        for (name, text) in BUILT_IN.iter().filter(|(name, _)| *name != SCRIPTS) {
             let Ok(Document { root, .. }) = Document::parse(name, text.as_bytes()) else { continue };
             if root.entries.get(RUNS_COMMANDS).is_some_and(|item| item.value == Value::Boolean(true)) {
                 let marked = Marked { name, data: data_of(&root) };

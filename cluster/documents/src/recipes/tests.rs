@@ -63,8 +63,11 @@ fn keys_of_the_service_come_before_those_of_the_recipe() {
 #[test]
 fn every_recipe_counts_as_running_commands() {
     for (name, _) in BUILT_IN {
-        assert!(directories_with_commands().values().any(|marked| marked.name == *name), "{name}");
+        let is_listed = directories_with_commands().values().any(|marked| marked.name == *name);
+        assert_eq!(is_listed, *name != SCRIPTS, "{name}");
     }
+    assert!(!directories_with_commands().contains_key("bin"));
+    assert!(services("[[service]]\nuse = 'scripts'", &[]).unwrap()[0].runs_commands);
 }
 
 #[test]

@@ -273,7 +273,9 @@ impl Machine {
                 return Installation { service, enabled: self.enabled(), versions, ..Installation::default() }.into();
             }
             PackageWork::Simulate(order) => {
-                let packages = &order.removable & &self.packages;
+                let mut packages = &order.removable & &self.packages;
+                // It conflicts with no package.
+                packages.remove("spam");
                 return Removals { units: packages.iter().map(|name| self.state(name)).collect(), packages }.into();
             }
             PackageWork::Install { .. } => {

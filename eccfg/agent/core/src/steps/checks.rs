@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use cluster_api::{NOT_FOUND_STATUS, ReportState, StepReport, Target};
 
-use super::loading::{command, mark_unverified};
+use super::loading::{command, mark_unverified, relies_on_guests};
 use super::{Context, End, Step, prerequisites};
 use crate::revisions::target_at;
 use crate::transition::Course;
@@ -27,7 +27,7 @@ pub(super) fn set_up_and_check(cx: &mut Context<'_>) -> Vec<Step> {
         cx.announce(ReportState::Fetched, String::new());
     }
     let mut steps = Vec::new();
-    for service in &services {
+    for service in services.iter().filter(|service| has_files(cx, service)) {
         for setup in service.prerequisites.setup.iter().filter(|setup| !setup.after_reload) {
             steps.push(command(cx, service, CommandKind::SetUp(setup.clone())).then(judge));
         }
@@ -110,8 +110,8 @@ fn checks(cx: &Context<'_>, is_sealed: bool, follow: fn(&mut Context<'_>, Ran) -
         let check = command(cx, service, CommandKind::Check { is_sealed });
         if has_files(cx, service) {
             steps.push(check.then(follow));
-        } else if cx.run.compared.with_guests.contains(&service.name) && !cx.run.from.runs(&service.name) {
-            // The agent installs no package for a service without files, so its program may be missing.
+        } else if relies_on_guests(cx, &service.name) {
+            // A service without files gets no package that would replace another, so its program may be missing.
             steps.push(check.then(move |cx, ran: Ran| if is_missing(&ran) { Vec::new() } else { follow(cx, ran) }));
         }
     }
@@ -124,7 +124,8 @@ fn is_missing(ran: &Ran) -> bool {
 
 /// Returns the affected services, without those that have no file to check.
 pub(super) fn with_files(cx: &Context<'_>) -> Vec<Arc<Service>> {
-    cx.run.affected.iter().filter(|service| has_files(cx, service)).cloned().collect()
+    let affected = cx.run.affected.iter();
+    affected.filter(|service| has_files(cx, service) || relies_on_guests(cx, &service.name)).cloned().collect()
 }
 
 fn has_files(cx: &Context<'_>, service: &Service) -> bool {

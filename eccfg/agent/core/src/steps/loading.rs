@@ -166,9 +166,18 @@ fn has_reloaded(reports: &[StepReport], service: &str) -> bool {
     reloads.peek().is_some() && reloads.all(|report| !report.is_skipped())
 }
 
+/// Whether guests change the files of a program that had none of its own. If it runs, it has to accept them.
+pub(super) fn relies_on_guests(cx: &Context<'_>, service: &str) -> bool {
+    cx.run.compared.with_guests.contains(service) && !cx.run.from.runs(service) && cx.run.to.get(service).is_some()
+}
+
+fn loads_nothing(cx: &Context<'_>, service: &Service) -> bool {
+    service.is_idle && !relies_on_guests(cx, &service.name)
+}
+
 /// Returns the revision after which the list takes changes of a service back, or 0 for all that it changes.
 pub(super) fn undoes(cx: &Context<'_>, service: &Service) -> Option<u64> {
-    if service.is_idle || cx.run.course().leads_back() {
+    if loads_nothing(cx, service) || cx.run.course().leads_back() {
         return Some(0);
     }
     let reverted = &cx.run.transition.reverted;
@@ -180,14 +189,14 @@ fn verify(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     // No check has seen a new program or its environment, so its units at least have to stay up.
     let Loading { upgraded, restarted, reloaded, .. } = &cx.run.loading;
     let has_restarted = cx.run.course().can_fail() && !(upgraded.is_empty() && restarted.is_empty());
-    if service.is_idle || (service.verify.is_empty() && !has_restarted) {
+    if loads_nothing(cx, service) || (service.verify.is_empty() && !has_restarted) {
         return Vec::new();
     }
     vec![verifying(cx, service, CommandKind::Verify { units: [reloaded.as_slice(), restarted].concat() })]
 }
 
-/// Finds the servers that the node reaches, if one of these services may cut it off.
-fn note_reach(cx: &Context<'_>, services: &[Arc<Service>]) -> Option<Step> {
+/// Finds the servers that the node reaches, if one of these services may cut it off. The update's first result counts.
+pub(super) fn note_reach(cx: &Context<'_>, services: &[Arc<Service>]) -> Option<Step> {
     let timeout =
         services.iter().filter(|service| stays_connected(cx, service)).map(|service| service.timeout).max()?;
     // A revert must not wait for peers that the reverted commit has cut off.
@@ -260,7 +269,8 @@ fn conclude(cx: &mut Context<'_>, service: &str, extent: Extent) {
     let failures = std::mem::take(&mut cx.run.loading.failures);
     let why = failures.join("; ");
     // It may be unable to run without a file, as before its first one.
-    let is_empty = !cx.plan().runs(service) || cx.run.compared.emptied.contains(service);
+    let lacks_own_files = !cx.plan().runs(service) || cx.run.compared.emptied.contains(service);
+    let is_empty = lacks_own_files && !relies_on_guests(cx, service);
     if failures.is_empty() && extent == Extent::AllSteps {
         cx.ledger.unverified.remove(service);
     }

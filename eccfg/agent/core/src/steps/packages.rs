@@ -119,7 +119,9 @@ fn order(cx: &mut Context<'_>, service: Arc<Service>, lacking: Vec<LackingPackag
         cx.announce(ReportState::Fetched, format!("installs the packages {}", service.packages.join(" ")));
     }
     let fixed = cx.run.to.packages();
-    let removable = service.prerequisites.replaces.iter().filter(|name| !fixed.contains(*name)).cloned().collect();
+    let mut removable = cx.run.to.removed_packages();
+    removable.extend(service.prerequisites.replaces.iter().cloned());
+    removable.retain(|name| !fixed.contains(name));
     let judged_sources = judged_sources(cx, &name);
     let order = Order { packages, removable, fixed, refreshes: service.sources.is_some(), judged_sources };
     let simulation = within_installation(&name, PackageWork::Simulate(order.clone()), move |cx, event| {

@@ -3,13 +3,15 @@
 //! Invariants: a package is recorded and downloaded before it is removed, and is removed only after the update's checks
 //! have passed. Only a recorded package comes back, and only by a revert, a rollback or a retirement. An operator who
 //! deletes an old entry does not want the package again.
+//!
+//! A package that conflicts with a new one leaves with that installation, and comes back like a [`replaced`] one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster_api::ReportState;
 
-use super::{Context, Step, packages, prerequisites, replaced};
+use super::{Context, Step, loading, packages, prerequisites, replaced};
 use crate::footprint::Intent;
 use crate::transition::Course;
 use crate::work::prerequisites::{LackingPackage, Obstacle, Order, PackageWork};
@@ -104,6 +106,10 @@ fn warn_later(cx: &mut Context<'_>, service: &str, warning: String) {
 /// Stops the units of the prepared packages, which no maintainer script can, and removes the packages.
 pub(super) fn remove(cx: &mut Context<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
+    if cx.memory.settings.reloads && !cx.run.removing.is_empty() {
+        // The removal itself may cut the node off.
+        steps.extend(loading::note_reach(cx, &cx.run.affected));
+    }
     for (service, names) in std::mem::take(&mut cx.run.removing) {
         let names = Vec::from_iter(names);
         cx.announce(ReportState::Fetched, format!("removes the packages {}", names.join(" ")));
@@ -143,6 +149,9 @@ pub(super) fn reinstall_leaving(cx: &mut Context<'_>) -> Vec<Step> {
     for service in from.managed() {
         for name in service.prerequisites.removes.iter().filter(|name| !still_removed.contains(*name)) {
             let intent = intent_of(cx, service, name);
+            if intent == Intent::Forget {
+                replaced::forget_package(&mut cx.ledger.footprint, name, &from);
+            }
             let Some(package) = cx.ledger.footprint.removed.get_mut(name) else { continue };
             package.service.clone_from(&service.name);
             package.intent = intent;

@@ -1,7 +1,7 @@
 //! What has to give way before a service's units start, and how it comes back.
 //!
 //! Invariant: the agent stops a unit of the machine only if `replaces` names it, its package, or the unit that it
-//! triggers.
+//! triggers, or if `removes` names its package.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,21 @@ pub(super) fn note_packages(footprint: &mut Footprint, service: &str, removals: 
     footprint.replacements.entry(service.to_owned()).or_default().removed.extend(removals.packages);
     for unit in &removals.units {
         note_unit(footprint, service, &unit.name, unit);
+    }
+}
+
+/// Keeps a package away that has left for a conflict, and whose entry in `removes` is deleted from the plan `former`.
+pub(super) fn forget_package(footprint: &mut Footprint, package: &str, former: &Plan) {
+    for service in former.managed() {
+        let replaces = &service.prerequisites.replaces;
+        let Some(replacement) = footprint.replacements.get_mut(&service.name) else { continue };
+        if replaces.iter().any(|name| name == package) || !replacement.removed.remove(package) {
+            continue;
+        }
+        if replacement.removed.is_empty() {
+            footprint.replacements.remove(&service.name);
+            footprint.displaced.retain(|_, unit| unit.service != service.name || !replaces.is_empty());
+        }
     }
 }
 
@@ -191,13 +206,14 @@ pub(super) fn restore_unit(name: &str, unit: &Displaced) -> Vec<Step> {
     steps
 }
 
-/// Returns a running service that replaces what one has replaced: that one itself, or another after a rename.
+/// Returns a service that replaces or removes what one has replaced: that one itself, or another after a rename.
 fn heir_of(footprint: &Footprint, gone: &str, plan: &Plan) -> Option<String> {
     let mut replaced: Vec<&String> =
         footprint.replacements.get(gone).into_iter().flat_map(|one| &one.removed).collect();
+    let remover = plan.managed().find(|one| one.prerequisites.removes.iter().any(|name| replaced.contains(&name)));
     replaced.extend(footprint.displaced.iter().filter(|(_, unit)| unit.service == gone).map(|(name, _)| name));
     let is_replaced = |name: &String| replaced.iter().any(|other| is_same_unit(name, other));
-    let heir = plan.running().find(|service| service.prerequisites.replaces.iter().any(is_replaced))?;
+    let heir = plan.running().find(|service| service.prerequisites.replaces.iter().any(is_replaced)).or(remover)?;
     Some(heir.name.clone())
 }
 

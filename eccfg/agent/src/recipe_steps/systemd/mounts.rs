@@ -6,7 +6,7 @@
 //! Non-goal: unmounting. A mount is in use.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use eccfg_agent_core::{Cause, Discrepancy};
 use serde::{Deserialize, Serialize};
@@ -20,8 +20,14 @@ use crate::recipe_steps::step::Step;
 use crate::unit::Unit;
 
 pub(crate) const FSTAB: &str = "/etc/fstab";
-/// They change nothing about a file system that is mounted. Neither do those that begin with `x-`.
-const IDLE_OPTIONS: [&str; 7] = ["", "defaults", "rw", "auto", "noauto", "nofail", "_netdev"];
+/// Defaults, and options that only `mount` and systemd read. A remount with them may leave the kernel's entry as it is.
+const IDLE_OPTIONS: &[&str] = &[
+    "", "defaults", "rw", "suid", "dev", "exec", "async", "atime", "relatime", "auto", "noauto", "nofail", "_netdev",
+    "user", "users", "nouser", "owner", "group",
+];
+const IDLE_PREFIXES: [&str; 3] = ["x-", "X-", "comment="];
+/// Each has a directory `by-…` of links in `/dev/disk`.
+const TAGS: [&str; 5] = ["UUID", "LABEL", "PARTUUID", "PARTLABEL", "ID"];
 
 /// What a remount cannot change, and what it can.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,9 +165,30 @@ fn mounted(text: &str) -> BTreeMap<String, Mount> {
 impl Mount {
     /// Only a digest of the options is kept, because one of them may be a password.
     fn declared(source: &str, kind: &str, options: &str) -> Self {
-        let options = options.split(',').filter(|option| !IDLE_OPTIONS.contains(option) && !option.starts_with("x-"));
-        Self { source: files::digest([source, kind]), options: files::digest(options.collect::<BTreeSet<_>>()) }
+        let options: BTreeSet<&str> = options.split(',').filter(|option| !is_idle(option)).collect();
+        let source = match device_of(source, Path::new("/dev")) {
+            // A device has one file system, whether the declaration names its type or says `auto`.
+            Some(device) => files::digest([device.display().to_string()]),
+            None => files::digest([source, kind]),
+        };
+        Self { source, options: files::digest(options) }
     }
+}
+
+fn is_idle(option: &str) -> bool {
+    IDLE_OPTIONS.contains(&option) || IDLE_PREFIXES.iter().any(|prefix| option.starts_with(prefix))
+}
+
+/// Returns the same path for all names of a device in the directory `dev`. `None` if the source is no device.
+fn device_of(source: &str, dev: &Path) -> Option<PathBuf> {
+    let path = match source.split_once('=') {
+        Some((tag, value)) if TAGS.contains(&tag) => {
+            let name = value.trim_matches('"').replace("\\040", "\\x20");
+            dev.join(format!("disk/by-{}/{name}", tag.to_lowercase()))
+        }
+        _ => dev.join(source.strip_prefix("/dev/")?),
+    };
+    Some(path.canonicalize().unwrap_or(path))
 }
 
 fn note_of(target: &str) -> Note {
@@ -185,12 +212,33 @@ mod tests {
     }
 
     #[test]
+    fn names_of_one_device_are_equal() {
+        let directory = tempfile::tempdir().unwrap();
+        let dev = directory.path().canonicalize().unwrap();
+        std::fs::write(dev.join("sda1"), "").unwrap();
+        for (source, link) in [
+            ("UUID=0a-1b", "disk/by-uuid/0a-1b"),
+            ("LABEL=\"my\\040data\"", "disk/by-label/my\\x20data"),
+            ("PARTUUID=2c", "disk/by-partuuid/2c"),
+            ("/dev/disk/by-id/ata-1", "disk/by-id/ata-1"),
+        ] {
+            std::fs::create_dir_all(dev.join(link).parent().unwrap()).unwrap();
+            std::os::unix::fs::symlink("../../sda1", dev.join(link)).unwrap();
+            assert_eq!(device_of(source, &dev), Some(dev.join("sda1")), "{source}");
+        }
+        assert_eq!(device_of("server:/export", &dev), None);
+        assert_eq!(Mount::declared("/dev/sda1", "auto", ""), Mount::declared("/dev/sda1", "ext4", ""));
+        assert_ne!(Mount::declared("/dev/sda1", "ext4", ""), Mount::declared("/dev/sda2", "ext4", ""));
+    }
+
+    #[test]
     fn declaration_counts_once_the_kernel_follows() {
         let same = "40 1 0:9 / /srv rw shared:1 - tmpfs tmpfs rw,size=1024k";
         let remounted = "40 1 0:9 / /srv rw,noexec shared:1 - tmpfs tmpfs rw,size=1024k";
         let mounted_anew = "40 1 8:1 / /srv rw - ext4 /dev/sda1 rw";
         for (line, shown, part) in [
             ("tmpfs /srv/ tmpfs nofail,size=1m,x-systemd.before=a 0 0", same, None),
+            ("tmpfs /srv tmpfs size=1m,relatime,user,comment=a,X-mount.mkdir", same, None),
             ("tmpfs /srv tmpfs size=1m,noexec", same, Some("options")),
             ("tmpfs /srv tmpfs size=1m,noexec", remounted, None),
             ("/dev/sda1 /srv ext4 noexec", remounted, Some("device or type")),

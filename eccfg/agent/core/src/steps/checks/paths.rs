@@ -1,6 +1,7 @@
 //! The checks that belong to paths such as `/etc/sudoers.d`, whichever service changes a file there.
 //!
-//! Invariant: they only warn in a revert, and on a node that joins or becomes managed. Those files come from earlier commits.
+//! Invariant: they only warn in a revert or a repair, and on a node that joins or becomes managed. Those files come from
+//! earlier commits.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +12,7 @@ use super::report_once;
 use crate::refusal::warning_step;
 use crate::steps::loading::{command, undoes};
 use crate::steps::{Context, Step};
+use crate::transition::{Course, Transition};
 use crate::work::commands::{CANNOT_ISOLATE_STATUS, CommandKind, ERROR_MARK, Ran};
 use crate::{Failure, Service};
 
@@ -38,9 +40,12 @@ pub(super) fn summary(failures: &[Failure]) -> Option<String> {
 }
 
 fn only_warns(cx: &Context<'_>, service: &Service) -> bool {
-    let is_joining = cx.run.transition.from.of(&service.name).is_empty();
+    let Transition { course, from, to, .. } = &cx.run.transition;
+    let is_joining = from.of(&service.name).is_empty();
+    let keeps_revisions = *course == Course::Update && from.of(&service.name) == to.of(&service.name);
+    let is_accepted = *course == Course::Repair || keeps_revisions;
     let becomes_managed = service.is_managed() && !cx.ledger.footprint.is_active;
-    is_joining || becomes_managed || undoes(cx, service).is_some()
+    is_joining || is_accepted || becomes_managed || undoes(cx, service).is_some()
 }
 
 fn note(cx: &mut Context<'_>, ran: Ran, only_warns: bool) {
