@@ -195,6 +195,7 @@ impl Tour {
         self.open("nodes/n2/edits", "main.cf is neither shown nor kept");
         assert!(self.browser.text().contains("password is neither shown nor kept"));
         assert_eq!(self.count("[name=shown], .diff"), 0);
+        assert_eq!(self.count("form[action$=discard]"), 1);
         assert!(!self.browser.run("return document.body.innerHTML", &[]).to_string().contains("value-of-the-key"));
     }
 

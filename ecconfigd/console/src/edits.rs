@@ -23,7 +23,7 @@ pub(super) use self::keep::submit as keep;
 use super::ask::is_heard;
 use super::failure::notice;
 use super::frame::{Page, Section};
-use super::parts::{command, names, patch_among, repo_address, revealed, with_code};
+use super::parts::{command, is_shown_whole, names, patch_among, repo_address, revealed, with_code};
 use super::visit::Visit;
 
 #[derive(Serialize)]
@@ -114,6 +114,9 @@ impl Shown {
         let adopt = format!("eccfg adopt {} --node {} --own-layer", shell_word(&work.service), node.name);
         // The commit would need rules that keep these files away from the node.
         let lacks_files = work.files.iter().any(|file| file.on_node.is_none() && !file.is_edit);
+        // The visitor cannot agree to lines that the page does not show.
+        let is_whole = is_shown_whole(patch, page.services.len());
+        let diff = format!("eccfg node diff {} {}", node.name, shell_word(&work.service));
         html! {
             section.edits {
                 h2 { (work.service) }
@@ -129,8 +132,11 @@ impl Shown {
                 }
                 @if !work.incoming.is_empty() { p.hint { (work.service) " also gets the repository's " (listed(&work.incoming)) "." } }
                 @if lacks_files { p.hint { "To keep the machine as it is, run " (command(&adopt)) "." } }
+                @if !is_whole {
+                    p.hint { "This page cannot show the whole difference. Check it with " (command(&diff)) ", and keep it with " (command(&adopt)) "." }
+                }
                 div.actions {
-                    @if !lacks_files { (keep::form(visit, node, work, page.head)) }
+                    @if is_whole && !lacks_files { (keep::form(visit, node, work, page.head)) }
                     (discard::form(visit, node, Some(&work.service)))
                 }
             }

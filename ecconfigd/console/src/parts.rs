@@ -27,7 +27,7 @@ pub(super) use code::{command, with_code, without_backticks};
 pub(super) use concern::Concern;
 pub(super) use fields::{choice, search_field};
 pub(super) use invisible::revealed;
-pub(super) use patch::{differing_words, marked, patch, patch_among};
+pub(super) use patch::{differing_words, is_shown_whole, marked, patch, patch_among};
 pub(super) use picture::{TimeSeries, bars, courses, histogram, owners};
 pub(super) use source::{Excerpt, colored, highlighted, lines, source};
 pub(super) use syntax::Syntax;

@@ -6,6 +6,7 @@
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster_api::hand_work::{HandFile, HandWork};
+use cluster_api::text::shell_word;
 use cluster_api::{ChangeEffect, ChangeRequest, CommitRequest, CommitResponse, GLOBAL, NodeInfo};
 use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
@@ -43,7 +44,10 @@ pub(super) fn form(visit: &Visit, node: &NodeInfo, work: &HandWork, head: Option
                 p.hint {
                     "Keep commits exactly these lines, as "
                     @for file in &work.files { span.item { code { (revealed(&file.to)) } } }
-                    ". In the layer " (node.name) ", they override all other commits to these files."
+                    ". In the layer " (node.name) ", they override these files of all other layers."
+                    @for template in work.files.iter().filter(|file| file.is_rendered).filter_map(|file| file.source.as_ref()) {
+                        " The template " code { (revealed(template)) } " then no longer applies to " (node.name) "."
+                    }
                 }
                 label.field {
                     "Layer"
@@ -76,8 +80,9 @@ pub(crate) async fn submit(
     })?;
     let mut commit = commit_of(&work, &node, fields.get("message"))?;
     if layer == node.name {
-        // The files replace what was committed until the page was shown. In a shared layer, they are merged with that.
-        if let Ok(head) = fields.get("head").parse::<u64>() {
+        if let Ok(head) = fields.get("head").parse::<u64>()
+            && are_new_overrides(&work)
+        {
             commit.request.base = head.into();
         }
     } else {
@@ -95,10 +100,20 @@ pub(crate) async fn submit(
         Ok(done) => Ok(Redirect::to(&repo_address(&commit.repo, &format!("commit/{}", done.revision))).into_response()),
         Err(error) => {
             mark(&visit, &node, &unchanged, Mark::Undone).await;
-            let hint = format!("show the difference again, and keep the files in the layer {name}");
+            let hint = if are_new_overrides(&shown) {
+                format!("show the difference again, and keep the files in the layer {name}")
+            } else {
+                format!("to merge both versions, run `eccfg adopt {} --node {name}`", shell_word(&work.service))
+            };
             Err(if error.code() == Code::Conflict { error.hint(hint) } else { error })
         }
     }
+}
+
+/// New files of the node's own layer replace what was committed there until the page was shown. Any other file keeps the
+/// node's revision as its base, so that the servers merge it with later commits.
+fn are_new_overrides(work: &HandWork) -> bool {
+    work.files.iter().all(|file| file.source.as_ref() != Some(&file.to))
 }
 
 /// Moves the files from the node's own layer to another one. `None` if the node would not get all of them from there.
@@ -107,6 +122,10 @@ fn in_layer(work: &HandWork, node: &NodeInfo, layer: &str) -> Option<HandWork> {
     let wanted = position(layer)?;
     let mut moved = work.clone();
     for file in &mut moved.files {
+        // The result of a template has the values of this node.
+        if file.is_rendered && layer != node.name {
+            return None;
+        }
         let name = file.to.strip_prefix(&node.name)?.strip_prefix('/')?;
         file.to = format!("{layer}/{name}");
         let Some(source) = &file.source else { continue };
@@ -197,7 +216,9 @@ mod tests {
         let search_path = ["web1", "web", "default", "global"].map(String::from).to_vec();
         let node = NodeInfo { name: "web1".into(), search_path, ..NodeInfo::default() };
         let on_node = Some(FileVersion::default());
-        let file = HandFile { to: to.into(), source: source.map(String::from), on_node, ..HandFile::default() };
+        let is_rendered = source.is_some_and(|source| source.contains(".j2"));
+        let source = source.map(String::from);
+        let file = HandFile { to: to.into(), source, is_rendered, on_node, ..HandFile::default() };
         let work = HandWork { files: vec![file], ..HandWork::default() };
         let possible = node.search_path.iter().filter(|layer| in_layer(&work, &node, layer).is_some());
         possible.cloned().collect::<Vec<_>>().join(" ")
@@ -206,9 +227,17 @@ mod tests {
     #[test]
     fn only_layers_that_reach_the_node_are_offered() {
         assert_eq!(layers("web1/app/a", Some("default/app/a")), "web1 web default");
-        assert_eq!(layers("web1/app/a", Some("default/app/a.j2")), "web1 web");
+        assert_eq!(layers("web1/app/a", Some("default/app/a.j2")), "web1");
         assert_eq!(layers("web1/app/a", Some("web1/app/a")), "web1");
         assert_eq!(layers("web1/app/a", None), "web1 web default global");
         assert_eq!(layers("default/app/a", None), "");
+    }
+
+    #[test]
+    fn existing_files_of_the_own_layer_are_merged() {
+        for (source, expected) in [("default/app/a", true), ("web1/app/a", false)] {
+            let file = HandFile { to: "web1/app/a".into(), source: Some(source.into()), ..HandFile::default() };
+            assert_eq!(are_new_overrides(&HandWork { files: vec![file], ..HandWork::default() }), expected);
+        }
     }
 }

@@ -46,6 +46,14 @@ pub(crate) fn patch_among(text: &str, truncated: bool, count: usize) -> Markup {
     }
 }
 
+/// Whether [`patch_among`] shows all that differs.
+pub(crate) fn is_shown_whole(text: &str, count: usize) -> bool {
+    let files = files(text);
+    let shown = shown_lines(&files, PAGE_BYTES / count.max(1));
+    files.len() <= FILES
+        && files.iter().zip(shown).all(|(file, shown)| !file.is_uncompared && shown == file.lines.len())
+}
+
 fn incomplete() -> Markup {
     html! { p.note { "The difference is too large for a page, so files are missing here. " code { "git diff" } " shows all of it." } }
 }
@@ -64,9 +72,15 @@ fn list(files: &[File<'_>]) -> Markup {
     }
 }
 
-fn sections(files: &[File<'_>], mut free_bytes: usize, single: Option<&str>) -> Vec<Markup> {
+fn sections(files: &[File<'_>], free_bytes: usize, single: Option<&str>) -> Vec<Markup> {
+    let single = single.filter(|_| files.len() > 1);
+    files.iter().zip(shown_lines(files, free_bytes)).map(|(file, shown)| section(file, shown, single)).collect()
+}
+
+/// Returns how many lines fit on the page, for each file that it shows.
+fn shown_lines(files: &[File<'_>], mut free_bytes: usize) -> Vec<usize> {
     let is_alone = files.len() == 1;
-    let mut sections = Vec::new();
+    let mut counts = Vec::new();
     for file in files.iter().take(FILES) {
         let reserved_bytes = if is_alone { 0 } else { free_bytes.saturating_sub(FILE_BYTES) };
         let mut shown = 0_usize;
@@ -76,9 +90,9 @@ fn sections(files: &[File<'_>], mut free_bytes: usize, single: Option<&str>) -> 
             free_bytes -= line.len() + ROW_BYTES;
             shown += 1;
         }
-        sections.push(section(file, shown, single.filter(|_| !is_alone)));
+        counts.push(shown);
     }
-    sections
+    counts
 }
 
 fn section(file: &File<'_>, shown: usize, single: Option<&str>) -> Markup {
@@ -113,5 +127,22 @@ fn counts(added: usize, removed: usize) -> Markup {
     html! {
         @if added > 0 { " " span.added { "+" (added) } }
         @if removed > 0 { " " span.removed { "−" (removed) } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binary_large_and_cut_patches_are_not_whole() {
+        let small = "diff --git a/x b/x\n@@ -0,0 +1 @@\n+line\n";
+        assert!(is_shown_whole(small, 1));
+        assert!(!is_shown_whole("diff --git a/x b/x\nBinary files a/x and b/x differ\n", 1));
+        assert!(!is_shown_whole("diff --git a/x b/x\nFiles a/x and b/x differ, and are too large to compare\n", 1));
+        assert!(!is_shown_whole(&small.repeat(FILES + 1), 1));
+        let long = format!("{small}{}", "+line\n".repeat(3000));
+        assert!(is_shown_whole(&long, 1));
+        assert!(!is_shown_whole(&long, 2));
     }
 }

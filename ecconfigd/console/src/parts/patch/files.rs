@@ -12,6 +12,8 @@ pub(super) struct File<'a> {
     pub(super) remarks: Vec<String>,
     /// The lines of its hunks, with their signs.
     pub(super) lines: Vec<&'a str>,
+    /// It is binary or too large, so its difference has no lines.
+    pub(super) is_uncompared: bool,
 }
 
 impl File<'_> {
@@ -34,8 +36,10 @@ impl File<'_> {
         } else if let Some(remark) = line.strip_prefix("# ") {
             self.remarks.push(format!("{remark}."));
         } else if line.starts_with("Binary files ") {
+            self.is_uncompared = true;
             self.remarks.push("This is a binary file.".into());
         } else if line.starts_with("Files ") {
+            self.is_uncompared = true;
             self.remarks.push("This file is too large to compare. Use git diff in a clone.".into());
         }
         if line.ends_with(" 120000") {
