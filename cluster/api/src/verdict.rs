@@ -15,6 +15,8 @@ use crate::{
 
 /// In the place of `failed`, for a node that [needs a decision](needs_decision).
 pub const WAITS_FOR_DECISION: &str = "waits for a decision";
+/// The code with which the servers answer for a node that is unreachable.
+pub const SILENT_CODE: &str = "silent";
 /// The most lines of nodes, so that the result for hundreds fits on a screen.
 const MAX_LINES: usize = 10;
 
@@ -260,6 +262,23 @@ pub fn is_unchanged(node: &RolloutNode) -> bool {
     matches!(node.outcome, Some(NodeOutcome::Untouched | NodeOutcome::Overridden))
 }
 
+/// Says why a trial run has failed. `failed` includes the `silent` nodes, which have refused nothing.
+pub fn trial_failure(asked: usize, failed: &[String], silent: &[String]) -> String {
+    let refusing: Vec<&String> = failed.iter().filter(|node| !silent.contains(node)).collect();
+    let mut clauses = Vec::new();
+    if !refusing.is_empty() {
+        clauses.push(format!(
+            "{} of {asked} nodes do not accept the edits: {}",
+            refusing.len(),
+            with_commas(&refusing)
+        ));
+    }
+    if !silent.is_empty() {
+        clauses.push(format!("the edits were not checked on {}, which did not answer", with_commas(silent)));
+    }
+    clauses.join("; ")
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -307,6 +326,15 @@ mod tests {
         let lines = lines_of(&nodes);
         assert_eq!(lines.len(), MAX_LINES + 3, "{lines:#?}");
         assert!(lines[MAX_LINES].contains("and 282 more  other results"), "{lines:#?}");
+    }
+
+    #[test]
+    fn silent_nodes_have_refused_no_trial() {
+        let failed = ["a".to_owned(), "b".to_owned()];
+        assert_eq!(
+            trial_failure(3, &failed, &failed[1..]),
+            "1 of 3 nodes do not accept the edits: a; the edits were not checked on b, which did not answer"
+        );
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     let silent = RefCell::new(Vec::new());
     let print = |event: &CommandEvent, cx: &mut Context<'_>| {
-        if event.code == trial::SILENT {
+        if event.code == verdict::SILENT_CODE {
             silent.borrow_mut().push(event.node.clone());
         }
         print(event, cx)
@@ -83,7 +83,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         return Ok(0);
     }
     let silent = silent.into_inner();
-    let error = CommandError::failed(trial::failure(ended.nodes.len(), &ended.failed, &silent));
+    let error = CommandError::failed(verdict::trial_failure(ended.nodes.len(), &ended.failed, &silent));
     if silent.len() < ended.failed.len() {
         return Err(error);
     }

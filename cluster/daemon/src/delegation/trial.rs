@@ -11,13 +11,11 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use cluster_api::actions::Action;
-use cluster_api::name_lists::with_commas;
+use cluster_api::verdict::SILENT_CODE;
 use cluster_api::{CommandEvent, Head, StepReport};
 
 /// The code of the answer of a node that does not accept the revisions.
 pub const REFUSED: &str = "refused";
-/// The code with which the servers answer for a node that is unreachable.
-pub const SILENT: &str = "silent";
 
 /// The revisions by repository. Their text is `default=48:COMMIT`, separated by spaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -83,27 +81,10 @@ pub fn lines(event: &CommandEvent) -> Vec<String> {
     let hint = event.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
     let what = match event.code.as_str() {
         REFUSED => "refused",
-        SILENT => "not checked",
+        SILENT_CODE => "not checked",
         _ => "error",
     };
     vec![format!("{node}: {what}: {error}{hint}")]
-}
-
-/// Says why a trial run has failed. `failed` includes the `silent` nodes, which have refused nothing.
-pub fn failure(asked: usize, failed: &[String], silent: &[String]) -> String {
-    let refusing: Vec<&String> = failed.iter().filter(|node| !silent.contains(node)).collect();
-    let mut clauses = Vec::new();
-    if !refusing.is_empty() {
-        clauses.push(format!(
-            "{} of {asked} nodes do not accept the edits: {}",
-            refusing.len(),
-            with_commas(&refusing)
-        ));
-    }
-    if !silent.is_empty() {
-        clauses.push(format!("the edits were not checked on {}, which did not answer", with_commas(silent)));
-    }
-    clauses.join("; ")
 }
 
 #[cfg(test)]

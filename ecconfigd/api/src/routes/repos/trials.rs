@@ -211,10 +211,10 @@ impl App {
 fn failure(info: &CommandInfo) -> Option<String> {
     let failed = [info.failed.as_slice(), &info.waiting].concat();
     let has_answered = |node: &String| {
-        !info.waiting.contains(node) && info.answers.get(node).is_some_and(|answer| answer.code != trial::SILENT)
+        !info.waiting.contains(node) && info.answers.get(node).is_some_and(|answer| answer.code != verdict::SILENT_CODE)
     };
     let silent: Vec<String> = failed.iter().filter(|node| !has_answered(node)).cloned().collect();
-    (!failed.is_empty()).then(|| trial::failure(info.nodes.len(), &failed, &silent))
+    (!failed.is_empty()).then(|| verdict::trial_failure(info.nodes.len(), &failed, &silent))
 }
 
 /// What the nodes answered, as `eccfg try` shows it.
