@@ -15,6 +15,7 @@ leftovers_reach_no_commit_and_no_preview() {
   eccfg status > ../shown 2> ../warned
   fails grep '^?' ../shown
   has 'default/web/conf~' < ../warned
+  eccfg status --json | tr -d ' ' | has '"path":"default/web/conf~"'
   eccfg diff --rendered > ../shown
   has web/tracked.bak < ../shown
   fails grep BAD ../shown
@@ -24,7 +25,7 @@ leftovers_reach_no_commit_and_no_preview() {
   has two < ../a/web/tracked.bak
 
   echo kept > default/web/conf~
-  eccfg put default/web/conf~ default/web/conf~ --wait
+  (cd default/web; eccfg status conf~ 2>&1 | has "eccfg put 'conf~' 'conf~'"; eccfg put conf~ conf~ --wait)
   has kept < ../a/web/conf~
   eccfg status 2>&1 | fails grep 'conf~'
 
@@ -58,6 +59,8 @@ adopted_conflict_is_left_in_the_working_copy() {
   has 'hint: `eccfg node diff a web` shows' < shown
   has $'\n      to keep the version of a, run `eccfg adopt web --node a`\n' < shown
   fails eccfg adopt web --node a | has 'run this command in a working copy of your own'
+  ECCLUSTER_RUN=$D/a/run fails eccfg adopt web --node a --wc a/conf | has 'in a working copy of your own'
+  fails grep night a/conf/default/web/conf
 
   # The user's own edits are never overwritten.
   eccfg pull --wc me
@@ -65,14 +68,18 @@ adopted_conflict_is_left_in_the_working_copy() {
   fails eccfg adopt web --node a --wc me | has 'default/web/conf has local edits'
   has mine < me/default/web/conf
   (cd me; eccfg revert default/web/conf)
-  echo unrelated > me/default/mail/conf
+  rm me/default/mail/conf
+  fails eccfg adopt web --node a --wc me | has 'default/mail/conf has local edits'
+  test ! -e me/default/mail/conf
+  (cd me; eccfg revert default/mail/conf)
+  echo unrelated > me/default/mail/new
 
   cd me
   eccfg adopt web --node a 2> ../shown && return 1 || test $? = 3
   has '`eccfg resolve default/web/conf`' < ../shown
   has '`eccfg commit --add-all`' < ../shown
   xargs < default/web/conf | grep -x '<<<<<<< local night ======= day >>>>>>> upstream b c d night'
-  has unrelated < default/mail/conf
+  has unrelated < default/mail/new
   fails eccfg commit -m Markers | has 'in conflict'
 
   # The node keeps the edit until the result is there.
@@ -94,8 +101,10 @@ discard_in_a_group_stops_at_a_failure() {
     put $name/services.toml "$(service web $name)\ntimeout = '1s'"
     node $name --managed
   done
+  # This member of the group lacks the service.
+  node aa --managed
   eccfg wait
-  put global/cluster.toml "$(sed "s/^\[node.[abc]\].*/&\ngroups = ['front']/" a/conf/global/cluster.toml)" --wait
+  put global/cluster.toml "$(sed "s/^\[node.[abc]*\].*/&\ngroups = ['front']/" a/conf/global/cluster.toml)" --wait
   echo edited | tee {a,b,c,d}/web/conf
 
   # The reload of b fails its verification.
@@ -109,6 +118,7 @@ discard_in_a_group_stops_at_a_failure() {
   eccfg node discard --group front --json | has '{"node":"c","reverted":["'"$D/c/web/conf"
   cat {a,b,c,d}/web/conf | xargs | grep -x 'one one one edited'
   fails eccfg node discard --group back | has 'the group back has no node'
+  fails eccfg node discard --group front mail | has 'no node of the group front has the service mail'
 }
 
 trials_name_overrides_and_silent_nodes() {

@@ -146,7 +146,7 @@ directory_of_the_machine_gets_its_mode_back() {
   put default/extra/conf one --wait
   fails put default/services.toml "$plain\ndirectories = [{ path = '$D/a/html', mode = '0700' }]" --wait > verdict 2>&1
   has 'rolled back to the previous revision' < verdict
-  fails grep 'is back, and' verdict
+  fails grep 'previous revision, and' verdict
   stat -c %a a/html | has 755
 
   # A declaration that is repeated later has the mode of that time before it.

@@ -139,7 +139,7 @@ pub(super) async fn local_edits(
     let status = update::status(wc).await?;
     refuse_conflicts(&status)?;
     let scope = cx.scope(wc)?;
-    let left_out = choice.apply(&status, only, scope.as_ref(), cx)?;
+    let left_out = choice.apply(wc.root(), &status, only, scope.as_ref(), cx)?;
     Ok(Request { missing_option: left_out.missing_option(), ..collect(wc, &status, &left_out.paths)? })
 }
 

@@ -1,7 +1,7 @@
 //! `eccfg status`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
 use cluster_api::name_lists::with_commas;
@@ -12,7 +12,7 @@ use cluster_api::verdict::{self, Lag};
 use cluster_api::{
     GLOBAL, Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceHealth, ServiceState,
 };
-use eccfg_base::leftovers;
+use eccfg_base::leftovers::is_untracked_leftover;
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy, WorktreeError};
 use serde::Serialize;
@@ -59,9 +59,6 @@ struct Local {
     working_copy: String,
     #[serde(flatten)]
     status: Status,
-    /// The untracked files that no commit adds.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    leftovers: Vec<RepoPath>,
 }
 
 /// The result, as `--json` prints it.
@@ -103,8 +100,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             crate::pulled::note(wc, cx)?;
             let mut status = update::status(wc).await?;
             limit(&mut status, &args.files, wc, cx)?;
-            let leftovers = leftovers::take_from(&mut status);
-            Some(Local { working_copy: wc.root().display().to_string(), status, leftovers })
+            Some(Local { working_copy: wc.root().display().to_string(), status })
         }
         None => None,
     };
@@ -240,7 +236,10 @@ fn print_working_copy(local: &Local, heads: &BTreeMap<String, Head>, cx: &mut Co
     for mount in &local.status.mounts {
         print_local(mount, cx)?;
     }
-    super::commit::name_leftovers(&local.leftovers, cx.ui);
+    let changes = local.status.mounts.iter().flat_map(|mount| &mount.changes);
+    let leftovers: Vec<RepoPath> =
+        changes.filter(|change| is_untracked_leftover(change)).map(|change| change.path.clone()).collect();
+    super::commit::name_leftovers(&leftovers, Path::new(&local.working_copy), cx);
     for saved in &local.status.saved {
         let location = saved.file.as_ref().map(|file| format!(", kept in {}", file.display())).unwrap_or_default();
         cx.ui.line(format!("Saved edit: {} ({}{location})", saved.path, saved.reason))?;
@@ -276,7 +275,7 @@ fn print_local(mount: &MountStatus, cx: &mut Context<'_>) -> Result<(), CommandE
         cx.ui.line(format!("{letter}  {} ({})", conflict.path, conflict.what))?;
     }
     let in_conflict = |path| mount.conflicts.iter().any(|conflict| &conflict.path == path);
-    for change in mount.changes.iter().filter(|change| !in_conflict(&change.path)) {
+    for change in mount.changes.iter().filter(|change| !in_conflict(&change.path) && !is_untracked_leftover(change)) {
         let (letter, style) = letter(change.kind);
         let letter = cx.ui.styled(style, letter);
         cx.ui.line(format!("{letter}  {}", change.path))?;

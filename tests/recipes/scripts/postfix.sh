@@ -36,7 +36,7 @@ echo 'smtpd_client_restrictions = permit_mynetworks reject_al' >> main.cf; refus
 # Only a dialogue finds these. The rollback restores the table, and ends the throttling of smtpd.
 printf 'smtpd_tls_security_level = may\nsmtpd_tls_cert_file = /none\n' >> main.cf; refuse 'TLS not available'
 echo 'a@n1 other' > virtual; echo 'smtpd_timeout = soon' >> main.cf; refuse 'fatal.*smtpd_timeout'
-not grep 'is back, and' ~/printed
+not grep 'previous revision, and' ~/printed
 has btree:/etc/postfix/virtual a@n1 root
 
 echo 'inet_interfaces = loopback-only' >> main.cf; accept

@@ -47,6 +47,7 @@ impl Commands {
         let now = move || {
             let mut status = locked(&status).clone();
             status.last_error = status.last_error.or_else(|| outage.borrow().clone());
+            status.working_copy = root.canonicalize().ok();
             if outbox.borrow().is_held {
                 status.last_error = Some(cluster_daemon::continuity::Withheld::WentBack.to_string());
                 status.held_copy = root.canonicalize().ok();

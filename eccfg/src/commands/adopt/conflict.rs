@@ -6,11 +6,12 @@
 //! Invariant: the node keeps its edits, and goes on refusing updates of those files until the user discards the edits.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use cluster_api::hand_work::HandWork;
 use cluster_api::text::shell_word;
 use repos::RepoPath;
-use repos::worktree::{EditedFile, OnOverlap, StageOptions, WorkingCopy};
+use repos::worktree::{ChangeKind, EditedFile, OnOverlap, StageOptions, WorkingCopy};
 
 use super::remote::decode;
 use crate::client::ConfigClient;
@@ -18,7 +19,8 @@ use crate::commands::pull::show_side_effects;
 use crate::context::{Context, blocking};
 use crate::error::{CommandError, diagnose};
 use crate::update::{self, Follow};
-use crate::{pulled, working_copy};
+use crate::working_copy::{self, CopyMetadata};
+use crate::{local_agent, pulled};
 
 /// Returns the error for the user. `paths` are those for which the servers have refused the commit of `work`.
 pub(super) async fn hand_over(
@@ -30,7 +32,7 @@ pub(super) async fn hand_over(
 ) -> CommandError {
     let message = format!("a commit and the edit on {node} change the same lines; nothing was committed");
     let discard = format!("`eccfg node discard {node} {}`", shell_word(&work.service));
-    let Some(wc) = users_copy(cx) else {
+    let Some(wc) = users_copy(cx).await else {
         return CommandError::Conflict { message, paths, hint: Some(choices("of your own", &discard)) };
     };
     let root = wc.root().display();
@@ -62,10 +64,17 @@ fn choices(which_copy: &str, discard: &str) -> String {
 }
 
 /// A conflict in the working copy of this machine's agent would block its updates.
-fn users_copy(cx: &mut Context<'_>) -> Option<WorkingCopy> {
+async fn users_copy(cx: &mut Context<'_>) -> Option<WorkingCopy> {
     let wc = cx.working_copy_if_any().ok()??;
-    let is_of_agent = cx.environment.default_wc().canonicalize().ok() == wc.root().canonicalize().ok();
+    let root = wc.root().canonicalize().ok();
+    let is_of_agent = root == cx.environment.default_wc().canonicalize().ok() || root == agents_root(&wc).await;
     (!is_of_agent).then_some(wc)
+}
+
+/// Asks the agent, because it may have been started with other options than this command.
+async fn agents_root(wc: &WorkingCopy) -> Option<PathBuf> {
+    let node = CopyMetadata::load(wc).ok()?.node?;
+    local_agent::status_of(&node).await?.working_copy
 }
 
 /// Returns the files that are in conflict afterwards.
@@ -77,7 +86,7 @@ async fn merge(
 ) -> Result<Vec<String>, CommandError> {
     let edits = edits_by_repo(work, wc)?;
     pulled::follow(wc, cx).await?;
-    require_unedited(work, wc).await?;
+    require_unedited(work, &edits, wc).await?;
 
     let mut options =
         StageOptions { server: client.preferred_server(), reason: "adopt".into(), ..StageOptions::default() };
@@ -109,12 +118,20 @@ fn edits_by_repo(work: &HandWork, wc: &WorkingCopy) -> Result<BTreeMap<String, V
     Ok(edits)
 }
 
-/// The node's versions would overwrite the user's own edits.
-async fn require_unedited(work: &HandWork, wc: &WorkingCopy) -> Result<(), CommandError> {
+/// The way back and forward would lose a deletion, or an edit that equals the older revision. The node's versions would
+/// also overwrite untracked files of the same names.
+async fn require_unedited(
+    work: &HandWork,
+    edits: &BTreeMap<String, Vec<EditedFile>>,
+    wc: &WorkingCopy,
+) -> Result<(), CommandError> {
     let status = update::status(wc).await?;
-    let mut changes = status.mounts.iter().flat_map(|mount| &mount.changes);
-    match changes.find(|change| work.files.iter().any(|file| change.path.as_str() == Some(&file.to))) {
-        Some(change) => Err(CommandError::failed(format!("{} has local edits", change.path))),
-        None => Ok(()),
+    let moving = status.mounts.iter().filter(|mount| edits.contains_key(&mount.name));
+    for change in moving.flat_map(|mount| &mount.changes) {
+        let is_adopted = work.files.iter().any(|file| change.path.as_str() == Some(&file.to));
+        if is_adopted || change.kind != ChangeKind::Untracked {
+            return Err(CommandError::failed(format!("{} has local edits", change.path)));
+        }
     }
+    Ok(())
 }

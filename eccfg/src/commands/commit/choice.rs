@@ -1,9 +1,10 @@
 //! Which new and deleted files a commit or a trial run has.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use cluster_api::name_lists::with_commas;
-use cluster_api::text::shell_word;
+use cluster_api::text::{printable, shell_word};
 use eccfg_base::leftovers::is_untracked_leftover;
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, Status};
@@ -11,7 +12,6 @@ use repos::worktree::{ChangeKind, Status};
 use super::ask;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::output::Ui;
 
 /// Which files a commit has besides those that are edited.
 #[derive(clap::Args, Debug, Clone, Copy)]
@@ -42,6 +42,7 @@ impl Choice {
     /// count, and they may be leftovers.
     pub(super) fn apply(
         self,
+        root: &Path,
         status: &Status,
         named: Option<&BTreeSet<RepoPath>>,
         scope: Option<&RepoPath>,
@@ -72,7 +73,7 @@ impl Choice {
                 left_out.needs_delete_all = true;
             }
         }
-        name_leftovers(&leftovers, cx.ui);
+        name_leftovers(&leftovers, root, cx);
         left_out.paths.extend(leftovers);
         Ok(left_out)
     }
@@ -91,11 +92,44 @@ impl LeftOut {
 }
 
 /// It is a warning, so that a script with `--quiet` loses no file unnoticed.
-pub(in crate::commands) fn name_leftovers(leftovers: &[RepoPath], ui: &mut Ui) {
+pub(in crate::commands) fn name_leftovers(leftovers: &[RepoPath], root: &Path, cx: &mut Context<'_>) {
+    let Some(first) = leftovers.first() else { return };
+    let put = put_command(first.as_path(), root, cx.environment.current_dir());
     let paths: Vec<String> = leftovers.iter().map(ToString::to_string).collect();
-    let Some(first) = paths.first().map(|path| shell_word(path)) else { return };
-    ui.warning(format!(
-        "left out what an editor or a merge has left behind: {}; to commit such a file, run `eccfg put {first} {first}`",
+    cx.ui.warning(format!(
+        "left out what an editor or a merge has left behind: {}; to commit such a file, run `{put}`",
         with_commas(&paths)
     ));
+}
+
+/// Returns the command that commits a file of the working copy at `root`, for a shell in `current_dir`.
+fn put_command(path: &Path, root: &Path, current_dir: &Path) -> String {
+    let file = root.join(path);
+    if current_dir.starts_with(root) {
+        let typed = word_of(file.strip_prefix(current_dir).unwrap_or(&file));
+        format!("eccfg put {typed} {typed}")
+    } else {
+        format!("eccfg put --wc {} {} {}", word_of(root), word_of(&file), word_of(path))
+    }
+}
+
+fn word_of(path: &Path) -> String {
+    printable(&shell_word(&path.to_string_lossy()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn put_command_fits_the_current_directory() {
+        for (current_dir, expected) in [
+            ("/conf", "eccfg put web/a.bak web/a.bak"),
+            ("/conf/web", "eccfg put a.bak a.bak"),
+            ("/conf/mail", "eccfg put /conf/web/a.bak /conf/web/a.bak"),
+            ("/", "eccfg put --wc /conf /conf/web/a.bak web/a.bak"),
+        ] {
+            assert_eq!(put_command(Path::new("web/a.bak"), Path::new("/conf"), Path::new(current_dir)), expected);
+        }
+    }
 }

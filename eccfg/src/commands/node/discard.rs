@@ -3,7 +3,7 @@
 use cluster_api::name_lists::with_commas;
 use cluster_api::text::{printable, shell_word};
 use cluster_api::units::HumanDuration;
-use cluster_api::{ALL_NODES, CommandEvent, CommandRequest};
+use cluster_api::{ALL_NODES, CommandEvent, CommandRequest, NodeInfo};
 use serde::Serialize;
 
 use crate::client::ConfigClient;
@@ -22,6 +22,7 @@ use crate::local_agent::RevertedFiles;
 /// continues.
 ///
 /// With --group, the nodes take their turns in the order of their names, and the command stops at the first failure.
+/// Nodes that do not have SERVICE are skipped.
 ///
 /// `eccfg node diff` shows the edits before you discard them. You need the `control` permission.
 #[derive(clap::Args, Debug)]
@@ -61,7 +62,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     let nodes = match &args.group {
-        Some(group) => members(&client, group).await?,
+        Some(group) => members(&client, group, args.service()).await?,
         None => Vec::from_iter(args.node.clone()),
     };
     for (turn, node) in nodes.iter().enumerate() {
@@ -76,8 +77,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     Ok(0)
 }
 
-/// Returns the nodes of a group, sorted by name.
-async fn members(client: &ConfigClient, group: &str) -> Result<Vec<String>, CommandError> {
+/// Returns the nodes of a group, sorted by name. With a service, returns only those that have it.
+async fn members(client: &ConfigClient, group: &str, service: Option<&str>) -> Result<Vec<String>, CommandError> {
     let mut nodes = client.nodes().await?;
     nodes.retain(|node| group == ALL_NODES || node.groups.iter().any(|own| own == group));
     // A server may run without an agent, and then has no files.
@@ -86,7 +87,20 @@ async fn members(client: &ConfigClient, group: &str) -> Result<Vec<String>, Comm
         let error = CommandError::failed(format!("the group {} has no node with an agent", printable(group)));
         return Err(error.or_hint("`eccfg membership` shows the groups"));
     }
+    if let Some(service) = service {
+        nodes.retain(|node| node.hidden || has_service(node, service));
+        if nodes.is_empty() {
+            let message = format!("no node of the group {} has the service {}", printable(group), printable(service));
+            return Err(CommandError::failed(message));
+        }
+    }
     Ok(nodes.into_iter().map(|node| node.name).collect())
+}
+
+/// A service that waits for its first installation has no state yet, but is held back or has failed.
+fn has_service(node: &NodeInfo, service: &str) -> bool {
+    let failed = node.failure.as_ref().and_then(|failure| failure.service.as_deref());
+    node.services.contains_key(service) || node.service_revisions.contains_key(service) || failed == Some(service)
 }
 
 async fn discard_on(node: &str, args: &Args, client: &ConfigClient, cx: &mut Context<'_>) -> Result<(), CommandError> {
@@ -143,4 +157,21 @@ fn print(event: &CommandEvent, names_node: bool, cx: &mut Context<'_>) -> Result
         cx.ui.note(format!("there was nothing to discard on {node}"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_api::{FailureCause, NodeFailure};
+
+    use super::*;
+
+    #[test]
+    fn service_that_waits_for_installation_counts() {
+        let failure = NodeFailure { service: Some("web".into()), ..NodeFailure::from(FailureCause::Edits) };
+        let mut node = NodeInfo { failure: Some(failure), ..NodeInfo::default() };
+        node.service_revisions.entry("held".into()).or_default();
+        assert!(has_service(&node, "web"));
+        assert!(has_service(&node, "held"));
+        assert!(!has_service(&node, "mail"));
+    }
 }
