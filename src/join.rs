@@ -108,7 +108,12 @@ impl Options {
         // A file may have the whole command.
         let text = line.expose().trim_start_matches("eccluster join ");
         let parsed = text.split_whitespace().next().unwrap_or_default().parse::<Invitation>();
-        parsed.map_err(|error| Failure::of(&error).hint(NEW_TOKEN_HINT).usage())
+        let invitation = parsed.map_err(|error| Failure::of(&error).hint(NEW_TOKEN_HINT).usage())?;
+        if !self.as_server && text.split_whitespace().any(|word| word == "--as-server") {
+            let hint = "the token was not used; add --as-server";
+            return Err(Failure::new("the command in the token's file is for a server").hint(hint).usage());
+        }
+        Ok(invitation)
     }
 
     fn candidates(&self, invitation: &Invitation) -> Result<Vec<ServerUrl>, Failure> {

@@ -138,6 +138,8 @@ fn scripts_get_the_whole_command() {
     let command = piped(&server, "node token --client --node web4 --command");
     assert!(command.starts_with("eccluster join ecjoin_") && command.lines().count() == 1, "{command}");
     fs::write(dir.path().join("command"), command).unwrap();
+    fs::write(dir.path().join("for-server"), piped(&server, "node token --node n2 --command")).unwrap();
+    expect(dir.path(), "join --token-file for-server", 2, "add --as-server");
     expect(dir.path(), "join --token-file command", 1, "web4 is a node now");
 }
 

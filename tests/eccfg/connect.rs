@@ -1,11 +1,13 @@
 //! `eccfg user invite` and `eccfg connect`, on a machine that knows nothing of the cluster.
 
 use std::fs;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::Command;
 
 use cluster_daemon::user_invitation::UserInvitation;
 use lab::{Server, eccluster, fails, git, ok};
+use nix::unistd::Uid;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -54,10 +56,10 @@ fn admin(server: &Server, line: &str) -> String {
     ok(eccfg.env_remove("ECCFG_WC").current_dir(server.dir.path()).args(line.split_whitespace()))
 }
 
-/// Returns the invitation in the last line that a command prints.
+/// Returns the invitation in the only line that a command prints.
 fn invite(server: &Server, line: &str) -> String {
     let printed = admin(server, line);
-    printed.lines().last().unwrap().strip_prefix("eccfg connect ").expect(&printed).to_owned()
+    printed.trim_end().strip_prefix("eccfg connect ").expect(&printed).to_owned()
 }
 
 #[test]
@@ -90,6 +92,51 @@ fn one_command_leads_to_commits_and_pushes() {
         serde_json::from_str(&ok(&mut laptop.connect("--token-file line --json", "another-one"))).unwrap();
     assert!(json["user"] == "ann" && json["working_copy"].as_str().unwrap().ends_with("/conf"), "{json}");
     ok(&mut push);
+
+    // The working copy around the current directory comes before ./conf.
+    let mut inside = laptop.connect(&invite(&server, "user invite ann"), "yet-another-one");
+    ok(inside.current_dir(laptop.path("conf/default")));
+    assert!(!laptop.path("conf/default/conf").exists());
+}
+
+#[test]
+fn git_gets_no_token_of_another_cluster() {
+    let server = Server::start();
+    let other = Server::start();
+    let laptop = Laptop::new();
+    ok(&mut laptop.connect(&invite(&server, "user add ann --role committer --invite"), "a-long-password"));
+    fs::remove_file(laptop.path(".config/eccluster/eccfg.toml")).unwrap();
+    let invitation = invite(&other, "user add ann --role committer --invite");
+    ok(&mut laptop.connect(&format!("{invitation} --wc second"), "a-long-password"));
+
+    let refusal = fails(&mut laptop.push("conf", "default/one"));
+    assert!(refusal.contains("the stored login is for another CA"), "{refusal}");
+    assert!(refusal.contains("could not read Username"), "{refusal}");
+    ok(&mut laptop.push("second", "default/one"));
+}
+
+#[test]
+fn stored_cas_must_include_the_invitations() {
+    let server = Server::start();
+    let other = Server::start();
+    let laptop = Laptop::new();
+    ok(&mut laptop.connect(&invite(&server, "user add ann --role reader --invite"), "a-long-password"));
+    let token = fs::read(laptop.path(".config/eccluster/token")).unwrap();
+    let invitation = invite(&server, "user invite ann");
+
+    // As after a missed rotation, both files have another CA.
+    let ca_files = [".config/eccluster/ca.pem", ".conf.eccfg/ca.pem"];
+    for file in ca_files {
+        fs::copy(other.ca(), laptop.path(file)).unwrap();
+    }
+    for file in ca_files {
+        let refusal = fails(&mut laptop.connect(&invitation, "another-one"));
+        assert!(refusal.contains("if the cluster's CA was replaced") && refusal.contains(file), "{refusal}");
+        assert_eq!(fs::read(laptop.path(file)).unwrap(), fs::read(other.ca()).unwrap());
+        assert_eq!(fs::read(laptop.path(".config/eccluster/token")).unwrap(), token);
+        fs::copy(server.ca(), laptop.path(file)).unwrap();
+    }
+    ok(&mut laptop.connect(&invitation, "another-one"));
 }
 
 #[test]
@@ -106,7 +153,8 @@ fn mistakes_leave_the_invitation_valid() {
     let misled = UserInvitation { ca: other_ca, ..invitation.parse().unwrap() };
     assert!(refusal(&misled.expose()).contains("no server has proved"));
     assert!(fails(&mut laptop.connect(&invitation, "short")).contains("the invitation was not used"));
-    assert!(fails(&mut laptop.eccfg(&format!("connect {invitation}"))).contains("--password-stdin"));
+    let unasked = fails(&mut laptop.eccfg(&format!("connect {invitation}")));
+    assert!(unasked.contains("the new password of ann goes to ") && unasked.contains("--password-stdin"), "{unasked}");
 
     // The laptop belongs to another cluster.
     ok(&mut laptop.connect(&invite(&stranger, "user add ann --role reader --invite"), "a-long-password"));
@@ -118,6 +166,26 @@ fn mistakes_leave_the_invitation_valid() {
     ok(&mut laptop.connect(&format!("{invitation} --wc second"), "a-long-password"));
     assert!(fs::read_to_string(settings).unwrap().ends_with("# Mine\n"));
     ok(&mut laptop.push("second", "default/one"));
+}
+
+#[test]
+fn unwritable_directory_leaves_the_invitation_valid() {
+    let server = Server::start();
+    let invitation = invite(&server, "user add ann --role reader --invite");
+    let laptop = Laptop::new();
+    fs::DirBuilder::new().mode(0o555).create(laptop.path("locked")).unwrap();
+    let mut connect = laptop.eccfg(&format!("connect {invitation} --wc locked/new/conf"));
+    // With this capability, root may write to any directory.
+    if Uid::effective().is_root() {
+        let mut limited = Command::new("setpriv");
+        lab::clean(&mut limited, laptop.home.path());
+        limited.current_dir(laptop.home.path()).args(["--bounding-set=-dac_override", "--inh-caps=-dac_override"]);
+        limited.arg(connect.get_program()).args(connect.get_args());
+        connect = limited;
+    }
+    let refusal = fails(&mut connect);
+    assert!(refusal.contains("locked is not writable"), "{refusal}");
+    ok(&mut laptop.connect(&invitation, "a-long-password"));
 }
 
 #[test]

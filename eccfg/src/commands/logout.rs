@@ -88,7 +88,7 @@ async fn revoke(
     Ok(client.log_out(id).await?)
 }
 
-pub(super) fn is_of_cluster(client: &ConfigClient, ca_file: &Path) -> bool {
+fn is_of_cluster(client: &ConfigClient, ca_file: &Path) -> bool {
     let issuer = files::read_text(ca_file).unwrap_or_default();
     let asked = Fingerprint::of_pem_bundle(client.ca_pem());
     let shares_a_ca = Fingerprint::of_pem_bundle(&issuer).iter().any(|ca| asked.contains(ca));

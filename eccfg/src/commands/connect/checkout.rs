@@ -6,32 +6,40 @@ use std::path::Path;
 use cluster_api::text::shell_word;
 use cluster_api::{GLOBAL, ServerUrl};
 use cluster_daemon::client::{ApiClient, Credentials, escape};
+use cluster_daemon::identity::Fingerprint;
+use nix::unistd::{AccessFlags, access};
 use repos::worktree::WorkingCopy;
 
+use super::{has_ca, replaced_ca_hint};
 use crate::client::ConfigClient;
 use crate::commands::bootstrap::check_out;
-use crate::commands::logout::is_of_cluster;
+use crate::commands::login::stored::issuer_file;
 use crate::context::{Context, DEFAULT_SUBCLUSTER, blocking};
 use crate::error::{CommandError, diagnose};
 use crate::working_copy::{self, CopyMetadata};
 use crate::{git, ownership};
 
 const UMASK: u32 = 0o022;
+const OTHER_DIRECTORY_HINT: &str = "the invitation was not used; name another directory with --wc DIR";
 
-/// Returns the working copy of this cluster that is at `root` already. Fails if anything else is in the way.
-pub(super) fn existing(root: &Path, client: &ConfigClient) -> Result<Option<WorkingCopy>, CommandError> {
+/// Returns the working copy of the cluster with this CA that is at `root` already. Fails if anything else is in the
+/// way, or if no working copy can be created there.
+pub(super) fn existing(root: &Path, ca: Fingerprint) -> Result<Option<WorkingCopy>, CommandError> {
     let is_free = match std::fs::read_dir(root) {
         Ok(mut entries) => entries.next().is_none(),
         Err(error) => error.kind() == ErrorKind::NotFound,
     };
     if is_free {
+        check_writable(root)?;
         return Ok(None);
     }
-    match WorkingCopy::open(root) {
-        Ok(wc) if is_of_cluster(client, &working_copy::ca_file(&wc)) => Ok(Some(wc)),
-        _ => Err(CommandError::failed(format!("{} exists, and is no working copy of this cluster", root.display()))
-            .or_hint("the invitation was not used; name another directory with --wc DIR")),
+    let in_the_way = CommandError::failed(format!("{} exists, and is no working copy of this cluster", root.display()));
+    let Ok(wc) = WorkingCopy::open(root) else { return Err(in_the_way.or_hint(OTHER_DIRECTORY_HINT)) };
+    let ca_file = working_copy::ca_file(&wc);
+    if !has_ca(&ca_file, ca) {
+        return Err(in_the_way.or_hint(&format!("{OTHER_DIRECTORY_HINT}; {}", replaced_ca_hint(&ca_file))));
     }
+    Ok(Some(wc))
 }
 
 /// Checks out `default`, or else the first subcluster that the account may read. `None` if there is none.
@@ -74,7 +82,7 @@ pub(super) async fn share_login_with_git(
              an administrator can add it to `certificate_names` in ecconfigd.toml"
         ));
     }
-    let helper = credential_helper(&cx.environment.absolute(token_file));
+    let helper = credential_helper(&cx.environment.absolute(token_file), &working_copy::ca_file(wc));
     for mount in wc.mounts() {
         let directory = wc.root().join(&mount.at);
         let key = format!("credential.{remote}.helper");
@@ -84,6 +92,15 @@ pub(super) async fn share_login_with_git(
             return;
         }
     }
+}
+
+/// A working copy keeps its state beside `root`, so the parent counts even if `root` exists.
+fn check_writable(root: &Path) -> Result<(), CommandError> {
+    let Some(parent) = root.ancestors().skip(1).find(|directory| directory.exists()) else { return Ok(()) };
+    access(parent, AccessFlags::W_OK | AccessFlags::X_OK).map_err(|error| {
+        CommandError::caused_by(format!("{} is not writable", parent.display()), std::io::Error::from(error))
+            .or_hint(OTHER_DIRECTORY_HINT)
+    })
 }
 
 async fn readable_subcluster(client: &ConfigClient) -> Result<Option<String>, CommandError> {
@@ -118,11 +135,21 @@ async fn is_refused_by_name(remote: &str, client: &ConfigClient) -> bool {
 }
 
 /// The helper reads the file for each request, so it follows later logins, and git's configuration has no secret.
-fn credential_helper(token_file: &Path) -> String {
-    let file = shell_word(&token_file.to_string_lossy());
-    format!(
-        r#"!f() {{ [ "$1" = get ] && [ -r {file} ] || return 0; printf 'username=token\npassword='; cat {file}; }}; f"#
-    )
+///
+/// A later login may be to another cluster. So the helper answers only if every CA that git trusts here, in `ca_file`,
+/// is a CA of the token's issuer. grep exits with 1 if it has read both files and `ca_file` has no other line.
+fn credential_helper(token_file: &Path, ca_file: &Path) -> String {
+    let token = shell_word(&token_file.to_string_lossy());
+    let issuer = shell_word(&issuer_file(token_file).to_string_lossy());
+    let ca = shell_word(&ca_file.to_string_lossy());
+    let refusal = "echo 'eccfg: the stored login is for another CA; run eccfg login for this cluster' >&2";
+    let steps = [
+        format!(r#"[ "$1" = get ] && [ -r {token} ] || return 0"#),
+        format!("grep -qsvxF -f {issuer} {ca}"),
+        format!("[ $? = 1 ] || {{ {refusal}; return 0; }}"),
+        format!(r"printf 'username=token\npassword='; cat {token}"),
+    ];
+    format!("!f() {{ {}; }}; f", steps.join("; "))
 }
 
 /// The empty value hides the user's other helpers, which would otherwise store a copy of the token. Blocks.

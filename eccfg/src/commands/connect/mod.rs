@@ -7,26 +7,31 @@
 
 mod checkout;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cluster_api::invitations::InvitationAcceptance;
 use cluster_api::logins::CompletedLogin;
 use cluster_api::{ClientError, ServerUrl};
 use cluster_daemon::client::{ApiClient, Call, Credentials};
+use cluster_daemon::identity::Fingerprint;
 use cluster_daemon::invitation::candidates;
+use cluster_daemon::os::files::read_text;
 use cluster_daemon::user_invitation::{InvitedAccount, UserInvitation};
+use repos::worktree::{WorkingCopy, WorktreeError};
 
 use super::login::stored::LoginFiles;
-use super::logout::is_of_cluster;
 use super::password::new_password;
 use crate::client::ConfigClient;
 use crate::context::Context;
+use crate::environment::Environment;
 use crate::error::{CommandError, diagnose};
 use crate::settings::{Secret, Settings, read_secret};
 
 /// The working copy's name in the current directory, unless the user names one.
 const DEFAULT_DIRECTORY: &str = "conf";
 const NEW_INVITATION_HINT: &str = "copy the whole line that `eccfg user invite NAME` has printed for an administrator";
+const OTHER_SETTINGS_HINT: &str =
+    "the invitation was not used; move that file away, or set XDG_CONFIG_HOME to another directory";
 
 /// Set up this machine with an invitation: log in, and create a working copy
 ///
@@ -34,8 +39,8 @@ const NEW_INVITATION_HINT: &str = "copy the whole line that `eccfg user invite N
 /// invitation of `eccfg user invite --provider`, you log in with a browser instead. The login is stored in
 /// ~/.config/eccluster, as by `eccfg login`.
 ///
-/// The working copy is --wc DIR, by default ./conf. Plain `git push` works there too. If this machine reaches the
-/// servers at another address, add --server.
+/// The working copy is --wc DIR, by default the one that you are in, or else ./conf. Plain `git push` works there too.
+/// If this machine reaches the servers at another address, add --server.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg connect ecinvite_…
@@ -73,11 +78,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
     // Check this machine while the invitation is still valid.
     let files = LoginFiles::of(&cx.environment)?;
-    let is_known = is_configured(&files, &anonymous)?;
+    let is_known = is_configured(&files, invitation.ca)?;
     files.create_directory()?;
-    let root = settings.wc.or(settings.wc_default).unwrap_or_else(|| DEFAULT_DIRECTORY.into());
-    let root = cx.environment.absolute(&root);
-    let existing = checkout::existing(&root, &anonymous)?;
+    let root = working_copy_root(&settings, &cx.environment)?;
+    let existing = checkout::existing(&root, invitation.ca)?;
 
     let password = match &invitation.account {
         Some(account) => Some(accept(account, args, &anonymous, cx).await?),
@@ -154,19 +158,45 @@ fn not_reached(error: ClientError) -> CommandError {
     CommandError::caused_by(message, error).or_hint(&format!("the invitation was not used; {hint}"))
 }
 
-/// Whether `eccfg.toml` names this cluster already. Fails if it may name another one.
-fn is_configured(files: &LoginFiles, client: &ConfigClient) -> Result<bool, CommandError> {
+/// The directory of `--wc`, else the working copy around the current directory, else the default.
+fn working_copy_root(settings: &Settings, environment: &Environment) -> Result<PathBuf, CommandError> {
+    if let Some(named) = &settings.wc {
+        return Ok(environment.absolute(named));
+    }
+    match WorkingCopy::discover(environment.current_dir()) {
+        Ok(wc) => Ok(wc.root().to_owned()),
+        Err(WorktreeError::NotAWorkingCopy(_)) => {
+            Ok(environment.absolute(settings.wc_default.as_deref().unwrap_or(Path::new(DEFAULT_DIRECTORY))))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Whether `eccfg.toml` names the cluster with this CA already. Fails if it may name another one.
+fn is_configured(files: &LoginFiles, ca: Fingerprint) -> Result<bool, CommandError> {
     let config = &files.config;
     if !config.exists() {
         return Ok(false);
     }
     let has_servers = !Settings::servers_of_file(config)?.is_empty();
-    match Settings::ca_of_file(config)? {
-        Some(ca) if has_servers && is_of_cluster(client, &ca) => Ok(true),
-        None if !has_servers && !Settings::has_secret(config)? => Ok(false),
-        _ => Err(CommandError::failed(format!("{} has settings that are not those of this cluster", config.display()))
-            .or_hint("the invitation was not used; move that file away, or set XDG_CONFIG_HOME to another directory")),
-    }
+    let hint = match Settings::ca_of_file(config)? {
+        Some(file) if has_servers && has_ca(&file, ca) => return Ok(true),
+        Some(file) if has_servers => format!("{OTHER_SETTINGS_HINT}; {}", replaced_ca_hint(&file)),
+        None if !has_servers && !Settings::has_secret(config)? => return Ok(false),
+        _ => OTHER_SETTINGS_HINT.to_owned(),
+    };
+    let message = format!("{} has settings that are not those of this cluster", config.display());
+    Err(CommandError::failed(message).or_hint(&hint))
+}
+
+/// Whether `file` has the invitation's own CA. A server has proved only that one: any server can send the other
+/// certificates of its bundle, and any CA can claim a cluster's id.
+fn has_ca(file: &Path, ca: Fingerprint) -> bool {
+    read_text(file).is_ok_and(|pem| Fingerprint::of_pem_bundle(&pem).contains(&ca))
+}
+
+fn replaced_ca_hint(file: &Path) -> String {
+    format!("if the cluster's CA was replaced, copy ca.pem from one of its servers to {}", file.display())
 }
 
 /// Uses up the invitation, and returns the password that the user has chosen.
@@ -176,6 +206,8 @@ async fn accept(
     client: &ConfigClient,
     cx: &mut Context<'_>,
 ) -> Result<Secret, CommandError> {
+    let server = client.api().preferred_server();
+    cx.ui.note(format!("the new password of {} goes to {}", account.name, server.authority()));
     let password = new_password(args.password_stdin, &account.name, cx)?;
     let request = InvitationAcceptance { secret: account.secret.to_string(), password: password.expose().to_owned() };
     match client.api().send(Call::post("/api/v1/invitations/accept").json(&request)?).await {

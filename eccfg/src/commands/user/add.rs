@@ -107,7 +107,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         created.audit = true;
     }
     if !cx.ui.json() {
-        cx.ui.progress(format!("Created {}", args.name))?;
+        // A file that gets the invitation must have no other line.
+        if args.invite && !cx.ui.out_is_terminal() {
+            cx.ui.note(format!("created {}", args.name));
+        } else {
+            cx.ui.progress(format!("Created {}", args.name))?;
+        }
     }
     let invited = if args.invite { Some(invite::for_account(&args.name, &client, cx).await?) } else { None };
     if cx.ui.json() {
