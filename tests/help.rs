@@ -26,6 +26,20 @@ fn examples_are_valid_command_lines() {
 }
 
 #[test]
+fn every_command_of_eccfg_has_an_example() {
+    let program = eccfg::cli::command();
+    let mut commands: Vec<&Command> = program.get_subcommands().collect();
+    while let Some(command) = commands.pop() {
+        if command.is_hide_set() {
+            continue;
+        }
+        let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        assert!(text.contains("Examples:\n"), "{} has no example", command.get_name());
+        commands.extend(command.get_subcommands());
+    }
+}
+
+#[test]
 fn overview_of_eccfg_has_every_command_once() {
     let (_, overview) = run("eccfg --help");
     let (_, topic) = run("eccfg help momentum");

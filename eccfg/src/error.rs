@@ -257,7 +257,10 @@ pub fn diagnose(error: &CommandError) -> Diagnostic {
         CommandError::NoServer => (
             FAILED,
             Vec::new(),
-            Some("name one with --server URL, ECCFG_SERVER or in ~/.config/eccluster/eccfg.toml".to_owned()),
+            Some(
+                "run the `eccfg connect` line of `eccfg user invite NAME`, or name a server with --server URL"
+                    .to_owned(),
+            ),
         ),
         CommandError::Server(refusal) if refusal.status() == Some(403) => return refusal_diagnostic(refusal),
         CommandError::Server(error) => (FAILED, Vec::new(), server_hint(error)),

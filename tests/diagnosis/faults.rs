@@ -61,7 +61,7 @@ pub const OF_SETTINGS: &[Fault] = &[
     fault("secret-missing", sh!("eccfg subcluster copy default copy"), sh!("eccfg secret delete tls --repo copy"), "Store a value"),
     fault("token-expiring", sh!("eccfg token create job --ttl 1d > job.token; eccfg --token-file job.token user show"), NOTHING, "eccfg token revoke"),
     fault("program-panicked", panic_at_start, sh!("rm n1/run/ecconfigd.panic"), "ecconfigd.panic` on n1"),
-    fault("repository-frozen", sh!("eccfg subcluster conflict default"), NOTHING, "eccfg subcluster resolve"),
+    fault("repository-frozen", sh!("eccfg subcluster conflict default"), NOTHING, "eccfg subcluster thaw"),
     fault("certificate-expiring", enroll_for_a_day, sh!("eccfg node remove brief"), "Start eccfg-agent"),
 ];
 

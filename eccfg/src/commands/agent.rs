@@ -25,6 +25,8 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
 ///
 /// SIGHUP reads boot.toml and agent.toml again and retries a target that had failed.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  eccfg agent")]
 pub struct Args {
     /// This node's name [default: the one in boot.toml, else the one in the certificate]
     #[arg(long)]

@@ -6,6 +6,8 @@ use crate::error::CommandError;
 
 /// Show and hold back the cluster's version, begin a new epoch, or replace the CA
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg cluster version")]
 pub struct Args {
     #[command(subcommand)]
     command: ClusterCommand,

@@ -15,6 +15,8 @@ use crate::error::CommandError;
 ///
 /// `eccfg doctor` names the lost commits. Push them again first if the nodes should keep them.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg cluster new-epoch")]
 pub struct Args {}
 
 pub async fn run(cx: &mut Context<'_>) -> Result<u8, CommandError> {

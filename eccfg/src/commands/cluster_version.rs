@@ -21,6 +21,9 @@ use crate::error::CommandError;
 /// --hold keeps a downgrade possible: until --release, you can return all programs to the previous release. You can set
 /// the hold before you upgrade the first server. These settings are in the file .version.toml of the repository global.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg cluster version
+  eccfg cluster version --hold")]
 pub struct VersionArgs {
     /// Keep the cluster at its version
     #[arg(long, conflicts_with = "release")]

@@ -8,6 +8,8 @@ use crate::manual;
 ///
 /// For bash: `eccfg completions bash > /etc/bash_completion.d/eccfg`.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg completions bash > ~/.local/share/bash-completion/completions/eccfg")]
 pub struct Args {
     /// The shell that will read the script
     #[arg(value_enum)]

@@ -12,6 +12,8 @@ use crate::working_copy;
 /// The files are removed from the working copy now and from the repository with the next commit; `eccfg revert`
 /// restores them. A directory is removed with all its files. A file with local edits is refused without --force.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg delete default/nginx/old.conf")]
 pub struct Args {
     /// What to remove
     #[arg(value_name = "FILE", required = true)]

@@ -10,6 +10,8 @@ use crate::manual;
 ///
 /// One page per command: eccfg.1, eccfg-pull.1 and so on. The directory is created if it does not exist.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg man ~/.local/share/man/man1")]
 pub struct Args {
     /// The directory of the pages
     #[arg(value_name = "DIR")]

@@ -12,6 +12,8 @@ use crate::error::CommandError;
 /// One commit: files of SRC overwrite those with the same names in DST, whose other files stay. The newest
 /// revision is copied; local edits are not.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg overlay web1/nginx default/nginx -m 'Use the settings of web1 everywhere'")]
 pub struct Args {
     /// The directory to copy, such as default/nginx
     #[arg(value_name = "SRC")]

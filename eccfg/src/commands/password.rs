@@ -18,6 +18,9 @@ use crate::settings::{Secret, Settings};
 /// Needs the current password: a token is not enough. Asks for the current and the new password on a terminal. Password
 /// files that eccfg.toml names get the new one. On a terminal, it offers to revoke the tokens of the account.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg password
+  eccfg password --reset admin")]
 pub struct Args {
     /// Reset this account's lost password; run it as root on a voting server
     #[arg(long, value_name = "USER")]

@@ -168,7 +168,7 @@ fn show_changes(
 /// Prints notes about edits that were carried over or saved, and about the current directory.
 pub fn show_side_effects(summary: &UpdateSummary, wc: &WorkingCopy, cx: &mut Context<'_>) {
     for repo in &summary.held {
-        cx.ui.note(format!("{repo} is in CONFLICT and stays as it is; `eccfg subcluster resolve {repo}` ends that"));
+        cx.ui.note(format!("{repo} is in CONFLICT and stays as it is; `eccfg subcluster thaw {repo}` ends that"));
     }
     for (repo, step) in &summary.ahead {
         let here = step.from.unwrap_or_default();

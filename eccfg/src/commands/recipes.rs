@@ -14,6 +14,9 @@ use crate::error::CommandError;
 /// directory .recipes adds a recipe for services.toml. For agent.toml, a file in /etc/eccluster/recipes adds a recipe, or
 /// replaces the one of the same name.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg recipes
+  eccfg recipes nginx")]
 pub struct Args {
     /// The recipe to show
     #[arg(value_name = "NAME")]

@@ -15,6 +15,9 @@ use crate::{update, working_copy};
 /// Without --revert the file counts as resolved as it is, so remove its conflict markers first. Edits that an update
 /// has saved outside the tree (`eccfg status` lists them) are kept until --put-aside drops them.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg resolve default/nginx/nginx.conf
+  eccfg resolve --revert=theirs default/nginx/nginx.conf")]
 pub struct Args {
     /// The files or directories to resolve
     #[arg(value_name = "FILE", required = true)]

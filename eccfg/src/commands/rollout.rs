@@ -56,17 +56,24 @@ enum Change {
     /// Pause the rollout before its next ring
     ///
     /// A ring that fails still stops the rollout. The pause lasts until you resume, even if the rollout stops.
+    #[command(after_help = "Examples:
+  eccfg rollout pause")]
     Pause(Target),
     /// Continue the rollout after a pause or a conflict
     ///
     /// When a rollout stops, the cluster reverts its change. If later commits conflict with the revert, the nodes keep
     /// their previous configuration. Undo or fix the change by hand, and then run this command to continue with the
     /// newest revision.
+    #[command(after_help = "Examples:
+  eccfg rollout resume")]
     Resume(Target),
     /// Stop, and revert the change
     ///
     /// The affected services roll back at once. REV may also be a revision that is waiting for `eccfg confirm`, or is
     /// queued behind another rollout. Other revisions of its rollout begin again in the first ring.
+    #[command(after_help = "Examples:
+  eccfg rollout abort
+  eccfg rollout abort 47")]
     Abort {
         /// The revision [default: all revisions of the running rollout, or else your own waiting commit]
         #[arg(value_name = "REV")]
@@ -78,6 +85,9 @@ enum Change {
     ///
     /// Neither waits for the nodes of the current ring nor counts their failures. Says whose commits it releases to
     /// which nodes. On a terminal, it asks before it releases a commit of another person.
+    #[command(after_help = "Examples:
+  eccfg rollout promote
+  eccfg rollout promote 47")]
     Promote {
         /// Fail unless the running rollout brings this revision
         #[arg(value_name = "REV")]

@@ -22,6 +22,9 @@ use crate::working_copy::CopyMetadata;
 /// answers promptly, the command checks the files that each node would get, with the services that the directory
 /// declares. Otherwise it only parses the templates, and reports their errors as notes.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg validate
+  eccfg validate ~/conf --subcluster staging")]
 pub struct Args {
     /// The directory to check [default: the working copy around the current directory, else the current
     /// directory]

@@ -95,7 +95,7 @@ impl WorktreeError {
     /// What the user can do about it, if anything.
     pub fn hint(&self) -> Option<String> {
         Some(match self {
-            Self::NotAWorkingCopy(_) => "`eccfg bootstrap --clustername default` makes one; --wc DIR or ECCFG_WC says where it is".into(),
+            Self::NotAWorkingCopy(_) => "`eccfg bootstrap --subcluster default` makes one; --wc DIR or ECCFG_WC says where it is".into(),
             Self::AlreadyExists(_) => "`eccfg pull` updates it".into(),
             Self::NotEmpty(_) => "move it away, or choose another directory with --wc DIR".into(),
             Self::CannotExchange { hint, .. } => hint.clone(),

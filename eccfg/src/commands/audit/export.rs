@@ -11,6 +11,8 @@ use crate::error::CommandError;
 ///
 /// Writes one line of JSON for each entry, with its hash. Without FILE, writes to standard output.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg audit export audit.jsonl")]
 pub struct Args {
     /// The file, readable only by its owner; it must not exist
     #[arg(value_name = "FILE")]

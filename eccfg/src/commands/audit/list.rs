@@ -11,6 +11,9 @@ use crate::error::CommandError;
 
 /// List entries of the audit log, the newest last
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg audit list --user alice
+  eccfg audit list --denied --limit 10")]
 pub struct Args {
     /// Only what this user did; a node is `node:NAME`
     #[arg(long, value_name = "NAME")]

@@ -9,6 +9,9 @@ use crate::error::CommandError;
 
 /// Show, verify and export the audit log: who did what, from where, with which result
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg audit list --user alice
+  eccfg audit verify")]
 pub struct Args {
     #[command(subcommand)]
     command: AuditCommand,

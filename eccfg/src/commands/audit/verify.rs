@@ -17,6 +17,9 @@ use crate::error::CommandError;
 /// `eccfg audit export` wrote is verified on its own. A forger could recompute all hashes, so compare the hash of the
 /// last entry with one that you recorded elsewhere.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg audit verify
+  eccfg audit verify audit.jsonl")]
 pub struct Args {
     /// A file of `eccfg audit export`, or one from the directory audit/ of a server
     #[arg(value_name = "FILE")]

@@ -45,6 +45,8 @@ Every other command of eccfg works, too: `commit --help` explains one.";
 /// Logs in once. Every line is an eccfg command without the word eccfg. Without a terminal, standard input is executed
 /// line by line, and the exit status is 1 if a line failed.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg console")]
 pub struct Args {}
 
 /// What follows a line.

@@ -8,6 +8,8 @@ use crate::error::CommandError;
 
 /// Clear the cached answers to commands: flush control cache
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg flush control cache")]
 pub struct Args {
     /// The word `control`
     #[arg(value_name = "control")]

@@ -6,6 +6,8 @@ use crate::error::CommandError;
 
 /// Print the cluster's name, leader and size, and the server that answers
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg info")]
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {

@@ -12,6 +12,8 @@ use crate::error::CommandError;
 ///
 /// `eccfg node list` also shows their health.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg membership")]
 pub struct Args {}
 
 #[derive(Serialize)]

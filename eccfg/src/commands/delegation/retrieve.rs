@@ -15,6 +15,8 @@ use crate::error::CommandError;
 /// The servers keep the newest answers until `eccfg flush control cache`. If the command has not been sent yet and is
 /// read-only, it is sent now.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg retrieve duravip show")]
 pub struct Args {
     #[command(flatten)]
     timeout: Timeout,

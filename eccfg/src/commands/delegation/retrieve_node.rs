@@ -7,6 +7,8 @@ use crate::error::CommandError;
 
 /// Print the cached answer of one node to a command
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg retrieve_node web1 duravip show")]
 pub struct Args {
     #[command(flatten)]
     timeout: Timeout,

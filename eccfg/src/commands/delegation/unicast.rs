@@ -9,6 +9,8 @@ use crate::error::CommandError;
 /// Prints the answer as it arrives. Ctrl-C or --timeout stops a long-running command, such as `logd tail mainlog
 /// --follow`.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg unicast web1 duravip show")]
 pub struct Args {
     #[command(flatten)]
     timeout: Timeout,

@@ -9,6 +9,8 @@ use crate::error::CommandError;
 
 /// List groups with their permissions and members
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg group list")]
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {

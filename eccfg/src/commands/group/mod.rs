@@ -12,6 +12,9 @@ use crate::error::CommandError;
 /// An account has the permissions of its groups besides its own; `eccfg user set NAME --group GROUP` adds an account to
 /// a group.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg group set web --role committer --path 'default:*/nginx'
+  eccfg group list")]
 pub struct Args {
     #[command(subcommand)]
     command: GroupCommand,

@@ -8,6 +8,8 @@ use crate::error::CommandError;
 
 /// Remove groups; their members lose the groups' permissions at once
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg group remove web")]
 pub struct Args {
     /// The groups
     #[arg(value_name = "GROUP", required = true)]

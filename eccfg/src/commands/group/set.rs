@@ -11,6 +11,8 @@ use crate::error::CommandError;
 
 /// Create a group, or replace its permissions, with immediate effect on its members
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg group set web --role committer --path 'default:*/nginx'")]
 pub struct Args {
     /// The group
     #[arg(value_name = "GROUP")]

@@ -23,6 +23,9 @@ use crate::import::{self, CLUSTER, Imported};
 /// hosts to global/cluster.toml, and a vars.yml for each layer. Plays and tasks are not translated, and notes name the
 /// variables that they set. A vault file needs --vault-password-file or --skip-vault.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg import --ansible ~/ansible
+  eccfg import /opt/msys/ecelerity/etc --to imported")]
 pub struct Args {
     /// The directory with cluster.boot and conf/, or single files [default: /opt/msys/ecelerity/etc]
     #[arg(value_name = "PATH", default_value = "/opt/msys/ecelerity/etc", hide_default_value = true)]

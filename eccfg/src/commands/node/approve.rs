@@ -13,6 +13,8 @@ use crate::error::CommandError;
 /// that it is your machine, and approve it. The approval ends when the name is enrolled again. Nodes that have used a
 /// token of `eccfg node token --node NAME` need no approval, and neither do voters.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node approve web1 web2")]
 pub struct Args {
     /// The nodes
     #[arg(value_name = "NODE", required = true)]

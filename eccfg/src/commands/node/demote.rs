@@ -12,6 +12,8 @@ use crate::error::CommandError;
 /// It keeps every repository and keeps serving. Waits until the change is in effect: until then its vote may be needed.
 /// Idempotent.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node demote n3")]
 pub struct Args {
     /// The node
     #[arg(value_name = "NODE")]

@@ -27,6 +27,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// committed facts, in NODE/facts.toml. If a node does not answer, the facts of the others are still committed, and
 /// the exit status is 1.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node facts web1
+  eccfg node facts --commit")]
 pub struct Args {
     /// The nodes [default: all that have an agent]
     #[arg(value_name = "NODE")]

@@ -21,6 +21,9 @@ use crate::fleet::{self, heard, one_line, revisions};
 /// unhealthy, files that were edited by hand, and the findings of `eccfg doctor`. An agent that has not reported for 30
 /// seconds is shown as silent. The members of a pool share one row, except those with a problem.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node list
+  eccfg node list --subcluster staging")]
 pub struct Args {
     /// Only the nodes of this subcluster
     #[arg(long, value_name = "NAME")]

@@ -69,6 +69,9 @@ impl Wait {
 
 /// Admit machines to the cluster, list them, choose the voters, remove nodes
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node list
+  eccfg node token --client --node web4")]
 pub struct Args {
     #[command(subcommand)]
     command: NodeCommand,
@@ -87,6 +90,8 @@ enum NodeCommand {
     Replace(replace::Args),
     Retry(retry::Args),
     Diff(diff::Args),
+    #[command(after_help = "Examples:
+  eccfg node discard web1 nginx")]
     Discard(discard::Args),
     Facts(facts::Args),
     Maintain(maintain::Args),

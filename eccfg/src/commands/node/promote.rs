@@ -8,6 +8,8 @@ use crate::error::CommandError;
 ///
 /// It votes as soon as it has caught up. Idempotent.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node promote n3")]
 pub struct Args {
     /// The node
     #[arg(value_name = "NODE")]

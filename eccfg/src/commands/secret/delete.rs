@@ -9,6 +9,8 @@ use crate::error::CommandError;
 /// The command is refused while a node installs a template that uses one of the secrets. The servers keep the values,
 /// so that the commit can be reverted, until you run `eccfg secret destroy`.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg secret delete db")]
 pub struct Args {
     /// The secrets
     #[arg(value_name = "NAME", required = true)]

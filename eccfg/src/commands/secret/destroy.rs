@@ -9,6 +9,8 @@ use crate::error::CommandError;
 /// You can no longer roll back to a destroyed version. Earlier backups still contain it. A version cannot be destroyed
 /// while the repository, a node or its target has it, or while a pending revert could bring it back.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg secret destroy db")]
 pub struct Args {
     /// The secret
     #[arg(value_name = "NAME")]

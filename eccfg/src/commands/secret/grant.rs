@@ -14,6 +14,8 @@ pub const EXAMPLE: &str = "add options such as --service postfix --group relays"
 /// The new grant replaces the old one, and the values stay. The command is refused if a node would still use a secret
 /// that it may no longer have.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg secret grant db --service nginx --node web1 --node web2")]
 pub struct Args {
     /// The secrets
     #[arg(value_name = "NAME", required = true)]

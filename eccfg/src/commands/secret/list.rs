@@ -16,6 +16,9 @@ use crate::error::CommandError;
 ///
 /// With NAME, it also shows the stored versions of that secret, and the files that use it on each node.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg secret list
+  eccfg secret list db")]
 pub struct Args {
     /// One secret
     #[arg(value_name = "NAME")]

@@ -20,6 +20,9 @@ use crate::error::CommandError;
 /// The servers store the values, encrypted. A commit has only the name of a secret, its version, and its grant: which
 /// service may use it on which nodes. A template prints the value with {{ secret("NAME") }}. No command shows a value.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg secret set db --generate --service nginx --group all
+  eccfg secret list")]
 pub struct Args {
     #[command(subcommand)]
     command: SecretCommand,

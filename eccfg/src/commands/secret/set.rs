@@ -23,9 +23,10 @@ const READ_LIMIT_BYTES: u64 = 1 << 20;
 ///
 /// A value can contain any bytes. It comes from FILE, or else from standard input. If the value is a single line of
 /// text, its line ending is removed, unless you give --exact.
-///
-/// eccfg secret set tls-key=mail.key tls-cert=mail.pem --service postfix --group relays
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg secret set db --generate --service nginx --group all
+  eccfg secret set tls-key=mail.key tls-cert=mail.pem --service postfix --group relays")]
 pub struct Args {
     /// A secret, and the file that has its value
     #[arg(value_name = "NAME[=FILE]", required = true)]

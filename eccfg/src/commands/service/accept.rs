@@ -21,6 +21,9 @@ use crate::error::CommandError;
 /// those files first: they can decide what runs as root. This command commits their names and checksums as
 /// NODE/.accepted, which needs control. It also covers the files that a rollout has not brought to the node yet.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg service accept web2 --list
+  eccfg service accept web2")]
 pub struct Args {
     /// The nodes
     #[arg(value_name = "NODE", required = true)]

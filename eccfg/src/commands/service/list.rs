@@ -17,6 +17,9 @@ use crate::fleet;
 /// revisions would not change it on that node. The state says whether it works: healthy, failing or unknown, as the
 /// node's agent has last reported it. A service that has neither a health command nor a unit is shown as installed.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg service list
+  eccfg service list --node web1")]
 pub struct Args {
     /// Only the services of this node
     #[arg(long, value_name = "NODE")]

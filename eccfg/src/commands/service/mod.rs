@@ -10,6 +10,9 @@ use crate::error::CommandError;
 ///
 /// A node has the services of its own agent.toml. A managed node also has those of services.toml in the repository.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg service list
+  eccfg service accept web2")]
 pub struct Args {
     #[command(subcommand)]
     command: ServiceCommand,

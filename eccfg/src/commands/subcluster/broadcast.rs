@@ -8,6 +8,8 @@ use crate::error::CommandError;
 ///
 /// Like `eccfg broadcast`, for one subcluster.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster broadcast staging duravip show")]
 pub struct Args {
     #[command(flatten)]
     timeout: Timeout,

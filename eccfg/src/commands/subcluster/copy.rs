@@ -16,6 +16,8 @@ use crate::error::CommandError;
 ///
 /// With --with-history DST must not exist and gets the whole history: every revision, branch and tag.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster copy default staging --with-history")]
 pub struct Args {
     /// Copy the whole history into a new subcluster
     #[arg(long)]

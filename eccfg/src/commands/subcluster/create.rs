@@ -14,6 +14,8 @@ use crate::push::{push, require_done};
 /// Its repository starts with the packaged templates, or with --from as an existing git repository: all commits,
 /// branches and tags. The branch that is checked out there becomes `main`, which the nodes follow.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster create staging")]
 pub struct Args {
     /// The new subcluster: a single lower-case word
     #[arg(value_name = "NAME")]

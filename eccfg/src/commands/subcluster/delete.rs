@@ -14,6 +14,8 @@ use crate::error::CommandError;
 /// Deletes its repository with the whole history, after a backup of the cluster from which it can be recovered.
 /// Refused while nodes belong to it.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster delete staging --backup before.backup --passphrase-file passphrase.txt")]
 pub struct Args {
     /// The subcluster
     #[arg(value_name = "NAME")]

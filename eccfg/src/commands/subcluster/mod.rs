@@ -23,6 +23,9 @@ use crate::error::CommandError;
 
 /// Manage subclusters: list, create, copy, freeze, and choose the leader
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster list
+  eccfg subcluster create staging")]
 pub struct Args {
     #[command(subcommand)]
     command: SubclusterCommand,

@@ -9,6 +9,8 @@ use crate::error::CommandError;
 /// The node leads whenever it is healthy, also after restarts, until `resume`. One node leads all
 /// subclusters, so an override to another node is refused (exit status 3).
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster override default n2")]
 pub struct Args {
     /// The subcluster
     #[arg(value_name = "NAME")]

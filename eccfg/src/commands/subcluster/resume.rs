@@ -18,6 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// The node leads for the moment. After that, elections decide again.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster resume default n2")]
 pub struct Args {
     /// The subcluster
     #[arg(value_name = "NAME")]

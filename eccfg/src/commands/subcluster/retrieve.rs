@@ -9,6 +9,8 @@ use crate::error::CommandError;
 ///
 /// Like `eccfg retrieve`, for one subcluster.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg subcluster retrieve staging duravip show")]
 pub struct Args {
     #[command(flatten)]
     timeout: Timeout,

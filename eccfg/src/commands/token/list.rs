@@ -13,6 +13,8 @@ use crate::error::CommandError;
 /// Administrators and auditors see the tokens of all users. A token expires or is revoked with its parent, the token
 /// that created it. USED is the day of the last use.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg token list")]
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {

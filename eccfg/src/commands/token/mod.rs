@@ -9,6 +9,9 @@ use crate::error::CommandError;
 
 /// Create, list and revoke API tokens, with which programs log in
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg token create ci --ttl 30d > token.txt
+  eccfg token list")]
 pub struct Args {
     #[command(subcommand)]
     command: TokenCommand,

@@ -8,6 +8,8 @@ use crate::error::CommandError;
 ///
 /// Any tokens that were created with these tokens are revoked too.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg token revoke 3f9a1c07b2e4")]
 pub struct Args {
     /// The ids that `eccfg token list` shows
     #[arg(value_name = "ID", required = true)]

@@ -15,6 +15,9 @@ use crate::error::CommandError;
 
 /// Create, change, list and remove accounts, and invite people
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg user add bob --role committer --invite
+  eccfg user list")]
 pub struct Args {
     #[command(subcommand)]
     command: UserCommand,

@@ -238,7 +238,7 @@ impl BatchBuilder {
                 let finding = gate_check::file_finding(
                     name,
                     String::new(),
-                    format!("{name} is in CONFLICT: it takes no commits until `eccfg subcluster resolve {name}`"),
+                    format!("{name} is in CONFLICT: it takes no commits until `eccfg subcluster thaw {name}`"),
                 );
                 return Err(Error::Refused { findings: vec![finding] });
             }

@@ -225,7 +225,7 @@ fn waits_for(view: &View, subcluster: &RepoName, newest: Option<&Rollout>) -> Op
         return Some(why);
     }
     if let Some(repo) = view.frozen(subcluster).first() {
-        return Some(format!("{repo} is in CONFLICT until `eccfg subcluster resolve {repo}`"));
+        return Some(format!("{repo} is in CONFLICT until `eccfg subcluster thaw {repo}`"));
     }
     if let Some(by) = carried_pause(view, subcluster) {
         return Some(format!("{by} has paused the rollouts until `eccfg rollout resume --repo {subcluster}`"));

@@ -22,7 +22,7 @@ kinds! {
         "Store a value with `eccfg secret set`, or run `eccfg secret delete`. Name the repository with `--repo`.");
     REPOSITORY_FROZEN = warn("repository-frozen", topic::ROLLOUT,
         "A repository is frozen, and accepts no commits",
-        "Run `eccfg subcluster resolve {REPO}`.");
+        "Run `eccfg subcluster thaw {REPO}`.");
     REVERT_BLOCKED = bad("revert-blocked", topic::ROLLOUT,
         "A revert is blocked, and holds back all commits",
         "Read the values from before {REV}, because their author may lack `control`. Commit those that you want, and run \
