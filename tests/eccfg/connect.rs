@@ -136,6 +136,12 @@ fn stored_cas_must_include_the_invitations() {
         assert_eq!(fs::read(laptop.path(".config/eccluster/token")).unwrap(), token);
         fs::copy(server.ca(), laptop.path(file)).unwrap();
     }
+
+    // Another cluster has sent this one's CA beside its own, and its servers must not get the new token.
+    let both = [fs::read(other.ca()).unwrap(), fs::read(server.ca()).unwrap()].concat();
+    fs::write(laptop.path(ca_files[0]), both).unwrap();
+    assert!(fails(&mut laptop.connect(&invitation, "another-one")).contains("not those of this cluster"));
+    fs::copy(server.ca(), laptop.path(ca_files[0])).unwrap();
     ok(&mut laptop.connect(&invitation, "another-one"));
 }
 

@@ -6,11 +6,10 @@ use std::path::Path;
 use cluster_api::text::shell_word;
 use cluster_api::{GLOBAL, ServerUrl};
 use cluster_daemon::client::{ApiClient, Credentials, escape};
-use cluster_daemon::identity::Fingerprint;
 use nix::unistd::{AccessFlags, access};
 use repos::worktree::WorkingCopy;
 
-use super::{has_ca, replaced_ca_hint};
+use super::{Cluster, replaced_ca_hint};
 use crate::client::ConfigClient;
 use crate::commands::bootstrap::check_out;
 use crate::commands::login::stored::issuer_file;
@@ -22,9 +21,9 @@ use crate::{git, ownership};
 const UMASK: u32 = 0o022;
 const OTHER_DIRECTORY_HINT: &str = "the invitation was not used; name another directory with --wc DIR";
 
-/// Returns the working copy of the cluster with this CA that is at `root` already. Fails if anything else is in the
+/// Returns the working copy of this cluster that is at `root` already. Fails if anything else is in the
 /// way, or if no working copy can be created there.
-pub(super) fn existing(root: &Path, ca: Fingerprint) -> Result<Option<WorkingCopy>, CommandError> {
+pub(super) fn existing(root: &Path, cluster: &Cluster) -> Result<Option<WorkingCopy>, CommandError> {
     let is_free = match std::fs::read_dir(root) {
         Ok(mut entries) => entries.next().is_none(),
         Err(error) => error.kind() == ErrorKind::NotFound,
@@ -36,7 +35,7 @@ pub(super) fn existing(root: &Path, ca: Fingerprint) -> Result<Option<WorkingCop
     let in_the_way = CommandError::failed(format!("{} exists, and is no working copy of this cluster", root.display()));
     let Ok(wc) = WorkingCopy::open(root) else { return Err(in_the_way.or_hint(OTHER_DIRECTORY_HINT)) };
     let ca_file = working_copy::ca_file(&wc);
-    if !has_ca(&ca_file, ca) {
+    if !cluster.owns(&ca_file) {
         return Err(in_the_way.or_hint(&format!("{OTHER_DIRECTORY_HINT}; {}", replaced_ca_hint(&ca_file))));
     }
     Ok(Some(wc))

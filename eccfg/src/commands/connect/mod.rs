@@ -66,6 +66,8 @@ struct ConnectedJson {
 struct Cluster {
     /// That server comes first.
     servers: Vec<ServerUrl>,
+    /// The CA that the server has proved.
+    ca: Fingerprint,
     ca_pem: String,
 }
 
@@ -78,10 +80,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
     // Check this machine while the invitation is still valid.
     let files = LoginFiles::of(&cx.environment)?;
-    let is_known = is_configured(&files, invitation.ca)?;
+    let is_known = is_configured(&files, &cluster)?;
     files.create_directory()?;
     let root = working_copy_root(&settings, &cx.environment)?;
-    let existing = checkout::existing(&root, invitation.ca)?;
+    let existing = checkout::existing(&root, &cluster)?;
 
     let password = match &invitation.account {
         Some(account) => Some(accept(account, args, &anonymous, cx).await?),
@@ -124,7 +126,15 @@ impl Cluster {
         let ca_pem = pinned.get_bytes("/api/v1/ca", 1 << 20).await.map_err(not_reached)?;
         let first = pinned.preferred_server();
         servers.sort_by_key(|server| *server != first);
-        Ok(Self { servers, ca_pem: String::from_utf8_lossy(&ca_pem).into_owned() })
+        Ok(Self { servers, ca: invitation.ca, ca_pem: String::from_utf8_lossy(&ca_pem).into_owned() })
+    }
+
+    /// Whether a file has the proved CA, and none that the cluster lacks. Any server can send further certificates in its
+    /// bundle, and any CA can claim a cluster's id.
+    fn owns(&self, ca_file: &Path) -> bool {
+        let stored = read_text(ca_file).map(|pem| Fingerprint::of_pem_bundle(&pem)).unwrap_or_default();
+        let own = Fingerprint::of_pem_bundle(&self.ca_pem);
+        stored.contains(&self.ca) && stored.iter().all(|ca| own.contains(ca))
     }
 
     fn client(&self, credentials: Credentials) -> Result<ConfigClient, CommandError> {
@@ -172,27 +182,21 @@ fn working_copy_root(settings: &Settings, environment: &Environment) -> Result<P
     }
 }
 
-/// Whether `eccfg.toml` names the cluster with this CA already. Fails if it may name another one.
-fn is_configured(files: &LoginFiles, ca: Fingerprint) -> Result<bool, CommandError> {
+/// Whether `eccfg.toml` names this cluster already. Fails if it may name another one.
+fn is_configured(files: &LoginFiles, cluster: &Cluster) -> Result<bool, CommandError> {
     let config = &files.config;
     if !config.exists() {
         return Ok(false);
     }
     let has_servers = !Settings::servers_of_file(config)?.is_empty();
     let hint = match Settings::ca_of_file(config)? {
-        Some(file) if has_servers && has_ca(&file, ca) => return Ok(true),
+        Some(file) if has_servers && cluster.owns(&file) => return Ok(true),
         Some(file) if has_servers => format!("{OTHER_SETTINGS_HINT}; {}", replaced_ca_hint(&file)),
         None if !has_servers && !Settings::has_secret(config)? => return Ok(false),
         _ => OTHER_SETTINGS_HINT.to_owned(),
     };
     let message = format!("{} has settings that are not those of this cluster", config.display());
     Err(CommandError::failed(message).or_hint(&hint))
-}
-
-/// Whether `file` has the invitation's own CA. A server has proved only that one: any server can send the other
-/// certificates of its bundle, and any CA can claim a cluster's id.
-fn has_ca(file: &Path, ca: Fingerprint) -> bool {
-    read_text(file).is_ok_and(|pem| Fingerprint::of_pem_bundle(&pem).contains(&ca))
 }
 
 fn replaced_ca_hint(file: &Path) -> String {
