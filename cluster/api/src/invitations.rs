@@ -31,6 +31,7 @@ pub struct InvitationAcceptance {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct JoinNameRequest {
+    /// The join token.
     pub token: String,
 }
 

@@ -114,7 +114,7 @@ impl<'a> PlannedFile<'a> {
         }
         let content = self.tree.evaluate(|renderer| renderer.planned(&self.source))?;
         if self.key.usage == Usage::Block {
-            crate::blocks::check(&self.source.path, &content)?;
+            check_block(&self.source.path, &content)?;
         }
         Ok(content)
     }
@@ -170,4 +170,16 @@ impl<'a> PlannedFile<'a> {
 /// Returns the mode of executable files and directories: those who may read may also execute.
 pub fn executable_mode(mode: u32) -> u32 {
     mode | (mode & 0o444) >> 2
+}
+
+/// A block has no secret, because the file around it keeps its own mode.
+fn check_block(path: &str, content: &PlannedContent) -> Result<(), PlanError> {
+    if !content.secrets.is_empty() {
+        let finding = Finding::whole(path, "a block cannot contain a secret");
+        return Err(finding.with_hint("install the secret as a file of its own").into());
+    }
+    if content.data.contains(&0) || str::from_utf8(&content.data).is_err() {
+        return Err(Finding::whole(path, "a block must be text in UTF-8").into());
+    }
+    Ok(())
 }

@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use cluster_api::spec::InstalledDirectory;
 use cluster_documents::{EffectiveFile, FileKind};
-use cluster_templates::{EXTENSION, LayerFile, rendered_name};
+use cluster_templates::{LayerFile, rendered_name};
 
-use crate::tree::{NodeTree, below, name_in_layer};
-use crate::{FileKey, Names, NodeSpec, PlanError, PlannedFile, Planner, Service, Usage};
+use crate::tree::{NodeTree, below, most_specific, name_in_layer};
+use crate::{FileKey, Names, NodeSpec, PlanError, PlannedFile, Planner, Service, Usage, blocks};
 
 /// What a node has under a name of the layers.
 pub enum Found<'a> {
@@ -50,6 +50,17 @@ impl<'a> Planner<'a> {
             files.push(lone_file(&tree, name, LayerFile::new(path.to_owned(), FileKind::File { executable: false })));
         }
         Ok(files)
+    }
+
+    /// Returns the text of a block on a node.
+    pub fn block(&self, spec: &NodeSpec, name: &str) -> Result<String, PlanError> {
+        let content = blocks::file(&self.tree(&spec.name, &spec.subcluster), name)?.content()?;
+        Ok(String::from_utf8_lossy(&content.data).into_owned())
+    }
+
+    /// Whether a change of these paths may change a block on a node. There are no false negatives.
+    pub fn may_change_block(&self, spec: &NodeSpec, name: &str, changed: &BTreeSet<String>) -> bool {
+        blocks::is_touched(&self.tree(&spec.name, &spec.subcluster), name, changed)
     }
 
     /// Whether one of the node's services installs the directory that has a name.
@@ -166,21 +177,6 @@ pub fn text_of(files: &[PlannedFile<'_>], asked: &str) -> Result<Vec<u8>, PlanEr
         text.extend(&file.content()?.data);
     }
     Ok(text)
-}
-
-/// Returns the file or the template that the node's layers have for a name, before any rules.
-pub(crate) fn most_specific(tree: &NodeTree<'_>, name: &str) -> Result<Option<LayerFile>, PlanError> {
-    for layer in tree.layers.directories() {
-        let template = format!("{layer}/{name}{EXTENSION}");
-        if let Some(kind @ FileKind::File { .. }) = tree.files.kind(&template)? {
-            return Ok(Some(LayerFile::new(template, kind)));
-        }
-        let plain = format!("{layer}/{name}");
-        if let Some(kind) = tree.files.kind(&plain)? {
-            return Ok(Some(LayerFile::new(plain, kind)));
-        }
-    }
-    Ok(None)
 }
 
 fn lone_file<'a>(tree: &Rc<NodeTree<'a>>, name: &str, source: LayerFile) -> PlannedFile<'a> {

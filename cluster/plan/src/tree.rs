@@ -4,8 +4,8 @@ use std::cell::{Ref, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use cluster_documents::{ConfError, Files, SearchPath};
-use cluster_templates::{RULES_FILE, Renderer};
+use cluster_documents::{ConfError, FileKind, Files, SearchPath};
+use cluster_templates::{EXTENSION, LayerFile, RULES_FILE, Renderer};
 
 use crate::PlanError;
 
@@ -77,4 +77,19 @@ pub(crate) fn name_in_layer(path: &str) -> Option<&str> {
 /// Returns a path and the directories above it, outermost first.
 pub(crate) fn with_parents(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(|(end, _)| &path[..end]).chain([path])
+}
+
+/// Returns the file or the template that the node's layers have for a name, before any rules.
+pub(crate) fn most_specific(tree: &NodeTree<'_>, name: &str) -> Result<Option<LayerFile>, PlanError> {
+    for layer in tree.layers.directories() {
+        let template = format!("{layer}/{name}{EXTENSION}");
+        if let Some(kind @ FileKind::File { .. }) = tree.files.kind(&template)? {
+            return Ok(Some(LayerFile::new(template, kind)));
+        }
+        let plain = format!("{layer}/{name}");
+        if let Some(kind) = tree.files.kind(&plain)? {
+            return Ok(Some(LayerFile::new(plain, kind)));
+        }
+    }
+    Ok(None)
 }

@@ -62,11 +62,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 /// Returns the paths from the root of the working copy.
 fn named_paths(args: &Args, wc: &WorkingCopy, cx: &Context<'_>) -> Result<Vec<String>, CommandError> {
     let hint = "name the file in your working copy, such as default/etc/hosts for /etc/hosts";
-    let paths = working_copy::relative_paths(wc, &cx.environment, &args.paths).map_err(|error| error.or_hint(hint))?;
-    if paths.is_empty() {
-        return Err(CommandError::usage("the whole working copy cannot be forgotten", hint));
+    let outer = cx.repo_or_outer(None, Some(wc));
+    let mut paths = Vec::new();
+    for typed in &args.paths {
+        let subject = cx.subject(typed, Some(wc), &outer).ok().filter(|subject| subject.path.is_some());
+        let refusal = || CommandError::usage(format!("{} is no file of the working copy", typed.display()), hint);
+        paths.push(subject.ok_or_else(refusal)?.shown(Some(wc)));
     }
-    Ok(paths.iter().map(ToString::to_string).collect())
+    Ok(paths)
 }
 
 fn request_for(named: &[String], nodes: &[NodeSpec], wc: &WorkingCopy) -> Result<Request, CommandError> {

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::Checker;
 use super::agent::{RawService, Service, has_plain_names};
+use super::{Checker, DocumentKind};
 use crate::location::{KeyPath, shortened};
 use crate::{Document, Finding, Findings, Value};
 use cluster_api::names;
@@ -153,7 +153,7 @@ pub(super) fn refuse_in_agent_toml(document: &Document) -> Result<(), Findings> 
 /// Refuses a service that no file affects. Removing the whole service instead would leave its last edit in place.
 pub(super) fn refuse_without_files(service: &KeyPath, check: &mut Checker<'_>) {
     let mut finding = check.effective.finding(service, "the key \"paths\" is missing").with_key(&service.key("paths"));
-    if check.effective.file() == crate::services::FILE {
+    if !check.effective.file().ends_with(DocumentKind::Agent.file_name()) {
         finding = finding.with_hint("name its files in `install`; to undo its last edit or link, write edits = {}");
     }
     check.findings.push(finding);
