@@ -148,6 +148,10 @@ pub enum Feature {
     MachineFiles,
     /// Invitations of people, and the route that tells the holder of a join token its name.
     Invitations,
+    /// The keys `fetch`, `roles`, `databases` and `variables`, and set-up commands that migrate.
+    Applications,
+    /// The key `commands`, and the route that runs them.
+    DeclaredCommands,
 }
 
 impl Feature {
@@ -213,6 +217,8 @@ impl Feature {
             | Self::SharedAlerts
             | Self::MachineFiles
             | Self::Invitations
+            | Self::Applications
+            | Self::DeclaredCommands
             | Self::Verdicts => 6,
         }
     }

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::databases::{RawDatabase, RawRole};
 use super::declared_files::{self, DeclaredFiles, RawEdit};
+use super::downloads::RawDownload;
 use super::prerequisites::{self, OnRemoval, Prerequisites, RawDirectory, RawSetup, RawUser};
 use super::values::{FileMode, PathGlob};
 use super::{Checker, Context, DocumentKind, Schema};
@@ -69,7 +71,10 @@ pub struct RawService {
     pub users: Option<Vec<RawUser>>,
     pub groups: Option<Vec<String>>,
     pub directories: Option<Vec<RawDirectory>>,
+    pub fetch: Option<Vec<RawDownload>>,
     pub setup: Option<Vec<RawSetup>>,
+    pub roles: Option<BTreeMap<String, RawRole>>,
+    pub databases: Option<BTreeMap<String, RawDatabase>>,
     pub on_removal: Option<OnRemoval>,
 }
 

@@ -11,7 +11,11 @@ pub mod cidr;
 pub mod cluster;
 pub mod console_certificate;
 #[doc(hidden)]
+pub mod databases;
+#[doc(hidden)]
 pub mod declared_files;
+#[doc(hidden)]
+pub mod downloads;
 pub mod duravip;
 pub mod eccfg;
 pub mod ecconfigd;

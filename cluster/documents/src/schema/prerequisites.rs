@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Checker;
 use super::agent::{self, Install, RawService, Service};
+use super::downloads::{self, Download};
 use super::values::FileMode;
 use crate::location::{KeyPath, shortened};
 
@@ -69,6 +70,8 @@ pub struct Prerequisites {
     pub users: Vec<User>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<Directory>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fetch: Vec<Download>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub setup: Vec<Setup>,
 }
@@ -182,6 +185,9 @@ pub(super) fn resolve(raw: &RawService, path: &KeyPath, check: &mut Checker<'_>)
     for (index, directory) in raw.directories.iter().flatten().enumerate() {
         resolved.directories.push(resolve_directory(directory, &path.key("directories").index(index), check));
     }
+    for (index, download) in raw.fetch.iter().flatten().enumerate() {
+        resolved.fetch.push(downloads::resolve(download, &path.key("fetch").index(index), check));
+    }
     for (index, setup) in raw.setup.iter().flatten().enumerate() {
         resolved.setup.push(resolve_setup(setup, &path.key("setup").index(index), check));
     }
@@ -286,7 +292,7 @@ fn check_account(name: &str, what: &str, path: &KeyPath, check: &mut Checker<'_>
     }
 }
 
-fn resolve_path(text: &str, path: &KeyPath, check: &mut Checker<'_>) -> String {
+pub(super) fn resolve_path(text: &str, path: &KeyPath, check: &mut Checker<'_>) -> String {
     let trimmed = text.trim_end_matches('/');
     if !trimmed.strip_prefix('/').is_some_and(agent::has_plain_names) {
         let message = format!("\"{}\" is not an absolute path below /", shortened(text));

@@ -34,6 +34,7 @@ pub fn check_services(document: &Document, reached: &Reached, is_own_recipe: &dy
         });
     };
     refuse(Feature::Prerequisites, &["maintenance"], &|_| true);
+    refuse(Feature::Applications, &["variables"], &|_| true);
     for (recipe, feature) in RECIPES {
         refuse(feature, &["service", "*", "use"], &|name| name == recipe && !is_own_recipe(name));
     }
@@ -46,6 +47,12 @@ pub fn check_services(document: &Document, reached: &Reached, is_own_recipe: &dy
         }
         refuse(Feature::Prerequisites, &[service, &["packages", "*"]].concat(), &|entry| entry.contains('='));
         refuse(Feature::MachineFiles, &[service, &["removes"]].concat(), &|_| true);
+        for key in ["fetch", "roles", "databases"] {
+            refuse(Feature::Applications, &[service, &[key]].concat(), &|_| true);
+        }
+        for key in ["user", "directory", "before_reload", "on_change", "timeout"] {
+            refuse(Feature::Applications, &[service, &["setup", "*", key]].concat(), &|_| true);
+        }
     }
     findings
 }
