@@ -365,6 +365,7 @@ fn session(privileges: Privileges, options: &[&str]) {
     check_summary(&user, &summary, &up);
     follow_tour(&user, &summary, &mut up);
     use_git_and_curl(&user, &summary, &mut up);
+    invited_person_connects(&user, &summary);
     second_instance_is_refused(&user);
 
     // Ctrl-C ends the cluster. `up` without options resumes it with the same addresses, password and history.
@@ -492,6 +493,17 @@ fn use_git_and_curl(user: &User, summary: &Summary, up: &mut Up) {
     user.shell(push);
     up.wait_for("admin: By git");
     summary.nodes[0].wait_for_page("Hello from git");
+}
+
+/// The servers may advertise addresses of their own network, which mean other machines on the host.
+fn invited_person_connects(user: &User, summary: &Summary) {
+    let line = user.shell(&summary.eccfg("user add ann --role reader --invite"));
+    let connect = format!("echo a-long-password | {STATE}/bin/{} --password-stdin --wc ann/conf", line.trim());
+    let settings = user.shell(&format!(
+        "mkdir ann && export XDG_CONFIG_HOME=$PWD/ann && {connect} >&2 && cat ann/eccluster/eccfg.toml && rm -r ann"
+    ));
+    let servers: Vec<&str> = settings.split("https://").skip(1).collect();
+    assert!(!servers.is_empty() && servers.iter().all(|server| server.starts_with("127.0.0.1:")), "{settings}");
 }
 
 /// A second `up` with the same directory fails and names the process that uses it.

@@ -7,6 +7,7 @@
 
 mod checkout;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use cluster_api::invitations::InvitationAcceptance;
@@ -125,6 +126,8 @@ impl Cluster {
         // During a rotation, the answer has both CAs.
         let ca_pem = pinned.get_bytes("/api/v1/ca", 1 << 20).await.map_err(not_reached)?;
         let first = pinned.preferred_server();
+        // Loopback addresses are the inviter's own. Where one answers, the others may lead to foreign machines.
+        servers.retain(|server| is_loopback(server) == is_loopback(&first));
         servers.sort_by_key(|server| *server != first);
         Ok(Self { servers, ca: invitation.ca, ca_pem: String::from_utf8_lossy(&ca_pem).into_owned() })
     }
@@ -140,6 +143,10 @@ impl Cluster {
     fn client(&self, credentials: Credentials) -> Result<ConfigClient, CommandError> {
         Ok(ConfigClient::new(ApiClient::new(self.servers.clone(), &self.ca_pem, credentials)?, self.ca_pem.clone()))
     }
+}
+
+fn is_loopback(server: &ServerUrl) -> bool {
+    server.authority().parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 fn read_invitation(args: &Args, cx: &Context<'_>) -> Result<UserInvitation, CommandError> {

@@ -97,7 +97,12 @@ async fn without_account(client: &ConfigClient) -> Result<UserInvitation, Comman
     let ca_pem = client.api().get_bytes("/api/v1/ca", 1 << 20).await?;
     let ca = Fingerprint::of_pem_bundle(&String::from_utf8_lossy(&ca_pem)).into_iter().next();
     let ca = ca.ok_or_else(|| CommandError::failed("the server sent no CA certificate"))?;
-    Ok(UserInvitation { ca, account: None, servers: servers_of(&client.cluster().await?.members).await })
+    let advertised = servers_of(&client.cluster().await?.members).await;
+    // People may reach the servers only as this client does: through a load balancer, or the ports of `eccluster up`.
+    let mut servers = client.api().servers().to_vec();
+    servers.retain(|own| advertised.iter().all(|server| server.authority() != own.authority()));
+    servers.extend(advertised);
+    Ok(UserInvitation { ca, account: None, servers })
 }
 
 impl Invited {
