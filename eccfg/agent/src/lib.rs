@@ -29,6 +29,7 @@ mod os;
 mod output;
 mod pool;
 pub mod recipe_steps;
+mod releases;
 mod renewal;
 mod report;
 mod rescue;

@@ -162,11 +162,19 @@ impl Proxy {
     }
 
     pub fn for_reqwest(&self) -> reqwest::Result<reqwest::Proxy> {
-        let proxy = reqwest::Proxy::https(format!("http://{}", self.authority))?;
-        let Some(authorization) = self.authorization() else { return Ok(proxy) };
+        Ok(self.with_login(reqwest::Proxy::https(format!("http://{}", self.authority))?))
+    }
+
+    /// Like [`for_reqwest`](Self::for_reqwest), but `http://` URLs go through the proxy too.
+    pub fn for_downloads(&self) -> reqwest::Result<reqwest::Proxy> {
+        Ok(self.with_login(reqwest::Proxy::all(format!("http://{}", self.authority))?))
+    }
+
+    fn with_login(&self, proxy: reqwest::Proxy) -> reqwest::Proxy {
+        let Some(authorization) = self.authorization() else { return proxy };
         let mut header = HeaderValue::from_str(&authorization).expect("base64 is valid in a header");
         header.set_sensitive(true);
-        Ok(proxy.custom_http_auth(header))
+        proxy.custom_http_auth(header)
     }
 
     /// Returns the value of `Proxy-Authorization`.

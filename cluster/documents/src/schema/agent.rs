@@ -230,6 +230,7 @@ impl Schema for Agent {
         }
         check_whole_directories(&services, check);
         declared_files::check_owners(&services, check);
+        super::downloads::check_overlaps(&services, check);
         check_order(&services, check);
         prerequisites::check_removals(&services, check);
         Self { services, existing: raw.existing.unwrap_or_default() }

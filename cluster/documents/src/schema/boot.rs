@@ -39,6 +39,11 @@ pub struct RawBoot {
     pub template_memory: Option<HumanSize>,
     pub managed: Option<bool>,
     pub package_time: Option<HumanDuration>,
+    pub download_proxy: Option<String>,
+    pub download_proxy_password_file: Option<PathBuf>,
+    pub download_stall_time: Option<HumanDuration>,
+    pub download_size: Option<HumanSize>,
+    pub download_members: Option<u64>,
 }
 
 /// When a working copy is updated to its target.
@@ -122,6 +127,34 @@ pub struct Boot {
     pub managed: bool,
     /// The time for one command of the package manager.
     pub package_time: HumanDuration,
+    pub downloads: Downloads,
+}
+
+/// How this node gets the files of `fetch`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Downloads {
+    /// The URL of an HTTP proxy. The proxy for the servers is not used.
+    pub proxy: Option<String>,
+    pub proxy_password_file: Option<PathBuf>,
+    /// A download ends when nothing has arrived for this long.
+    pub stall_time: HumanDuration,
+    /// The limit for a download, and for its unpacked files together.
+    pub size: HumanSize,
+    /// The limit for the files, directories and links of an archive.
+    pub members: u64,
+}
+
+impl Default for Downloads {
+    fn default() -> Self {
+        Self {
+            proxy: None,
+            proxy_password_file: None,
+            stall_time: HumanDuration::from_secs(60),
+            size: HumanSize::from_gib(64),
+            members: 1_000_000,
+        }
+    }
 }
 
 impl Default for Boot {
@@ -141,6 +174,7 @@ impl Default for Boot {
             template_memory: TEMPLATE_MEMORY,
             managed: false,
             package_time: HumanDuration::from_secs(600),
+            downloads: Downloads::default(),
         }
     }
 }
@@ -151,6 +185,7 @@ impl Schema for Boot {
 
     fn resolve(raw: RawBoot, _: &Context<'_>, check: &mut Checker<'_>) -> Self {
         let default = Self::default();
+        let downloads = resolve_downloads(&raw, check);
         if let Some(reason) = raw.node.as_deref().and_then(names::node_name_error) {
             check.refuse(&KeyPath::keys(["node"]), reason);
         }
@@ -199,19 +234,46 @@ impl Schema for Boot {
             template_memory,
             managed: raw.managed.unwrap_or(default.managed),
             package_time,
+            downloads,
         }
     }
 }
 
-/// The URL must have no password, since all users may read `boot.toml`.
+fn resolve_downloads(raw: &RawBoot, check: &mut Checker<'_>) -> Downloads {
+    let default = Downloads::default();
+    let downloads = Downloads {
+        proxy: raw.download_proxy.clone(),
+        proxy_password_file: raw.download_proxy_password_file.clone(),
+        stall_time: raw.download_stall_time.unwrap_or(default.stall_time),
+        size: raw.download_size.unwrap_or(default.size),
+        members: raw.download_members.unwrap_or(default.members),
+    };
+    check_proxy_at("download_proxy", downloads.proxy.as_deref(), downloads.proxy_password_file.as_deref(), check);
+    if downloads.stall_time < HumanDuration::from_secs(1) {
+        check.refuse(&KeyPath::keys(["download_stall_time"]), "download_stall_time must be at least 1s");
+    }
+    for (key, limit) in [("download_size", downloads.size.bytes()), ("download_members", downloads.members)] {
+        if limit == 0 {
+            check.refuse(&KeyPath::keys([key]), format!("{key} must be more than 0"));
+        }
+    }
+    downloads
+}
+
 pub(super) fn check_proxy(url: Option<&str>, password_file: Option<&Path>, check: &mut Checker<'_>) {
-    let key = KeyPath::keys(["proxy"]);
+    check_proxy_at("proxy", url, password_file, check);
+}
+
+/// The URL must have no password, since all users may read `boot.toml`.
+fn check_proxy_at(name: &str, url: Option<&str>, password_file: Option<&Path>, check: &mut Checker<'_>) {
+    let key = KeyPath::keys([name]);
     match url.map(proxy::parse_url) {
-        None if password_file.is_some() => check.missing(&KeyPath::ROOT, "proxy"),
+        None if password_file.is_some() => check.missing(&KeyPath::ROOT, name),
         None => {}
         Some(Err(invalid)) => check.refuse(&key, invalid.to_string()),
         Some(Ok(url)) if url.password().is_some() => {
-            check.refuse(&key, "the password of the proxy belongs into a file that proxy_password_file names");
+            check
+                .refuse(&key, format!("the password of the proxy belongs into a file that {name}_password_file names"));
         }
         Some(Ok(_)) => {}
     }
