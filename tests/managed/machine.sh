@@ -27,7 +27,7 @@ prerequisites_come_once_and_outlive_a_revert() {
 failed_setup_is_named_and_changes_nothing() {
   web_and_mail
   declare_app() { put a/services.toml "$(service web a)\n$(service mail a)\n$(service app a)\nsetup = [$1]" --wait; }
-  fails declare_app "{ run = ['true'] }" | has 'exactly one condition'
+  fails declare_app "{ run = ['true'] }" | has 'needs a condition'
   fails declare_app "{ run = ['sh', '-c', 'echo no role; exit 3'], unless = ['false'] }" | has 'setup of app failed'
   fails declare_app "{ run = ['true'], creates = '$D/never' }" | has "has not made $D/never"
   test ! -e a/app/conf

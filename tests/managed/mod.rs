@@ -1,6 +1,6 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
 //! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh`,
-//! `edits.sh`, `journals.sh`, `verdict.sh` or `daily.sh`.
+//! `edits.sh`, `journals.sh`, `verdict.sh`, `daily.sh`, `setup.sh` or `releases.sh`.
 //!
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services/managed.md`.
 
@@ -15,7 +15,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,edits,journals,verdict,daily}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,edits,journals,verdict,daily,setup,releases}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -34,6 +34,28 @@ macro_rules! stories {
 }
 
 stories! {
+    half_a_result_waits_for_its_removal,
+    #[ignore = "release tier"]
+    half_a_result_of_a_crash_is_accepted,
+    changed_command_is_skipped_with_a_warning,
+    #[ignore = "release tier"]
+    vanished_result_is_found_and_made_again,
+    mistakes_of_migrations_are_refused,
+    #[ignore = "system tier"]
+    migration_has_its_user_directory_and_timeout,
+    release_is_migrated_reverted_and_redone,
+    broken_release_is_rolled_back_without_migration,
+    wrong_checksum_changes_nothing,
+    #[ignore = "release tier"]
+    download_gets_its_token_only_with_a_grant,
+    #[ignore = "release tier"]
+    absent_host_is_tried_again,
+    #[ignore = "release tier"]
+    stalled_download_lets_reverts_pass,
+    #[ignore = "release tier"]
+    node_keeps_three_releases,
+    #[ignore = "release tier"]
+    damaged_release_is_found_and_repaired,
     all_agree_on_a_failed_check,
     #[ignore = "release tier"]
     all_agree_on_a_failed_verify,

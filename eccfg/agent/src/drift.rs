@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::install::Installer;
 use super::os::packages::{self, Database, Manager};
 use super::recipe_steps::{is_down, run_program, spool_shortage};
+use super::releases::Inspector;
 
 /// Each look may start a few programs.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -33,10 +34,15 @@ pub(super) async fn observe(
     installer: Arc<Mutex<Installer>>,
     found: Arc<Mutex<Vec<Symptom>>>,
 ) {
+    let inspector = Arc::new(Mutex::new(Inspector::default()));
     loop {
         let expected = expectations.borrow_and_update().clone().unwrap_or_default();
         let installer = Arc::clone(&installer);
-        let look = move || [expected.symptoms(), locked(&installer).origins.symptoms()].concat();
+        let inspector = Arc::clone(&inspector);
+        let look = move || {
+            let of_releases = expected.of_releases(&mut locked(&inspector));
+            [expected.symptoms(), of_releases, locked(&installer).origins.symptoms()].concat()
+        };
         let symptoms = blocking(look).await.unwrap_or_default();
         *locked(&found) = symptoms;
         if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, expectations.changed()).await {
@@ -72,7 +78,24 @@ impl Watched {
             let message = format!("{service} was retired and may still run, because it had no `units`");
             found.push(Symptom::new("retirement-unconfirmed", service, message));
         }
+        for (path, service) in self.expected.created.iter().filter(|(path, _)| std::fs::symlink_metadata(path).is_err())
+        {
+            let message = format!("{path} has vanished, which a set-up command of {service} creates");
+            found.push(Symptom::new("setup-result-missing", path.as_str(), message));
+        }
         found.extend(self.of_spool());
+        found
+    }
+
+    /// Blocks.
+    fn of_releases(&self, inspector: &mut Inspector) -> Vec<Symptom> {
+        let mut found = Vec::new();
+        for download in &self.expected.releases {
+            let differences = inspector.differences(download);
+            if !differences.is_empty() {
+                found.push(Symptom::new("release-differs", &download.to, differences.to_string()));
+            }
+        }
         found
     }
 

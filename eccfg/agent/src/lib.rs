@@ -280,7 +280,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         subcluster,
         config,
         identity,
-        cluster: Cluster { client, stop: shutdown.token(), cut_off },
+        cluster: Cluster { client, stop: shutdown.token(), cut_off, targets: targets.clone() },
         deadline,
         failing: Vec::new(),
         verified: Instant::now(),

@@ -32,6 +32,7 @@ pub(crate) struct Cluster {
     pub(super) stop: CancellationToken,
     /// True once the node has heard no leader for [`GRACE`] after a deadline.
     pub(super) cut_off: watch::Receiver<bool>,
+    pub(super) targets: follow::Targets,
 }
 
 impl Cluster {
@@ -101,6 +102,12 @@ impl Servers for Cluster {
     async fn secret(&self, node: &str, request: &SecretFetch) -> Option<Result<SecretBytes, ClientError>> {
         let path = format!("/api/v1/nodes/{}/secret", escape(node));
         self.unless_urgent(self.client.api().post_json_idempotent(&path, request, &random_key())).await
+    }
+
+    async fn superseded(&self, serial: u64) {
+        let mut targets = self.targets.clone();
+        let later = targets.wait_for(|newest| newest.as_ref().is_some_and(|newest| newest.target.serial > serial));
+        self.unless_urgent(later).await;
     }
 }
 

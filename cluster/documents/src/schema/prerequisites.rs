@@ -1,6 +1,9 @@
 //! What the files of a service need on a machine: package sources, users, directories and set-up commands. Like
 //! `packages`, these keys count only in `services.toml`.
 
+use std::time::Duration;
+
+use cluster_api::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use super::Checker;
@@ -11,6 +14,8 @@ use crate::location::{KeyPath, shortened};
 
 /// The package that has the agent.
 const OWN_PACKAGE: &str = "eccluster";
+/// The default `timeout` of a set-up command with `before_reload` or `on_change`.
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Where the files of `sources` go, by their names.
 const SOURCE_PLACES: [(&str, &str); 6] = [
     ("*.{list,sources}", "/etc/apt/sources.list.d"),
@@ -49,6 +54,11 @@ pub struct RawSetup {
     pub creates: Option<String>,
     pub unless: Option<Vec<String>>,
     pub after_reload: Option<bool>,
+    pub before_reload: Option<bool>,
+    pub on_change: Option<bool>,
+    pub user: Option<String>,
+    pub directory: Option<String>,
+    pub timeout: Option<HumanDuration>,
 }
 
 /// It is serialized with the keys of the document.
@@ -103,7 +113,7 @@ pub struct Directory {
     pub mode: Option<FileMode>,
 }
 
-/// A command that runs while its condition is not met. It has exactly one of `creates` and `unless`.
+/// A command that runs while its condition is not met. It has `creates` or `unless`, or `on_change` and at most one of them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 #[non_exhaustive]
 pub struct Setup {
@@ -115,6 +125,27 @@ pub struct Setup {
     /// It runs between `reload` and `verify`, and not before `check`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub after_reload: bool,
+    /// It runs between the installation of the files and `reload`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub before_reload: bool,
+    /// It is a migration: it runs once after it or a download of its service has changed, and never on a way back.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub on_change: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<HumanDuration>,
+}
+
+/// Where in an update a set-up command runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Stage {
+    BeforeCheck,
+    BeforeReload,
+    AfterReload,
 }
 
 /// What happens to a service that a commit no longer declares.
@@ -141,6 +172,24 @@ impl<'a> Package<'a> {
             Some((name, version)) => Self { name, version: Some(version) },
             None => Self { name: entry, version: None },
         }
+    }
+}
+
+impl Setup {
+    pub fn stage(&self) -> Stage {
+        if self.after_reload {
+            Stage::AfterReload
+        } else if self.before_reload {
+            Stage::BeforeReload
+        } else {
+            Stage::BeforeCheck
+        }
+    }
+
+    /// Returns `None` if the timeout of its service applies.
+    pub fn own_timeout(&self) -> Option<Duration> {
+        let default = (self.before_reload || self.on_change).then_some(MIGRATION_TIMEOUT);
+        self.timeout.map(|timeout| timeout.get()).or(default)
     }
 }
 
@@ -268,16 +317,38 @@ fn resolve_setup(raw: &RawSetup, path: &KeyPath, check: &mut Checker<'_>) -> Set
     }
     agent::check_argv(raw.run.as_deref(), &path.key("run"), check);
     agent::check_argv(raw.unless.as_deref(), &path.key("unless"), check);
-    if raw.creates.is_some() == raw.unless.is_some() {
-        let hint = "give it either `creates = PATH` or `unless = [COMMAND…]`";
-        check.refuse_with_hint(path, "a set-up command needs exactly one condition", hint);
+    if let Some(user) = &raw.user {
+        check_account(user, "user", &path.key("user"), check);
     }
-    Setup {
+    if raw.timeout == Some(HumanDuration::default()) {
+        check.refuse(&path.key("timeout"), "timeout must be more than 0");
+    }
+    let setup = Setup {
         run: raw.run.clone().unwrap_or_default(),
         creates: raw.creates.as_deref().map(|text| resolve_path(text, &path.key("creates"), check)),
         unless: raw.unless.clone(),
         after_reload: raw.after_reload.unwrap_or(false),
+        before_reload: raw.before_reload.unwrap_or(false),
+        on_change: raw.on_change.unwrap_or(false),
+        user: raw.user.clone(),
+        directory: raw.directory.as_deref().map(|text| resolve_working_directory(text, &path.key("directory"), check)),
+        timeout: raw.timeout,
+    };
+    if setup.creates.is_some() && setup.unless.is_some() {
+        let hint = "give it either `creates = PATH` or `unless = [COMMAND…]`";
+        check.refuse_with_hint(path, "a set-up command cannot have both `creates` and `unless`", hint);
+    } else if setup.creates.is_none() && setup.unless.is_none() && !setup.on_change {
+        let hint = "give it `creates = PATH`, `unless = [COMMAND…]` or `on_change = true`";
+        check.refuse_with_hint(path, "a set-up command needs a condition", hint);
     }
+    if setup.before_reload && setup.after_reload {
+        check.refuse(&path.key("before_reload"), "a set-up command runs either before or after the reload");
+    }
+    setup
+}
+
+fn resolve_working_directory(text: &str, path: &KeyPath, check: &mut Checker<'_>) -> String {
+    if text == "/" { text.to_owned() } else { resolve_path(text, path, check) }
 }
 
 /// Whether `useradd` and `groupadd` take a name, and no program takes it for a number or an option.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::migration::MigrationRecord;
 use crate::plan::is_same_unit;
 use crate::{Heads, MachinePath, Plan, Service};
 
@@ -75,6 +76,12 @@ pub struct Footprint {
     /// The services whose last update was a revert, or has begun while their programs refused a file or gave no answer.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) excused: BTreeSet<String>,
+    /// The paths of `creates` whose commands have begun and not succeeded, each with its service.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) unfinished: BTreeMap<MachinePath, String>,
+    /// By service, oldest first.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) migrations: BTreeMap<String, Vec<MigrationRecord>>,
 }
 
 /// A file of `sources` as the agent has written it.
@@ -182,6 +189,19 @@ impl Footprint {
     /// Notes the services of the machine that this one replaces, if there was one.
     pub fn note_predecessor(&mut self, services: Vec<String>) {
         self.unready = if services.is_empty() { Unready::New } else { Unready::Replaced(services) };
+    }
+
+    /// Lets what unfinished set-up commands have left count as their result, for one service or for all. Returns the paths.
+    pub fn accept_unfinished(&mut self, service: Option<&str>) -> Vec<MachinePath> {
+        let mut accepted = Vec::new();
+        for (path, owner) in std::mem::take(&mut self.unfinished) {
+            if service.is_none_or(|service| service == owner) {
+                accepted.push(path);
+            } else {
+                self.unfinished.insert(path, owner);
+            }
+        }
+        accepted
     }
 
     /// Prepares for another subcluster, if `rename` finds revisions of a former one. The new one has neither judged its

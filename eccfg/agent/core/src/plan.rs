@@ -9,12 +9,13 @@ use cluster_api::changes::WORKING_COPY;
 use cluster_api::spec::{DeclaredBy, DeclaredService};
 use cluster_documents::schema::agent::{Install, Watch};
 use cluster_documents::schema::declared_files::DeclaredFiles;
+use cluster_documents::schema::downloads::Download;
 use cluster_documents::schema::prerequisites::{Package, Prerequisites};
 use cluster_documents::schema::service_order;
 use cluster_documents::schema::values::PathGlob;
 use cluster_documents::services::{MaintenanceCommand, Metrics};
 
-use crate::TreePath;
+use crate::{MachinePath, TreePath};
 
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
@@ -65,6 +66,7 @@ pub struct Service {
     pub after: Vec<String>,
 
     // Only a service of `services.toml` has the rest.
+    /// Its links include the `to` of each download.
     pub declared_files: DeclaredFiles,
     pub packages: Vec<String>,
     /// The units that the agent starts and enables.
@@ -247,9 +249,32 @@ impl Service {
 
     /// Whether it needs the same of the machine.
     pub(crate) fn needs_like(&self, other: &Self) -> bool {
-        let has_same_prerequisites =
-            self.prerequisites == other.prerequisites && self.has_default_directories == other.has_default_directories;
+        let has_same_prerequisites = self.prerequisites_without_downloads() == other.prerequisites_without_downloads()
+            && self.has_default_directories == other.has_default_directories;
         self.packages == other.packages && has_same_prerequisites && self.is_idle == other.is_idle
+    }
+
+    /// A download counts only through its link, so that a new URL or token alone reloads nothing.
+    fn prerequisites_without_downloads(&self) -> Prerequisites {
+        let mut prerequisites = self.prerequisites.clone();
+        prerequisites.fetch.clear();
+        prerequisites
+    }
+
+    /// Whether it links to the release that a download of `other` gives.
+    pub(crate) fn has_link_of(&self, other: &Self, download: &Download) -> bool {
+        self.declared_files.links.get(&download.to) == other.declared_files.links.get(&download.to)
+    }
+
+    /// Returns the `creates` of its set-up commands.
+    pub(crate) fn created_paths(&self) -> impl Iterator<Item = MachinePath> {
+        self.prerequisites.setup.iter().filter_map(|setup| setup.creates.as_deref()).map(MachinePath::new)
+    }
+
+    /// Returns those of them that have to exist between updates. A revert may have left a migration out.
+    pub(crate) fn lasting_paths(&self) -> impl Iterator<Item = MachinePath> {
+        let setups = self.prerequisites.setup.iter().filter(|setup| !setup.on_change);
+        setups.filter_map(|setup| setup.creates.as_deref()).map(MachinePath::new)
     }
 
     /// Whether its recipe downloads images before an update, and has to tell its files from the machine's.

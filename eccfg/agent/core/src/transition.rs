@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_api::Target;
 
 use crate::revisions::{target_at, with_entries_of};
-use crate::{Heads, MachinePath, NodeRevisions, Revisions, TreePath};
+use crate::{Heads, MachinePath, Migration, NodeRevisions, Revisions, TreePath};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Course {
@@ -115,4 +115,6 @@ pub struct ServiceRevert {
     pub files: BTreeSet<MachinePath>,
     /// They undo the declaration of the service, or of one of its directories.
     pub withdraws: bool,
+    /// The migrations that they bring back. These do not run.
+    pub migrations: BTreeSet<Migration>,
 }

@@ -30,7 +30,7 @@ pub(crate) struct Restoration {
 /// `eccfg node discard`.
 pub(crate) struct Discard {
     pub(crate) service: Option<String>,
-    pub(crate) answer: oneshot::Sender<Discarded>,
+    pub(crate) answer: oneshot::Sender<Result<Discarded, Failure>>,
 }
 
 pub(crate) type Reverts = mpsc::Receiver<Restoration>;
@@ -147,12 +147,14 @@ impl Edits {
         let accepted = with(&self.installer, Installer::waited_for_otherwise).await?;
         let (answer, answered) = oneshot::channel();
         self.attempt(Some(Discard { service, answer })).await?;
-        let (in_copy, installed) = answered.await.map_err(|_| Failure::new("the agent has no working copy yet"))??;
+        let Discarded { in_copy, installed, unfinished } =
+            answered.await.map_err(|_| Failure::new("the agent has no working copy yet"))??;
         let mut result = self.result(installed).await?;
         let all = result.reverted.iter().chain(&result.given_up).chain(&result.left);
         result.accepted = all.filter(|path| accepted.contains(path.as_str())).cloned().collect();
         result.reverted.retain(|path| !accepted.contains(path.as_str()));
         result.reverted.extend(in_copy);
+        result.accepted.extend(unfinished.into_iter().map(String::from));
         Ok(json!(result))
     }
 

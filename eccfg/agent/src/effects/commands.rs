@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster_api::actions::Verb;
-use cluster_api::{NOT_FOUND_STATUS, StepReport, Target};
+use cluster_api::{StepReport, Target};
 use cluster_daemon::os::service_manager;
-use cluster_documents::schema::prerequisites::Setup;
 use eccfg_agent_core::work::commands::{Command, CommandKind, Ran};
 use eccfg_agent_core::{Event, Service};
 
@@ -20,7 +19,7 @@ use crate::services::isolate::{self, View};
 use crate::services::leftover::since_boot;
 use crate::services::running::Units;
 use crate::services::systemd::{self, UnitCommand};
-use crate::services::verify::{self, spoiled};
+use crate::services::verify;
 use crate::stop::Stop;
 
 /// In the data directory: for each service the list that `EC_CHANGED` names.
@@ -159,31 +158,6 @@ impl CommandRunner<'_> {
         line
     }
 
-    /// Returns `None` if the condition is met. `unless` is not asked again, because `["false"]` is how a command runs at
-    /// each update.
-    async fn set_up(&self, setup: &Setup) -> Option<StepReport> {
-        // A command may change to a user who cannot enter the working copy.
-        let line = |command: &[String]| CommandLine { cwd: "/".into(), ..self.line(Role::Setup, command) };
-        if let Some(unless) = &setup.unless {
-            let report = line(unless).run(self.stop).await;
-            match report.exit {
-                Some(0) => return None,
-                // The condition is unknown.
-                None | Some(NOT_FOUND_STATUS) => return Some(report),
-                Some(_) => {}
-            }
-        } else if setup.creates.as_deref().is_some_and(exists) {
-            return None;
-        }
-        let report = self.effects.generating(self.service.install.clone(), line(&setup.run).run(self.stop)).await;
-        Some(match &setup.creates {
-            Some(path) if report.ok && !exists(path) => {
-                spoiled(report, &format!("the command has succeeded, but has not made {path}, which `creates` names"))
-            }
-            _ => report,
-        })
-    }
-
     pub(super) fn line(&self, role: Role, command: &[String]) -> CommandLine {
         let Effects { tree, data, .. } = self.effects;
         let name = &self.service.name;
@@ -232,9 +206,4 @@ impl CommandRunner<'_> {
         self.ran.reports.push(report);
         Ok(())
     }
-}
-
-/// A link counts, wherever it leads.
-fn exists(path: &str) -> bool {
-    Path::new(path).symlink_metadata().is_ok()
 }

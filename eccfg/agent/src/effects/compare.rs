@@ -122,7 +122,7 @@ impl Effects {
     }
 
     /// A refusal may come from a server that has a newer target, so only its repetition fails the service.
-    fn lack_secret(&mut self, request: SecretFetch, error: ClientError) -> Result<Event, UpdaterError> {
+    pub(super) fn lack_secret(&mut self, request: SecretFetch, error: ClientError) -> Result<Event, UpdaterError> {
         let is_repeated =
             !error.is_temporary() && self.refused_secret.replace(request.clone()).as_ref() == Some(&request);
         let cause = NodeFailure { service: Some(request.service.clone()), ..FailureCause::Other.into() };

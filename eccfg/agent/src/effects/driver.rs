@@ -47,6 +47,9 @@ pub(crate) trait Servers {
 
     /// Fetches the value of a secret. `None` if the agent has something more urgent to do.
     async fn secret(&self, node: &str, request: &SecretFetch) -> Option<Result<SecretBytes, ClientError>>;
+
+    /// Waits until there is a later target than that with this serial, or the agent has something more urgent to do.
+    async fn superseded(&self, serial: u64);
 }
 
 pub(crate) struct Driver {

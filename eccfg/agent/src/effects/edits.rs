@@ -14,14 +14,22 @@ use repos::RepoPath;
 use repos::worktree::{ChangeKind, Scan, Status, WorkingCopy};
 use tokio::time::Instant;
 
-use super::Effects;
 use super::driver::Driver;
 use super::error::UpdaterError;
+use super::{Effects, setup};
 use crate::install::{InstallError, Installer, Returned};
 use eccfg_base::update;
 
-/// The edited files of the working copy, and the other files that the next attempt replaces.
-pub(crate) type Discarded = Result<(Vec<String>, Vec<MachinePath>), Failure>;
+/// What `eccfg node discard` has given up.
+#[derive(Default)]
+pub(crate) struct Discarded {
+    /// The edited files of the working copy.
+    pub(crate) in_copy: Vec<String>,
+    /// The files that the next attempt replaces.
+    pub(crate) installed: Vec<MachinePath>,
+    /// What unfinished set-up commands have left. It stays, and counts as their result.
+    pub(crate) unfinished: Vec<MachinePath>,
+}
 
 /// Paths in a report. A node that has more is no longer configured by the repository.
 const MAX_PATHS: usize = 50;
@@ -42,21 +50,25 @@ impl Driver {
 
     /// Saves and drops the edits of one service, or all, and gives up the machine's own files that are in their way. See
     /// [`Effects::discard_edits`].
-    pub(crate) async fn discard_edits(&mut self, name: Option<String>) -> Discarded {
+    pub(crate) async fn discard_edits(&mut self, name: Option<String>) -> Result<Discarded, Failure> {
         let failed = |error: UpdaterError| Failure::new(error.explain());
         let only = name.clone();
         let selects = move |service: &str, _: &str, _| only.as_ref().is_none_or(|only| only == service);
         let own = self.effects.with_installer(|installer| installer.discard_own(selects)).await.map_err(failed)?;
+        let mut unfinished = self.tell(|agent| agent.ledger.footprint.accept_unfinished(name.as_deref()));
+        unfinished.retain(|path| setup::exists(path));
 
         let plan = Arc::clone(self.agent().plan());
         let service = match name.as_ref().map(|name| plan.get(name).ok_or(name)).transpose() {
             Ok(service) => service.map(Arc::as_ref),
-            Err(name) if own.is_empty() => return Err(Failure::new(format!("this node has no service {name}"))),
-            Err(_) => return Ok((Vec::new(), own)),
+            Err(name) if own.is_empty() && unfinished.is_empty() => {
+                return Err(Failure::new(format!("this node has no service {name}")));
+            }
+            Err(_) => return Ok(Discarded { installed: own, unfinished, ..Discarded::default() }),
         };
         let entries = service.map_or_else(|| plan.entries(), |service| service.install.clone());
         let (in_copy, edited) = self.effects.discard_edits(service, entries).await.map_err(failed)?;
-        Ok((in_copy, [edited, own].concat()))
+        Ok(Discarded { in_copy, installed: [edited, own].concat(), unfinished })
     }
 
     /// Reports the edits since the last scan. Returns true if they call for another attempt.

@@ -1,6 +1,6 @@
 //! Performs the [`Work`] of one step. [`eccfg_agent_core`] decides what is due, and the [`driver`] has it done here.
 //!
-//! Between two steps the effects keep only caches, and the handles of the installation that is under way.
+//! Between two steps the effects keep only caches, and the handles of the installation and the download that are under way.
 //!
 //! Non-goals: knowing which list a step belongs to, or what the agent has done before.
 
@@ -9,6 +9,7 @@ pub(crate) mod addresses;
 mod commands;
 mod compare;
 mod daemons;
+mod downloads;
 pub(crate) mod driver;
 pub(crate) mod edits;
 pub(crate) mod error;
@@ -24,6 +25,7 @@ mod queries;
 mod reload;
 mod removal;
 mod reverts;
+mod setup;
 mod sources;
 pub(crate) mod stored;
 mod switch;
@@ -45,6 +47,7 @@ use eccfg_base::update::UpdateError;
 use repos::worktree::{Settled, Staged, WorkingCopy};
 use tokio::sync::{OwnedMutexGuard, watch};
 
+use self::downloads::Downloads;
 use self::driver::Servers;
 use self::edits::Writes;
 use self::error::UpdaterError;
@@ -73,6 +76,7 @@ pub(crate) struct Effects {
     pub(crate) only_unchanged: bool,
     /// The timeout of each command of the package manager.
     pub(crate) package_time: Duration,
+    pub(crate) downloads: Downloads,
     plans: Plans,
     underway: Underway,
     writes: Writes,
@@ -139,6 +143,7 @@ impl Effects {
             machine,
             only_unchanged: false,
             package_time: Duration::ZERO,
+            downloads: Downloads::default(),
             plans: Plans::default(),
             underway: Underway::default(),
             writes: Writes::new(),
@@ -153,7 +158,7 @@ impl Effects {
 
     /// `stop` ends a running command.
     async fn perform(&mut self, work: Work, servers: &impl Servers, stop: &Stop) -> Result<Event, UpdaterError> {
-        if !matches!(work, Work::Command(_) | Work::Units(_) | Work::Pass(_)) {
+        if !matches!(work, Work::Command(_) | Work::Units(_) | Work::Exists(_) | Work::Pass(_)) {
             self.turn = None;
         }
         Ok(match work {
@@ -173,6 +178,8 @@ impl Effects {
                 packages::perform(work, self.data.clone(), self.package_time).await.unwrap_or_else(Event::Obstacle)
             }
             Work::Accounts(work) => accounts::perform(work).await.unwrap_or_else(Event::Obstacle),
+            Work::Downloads(work) => self.change_releases(work, servers).await?,
+            Work::Exists(path) => Event::Answer(setup::exists(&path)),
             Work::Units(work) => self.change_units(work).await,
             Work::Command(command) => self.run_command(command, stop).await?,
             Work::Node(work) => self.change_node(work).await,

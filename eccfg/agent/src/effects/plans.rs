@@ -79,6 +79,7 @@ impl Effects {
         }
         let mut plan = match self.plan_at(&revisions.revisions, is_strict).await? {
             Ok(plan) => plan,
+            Err(error) if error.is_worth_retrying() => return Err(InstallError::Template(error).into()),
             Err(_) if !is_strict => return Ok(Event::Plan(self.plans.local_plan())),
             Err(mistake @ PlanError::Mistake(_)) => {
                 return Ok(Event::Refused(Refusal::new(mistake.to_string(), FailureCause::Change.into())));
@@ -86,7 +87,11 @@ impl Effects {
             Err(error) => return Err(InstallError::Template(error).into()),
         };
         for (name, held) in &revisions.held {
-            let former = self.plan_at(&held.runs, false).await?.unwrap_or_else(|_| self.plans.local_plan());
+            let former = match self.plan_at(&held.runs, false).await? {
+                Ok(former) => former,
+                Err(error) if error.is_worth_retrying() => return Err(InstallError::Template(error).into()),
+                Err(_) => self.plans.local_plan(),
+            };
             plan = Arc::new(plan.with_held(name, &former));
         }
         Ok(Event::Plan(plan))

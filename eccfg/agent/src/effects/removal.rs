@@ -145,6 +145,9 @@ impl Search {
         let files = self.tree.files_at(heads)?;
         let found = Planner::new(&files).and_then(|planner| {
             let plan = planner.plan_only(&self.spec, &[]);
+            if let Some(error) = plan.mistake.clone().filter(PlanError::is_worth_retrying) {
+                return Err(error);
+            }
             let own = plan.services.iter().find(|one| one.service.name() == self.service && !one.service.is_sources());
             let Some(own) = own else { return Ok(Presence::Undeclared) };
             let file = if self.counts_absent { own.any_name()? } else { own.any_file()? };

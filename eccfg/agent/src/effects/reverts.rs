@@ -56,6 +56,7 @@ impl Effects {
                         let revert = reverted.services.entry(name).or_default();
                         revert.files.extend(change.files);
                         revert.withdraws |= change.withdraws;
+                        revert.migrations.extend(change.migrations);
                     }
                 }
                 if accepted.of(WORKING_COPY) == runs {

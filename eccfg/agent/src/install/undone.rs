@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::spec::{DeclaredBy, InstalledDirectory, NodeSpec};
 use cluster_documents::Files;
-use cluster_plan::{Change, PlanError, PlannedFile, ServiceDiff, Usage};
+use cluster_documents::schema::prerequisites::Prerequisites;
+use cluster_plan::{Change, PlanError, PlannedFile, ServiceDiff, ServicePlan, Usage};
 use eccfg_agent_core::work::files::Undone;
-use eccfg_agent_core::{InstallEntry, MachinePath, ServiceRevert, TreePath};
+use eccfg_agent_core::{InstallEntry, MachinePath, Migration, ServiceRevert, TreePath};
 
 use super::InstallError;
 use super::former::Former;
@@ -51,6 +52,7 @@ pub(crate) fn changed_services(
         let revert = found.entry(service.service().name().to_owned()).or_default();
         revert.withdraws |= diff.after.mistake.is_none() && loses_a_directory(&service);
         revert.files.extend(service.changed_declared_paths().into_iter().map(MachinePath::new));
+        note_releases(revert, &prerequisites_of(service.before), &prerequisites_of(service.after));
         for file in service.files().iter().filter(|file| file.file().key.usage == Usage::Installed) {
             if file.differs().unwrap_or(true) {
                 revert.files.extend(file.sides().filter_map(PlannedFile::path).map(MachinePath::new));
@@ -58,6 +60,21 @@ pub(crate) fn changed_services(
         }
     }
     Ok(found)
+}
+
+/// Adds the links of the downloads that change, and the migrations that come back.
+fn note_releases(revert: &mut ServiceRevert, before: &Prerequisites, after: &Prerequisites) {
+    for download in before.fetch.iter().chain(&after.fetch) {
+        if before.fetch.contains(download) != after.fetch.contains(download) {
+            revert.files.insert(MachinePath::new(&download.to));
+        }
+    }
+    revert.migrations.extend(&Migration::all_of(after) - &Migration::all_of(before));
+}
+
+fn prerequisites_of(plan: Option<&ServicePlan<'_>>) -> Prerequisites {
+    let entry = plan.and_then(|plan| plan.service.entry.as_ref());
+    entry.map(|entry| entry.service.prerequisites.clone()).unwrap_or_default()
 }
 
 /// Whether a service of `services.toml` leaves, or one of its entries of `install` does.

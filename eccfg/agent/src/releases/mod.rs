@@ -34,8 +34,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use error::Cause;
-pub(crate) use error::{FetchError, StoreError};
-pub(crate) use inspect::{Differences, Inspector, State, state};
+pub(crate) use error::FetchError;
+pub(crate) use inspect::{Inspector, State, state};
 use request::{Body, Client};
 use store::Store;
 pub(crate) use store::{prune, target};

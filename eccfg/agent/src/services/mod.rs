@@ -21,6 +21,7 @@ use eccfg_agent_core::{InstallEntry, OwnKeys, Service};
 use self::systemd::UnitCommand;
 use crate::install::declared_entry;
 use crate::recipe_steps::has_proof;
+use crate::releases;
 
 /// Returns a service of `agent.toml`. `used` is its key `use`.
 /// `own` has the keys that an entry of `install` sets itself, by its position.
@@ -36,11 +37,13 @@ pub(crate) fn service_of_entry(Entry { service: document, written }: &Entry, dec
         None => OwnKeys::default(),
     };
     let mut service = service_of(document, declaration, written.r#use.as_deref(), own);
-    service
-        .install
-        .extend(document.declared_files.paths().into_iter().map(|path| declared_entry(&document.name, path)));
+    let mut declared_files = document.declared_files.clone();
+    for download in &document.prerequisites.fetch {
+        declared_files.links.insert(download.to.clone(), releases::target(download).display().to_string());
+    }
+    service.install.extend(declared_files.paths().into_iter().map(|path| declared_entry(&document.name, path)));
     Service {
-        declared_files: document.declared_files.clone(),
+        declared_files,
         packages: document.packages.clone(),
         units: managed_units(document.units.as_deref(), &service.reload),
         prerequisites: document.prerequisites.clone(),

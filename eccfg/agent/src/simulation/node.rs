@@ -285,6 +285,11 @@ pub(super) struct Connection<'a> {
 }
 
 impl Servers for Connection<'_> {
+    /// No target arrives during an attempt.
+    async fn superseded(&self, _: u64) {
+        std::future::pending().await
+    }
+
     async fn fetch(&self, wc: &WorkingCopy, targets: &Targets) -> Result<bool, UpdateError> {
         for (repo, target) in targets {
             let store = wc.objects(repo)?;

@@ -126,6 +126,8 @@ impl Agent {
     fn note_installed(&mut self, accepted: &NodeRevisions) {
         self.planned_at = accepted.is_whole().then(|| accepted.revisions.clone());
         self.is_install_due &= !accepted.is_whole();
+        self.memory.is_repair_requested &= !accepted.is_complete();
+        self.memory.repaired.retain(|name| accepted.held.contains_key(name));
     }
 
     fn note_activated(&mut self, reports: &[StepReport]) {

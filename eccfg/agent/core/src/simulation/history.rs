@@ -3,8 +3,8 @@
 //! | service | is special because |
 //! |---|---|
 //! | `a` | the machine runs it already, with a file of its own |
-//! | `b` | it has a set-up command |
-//! | `c` | it comes after `b`, and some revisions let it remove the package `spam` |
+//! | `b` | it has a set-up command, a download and a migration |
+//! | `c` | it comes after `b`, and some revisions let it remove the package `spam`, or create a key |
 //! | `d` | it comes and is retired. It has a package and a user, replaces the package `old`, and removes `junk` |
 //! | `r` | it reads the working copy |
 
@@ -18,7 +18,9 @@ use cluster_documents::services::NodeServices;
 use cluster_documents::{MemoryFiles, SearchPath};
 
 use crate::work::queries::Removal;
-use crate::{Entry, Heads, InstallEntry, MachinePath, NodeRevisions, OwnKeys, Plan, Reverted, Service, TreePath};
+use crate::{
+    Entry, Heads, InstallEntry, MachinePath, Migration, NodeRevisions, OwnKeys, Plan, Reverted, Service, TreePath,
+};
 
 pub(super) const SERVICES: [&str; 5] = ["a", "b", "c", "d", "r"];
 pub(super) const REPO: &str = "default";
@@ -28,10 +30,12 @@ const DOCUMENT: &str = "
 install = [{ from = 'a', to = '/etc/a' }]
 [service.b]
 install = [{ from = 'b', to = '/etc/b' }]
-setup = [{ run = ['role'], unless = ['false'] }]
+fetch = [{ url = 'https://example.com/b', sha256 = '0000000000000000000000000000000000000000000000000000000000000000', to = '/opt/b' }]
+setup = [{ run = ['role'], unless = ['false'] }, { run = ['migrate'], before_reload = true, on_change = true }]
 [service.c]
 install = [{ from = 'c', to = '/etc/c' }]
 after = ['b']
+setup = [{ run = ['generate'], creates = '/etc/key' }]
 [service.d]
 install = [{ from = 'd', to = '/etc/d' }]
 after = ['a']
@@ -69,6 +73,9 @@ pub(super) struct Part {
     /// What its set-up command makes.
     pub(super) role: u64,
     pub(super) removes_spam: bool,
+    /// The checksum of its download.
+    pub(super) release: u64,
+    pub(super) has_key: bool,
 }
 
 #[derive(Clone)]
@@ -157,6 +164,7 @@ impl History {
                 let revert = reverted.services.entry(name.to_owned()).or_default();
                 revert.files.insert(MachinePath::new(format!("/etc/{name}/file")));
                 revert.withdraws |= !self.part(revision, name).is_declared;
+                revert.migrations.extend(&self.migrations(revision, name) - &self.migrations(revision - 1, name));
                 reverted.paths.insert(TreePath::new(format!("default/{name}")));
                 reverted.after.insert(REPO.into(), after);
                 let has_changed =
@@ -165,6 +173,18 @@ impl History {
             }
         }
         reverted
+    }
+
+    fn migrations(&self, revision: u64, service: &str) -> BTreeSet<Migration> {
+        let service = self.at(revision).plan.get(service);
+        service.map(|service| Migration::all_of(&service.prerequisites)).unwrap_or_default()
+    }
+
+    /// Whether a revert after the first revision brings a release of `b` back, by undoing a commit up to that revision.
+    pub(super) fn restores_release(&self, runs: u64, release: u64) -> bool {
+        let release_at = |revision| self.part(revision, "b").release;
+        let undoes = |at: u64| self.at(at).restores.is_some_and(|after| after < runs);
+        (runs + 1..=self.head()).any(|at| undoes(at) && release_at(at) == release && release_at(at - 1) != release)
     }
 
     pub(super) fn removal(&self, service: &str, at: u64) -> Removal {
@@ -209,8 +229,13 @@ fn service(name: &str, part: Part) -> Arc<Service> {
     static DECLARED: LazyLock<BTreeMap<String, Service>> = LazyLock::new(declared);
     let mut service = DECLARED[name].clone();
     service.is_idle = part.file.is_none() && service.paths.is_empty();
-    for setup in &mut service.prerequisites.setup {
+    service.prerequisites.setup.retain(|setup| setup.creates.is_none() || part.has_key);
+    for setup in service.prerequisites.setup.iter_mut().filter(|setup| setup.unless.is_some()) {
         setup.run = vec![part.role.to_string()];
+    }
+    for download in &mut service.prerequisites.fetch {
+        download.sha256 = part.release.to_string();
+        service.declared_files.links.insert(download.to.clone(), download.sha256.clone());
     }
     service.prerequisites.removes.extend(part.removes_spam.then(|| "spam".to_owned()));
     Arc::new(service)

@@ -6,16 +6,19 @@ use std::sync::Arc;
 use cluster_api::StepReport;
 use cluster_api::changes::NodeChanges;
 use cluster_api::managed::Clearance;
+use cluster_documents::schema::downloads::Download;
+use cluster_documents::schema::prerequisites::Setup;
 
 use super::Promise;
 use super::history::{Flaw, History, Text, number};
 use crate::work::commands::{Command, CommandKind, Ran};
+use crate::work::downloads::{DownloadWork, Provided};
 use crate::work::files::{Compared, Comparison, Desired, FileWork, Share};
 use crate::work::node::NodeWork;
 use crate::work::prerequisites::{AccountWork, Brought, InstalledVersion, LackingPackage, PackageWork, Removals};
 use crate::work::queries::{Query, Removal};
 use crate::work::units::{UnitState, UnitWork, Verb};
-use crate::{Event, Installation, NodeRevisions, Work};
+use crate::{Event, Installation, NodeRevisions, Service, Work};
 
 /// The file of `a` before the agent comes.
 pub(super) const OWN_FILE: Text = Text { id: 0, flaw: None };
@@ -28,6 +31,13 @@ pub(super) struct Unit {
     pub(super) is_running: bool,
     pub(super) is_enabled: bool,
     pub(super) loaded: Option<Text>,
+}
+
+/// What the set-up command of `c` leaves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Key {
+    Half,
+    Whole,
 }
 
 /// The installed file of each service before and after an installation.
@@ -62,11 +72,21 @@ pub(super) struct Machine {
     pub(super) is_member: bool,
     /// What the set-up command has made.
     pub(super) role: Option<u64>,
+    pub(super) key: Option<Key>,
+    /// The command that makes the key fails halfway.
+    pub(super) breaks_off: bool,
+    pub(super) releases: BTreeSet<u64>,
+    /// Those that have run, newest first.
+    former_releases: Vec<u64>,
+    /// The release that is being downloaded. That takes two steps.
+    transfer: Option<u64>,
 
     /// What has happened since the world has last looked.
     pub(super) loads: Vec<(String, Option<Text>)>,
     pub(super) checks: Vec<(String, Option<Text>)>,
     pub(super) unchecked: Vec<(String, Text)>,
+    /// The releases whose migrations have run.
+    pub(super) migrations: Vec<u64>,
 }
 
 /// The servers, as the node sees them.
@@ -138,6 +158,8 @@ impl Machine {
                 self.change_unit(verb, &name, servers.history);
                 Event::Answer(true)
             }
+            Work::Downloads(work) => self.change_releases(work),
+            Work::Exists(_) => Event::Answer(self.key.is_some()),
             Work::Command(command) => Event::Ran(self.run(command, servers)),
             Work::Node(NodeWork::IsUnready) | Work::Units(UnitWork::HaveLoaded { .. } | UnitWork::HasFailed(_)) => {
                 Event::Answer(false)
@@ -147,6 +169,48 @@ impl Machine {
             }
             Work::Sources(_) | Work::Accounts(_) | Work::Units(_) | Work::Node(_) | Work::Pass(_) => Event::Done,
         }
+    }
+
+    fn change_releases(&mut self, work: DownloadWork) -> Event {
+        match work {
+            DownloadWork::Provide(order) => self.download(release_of(&order.download)).into(),
+            DownloadWork::Prune { running, wanted } => {
+                for release in running.iter().map(release_of) {
+                    self.former_releases.retain(|former| *former != release);
+                    self.former_releases.insert(0, release);
+                    self.former_releases.truncate(3);
+                }
+                let kept = wanted.iter().map(release_of).chain(self.former_releases.clone()).collect();
+                self.releases = &self.releases & &kept;
+                Event::Done
+            }
+        }
+    }
+
+    fn download(&mut self, release: u64) -> Provided {
+        if self.releases.contains(&release) {
+            return Provided::Present;
+        }
+        if self.transfer.replace(release) != Some(release) {
+            return Provided::Underway(String::new());
+        }
+        self.transfer = None;
+        self.releases.insert(release);
+        Provided::Downloaded
+    }
+
+    fn set_up(&mut self, service: &Service, setup: &Setup, servers: Servers<'_>) -> Ran {
+        if setup.creates.is_some() {
+            assert_eq!(self.key, None, "the key is generated again");
+            self.key = Some(if self.breaks_off { Key::Half } else { Key::Whole });
+            return ran(&service.name, "setup", Some(i32::from(self.breaks_off)));
+        }
+        if !setup.on_change {
+            self.role = setup.run[0].parse().ok();
+        } else if servers.broken != Some(Promise::Migrated) {
+            self.migrations.extend(service.prerequisites.fetch.iter().map(release_of));
+        }
+        ran(&service.name, "setup", Some(0))
     }
 
     fn change_files(&mut self, work: FileWork, servers: Servers<'_>) -> Event {
@@ -350,11 +414,11 @@ impl Machine {
 
     fn run(&mut self, Command { service, kind, .. }: Command, servers: Servers<'_>) -> Ran {
         let name = &service.name;
+        for release in service.prerequisites.fetch.iter().map(release_of) {
+            assert!(self.releases.contains(&release), "{kind:?} runs without the release {release}");
+        }
         match kind {
-            CommandKind::SetUp(setup) => {
-                self.role = setup.run[0].parse().ok();
-                ran(name, "setup", Some(0))
-            }
+            CommandKind::SetUp(setup) => self.set_up(&service, &setup, servers),
             CommandKind::Check { .. } => self.check(name, servers.history),
             CommandKind::Reload { past } if self.unit(name).is_running || past.is_new || past.was_reloaded => {
                 if servers.broken != Some(Promise::Plan) || name != "c" {
@@ -422,6 +486,10 @@ fn ran(service: &str, step: &str, exit: Option<i32>) -> Ran {
     let report =
         StepReport { service: service.into(), step: step.into(), ok, exit, duration_ms: 0, output: String::new() };
     Ran { reports: vec![report], failure: (!ok).then(|| format!("{step} of {service} failed")), ..Ran::default() }
+}
+
+fn release_of(download: &Download) -> u64 {
+    download.sha256.parse().unwrap()
 }
 
 fn is_in(share: &Share, service: &str) -> bool {

@@ -1,8 +1,8 @@
 //! The core against a machine in memory, under seeded random events.
 //!
 //! Teams commit good and bad changes and revert them ([`history`]). The node gets them one by one or in batches, and its
-//! agent is killed before or after any step, also by a reboot ([`world`]). The [`machine`] has files, packages, a user, units and set-up
-//! commands. The [`promises`] are checked after every event. To see that this notices, each is also broken on purpose, in
+//! agent is killed before or after any step, also by a reboot ([`world`]). The [`machine`] has files, packages, releases, a user, units
+//! and set-up commands. The [`promises`] are checked after every event. To see that this notices, each is also broken on purpose, in
 //! what the core is told.
 //!
 //! The simulation of the crate `eccfg-agent` has the real effects and the real servers. It checks the promises about those.
@@ -42,6 +42,8 @@ enum Promise {
     WayBack,
     /// A node whose probes fail during a hold takes the change back.
     Canary,
+    /// A new release is migrated once, and none that a rollback or a revert brings back.
+    Migrated,
 }
 
 /// A promise that was broken, and how.
@@ -78,8 +80,11 @@ fn promises_hold_for_many_seeds() {
 
 #[test]
 fn every_broken_promise_is_noticed() {
-    use Promise::{Alone, Canary, Checked, Completed, LastFile, LoadedOnce, NotRepeated, Plan, Revert, Shown, WayBack};
-    for promise in [LoadedOnce, LastFile, Checked, Completed, Plan, Revert, Alone, NotRepeated, Shown, WayBack, Canary]
+    use Promise::{
+        Alone, Canary, Checked, Completed, LastFile, LoadedOnce, Migrated, NotRepeated, Plan, Revert, Shown, WayBack,
+    };
+    for promise in
+        [LoadedOnce, LastFile, Checked, Completed, Plan, Revert, Alone, NotRepeated, Shown, WayBack, Canary, Migrated]
     {
         let is_noticed = |seed| play(seed, Some(promise)).is_err_and(|(noticed, _)| noticed == promise);
         assert!((0..SEEDS).any(is_noticed), "{promise:?}");

@@ -84,6 +84,8 @@ impl World {
                 self.check_alone(name, before, &accepted)?;
             }
         }
+        self.check_migrations(before, &accepted, has_crashed)?;
+        self.machine.migrations.clear();
         self.machine.loads.clear();
         self.machine.checks.clear();
         self.has_gone_back = false;
@@ -139,6 +141,20 @@ impl World {
         }
         let is_straight = loads.iter().all(|text| *text == present.file);
         require(is_straight && (has_crashed || loads.len() == 1 || self.has_gone_back), Promise::LoadedOnce, how)
+    }
+
+    fn check_migrations(&self, before: &NodeRevisions, accepted: &NodeRevisions, has_crashed: bool) -> Checked {
+        let migrations = &self.machine.migrations;
+        let how = || format!("{migrations:?} were migrated on the way from {before:?} to {accepted:?}");
+        let running = |revisions| Some(self.part_in(revisions, "b")).filter(|part| part.planned().is_some());
+        let former = running(before).map(|part| part.release);
+        let is_new = |release: &u64| {
+            former != Some(*release) && !self.history.restores_release(number(before.of("b")), *release)
+        };
+        require(migrations.iter().all(is_new), Promise::Migrated, how)?;
+        let Some(present) = running(accepted).map(|part| part.release).filter(is_new) else { return Ok(()) };
+        let count = migrations.iter().filter(|release| **release == present).count();
+        require(count == 1 || (count > 1 && (has_crashed || !self.is_partial)), Promise::Migrated, how)
     }
 
     /// A service may stay behind only if it has a flaw, or is tied to one that stays behind.

@@ -1,5 +1,6 @@
 //! One node, its servers, and the events that happen to them.
 
+mod releases;
 mod removals;
 mod trials;
 
@@ -48,7 +49,7 @@ impl World {
             // Some services get their first file later.
             let has_file = name == "r" || (name != "a" && !seed.is_multiple_of(3));
             let file = has_file.then_some(Text { id: 1, flaw: None });
-            (name, Part { is_declared: name != "d", file, role: 1, removes_spam: false })
+            (name, Part { is_declared: name != "d", file, role: 1, release: 1, ..Part::default() })
         };
         history.commit(&SERVICES.map(first), None);
         Self {
@@ -123,6 +124,7 @@ impl World {
         let flaw = match self.random.usize(..15) {
             0..4 if service == "d" => return Part { is_declared: !part.is_declared, ..part },
             0..2 if service == "b" => return Part { role: id, ..part },
+            2..4 if service == "b" => return Part { release: id, ..part },
             0..4 if service == "c" => return Part { removes_spam: !part.removes_spam, ..part },
             4 | 14 if service != "r" => return Part { file: None, ..part },
             5 => Some(Flaw::FailsCheck),

@@ -9,10 +9,11 @@ mod paths;
 
 use std::sync::Arc;
 
-use cluster_api::{NOT_FOUND_STATUS, ReportState, StepReport, Target};
+use cluster_api::{NOT_FOUND_STATUS, ReportState, StepReport};
+use cluster_documents::schema::prerequisites::Stage;
 
-use super::loading::{command, mark_unverified, relies_on_guests};
-use super::{Context, End, Step, prerequisites};
+use super::loading::{command, mark_unverified, relies_on_guests, work};
+use super::{Context, End, Step, prerequisites, setup};
 use crate::revisions::target_at;
 use crate::transition::Course;
 use crate::work::commands::{Command, CommandKind, Ran, TRY_AGAIN_STATUS};
@@ -28,9 +29,8 @@ pub(super) fn set_up_and_check(cx: &mut Context<'_>) -> Vec<Step> {
     }
     let mut steps = Vec::new();
     for service in services.iter().filter(|service| has_files(cx, service)) {
-        for setup in service.prerequisites.setup.iter().filter(|setup| !setup.after_reload) {
-            steps.push(command(cx, service, CommandKind::SetUp(setup.clone())).then(judge));
-        }
+        let command_of = |kind| work(cx, service, kind);
+        steps.extend(setup::steps(service, Stage::BeforeCheck, command_of, |cx, _, ran| judge(cx, ran)));
     }
     steps.extend(checks(cx, false, judge));
     steps.extend(paths::checks(cx, false));
@@ -165,23 +165,21 @@ fn former_set_up(cx: &Context<'_>) -> Vec<Step> {
         let has_others = cx.run.to.get(&old.name).is_some_and(|new| new.prerequisites.setup != *setups);
         let has_run = cx.run.reports.iter().any(|report| report.service == old.name && report.step == "setup");
         let target = target_at(cx.run.transition.serial, cx.run.transition.from.of(&old.name));
-        for setup in setups.iter().filter(|setup| has_others && has_run && !setup.after_reload) {
-            let kind = CommandKind::SetUp(setup.clone());
-            let work = Command { service: Arc::clone(old), target: target.clone(), undoes: None, kind };
-            let name = old.name.clone();
-            let target = target.clone();
-            steps.push(Step::of(&old.name, work).found(move |cx, ran| note_former_set_up(cx, &name, &target, ran)));
+        if has_others && has_run {
+            let command_of = |kind| Command { service: Arc::clone(old), target: target.clone(), undoes: None, kind };
+            steps.extend(setup::steps(old, Stage::BeforeCheck, command_of, note_former_set_up));
         }
     }
     steps
 }
 
-fn note_former_set_up(cx: &mut Context<'_>, service: &str, target: &Target, ran: Ran) {
+fn note_former_set_up(cx: &mut Context<'_>, service: &str, ran: Ran) -> Vec<Step> {
     cx.run.reports.extend(ran.reports);
     if let Some(why) = ran.failure {
-        mark_unverified(cx, service, why.clone(), target.serial);
+        mark_unverified(cx, service, why.clone(), cx.run.transition.serial);
         cx.run.problems.push(why);
     }
+    Vec::new()
 }
 
 /// A trial run provides nothing, so it cannot check a service that lacks prerequisites.

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::{GLOBAL, ReportState, StepReport, Target};
+use cluster_documents::schema::prerequisites::Stage;
 
-use super::{Context, End, Step, actions, proofs, replaced, units};
+use super::{Context, End, Step, actions, proofs, replaced, setup, units};
 use crate::refusal::failed_step;
 use crate::transition::Course;
 use crate::work::commands::{Command, CommandKind, Past, Ran};
@@ -81,15 +82,16 @@ fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     steps.push(command(cx, service, CommandKind::BeginLoading { reloads }));
     if !cx.run.course().can_fail() {
         // Without checks, nothing has run these commands.
-        steps.extend(set_up(cx, service, false));
+        steps.extend(set_up(cx, service, Stage::BeforeCheck));
     }
+    steps.extend(set_up(cx, service, Stage::BeforeReload));
     if !service.is_idle {
         steps.push(later(|cx, service| units::claim(cx, service)));
         steps.push(later(|cx, service| replaced::make_way(cx, service)));
     }
     steps.push(later(start_and_reload));
     steps.push(later(proofs::prove_units));
-    steps.extend(set_up(cx, service, true));
+    steps.extend(set_up(cx, service, Stage::AfterReload));
     steps.push(later(verify));
     steps.push(later(proofs::prove_recipe));
     steps.push(later(verify_reach));
@@ -115,12 +117,11 @@ fn leave_dormant_alone(service: &Service) -> Vec<Step> {
 }
 
 /// After a boot nothing is set up: it changes no plan, and other services may not run yet.
-fn set_up(cx: &Context<'_>, service: &Arc<Service>, after_reload: bool) -> Vec<Step> {
+fn set_up(cx: &Context<'_>, service: &Arc<Service>, stage: Stage) -> Vec<Step> {
     if service.is_idle || cx.run.course() == Course::Restore {
         return Vec::new();
     }
-    let setups = service.prerequisites.setup.iter().filter(|setup| setup.after_reload == after_reload);
-    setups.map(|setup| verifying(cx, service, CommandKind::SetUp(setup.clone()))).collect()
+    setup::steps(service, stage, |kind| work(cx, service, kind), note_verified)
 }
 
 /// `reload` starts the units that it names. The others follow it, except that a socket has to precede its service.
@@ -215,8 +216,12 @@ fn stays_connected(cx: &Context<'_>, service: &Service) -> bool {
 }
 
 pub(super) fn command(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
+    Step::of(&service.name, work(cx, service, kind))
+}
+
+pub(super) fn work(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Command {
     let target = cx.run.transition.target_of(&service.name);
-    Step::of(&service.name, Command { service: Arc::clone(service), target, undoes: undoes(cx, service), kind })
+    Command { service: Arc::clone(service), target, undoes: undoes(cx, service), kind }
 }
 
 /// Returns a step without which there is nothing to verify.
@@ -241,13 +246,16 @@ pub(super) fn loading(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKin
 /// Returns a step after whose failure a way back goes on with the service.
 fn verifying(cx: &Context<'_>, service: &Arc<Service>, kind: CommandKind) -> Step {
     let name = service.name.clone();
-    command(cx, service, kind).found(move |cx, ran: Ran| {
-        cx.run.reports.extend(ran.reports);
-        cx.run.loading.failures.extend(ran.failure);
-        if cx.run.course().can_fail() && !cx.run.loading.failures.is_empty() {
-            conclude(cx, &name, Extent::SomeSteps);
-        }
-    })
+    command(cx, service, kind).then(move |cx, ran| note_verified(cx, &name, ran))
+}
+
+fn note_verified(cx: &mut Context<'_>, service: &str, ran: Ran) -> Vec<Step> {
+    cx.run.reports.extend(ran.reports);
+    cx.run.loading.failures.extend(ran.failure);
+    if cx.run.course().can_fail() && !cx.run.loading.failures.is_empty() {
+        conclude(cx, service, Extent::SomeSteps);
+    }
+    Vec::new()
 }
 
 /// Ends the steps of a service with a failure that no command has reported.

@@ -10,6 +10,8 @@
 //! | installed files, moved the working copy | `files::restore`, `files::install_former` |
 //! | started or enabled a unit | `units::stop_leaving` |
 //! | ran `reload` or a set-up command | `loading::load` with the former plan |
+//! | ran a migration | nothing: `migrations::report_lasting` says so |
+//! | downloaded a release | nothing. `downloads::prune` removes it later |
 //! | wrote a source | `sources::place` with the former plan |
 //! | added a user to a group | `prerequisites::end_memberships` |
 //! | changed the owner or mode of a directory | `directories::restore` |
@@ -27,12 +29,14 @@ mod addresses;
 mod admission;
 mod checks;
 mod directories;
+mod downloads;
 mod edits;
 mod files;
 mod health;
 mod interim;
 mod last_file;
 mod loading;
+mod migrations;
 mod own_files;
 mod package_warnings;
 mod packages;
@@ -43,6 +47,7 @@ mod removed;
 mod repetition;
 mod replaced;
 mod run;
+mod setup;
 mod sources;
 mod takeover;
 mod units;
@@ -70,6 +75,8 @@ const UPDATE: &[Phase] = &[
     repetition::guard_new,
     interim::wait_for_earlier,
     own_files::guard,
+    downloads::provide,
+    setup::find_vanished,
     health::find_broken,
     sources::place,
     packages::complete,
@@ -87,6 +94,8 @@ const UPDATE: &[Phase] = &[
     last_file::guard_installed,
     repetition::guard_affected,
     files::end_if_needless,
+    setup::guard_unfinished,
+    migrations::schedule,
     files::stage,
     checks::set_up_and_check,
     checks::fetch,
@@ -105,6 +114,7 @@ const UPDATE: &[Phase] = &[
     edits::warn_of_replaced,
     edits::warn,
     units::warn_of_given_back,
+    migrations::report_lasting,
     actions::record,
     files::finish,
 ];
@@ -159,6 +169,7 @@ const RESUME: &[Phase] = &[
     own_files::report,
     own_files::report_lost,
     edits::warn,
+    migrations::report_lasting,
     actions::record,
     files::finish,
 ];
@@ -175,6 +186,7 @@ const ROLLBACK: &[Phase] = &[
     loading::load,
     files::forget,
     edits::name_in_outcome,
+    migrations::report_lasting,
 ];
 
 /// A retirement that is taken back may have cost its service a package or a group. No obstacle ends this list.
@@ -194,6 +206,7 @@ const RETURN: &[Phase] = &[
     loading::load,
     own_files::report_lost,
     files::finish,
+    migrations::report_lasting,
 ];
 
 const TRIAL: &[Phase] = &[
@@ -230,6 +243,7 @@ pub(crate) const UPKEEP: &[Phase] = &[
     directories::place_tmpfiles,
     units::enable,
     units::review_given_back,
+    downloads::prune,
     upkeep::start_daemons,
     upkeep::serve_metrics,
     upkeep::expect,

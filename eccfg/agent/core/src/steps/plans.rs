@@ -67,6 +67,7 @@ pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
     if cx.run.course() == Course::Update {
         // The units of new packages have to start, also where no declaration has changed.
         let mut must_load = std::mem::take(&mut cx.memory.got_packages);
+        must_load.extend(cx.memory.repaired.iter().cloned());
         for service in cx.run.to.services().iter().filter(|service| cx.ledger.is_guessed(&service.name)) {
             must_load.insert(service.name.clone());
         }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use cluster_api::actions::Verb;
 use cluster_api::{ReportState, StepReport};
+use cluster_documents::schema::downloads::Download;
 
 use super::loading::Loading;
 use super::package_warnings::Unreported;
@@ -55,6 +56,12 @@ pub(crate) struct Memory {
     pub(crate) switched: BTreeMap<String, Instant>,
     /// The services for which packages were installed, and that have not loaded since.
     pub(crate) got_packages: BTreeSet<String>,
+    /// An operator has asked for a retry, so the next update also brings back damaged releases and paths of `creates`.
+    pub(crate) is_repair_requested: bool,
+    /// The services that have to load again for that.
+    pub(crate) repaired: BTreeSet<String>,
+    /// By service: the downloads of its last update, also if that has failed. `None` before the first update.
+    pub(crate) wanted_releases: Option<BTreeMap<String, Vec<Download>>>,
     /// The services for which the last update has only installed files. Its rollback need not load them.
     pub(crate) unloaded: BTreeSet<String>,
     /// What an operator should know about the prerequisites, until a report has it.

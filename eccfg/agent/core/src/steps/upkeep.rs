@@ -1,9 +1,10 @@
 //! What follows the accepted plan between updates. All of it is idempotent, and no failure here fails an update.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Context, Step, proofs, removed, replaced};
+use crate::MachinePath;
 use crate::work::node::{Expected, NodeWork};
 use crate::work::units::{FirewallWork, UnitWork};
 
@@ -71,7 +72,18 @@ fn expected(cx: &Context<'_>) -> Expected {
         abandoned,
         unstopped: footprint.unstopped.clone(),
         given_back: footprint.given_back.clone(),
+        created: created_paths(cx),
+        releases: plan.running().flat_map(|service| service.prerequisites.fetch.clone()).collect(),
         proofs: Vec::new(),
         postfix: None,
     }
+}
+
+/// A node that reloads nothing has not run all set-up commands.
+fn created_paths(cx: &Context<'_>) -> BTreeMap<MachinePath, String> {
+    let mut created = BTreeMap::new();
+    for service in cx.run.to.running().filter(|_| cx.memory.settings.reloads) {
+        created.extend(service.lasting_paths().map(|path| (path, service.name.clone())));
+    }
+    created
 }

@@ -29,7 +29,7 @@ pub struct Command {
 
 #[derive(Debug)]
 pub enum CommandKind {
-    /// Runs the command, unless its condition is met.
+    /// Runs the command, unless its `unless` succeeds. Then there is no report. It fails if it does not make its `creates`.
     SetUp(Setup),
     /// Runs `check` on what is staged and compared, or else on what is in place. A sealed one cannot change the machine.
     Check {

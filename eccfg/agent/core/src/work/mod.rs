@@ -4,6 +4,7 @@
 //! names another answer, that is [`Event::Done`].
 
 pub mod commands;
+pub mod downloads;
 pub mod files;
 pub mod node;
 pub mod prerequisites;
@@ -17,7 +18,8 @@ use std::time::Duration;
 use cluster_api::changes::NodeChanges;
 use cluster_api::managed::Clearance;
 
-use self::commands::{Command, Ran};
+use self::commands::{Command, CommandKind, Ran};
+use self::downloads::{DownloadWork, Provided};
 use self::files::{Compared, FileWork, OwnFile};
 use self::node::NodeWork;
 use self::prerequisites::{
@@ -57,10 +59,13 @@ kinds! {
         Sources(SourceWork),
         Packages(PackageWork),
         Accounts(AccountWork),
+        Downloads(DownloadWork),
         Units(UnitWork),
         Command(Command),
         Node(NodeWork),
     }
+    /// Answer: whether anything is at this path. A link counts, wherever it leads.
+    Exists(MachinePath),
     /// Passes a point at which a test can kill the agent.
     Pass(&'static str),
 }
@@ -87,6 +92,7 @@ kinds! {
         Brought(Brought),
         Permissions(Option<Permissions>),
         Units(Vec<UnitState>),
+        Provided(Provided),
         Ran(Ran),
         Obstacle(Obstacle),
         Refused(Refusal),
@@ -100,6 +106,12 @@ kinds! {
 impl Work {
     /// Whether the ledger has to be on disk first. Going back never waits for a disk.
     pub fn needs_durable_ledger(&self, is_returning: bool) -> bool {
-        matches!(self, Self::Query(Query::Fetch { .. }) | Self::Files(FileWork::Begin)) && !is_returning
+        match self {
+            Self::Query(Query::Fetch { .. }) | Self::Files(FileWork::Begin) => !is_returning,
+            Self::Command(Command { kind: CommandKind::SetUp(setup), undoes: None, .. }) => {
+                setup.creates.is_some() || setup.on_change
+            }
+            _ => false,
+        }
     }
 }

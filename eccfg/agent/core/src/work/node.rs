@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_documents::schema::downloads::Download;
 use cluster_documents::services::{MaintenanceCommand, Metrics};
 
 use super::commands::Proof;
-use crate::{Heads, Plan};
+use crate::{Heads, MachinePath, Plan};
 
 #[derive(Debug)]
 pub enum NodeWork {
@@ -75,6 +76,10 @@ pub struct Expected {
     pub unstopped: BTreeSet<String>,
     /// The units that ran before a first installation which was taken back.
     pub given_back: BTreeSet<String>,
+    /// The paths that set-up commands have created, each with its service.
+    pub created: BTreeMap<MachinePath, String>,
+    /// The releases that run.
+    pub releases: Vec<Download>,
     pub proofs: Vec<Proof>,
     /// The service that runs Postfix, whose spool must have space.
     pub postfix: Option<String>,

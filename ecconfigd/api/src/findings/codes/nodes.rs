@@ -157,12 +157,22 @@ kinds! {
         "`dpkg --configure --pending` on {NODE} says why. Repair or remove {SUBJECT} there.")
         .reported();
     PACKAGE_SOURCE_FAILING = warn("package-source-failing", topic::SERVICES,
-        "An update waits for a source of packages or images that is misspelt, or does not answer",
-        "If the address in the message is wrong, correct it in the `sources` or quadlets of {SUBJECT}, or on {NODE}. \
+        "An update waits for a source of packages, images or downloads that is misspelt, or does not answer",
+        "If the address in the message is wrong, correct it in the `sources`, `fetch` or quadlets of {SUBJECT}, or on {NODE}. \
          In a staged rollout, run `eccfg rollout abort` before you commit the correction. If the address is right, \
          fix the mirror. The agent tries again automatically.")
         .reported()
         .sent_after(60);
+    RELEASE_DIFFERS = warn("release-differs", topic::SERVICES,
+        "A file of a downloaded release is missing or changed, or does not come from the download",
+        "Move added files out of {SUBJECT}, because the next release hides them. To restore the other files, run \
+         `eccfg node retry {NODE}`. It downloads the release again, and reloads the service.")
+        .reported();
+    SETUP_RESULT_MISSING = warn("setup-result-missing", topic::SERVICES,
+        "The path that a set-up command has created has vanished",
+        "Restore {SUBJECT} on {NODE} from a backup. To run the command again instead, run `eccfg node retry {NODE}`. \
+         The next update of the service also runs it.")
+        .reported();
     SYSCTL_OVERRIDDEN = warn("sysctl-overridden", topic::SERVICES,
         "A file of the machine overrides a kernel parameter of the repository",
         "Give your file a name that sorts after the other one, or remove the other line on {NODE}.")

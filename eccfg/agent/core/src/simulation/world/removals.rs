@@ -7,7 +7,7 @@ use crate::Followed;
 use crate::simulation::history::{Flaw, Part, Text, heads};
 
 impl World {
-    fn in_use() -> Self {
+    pub(super) fn in_use() -> Self {
         let mut world = Self::new(1, None);
         world.deliver(Timers::default(), 0).unwrap();
         world
@@ -19,7 +19,7 @@ impl World {
     }
 
     /// Kills the agent on its way to the newest revision.
-    fn deliver_until(&mut self, killed_at: usize) {
+    pub(super) fn deliver_until(&mut self, killed_at: usize) {
         let known = self.newest.take().unwrap();
         let mut target = known.target.clone();
         target.serial = self.history.head();

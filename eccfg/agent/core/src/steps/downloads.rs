@@ -1,0 +1,89 @@
+//! The releases that `fetch` names.
+//!
+//! A release lies beside its `to`, where no service sees it. `to` itself is a declared link, so it changes with the files of
+//! its service, and every way back restores it without a step of its own.
+//!
+//! A download goes on in the background. So a newer target ends only the wait for it, and an update that still needs the
+//! release loses nothing.
+
+use std::sync::Arc;
+
+use cluster_api::ReportState;
+use cluster_documents::schema::downloads::Download;
+
+use super::{Context, Step, prerequisites};
+use crate::Service;
+use crate::work::downloads::{DownloadWork, Order, Provided};
+use crate::work::prerequisites::Obstacle;
+
+pub(super) fn provide(cx: &mut Context<'_>) -> Vec<Step> {
+    let held = &cx.run.transition.to.held;
+    let wanted = cx.memory.wanted_releases.get_or_insert_default();
+    wanted.retain(|name, _| held.contains_key(name));
+
+    let mut steps = Vec::new();
+    for service in cx.run.to.managed().filter(|service| !held.contains_key(&service.name)) {
+        wanted.insert(service.name.clone(), service.prerequisites.fetch.clone());
+        for download in &service.prerequisites.fetch {
+            let is_running = cx.run.from.get(&service.name).is_some_and(|former| former.has_link_of(service, download));
+            if !is_running || cx.memory.is_repair_requested {
+                let service = Arc::clone(service);
+                let download = download.clone();
+                steps.push(Step::listing("", move |cx| vec![await_release(cx, service, download)]));
+            }
+        }
+    }
+    steps
+}
+
+fn await_release(cx: &Context<'_>, service: Arc<Service>, download: Download) -> Step {
+    let transition = &cx.run.transition;
+    let order = Order {
+        service: service.name.clone(),
+        target: transition.target_of(&service.name),
+        download: download.clone(),
+        // Going back needs no network.
+        replaces_damaged: !transition.reverted.services.contains_key(&service.name),
+    };
+    Step::of(&service.name.clone(), DownloadWork::Provide(Box::new(order))).then(move |cx, provided: Provided| {
+        match provided {
+            Provided::Present => {}
+            Provided::Downloaded => note_download(cx, &service, &download),
+            Provided::Underway(progress) => return go_on_waiting(cx, service, download, &progress),
+        }
+        Vec::new()
+    })
+}
+
+/// A service whose running release was replaced has to load it, although no link changes.
+fn note_download(cx: &mut Context<'_>, service: &Service, download: &Download) {
+    cx.announce(ReportState::Fetched, String::new());
+    if cx.run.from.get(&service.name).is_some_and(|former| former.has_link_of(service, download)) {
+        cx.memory.repaired.insert(service.name.clone());
+    }
+}
+
+fn go_on_waiting(cx: &mut Context<'_>, service: Arc<Service>, download: Download, progress: &str) -> Vec<Step> {
+    let activity = format!("{} downloads {}: {progress}", service.name, download.to);
+    if delays_revert(cx, &service.name) {
+        prerequisites::meet_obstacle(cx, &service.name, Obstacle::Temporary(activity));
+        return Vec::new();
+    }
+    cx.announce(ReportState::Fetched, activity);
+    vec![await_release(cx, service, download)]
+}
+
+/// Whether the target also has the revert of another service, which can go ahead. In a ring, that would revert the commit.
+fn delays_revert(cx: &Context<'_>, service: &str) -> bool {
+    let transition = &cx.run.transition;
+    let is_other = |name: &String| name != service && !transition.to.held.contains_key(name);
+    let reverted = &transition.reverted.services;
+    !transition.in_rings && !reverted.contains_key(service) && reverted.keys().any(is_other)
+}
+
+/// Nothing is removed before an update has said which releases the target needs.
+pub(super) fn prune(cx: &mut Context<'_>) -> Vec<Step> {
+    let Some(wanted) = &cx.memory.wanted_releases else { return Vec::new() };
+    let running = cx.run.to.managed().flat_map(|service| service.prerequisites.fetch.clone()).collect();
+    vec![Step::of_node(DownloadWork::Prune { running, wanted: wanted.values().flatten().cloned().collect() })]
+}

@@ -1,0 +1,31 @@
+//! Work on the releases that `fetch` names. None of it changes the link through which a service sees its release.
+
+use cluster_api::Target;
+use cluster_documents::schema::downloads::Download;
+
+#[derive(Debug)]
+pub enum DownloadWork {
+    /// Starts a download unless the node has the release or is downloading it, and waits a few seconds for its end.
+    /// Answer: [`Provided`]. It is postponed by a newer target.
+    Provide(Box<Order>),
+    /// Removes old releases beside the `running` ones, except the `wanted` ones. Cancels a download that is not wanted.
+    Prune { running: Vec<Download>, wanted: Vec<Download> },
+}
+
+#[derive(Debug)]
+pub struct Order {
+    pub service: String,
+    /// Its revisions have the version of the download's secret.
+    pub target: Target,
+    pub download: Download,
+    /// A release with missing or changed files is downloaded again.
+    pub replaces_damaged: bool,
+}
+
+#[derive(Debug)]
+pub enum Provided {
+    Present,
+    Downloaded,
+    /// With its progress, in words.
+    Underway(String),
+}

@@ -1,0 +1,181 @@
+//! Runs one download at a time in the background, and removes old releases. [`crate::releases`] does the work.
+
+use std::time::Duration;
+
+use cluster_api::error::Chain;
+use cluster_api::sync::blocking;
+use cluster_api::{SecretBytes, SecretFetch};
+use cluster_documents::schema::downloads::Download;
+use cluster_documents::secrets::Reference;
+use cluster_documents::{ConfError, services};
+use eccfg_agent_core::Event;
+use eccfg_agent_core::work::downloads::{DownloadWork, Order, Provided};
+use eccfg_agent_core::work::prerequisites::Obstacle;
+use eccfg_base::update::UpdateError;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::Effects;
+use super::driver::Servers;
+use super::error::UpdaterError;
+use crate::install::InstallError;
+use crate::mask;
+use crate::releases::{self, FetchError, Progress, Settings, State};
+
+/// How long one step waits for a download. Each report of its progress is a write on the servers.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The next attempt after an interrupted wait. A new target ends this pause.
+const PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Downloads {
+    pub(crate) settings: Settings,
+    transfer: Option<Transfer>,
+    /// The running and the wanted releases of the last pruning.
+    pruned: Option<(Vec<Download>, Vec<Download>)>,
+}
+
+/// A download in the background. Dropping it cancels the download.
+struct Transfer {
+    download: Download,
+    progress: watch::Receiver<Progress>,
+    task: JoinHandle<Result<(), FetchError>>,
+}
+
+impl Effects {
+    pub(super) async fn change_releases(
+        &mut self,
+        work: DownloadWork,
+        servers: &impl Servers,
+    ) -> Result<Event, UpdaterError> {
+        match work {
+            DownloadWork::Provide(order) => self.provide(&order, servers).await,
+            DownloadWork::Prune { running, wanted } => {
+                self.downloads.prune(running, wanted).await?;
+                Ok(Event::Done)
+            }
+        }
+    }
+
+    async fn provide(&mut self, order: &Order, servers: &impl Servers) -> Result<Event, UpdaterError> {
+        if self.downloads.transfer.as_ref().is_none_or(|transfer| transfer.download != order.download) {
+            if is_present(order).await? {
+                return Ok(Provided::Present.into());
+            }
+            let token = match self.token(order, servers).await? {
+                Token::Absent => None,
+                Token::Value(value) => Some(value),
+                Token::Unavailable(end) => return Ok(*end),
+            };
+            self.downloads.start(order.download.clone(), token).await;
+        }
+        self.downloads.await_transfer(order, servers).await
+    }
+
+    /// The value is not stored. A release that the node has needs none.
+    async fn token(&mut self, order: &Order, servers: &impl Servers) -> Result<Token, UpdaterError> {
+        let Some(name) = order.download.secret.clone() else { return Ok(Token::Absent) };
+        let Some(version) = self.secret_version(order, name.clone()).await? else {
+            let missing = Obstacle::refused(format!("there is no secret {name}"));
+            return Ok(Token::Unavailable(Box::new(missing.into())));
+        };
+        let request = SecretFetch { name, version, service: order.service.clone(), from: services::FILE.to_owned() };
+        Ok(match servers.secret(&self.tree.node, &request).await {
+            Some(Ok(value)) => {
+                mask::add(&value.0);
+                Token::Value(value)
+            }
+            Some(Err(error)) => Token::Unavailable(Box::new(self.lack_secret(request, error)?)),
+            None => Token::Unavailable(Box::new(Event::Interrupted)),
+        })
+    }
+
+    async fn secret_version(&self, order: &Order, name: String) -> Result<Option<String>, UpdaterError> {
+        let tree = self.tree.clone();
+        let heads = order.target.repos.clone();
+        let read = move || match Reference::find(&tree.files_at(&heads)?, &name) {
+            Err(ConfError::Files(error)) => Err(InstallError::Template(error.into()).into()),
+            found => Ok(found.ok().flatten().map(|secret| secret.version)),
+        };
+        blocking(read).await.map_err(UpdateError::Died)?
+    }
+}
+
+enum Token {
+    /// The download needs none.
+    Absent,
+    Value(SecretBytes),
+    /// With the event that ends the step.
+    Unavailable(Box<Event>),
+}
+
+async fn is_present(order: &Order) -> Result<bool, UpdaterError> {
+    let download = order.download.clone();
+    Ok(match blocking(move || releases::state(&download)).await.map_err(UpdateError::Died)? {
+        State::Intact => true,
+        State::Damaged => !order.replaces_damaged,
+        State::Absent => false,
+    })
+}
+
+impl Downloads {
+    async fn start(&mut self, download: Download, token: Option<SecretBytes>) {
+        // Both may write to the same directory.
+        if let Some(mut other) = self.transfer.take() {
+            other.task.abort();
+            let _ = (&mut other.task).await;
+        }
+        tracing::info!(to = download.to, sha256 = download.sha256, "downloading a release");
+        let (sender, progress) = watch::channel(Progress { received_bytes: 0, total_bytes: None });
+        let settings = self.settings.clone();
+        let fetched = download.clone();
+        let task = tokio::spawn(async move {
+            let token = token.as_ref().map(|token| token.0.as_slice());
+            let note = move |progress| sender.send_modify(|known| *known = progress);
+            releases::fetch(&fetched, token, &settings, note).await
+        });
+        self.transfer = Some(Transfer { download, progress, task });
+    }
+
+    async fn await_transfer(&mut self, order: &Order, servers: &impl Servers) -> Result<Event, UpdaterError> {
+        let transfer = self.transfer.as_mut().expect("the download was started");
+        let ended = tokio::select! {
+            biased;
+            ended = &mut transfer.task => ended,
+            () = servers.superseded(order.target.serial) => return Ok(Event::Postponed(PAUSE)),
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => {
+                return Ok(Provided::Underway(transfer.progress.borrow().to_string()).into());
+            }
+        };
+        self.transfer = None;
+        Ok(match ended {
+            Ok(Ok(())) => Provided::Downloaded.into(),
+            Ok(Err(error)) if error.is_transient() => Obstacle::Unreachable(Chain(&error).to_string()).into(),
+            Ok(Err(error)) => Obstacle::refused(Chain(&error).to_string()).into(),
+            Err(panic) => Obstacle::Temporary(format!("the download has ended unexpectedly: {panic}")).into(),
+        })
+    }
+
+    /// A failure is only logged. The next change of a release tries again.
+    async fn prune(&mut self, running: Vec<Download>, wanted: Vec<Download>) -> Result<(), UpdaterError> {
+        self.transfer.take_if(|transfer| !wanted.contains(&transfer.download));
+        let lists = Some((running.clone(), wanted.clone()));
+        if std::mem::replace(&mut self.pruned, lists) == self.pruned || running.is_empty() {
+            return Ok(());
+        }
+        let prune = move || {
+            for download in running {
+                if let Err(error) = releases::prune(&download, &wanted) {
+                    tracing::warn!(to = download.to, error = %Chain(&error), "old releases are not removed");
+                }
+            }
+        };
+        Ok(blocking(prune).await.map_err(UpdateError::Died)?)
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
