@@ -7,6 +7,7 @@
 //! does is in `scripts/RECIPE.sh`.
 
 mod paths;
+mod roles;
 mod table;
 
 use std::path::Path;

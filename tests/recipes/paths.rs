@@ -8,7 +8,13 @@ const TOOLS: &[&str] = &["cron", "curl", "nginx-light", "openssh-server", "sudo"
 /// Plays a story on `n1`, a managed server with the service `files`.
 fn play(story: &str, debian: Debian, names: &[&str]) -> Machines {
     let machines = Machines::boot_with(debian, names, TOOLS);
-    for name in ["helpers.sh", "paths.sh"] {
+    play_managed(&machines, "paths.sh", story);
+    machines
+}
+
+/// Makes `n1` a managed server, and runs a function of a script there.
+pub(super) fn play_managed(machines: &Machines, script: &str, story: &str) {
+    for name in ["helpers.sh", script] {
         machines.copy("n1", &tiers::checkout().join("tests/recipes/scripts").join(name), &format!("/root/{name}"));
     }
     machines.run(
@@ -18,8 +24,7 @@ fn play(story: &str, debian: Debian, names: &[&str]) -> Machines {
     );
     machines.wait("n1", "test -e /etc/eccluster/conf/n1/facts.toml");
     machines.run("n1", "eccfg bootstrap --clustername default --wc ~/conf; eccfg wait");
-    machines.run("n1", &format!("bash -e paths.sh {story} < /dev/null"));
-    machines
+    machines.run("n1", &format!("bash -e {script} {story} < /dev/null"));
 }
 
 macro_rules! on_each_debian {

@@ -214,6 +214,9 @@ impl<'a> Reach<'_, 'a> {
         if before.source != after.source || before.destination != after.destination {
             return true;
         }
+        if after.is_generated() {
+            return before.generated != after.generated || self.diff.before.layers != self.diff.after.layers;
+        }
         if changed.contains(&after.source.path) {
             return true;
         }

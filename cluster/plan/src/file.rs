@@ -11,7 +11,7 @@ use cluster_documents::{FileKind, Finding};
 use cluster_templates::{LayerFile, PlannedContent, RevealedBytes};
 
 use crate::tree::NodeTree;
-use crate::{Patterns, PlanError, Service};
+use crate::{Patterns, PlanError, Service, generated};
 
 /// What a service does with a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +55,7 @@ pub struct PlannedFile<'a> {
     /// `None` if the file is not installed, or the node has not reported where.
     pub destination: Option<Rc<Destination>>,
     pub(crate) tree: Rc<NodeTree<'a>>,
+    pub(crate) generated: Option<generated::Content>,
     rendered: OnceCell<Result<Rc<PlannedContent>, PlanError>>,
 }
 
@@ -65,7 +66,7 @@ impl<'a> PlannedFile<'a> {
         source: LayerFile,
         destination: Option<Rc<Destination>>,
     ) -> Self {
-        Self { key, source, destination, tree: Rc::clone(tree), rendered: OnceCell::new() }
+        Self { key, source, destination, tree: Rc::clone(tree), generated: None, rendered: OnceCell::new() }
     }
 
     /// Returns its name in the layers, such as `nginx/nginx.conf`.
@@ -98,6 +99,11 @@ impl<'a> PlannedFile<'a> {
         self.key.usage != Usage::Read && self.source.is_template()
     }
 
+    /// Whether the declaration of its service makes it, and no file of the layers.
+    pub fn is_generated(&self) -> bool {
+        self.generated.is_some()
+    }
+
     /// Returns its content, with placeholders for secrets. The content of a link is its target.
     pub fn content(&self) -> Result<Rc<PlannedContent>, PlanError> {
         if !self.is_template() {
@@ -108,6 +114,9 @@ impl<'a> PlannedFile<'a> {
 
     /// Like [`content`](Self::content), but the plan does not keep the result.
     pub(crate) fn make_content(&self) -> Result<PlannedContent, PlanError> {
+        if let Some(generated) = &self.generated {
+            return Ok(generated.planned());
+        }
         if self.key.usage == Usage::Read && matches!(self.source.kind, FileKind::File { .. }) {
             let data = self.tree.files.read(&self.source.path)?.unwrap_or_default();
             return Ok(PlannedContent { data, secrets: Vec::new() });
@@ -143,13 +152,17 @@ impl<'a> PlannedFile<'a> {
 
     /// Returns why a service on this node may not use a secret in this file. `None` if a grant allows it.
     pub fn secret_refusal(&self, secret: &Reference, service: &str) -> Option<Finding> {
-        secret.refusal(self.tree.renderer().conf(), service, &self.source.path)
+        let refusal = secret.refusal(self.tree.renderer().conf(), service, &self.source.path)?;
+        Some(match &self.generated {
+            Some(generated) => generated.locate(refusal),
+            None => refusal,
+        })
     }
 
     /// Returns the same for each of its secrets that no grant allows, by name. A template that fails has no secret.
     pub(crate) fn secret_refusals(&self, service: &str) -> BTreeMap<String, Finding> {
         let mut refusals = BTreeMap::new();
-        if self.key.usage != Usage::Installed || !self.is_template() {
+        if self.key.usage != Usage::Installed || !(self.is_template() || self.is_generated()) {
             return refusals;
         }
         let Ok(content) = self.content() else { return refusals };
@@ -163,6 +176,10 @@ impl<'a> PlannedFile<'a> {
 
     /// Renders it with the values of its secrets. An error has only file and line.
     pub fn reveal(&self, values: BTreeMap<String, SecretBytes>) -> Result<RevealedBytes, PlanError> {
+        if let Some(generated::Content::Secret { secret, .. }) = &self.generated {
+            let value = values.get(&secret.name).expect("the caller has the values of all its secrets");
+            return Ok(RevealedBytes::of_value(value.clone()));
+        }
         self.tree.evaluate(|renderer| renderer.reveal_bytes(&self.source, values))
     }
 }

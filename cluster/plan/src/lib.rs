@@ -27,6 +27,7 @@ pub mod editions;
 mod error;
 mod file;
 pub mod gate;
+mod generated;
 pub mod hand_edits;
 mod impact;
 pub mod inputs;

@@ -7,7 +7,7 @@ use cluster_documents::services::{MaintenanceCommand, Metrics};
 use cluster_documents::{DocumentKind, Effective, SearchPath};
 
 use crate::tree::NodeTree;
-use crate::{FileKey, LayerPath, Patterns, PlanError, PlannedFile, Service, Usage};
+use crate::{FileKey, LayerPath, Patterns, PlanError, PlannedFile, Service, Usage, generated};
 
 /// What a node gets from a tree. A plan inside a [`PlanDiff`](crate::PlanDiff) has only the files and documents that the
 /// change can touch.
@@ -78,6 +78,10 @@ impl<'a> ServicePlan<'a> {
         }
         let patterns = Patterns::default();
         for directory in &self.service.declared.directories {
+            if generated::is_directory(&directory.from) {
+                let first = generated::files(&self.tree, directory)?.into_iter().next();
+                return Ok(first.map(|file| LayerPath { from: file.key.from, name: file.key.name }));
+            }
             for (name, source) in self.tree.evaluate(|renderer| renderer.install_set(&directory.from))? {
                 let is_named = directory.files.as_ref().is_none_or(|named| patterns.any(named, &name));
                 if is_named && (counts_absent || !source.is_absent) {

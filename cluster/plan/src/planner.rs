@@ -16,7 +16,7 @@ use crate::services::Catalog;
 use crate::tree::NodeTree;
 use crate::{
     DaemonPlan, FileKey, LayerPath, Names, NodeSpec, Patterns, Plan, PlanError, PlannedFile, PlannedFiles, Scope,
-    Service, ServicePlan, Settings, Usage, blocks, conflicts,
+    Service, ServicePlan, Settings, Usage, blocks, conflicts, generated,
 };
 
 /// A tree that is laid out like a working copy.
@@ -226,6 +226,9 @@ impl<'a> Planner<'a> {
         repetition: usize,
         names: &Names,
     ) -> Result<Vec<PlannedFile<'a>>, PlanError> {
+        if generated::is_directory(&directory.from) {
+            return generated::files(tree, directory);
+        }
         let destination = directory.destination.clone().map(Rc::new);
         let mut files = Vec::new();
         for (name, source) in self.listings.list(tree, &directory.from, names)?.iter() {

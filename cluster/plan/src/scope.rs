@@ -9,7 +9,7 @@ use cluster_api::spec::InstalledDirectory;
 use cluster_templates::{FILE_RULES, RULES_FILE, rendered_name};
 
 use crate::tree::{NodeTree, below, is_within, name_in_layer};
-use crate::{PlanError, Service, blocks};
+use crate::{PlanError, Service, blocks, generated};
 
 /// Names in one directory of the layers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,6 +112,10 @@ pub(crate) struct Touched<'t, 'a> {
 
 impl Touched<'_, '_> {
     pub(crate) fn in_directory(&self, from: &str) -> Names {
+        // These few files depend on declarations, variables and secrets.
+        if generated::is_directory(from) {
+            return Names::All;
+        }
         // Planning the whole directory reports the error.
         self.try_in_directory(from).unwrap_or(Names::All)
     }

@@ -80,6 +80,9 @@ impl SecretSearch {
 
     /// Answers without rendering. There are no false negatives.
     pub(crate) fn may_have_secret(&self, file: &PlannedFile<'_>) -> bool {
+        if file.is_generated() {
+            return true;
+        }
         file.key.usage == Usage::Installed
             && file.is_template()
             && file.tree.is_input(&file.source.path, &self.references)

@@ -12,6 +12,8 @@ pub const WOULD_RECONFIGURE: &str = "it runs with this machine's own files, and 
 pub const WOULD_LOAD: &str = "a restart would load this machine's own";
 /// In an agent's reason: the update starts a disabled service.
 pub const WOULD_START: &str = "it is disabled here, and would start with this machine's own";
+/// In an agent's reason: the update replaces the password of a role of PostgreSQL.
+pub const WOULD_SET_PASSWORD: &str = "it would replace the password of the existing role";
 
 /// Returns what to do about a failure that a node has reported with this reason.
 pub fn remedy_for(failure: &NodeFailure, node: &str, reason: Option<&str>) -> String {
@@ -41,6 +43,12 @@ fn takeover_remedy(failure: &NodeFailure, node: &str, reason: &str) -> Option<St
         "`eccfg node diff {node} {service}` shows the differences; to keep the version of {node}, run \
          `eccfg adopt {service} --node {node}`"
     );
+    if why.contains(WOULD_SET_PASSWORD) {
+        return Some(format!(
+            "store the role's present password with `eccfg secret set`; or agree with {discard}, which locks out the \
+             clients that use it, and agrees to all else that {service} waits for"
+        ));
+    }
     let verb = if why.contains(WOULD_START) {
         "start"
     } else if why.contains(WOULD_LOAD) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::databases::{RawDatabase, RawRole};
+use super::databases::{self, RawDatabase, RawRole};
 use super::declared_files::{self, DeclaredFiles, RawEdit};
 use super::downloads::RawDownload;
 use super::prerequisites::{self, OnRemoval, Prerequisites, RawDirectory, RawSetup, RawUser};
@@ -252,11 +252,13 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
     let has_software =
         !prerequisites.is_empty() || raw.packages.iter().chain(&raw.units).any(|names| !names.is_empty());
     let declared_files = declared_files::resolve(&raw, path, check);
+    let generated = databases::resolve(&raw, path, check);
     // An empty table counts too, because deleting the last edit or link leaves one.
     let has_files = raw.edits.is_some() || raw.links.is_some() || raw.install.iter().any(|entries| !entries.is_empty());
     let entries = raw.install.unwrap_or_default().into_iter().enumerate();
-    let install: Vec<_> =
+    let mut install: Vec<_> =
         entries.map(|(index, raw)| resolve_install(raw, &path.key("install").index(index), check)).collect();
+    install.extend(generated);
     let paths = raw.paths.unwrap_or_default();
     let has_steps = raw.check.is_some() || raw.reload.is_some() || raw.verify.is_some();
     // A service that is only watched needs no files.

@@ -4,7 +4,7 @@ use cluster_documents::schema::agent;
 use cluster_documents::schema::prerequisites::OnRemoval;
 
 use crate::reload::{managed_units, recipe_of};
-use crate::{PlanDiff, Service, ServiceDiff, ServicePlan};
+use crate::{PlanDiff, Service, ServiceDiff, ServicePlan, generated};
 
 /// Whether the files of a service that a change removes leave the machine.
 pub(super) fn takes_files_along(diff: &PlanDiff<'_>, removed: &Service) -> bool {
@@ -87,6 +87,9 @@ fn lasting(service: &agent::Service) -> Vec<String> {
     all.extend(needs.users.iter().map(|user| format!("the user {}", user.name)));
     all.extend(needs.directories.iter().map(|directory| format!("the directory {}", directory.path)));
     all.extend(needs.setup.iter().map(|setup| format!("the result of {:?}", setup.run.join(" "))));
+    if service.install.iter().any(|entry| generated::is_directory(&entry.from)) {
+        all.push("its roles and databases".to_owned());
+    }
     all
 }
 

@@ -336,7 +336,7 @@ fn is_released(diff: &PlanDiff<'_>, file: &FileDiff<'_>) -> bool {
 /// The agent leaves no such file behind.
 fn has_secret(file: &PlannedFile<'_>) -> bool {
     let is_rendered = file.key.usage == Usage::Installed && file.is_template() && !file.source.is_absent;
-    is_rendered && file.content().is_ok_and(|content| !content.secrets.is_empty())
+    (is_rendered || file.is_generated()) && file.content().is_ok_and(|content| !content.secrets.is_empty())
 }
 
 /// A file on one side of the change.

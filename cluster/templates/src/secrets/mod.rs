@@ -78,6 +78,14 @@ pub struct RevealedBytes {
     pub forms: Vec<String>,
 }
 
+impl RevealedBytes {
+    /// Returns a file that has nothing but the value of a secret.
+    #[doc(hidden)]
+    pub fn of_value(content: SecretBytes) -> Self {
+        Self { content, forms: Vec::new() }
+    }
+}
+
 /// The secrets of one rendering.
 #[derive(Default)]
 pub(super) struct Printer {

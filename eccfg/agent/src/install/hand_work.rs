@@ -189,6 +189,7 @@ fn describe_takeover(work: &mut HandWork, waiting: &Waiting, wanted: &WantedFile
     for (clash, remedy) in [
         (Clash::Unloaded, "the running service has not loaded it; restart the service yourself"),
         (Clash::Started, "the service is stopped and disabled; start it yourself"),
+        (Clash::Password, "the role has another password; store that one in the secret"),
     ] {
         for path in waiting.paths(clash).filter(|path| work.files.iter().all(|file| file.path != path.as_str())) {
             work.left_out.insert(path.to_string(), format!("{remedy}, or {agree}"));

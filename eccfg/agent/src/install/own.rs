@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cluster_documents::schema::databases::role_of_password;
 use cluster_plan::templates::EXTENSION;
 use eccfg_agent_core::work::files::{Clash, OwnFile, OwnSearch};
 use eccfg_agent_core::{Heads, InstallEntry, MachinePath, Plan, Service, TreePath};
@@ -27,6 +28,8 @@ pub(super) struct Survey {
     pub(super) differing: BTreeMap<MachinePath, Digest>,
     /// The paths at which it has files.
     pub(super) planned: BTreeSet<MachinePath>,
+    /// The new files with a password whose role exists with another one.
+    passwords: BTreeMap<MachinePath, Digest>,
     /// The adopted files then count as not installed.
     reverts_adoption: bool,
 }
@@ -71,6 +74,7 @@ impl Installer {
                 files = takeover::reconfigured(&survey);
             }
             files.extend(as_collisions(Clash::Replaced, self.only_own(survey.differing)));
+            files.extend(as_collisions(Clash::Password, survey.passwords));
             if !files.is_empty() {
                 found.insert(name, files);
             }
@@ -189,6 +193,7 @@ impl Installer {
             let mut files = self.returned_of(service);
             files.retain(|path, _| !selected.covers(path));
             let mut planned = BTreeSet::new();
+            let mut passwords = BTreeMap::new();
             let unadopted = self.unadopted(service, request, selected);
             let lists_people = service.reloading_recipe.as_deref() == Some("logins");
             for (path, _) in selected.files.iter().filter(|(_, (name, _))| *name == service.name) {
@@ -201,6 +206,12 @@ impl Installer {
                 let is_installed = self.inventory.files.contains_key(path) && !unadopted.contains(path);
                 if is_installed || selected.files[path].1.source.is_left {
                     continue;
+                }
+                // A trial run has only a placeholder for the password.
+                if let Some(role) = role_of_password(path).filter(|_| !request.layers.is_hypothetical)
+                    && render()?.is_some_and(|file| recipe_steps::has_other_password(role, &file.data))
+                {
+                    passwords.insert(path.clone(), Digest::at(path).unwrap_or_else(Digest::unknown));
                 }
                 let is_absent = selected.files[path].1.source.is_absent;
                 if !is_absent {
@@ -217,7 +228,7 @@ impl Installer {
             }
             files.extend(self.under_links(service));
             let reverts_adoption = request.layers.keeps_own_files && self.has_own(&unadopted);
-            found.insert(service.name.clone(), Survey { differing: files, planned, reverts_adoption });
+            found.insert(service.name.clone(), Survey { differing: files, planned, passwords, reverts_adoption });
         }
         Ok(found)
     }

@@ -373,7 +373,7 @@ impl WantedFile {
             layer: TreePath::new(&file.source.path),
             state: FileState { uid: permissions.uid, gid: permissions.gid, kind },
             data,
-            is_template: file.is_template() || file.source.item.is_some(),
+            is_template: file.is_template() || file.is_generated() || file.source.item.is_some(),
             secrets: content.secrets.iter().map(|secret| secrets::key(&secret.name, &secret.version)).collect(),
         })
     }

@@ -46,7 +46,7 @@ use machine::program::print;
 pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};
 pub(crate) use nftables::{AddedRules, Rules};
 pub(crate) use postfix::spool_shortage;
-pub(crate) use postgresql::files_awaiting_restart;
+pub(crate) use postgresql::{files_awaiting_restart, has_other_password};
 pub(crate) use proof::has_proof;
 pub(crate) use quadlet::{CRASHED, may_take_over_container, unloaded_by_containers};
 use step::{Kind, Step};
@@ -79,7 +79,7 @@ pub fn run(args: &[OsString]) -> u8 {
 }
 
 fn dispatch(step: &Step) -> Result {
-    use Kind::{Build, Check, Fetch, Health, Prove, Reload, Restart, Spool, Verify};
+    use Kind::{Build, Check, Fetch, Health, Prove, Reload, Restart, Roles, Spool, Verify};
     match (step.recipe.as_str(), step.kind) {
         ("apache", Reload) => web::reload_apache(step),
         ("apache", Verify | Health) => web::probe_apache(step),
@@ -109,6 +109,8 @@ fn dispatch(step: &Step) -> Result {
         ("postfix", Spool) => postfix::check_spool(),
         ("postgresql", Check) => postgresql::check(step),
         ("postgresql", Reload) => postgresql::reload(step),
+        ("postgresql", Restart) => postgresql::start(step),
+        ("postgresql", Roles) => postgresql::restore_roles(step),
         ("postgresql", Verify | Health) => postgresql::probe(step),
         ("quadlet", Check) => quadlet::check(step),
         ("quadlet", Fetch) => quadlet::fetch(step),

@@ -25,6 +25,8 @@ pub(super) enum Kind {
     Prove,
     /// The agent never runs it. It fails while a mail server refuses mail for lack of space.
     Spool,
+    /// The agent never runs it. It restores the roles and databases of the service that is named instead of a unit.
+    Roles,
 }
 
 #[derive(Debug)]
@@ -58,9 +60,11 @@ impl Step {
             "health" => Kind::Health,
             "prove" => Kind::Prove,
             "spool" => Kind::Spool,
+            "roles" => Kind::Roles,
             _ => return Err(Error::Usage),
         };
         let variable = |name: &str| std::env::var(name).ok();
+        let service = if kind == Kind::Roles { units.first().cloned() } else { variable("EC_SERVICE") };
         // Before an update, the list has the new files already.
         let mut installed = listed_in("EC_INSTALLED").unwrap_or_default();
         installed.retain(|path| path.symlink_metadata().is_ok());
@@ -73,7 +77,7 @@ impl Step {
             reloaded: variable("EC_RELOADED").and_then(|ticks| from_ticks(&ticks)).filter(|time| !time.is_zero()),
             revision: variable("EC_REVISION").and_then(|number| number.parse().ok()).unwrap_or_default(),
             undoes: variable("EC_UNDOES").and_then(|number| number.parse().ok()),
-            service: variable("EC_SERVICE").unwrap_or_else(|| recipe.clone()),
+            service: service.unwrap_or_else(|| recipe.clone()),
         })
     }
 

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_api::name_lists::many_names;
-use cluster_api::remedies::{WOULD_LOAD, WOULD_RECONFIGURE, WOULD_REPLACE, WOULD_START};
+use cluster_api::remedies::{WOULD_LOAD, WOULD_RECONFIGURE, WOULD_REPLACE, WOULD_SET_PASSWORD, WOULD_START};
 use cluster_api::{FailureCause, StepReport};
+use cluster_documents::schema::databases::role_of_password;
 
 use super::{Context, Step, checks, files, takeover};
 use crate::Refusal;
@@ -71,6 +72,10 @@ fn reason(clash: Clash, paths: &[&str]) -> String {
         Clash::Reconfigured => format!("{WOULD_RECONFIGURE} {names}"),
         Clash::Unloaded => format!("{WOULD_LOAD} {files} {names} for the first time"),
         Clash::Started => format!("{WOULD_START} {files} {names}"),
+        Clash::Password => {
+            let roles: Vec<&str> = paths.iter().filter_map(|path| role_of_password(path)).collect();
+            format!("{WOULD_SET_PASSWORD} {}", many_names(&roles))
+        }
     }
 }
 

@@ -117,6 +117,8 @@ pub enum Clash {
     Unloaded,
     /// It starts a disabled service with a file of the machine.
     Started,
+    /// It replaces the password of a role of PostgreSQL. The path is that of the generated file with the new one.
+    Password,
 }
 
 /// A file that neither the agent nor a package has written, or a change of a service that has such files.

@@ -2,21 +2,26 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
+use super::roles;
 use crate::recipe_steps::error::{Error, Result, fail};
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::note::Note;
 use crate::recipe_steps::machine::processes::{self, Process};
-use crate::recipe_steps::machine::program::{Output, run, systemctl};
+use crate::recipe_steps::machine::program::{Output, run, run_with_input, systemctl};
 use crate::recipe_steps::step::Step;
 
 const DEBIAN_SETTINGS: &str = "/etc/postgresql";
 const FEDORA_DATA: &str = "/var/lib/pgsql/data";
 const DEFAULT_SOCKETS: &str = "/var/run/postgresql";
 /// Keeps the queries out of the server's log, and away from the functions of other roles.
-const SESSION: &str = "PGOPTIONS=-c log_statement=none -c log_min_duration_statement=-1 -c search_path=pg_catalog";
+const SESSION: &str = "PGOPTIONS=-c log_statement=none -c log_min_duration_statement=-1 \
+                       -c log_min_error_statement=panic -c search_path=pg_catalog -c client_encoding=UTF8";
+/// How long a reload waits for a server that accepts no connection yet: half of the recipe's `timeout`.
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct Cluster {
     /// Such as `15-main`.
@@ -44,11 +49,15 @@ pub(super) fn directory_of(path: &Path) -> Option<PathBuf> {
     Some(Path::new(DEBIAN_SETTINGS).join(inner.iter().take(2).collect::<PathBuf>()))
 }
 
-/// Unlike `runuser`, `setpriv` writes no line to the machine's log. Its `--reset-env` needs util-linux 2.33.
 pub(super) fn as_postgres(argv: &[&str]) -> Result<Output> {
+    run(&command_of_postgres(argv))
+}
+
+/// Unlike `runuser`, `setpriv` writes no line to the machine's log. Its `--reset-env` needs util-linux 2.33.
+fn command_of_postgres<'a>(argv: &[&'a str]) -> Vec<&'a str> {
     let user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"];
     let environment = ["env", "-i", "PATH=/usr/local/bin:/usr/bin:/bin"];
-    run(&[&user[..], &environment, argv].concat())
+    [&user[..], &environment, argv].concat()
 }
 
 impl Cluster {
@@ -81,7 +90,8 @@ impl Cluster {
 
     /// A file outside of all clusters' directories may belong to any of them.
     pub(super) fn may_own_any(&self, paths: &BTreeSet<PathBuf>) -> bool {
-        paths.iter().any(|path| directory_of(path).is_none_or(|directory| directory == self.directory))
+        let mut settings = paths.iter().filter(|path| !roles::is_declaration(path));
+        settings.any(|path| directory_of(path).is_none_or(|directory| directory == self.directory))
     }
 
     pub(super) fn program(&self, name: &str) -> String {
@@ -91,6 +101,11 @@ impl Cluster {
     /// The server reads all its settings for this, and fails for a mistake in any.
     pub(super) fn data_directory(&self) -> Result<PathBuf> {
         self.postgres(&["-C", "data_directory"]).map(PathBuf::from)
+    }
+
+    /// Returns the port that its files have.
+    pub(super) fn port(&self) -> Result<String> {
+        self.postgres(&["-C", "port"])
     }
 
     /// Returns a value as the server spells it, such as `8192` for `8MB`.
@@ -116,6 +131,14 @@ impl Cluster {
         let Some(server) = self.server()? else { return fail(format!("the cluster {} does not run", self.name)) };
         as_postgres(&[&self.program("pg_isready"), "--host", &server.host, "--port", &server.port])?;
         Ok(server)
+    }
+
+    /// Waits while its server runs, and accepts no connection.
+    pub(super) fn await_recovery(&self) {
+        let begun = Instant::now();
+        while self.ready_server().is_err() && matches!(self.server(), Ok(Some(_))) && begun.elapsed() < RECOVERY_TIME {
+            std::thread::sleep(Duration::from_secs(1));
+        }
     }
 
     pub(super) fn is_unit_active(&self) -> bool {
@@ -175,5 +198,13 @@ impl Server<'_> {
             as_postgres(&[psql, ["--host", &self.host, "--port", &self.port, "--command", &statement]].concat())?;
         serde_json::from_str(&output.stdout)
             .map_err(|error| Error::Service(format!("cannot read the answer of {}: {error}", self.cluster.name)))
+    }
+
+    /// Runs statements until one fails. They are in no argument, and an error does not repeat them.
+    pub(super) fn execute(&self, statements: &[String]) -> Result {
+        let psql = [SESSION, &self.cluster.program("psql"), "--no-psqlrc", "--no-password"];
+        let options = ["--set=ON_ERROR_STOP=1", "--set=VERBOSITY=terse", "--host", &self.host, "--port", &self.port];
+        let script: String = statements.iter().flat_map(|statement| [statement, ";\n"]).collect();
+        run_with_input(&command_of_postgres(&[&psql[..], &options].concat()), &script).map(drop)
     }
 }

@@ -5,13 +5,14 @@
 //! restarts it while an `ALTER SYSTEM` is pending.
 
 mod cluster;
+mod roles;
 mod rules;
+mod scram;
 mod settings;
 mod tls;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use cluster_api::actions::Verb;
 use eccfg_agent_core::Discrepancy;
@@ -21,14 +22,13 @@ use super::machine::files;
 use super::machine::program::print;
 use super::step::{Kind, Step};
 use cluster::{Cluster, Server};
+pub(crate) use roles::has_other_password;
 use rules::Rules;
 use settings::{Pending, Settings};
 
 /// The note with the service's files, which only a proof is given. A changed `include` can bring an unchanged file into
 /// force, and the reload has to know that its settings are committed.
 const INSTALLED: &str = "installed";
-/// How long a reload waits for a server that accepts no connection yet: half of the recipe's `timeout`.
-const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 pub(super) fn check(step: &Step) -> Result {
     for path in step.listed().filter(|path| path.exists()) {
@@ -64,7 +64,23 @@ pub(super) fn reload(step: &Step) -> Result {
     for cluster in Cluster::all().iter().filter(|cluster| is_changed(cluster, step)) {
         result = result.and(load(cluster, step));
     }
+    if result.is_ok() || step.undoes.is_some() {
+        result = result.and(roles::apply(step, &committed(step)));
+    }
     result
+}
+
+pub(super) fn start(step: &Step) -> Result {
+    step.load(true)?;
+    roles::apply(step, &committed(step))
+}
+
+pub(super) fn restore_roles(step: &Step) -> Result {
+    let files = committed(step);
+    if !files.iter().any(|path| roles::is_declaration(path)) {
+        return fail(format!("no roles or databases of the service {} are known; run this as root", step.service));
+    }
+    roles::apply(step, &files)
 }
 
 pub(super) fn probe(step: &Step) -> Result {
@@ -85,7 +101,7 @@ pub(super) fn probe(step: &Step) -> Result {
 
 pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     step.note(INSTALLED).write(&step.installed);
-    let mut found = Vec::new();
+    let mut found = roles::prove(step)?;
     // Any other cluster is stopped, or belongs to a manager such as Patroni.
     for cluster in Cluster::all().into_iter().filter(|cluster| cluster.is_automatic || cluster.is_unit_active()) {
         if !uses_any(&cluster, &committed(step)) || !is_changed(&cluster, step) {
@@ -151,9 +167,8 @@ fn load(cluster: &Cluster, step: &Step) -> Result {
     // A server that does not answer may be recovering, which a restart would only delay.
     let Some(server) = cluster.server()? else { return restart(cluster, step) };
     let has_locked_out = cluster.lockout(step).read() == Some(server.process.id);
-    let begun = Instant::now();
-    while !has_locked_out && cluster.ready_server().is_err() && begun.elapsed() < RECOVERY_TIME {
-        std::thread::sleep(Duration::from_secs(1));
+    if !has_locked_out {
+        cluster.await_recovery();
     }
     cluster.reload(step)?;
     let settings = match Settings::of(&server) {
