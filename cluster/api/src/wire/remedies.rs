@@ -39,6 +39,12 @@ fn takeover_remedy(failure: &NodeFailure, node: &str, reason: &str) -> Option<St
     let why = why_waiting(service, reason)?;
     let service = shell_word(service);
     let discard = format!("`eccfg node discard {node} {service}`");
+    // `eccfg adopt` commits no such file.
+    if why.contains("/.ssh/authorized_keys") {
+        return Some(format!(
+            "add the keys that should stay to the person's list; or save and replace them with {discard}"
+        ));
+    }
     let adopt = format!(
         "`eccfg node diff {node} {service}` shows the differences; to keep the version of {node}, run \
          `eccfg adopt {service} --node {node}`"
