@@ -52,6 +52,8 @@ pub(super) struct Facts<'a> {
     pub(super) undone: &'a Undone,
     /// Those of the update.
     pub(super) revisions: &'a Revisions,
+    /// The update cannot have the adopted edits, so it must not replace them.
+    pub(super) precedes_adoption: bool,
     pub(super) saved: &'a Saved,
     pub(super) kept: &'a KeptContents,
 }
@@ -130,7 +132,7 @@ impl<'a> Facts<'a> {
     /// Whether an edit gives way to a change of the plan. None may block a service for which the update has a revert.
     fn may_replace(self, entry: &InstallEntry, path: &str, there: Option<&FileState>) -> bool {
         let is_adopted = self.inventory.adopted.get(path).is_some_and(|adopted| adopted.as_ref() == there);
-        self.discarded.contains(path) || self.undone.concerns(&entry.service) || is_adopted
+        self.discarded.contains(path) || self.undone.concerns(&entry.service) || (is_adopted && !self.precedes_adoption)
     }
 }
 

@@ -92,6 +92,7 @@ impl Installer {
 
     /// Records that the present edits of these files are committed, or forgets that.
     pub(crate) fn mark_adopted(&mut self, paths: &[MachinePath], is_adopted: bool) -> Result<(), InstallError> {
+        self.blocked_before_adoption.clone_from(&self.blocked);
         for path in paths.iter().filter(|path| self.inventory.files.contains_key(*path)) {
             match access::state(path).ok().filter(|_| is_adopted) {
                 Some(state) => self.inventory.adopted.insert(path.clone(), state),

@@ -126,6 +126,10 @@ pub(crate) struct Installer {
     discarded: BTreeSet<MachinePath>,
     /// Those that a plan has seen. They count until the agent's attempt ends.
     replaceable: BTreeSet<MachinePath>,
+    /// The last update that an edit has blocked.
+    blocked: Option<Revisions>,
+    /// What `blocked` was when edits were last marked as adopted. That update lacks them, and their commit may be refused.
+    blocked_before_adoption: Option<Revisions>,
     /// What is known about files that were not touched since they were last read.
     seen: BTreeMap<MachinePath, (Option<Stamp>, bool)>,
 }
@@ -195,6 +199,8 @@ impl Installer {
             next: None,
             unrecorded: None,
             discarded: BTreeSet::new(),
+            blocked: None,
+            blocked_before_adoption: None,
             replaceable: BTreeSet::new(),
             seen: BTreeMap::new(),
         })
@@ -293,7 +299,11 @@ impl Installer {
             return Ok(Err(refusal));
         }
         let undone = undone::with_withdrawn(&request.layers.undone, request.withdrawn, &self.inventory);
-        self.plan_wanted(wanted, &undone, &entries, request.revisions, request.layers.keep_as)
+        let planned = self.plan_wanted(wanted, &undone, &entries, request.revisions, request.layers.keep_as)?;
+        if !request.layers.is_hypothetical && planned.as_ref().is_err_and(NotInstallable::is_edit) {
+            self.blocked = Some(request.revisions.clone());
+        }
+        Ok(planned)
     }
 
     /// Returns the desired files of one part, as far as they can differ from the accepted ones.
@@ -351,8 +361,20 @@ impl Installer {
         let (inventory, own, discarded, saved) =
             (&self.inventory, &self.own, &self.replaceable, &Saved::new(&self.data));
         let (origins, kept) = (&self.origins, &KeptContents::new(&self.data));
-        let facts =
-            Facts { wanted: &wanted, inventory, origins, entries, own, discarded, undone, revisions, saved, kept };
+        let precedes_adoption = self.blocked_before_adoption.as_ref() == Some(revisions);
+        let facts = Facts {
+            wanted: &wanted,
+            inventory,
+            origins,
+            entries,
+            own,
+            discarded,
+            undone,
+            revisions,
+            precedes_adoption,
+            saved,
+            kept,
+        };
         let (mut plan, restored) = match decide::decide(facts) {
             Ok(decided) => decided,
             Err(refusal) => return Ok(Err(refusal)),

@@ -324,6 +324,21 @@ fn edit_after_an_adopted_one_lasts() {
 }
 
 #[test]
+fn blocked_update_replaces_no_adopted_edit() {
+    let mut machine = Machine::new(false);
+    machine.update(&[("default/app/a", "one")]).unwrap();
+    machine.write("a", "night");
+    machine.update(&[("default/app/a", "day")]).unwrap_err();
+    machine.installer.mark_adopted(&[MachinePath::new(machine.path("a"))], true).unwrap();
+
+    machine.revision -= 1;
+    machine.update(&[("default/app/a", "day")]).unwrap_err();
+    assert_eq!(machine.files(), texts(&[("a", "night")]));
+    machine.update(&[("default/app/a", "day and night")]).unwrap();
+    assert_eq!(machine.files(), texts(&[("a", "day and night")]));
+}
+
+#[test]
 fn repeated_revert_of_an_adoption_keeps_the_file() {
     let (before, after) = ([("default/app/a", "one")], [("default/app/a", "one"), ("default/app/own", "mine")]);
     let mut machine = Machine::new(false);
