@@ -107,6 +107,10 @@ impl Options {
         };
         // A file may have the whole command.
         let text = line.expose().trim_start_matches("eccluster join ");
+        if text.contains("ecinvite_") {
+            let failure = Failure::new("this is an invitation of a person, and no token for a machine");
+            return Err(failure.hint("pass it to `eccfg connect`").usage());
+        }
         let parsed = text.split_whitespace().next().unwrap_or_default().parse::<Invitation>();
         let invitation = parsed.map_err(|error| Failure::of(&error).hint(NEW_TOKEN_HINT).usage())?;
         if !self.as_server && text.split_whitespace().any(|word| word == "--as-server") {

@@ -500,8 +500,10 @@ fn invited_person_connects(user: &User, summary: &Summary) {
     let line = user.shell(&summary.eccfg("user add ann --role reader --invite"));
     let connect = format!("echo a-long-password | {STATE}/bin/{} --password-stdin --wc ann/conf", line.trim());
     let settings = user.shell(&format!(
-        "mkdir ann && export XDG_CONFIG_HOME=$PWD/ann && {connect} >&2 && cat ann/eccluster/eccfg.toml && rm -r ann"
+        "mkdir ann && export XDG_CONFIG_HOME=$PWD/ann ECCFG_USERNAME=admin && {connect} 2>&1 && \
+         cat ann/eccluster/eccfg.toml && rm -r ann"
     ));
+    assert!(settings.contains("ECCFG_USERNAME overrides this login"), "{settings}");
     let servers: Vec<&str> = settings.split("https://").skip(1).collect();
     assert!(!servers.is_empty() && servers.iter().all(|server| server.starts_with("127.0.0.1:")), "{settings}");
 }

@@ -67,9 +67,14 @@ fn one_command_leads_to_commits_and_pushes() {
     let server = Server::start();
     let invitation = invite(&server, "user add ann --role committer --invite");
     let laptop = Laptop::new();
+    assert!(fails(&mut laptop.connect("ecjoin_abc", "")).contains("pass it to `eccluster join`"));
+    let mut join = eccluster(laptop.home.path());
+    assert!(fails(join.args(["join", &invitation])).contains("pass it to `eccfg connect`"));
     let printed = ok(&mut laptop.connect(&invitation, "a-long-password"));
     assert!(printed.starts_with("Logged in as ann until "), "{printed}");
 
+    let ca_path = ok(git(&laptop.path("conf")).args(["config", "--get-urlmatch", "http.sslCAPath", &server.url()]));
+    assert!(ca_path.trim_end().ends_with("/conf/.git/refs"), "{ca_path}");
     ok(&mut laptop.push("conf", "default/one"));
     ok(&mut laptop.push("conf/global", "two"));
     fs::write(laptop.path("conf/default/three"), "by eccfg\n").unwrap();

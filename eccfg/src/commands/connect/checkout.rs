@@ -36,7 +36,7 @@ pub(super) fn existing(root: &Path, cluster: &Cluster) -> Result<Option<WorkingC
     let Ok(wc) = WorkingCopy::open(root) else { return Err(in_the_way.or_hint(OTHER_DIRECTORY_HINT)) };
     let ca_file = working_copy::ca_file(&wc);
     if !cluster.owns(&ca_file) {
-        return Err(in_the_way.or_hint(&format!("{OTHER_DIRECTORY_HINT}; {}", replaced_ca_hint(&ca_file))));
+        return Err(in_the_way.or_hint(&format!("{OTHER_DIRECTORY_HINT}\n{}", replaced_ca_hint(&ca_file))));
     }
     Ok(Some(wc))
 }
@@ -84,9 +84,9 @@ pub(super) async fn share_login_with_git(
     let helper = credential_helper(&cx.environment.absolute(token_file), &working_copy::ca_file(wc));
     for mount in wc.mounts() {
         let directory = wc.root().join(&mount.at);
-        let key = format!("credential.{remote}.helper");
+        let remote = remote.clone();
         let helper = helper.clone();
-        if let Err(error) = blocking(move || set_only_helper(&directory, &key, &helper)).await {
+        if let Err(error) = blocking(move || set_only_helper(&directory, &remote, &helper)).await {
             cx.ui.warning(format!("git will ask for your password: {}", diagnose(&error).message));
             return;
         }
@@ -151,9 +151,19 @@ fn credential_helper(token_file: &Path, ca_file: &Path) -> String {
     format!("!f() {{ {}; }}; f", steps.join("; "))
 }
 
-/// The empty value hides the user's other helpers, which would otherwise store a copy of the token. Blocks.
-fn set_only_helper(directory: &Path, key: &str, helper: &str) -> Result<(), CommandError> {
-    for (mode, value) in [("--replace-all", ""), ("--add", helper)] {
+/// Blocks.
+fn set_only_helper(directory: &Path, remote: &str, helper: &str) -> Result<(), CommandError> {
+    let ca_path_key = format!("http.{remote}.sslCAPath");
+    let helper_key = format!("credential.{remote}.helper");
+    let no_certificates = directory.join(".git/refs").display().to_string();
+    let settings = [
+        // git trusts the system's CAs too, unless it gets another directory.
+        ("--replace-all", &ca_path_key, no_certificates.as_str()),
+        // The empty value hides the user's other helpers, which would otherwise store a copy of the token.
+        ("--replace-all", &helper_key, ""),
+        ("--add", &helper_key, helper),
+    ];
+    for (mode, key, value) in settings {
         let mut command = git::command(directory);
         command.args(["config", "--local", mode, key, value]);
         git::output(command, "git's configuration cannot be changed")?;

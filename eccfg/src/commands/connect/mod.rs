@@ -30,6 +30,8 @@ use crate::settings::{Secret, Settings, read_secret};
 
 /// The working copy's name in the current directory, unless the user names one.
 const DEFAULT_DIRECTORY: &str = "conf";
+const LOGIN_VARIABLES: [&str; 5] =
+    ["ECCFG_USERNAME", "ECCFG_PASSWORD", "ECCFG_PASSWORD_FILE", "ECCFG_TOKEN", "ECCFG_TOKEN_FILE"];
 const NEW_INVITATION_HINT: &str = "copy the whole line that `eccfg user invite NAME` has printed for an administrator";
 const OTHER_SETTINGS_HINT: &str =
     "the invitation was not used; move that file away, or set XDG_CONFIG_HOME to another directory";
@@ -100,6 +102,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     files.store(&token, &anonymous, cx)?;
     cx.ui.progress(format!("Logged in as {} until {}", login.user, login.expires))?;
+    for name in LOGIN_VARIABLES.into_iter().filter(|name| cx.environment.text(name).is_some()) {
+        cx.ui.warning(format!("{name} overrides this login; run `unset {name}`"));
+    }
 
     let client = cluster.client(Credentials::Bearer(token.into()))?;
     let wc = match existing {
@@ -146,7 +151,9 @@ impl Cluster {
 }
 
 fn is_loopback(server: &ServerUrl) -> bool {
-    server.authority().parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+    let authority = server.authority();
+    authority.starts_with("localhost:")
+        || authority.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 fn read_invitation(args: &Args, cx: &Context<'_>) -> Result<UserInvitation, CommandError> {
@@ -157,6 +164,12 @@ fn read_invitation(args: &Args, cx: &Context<'_>) -> Result<UserInvitation, Comm
     };
     // A file may have the whole command.
     let text = line.expose().split_whitespace().last().unwrap_or_default();
+    if text.starts_with("ecjoin_") {
+        return Err(CommandError::usage(
+            "this is a token for a machine, and no invitation",
+            "pass it to `eccluster join`",
+        ));
+    }
     text.parse::<UserInvitation>().map_err(|error| CommandError::usage(error.to_string(), NEW_INVITATION_HINT))
 }
 
@@ -198,7 +211,7 @@ fn is_configured(files: &LoginFiles, cluster: &Cluster) -> Result<bool, CommandE
     let has_servers = !Settings::servers_of_file(config)?.is_empty();
     let hint = match Settings::ca_of_file(config)? {
         Some(file) if has_servers && cluster.owns(&file) => return Ok(true),
-        Some(file) if has_servers => format!("{OTHER_SETTINGS_HINT}; {}", replaced_ca_hint(&file)),
+        Some(file) if has_servers => format!("{OTHER_SETTINGS_HINT}\n{}", replaced_ca_hint(&file)),
         None if !has_servers && !Settings::has_secret(config)? => return Ok(false),
         _ => OTHER_SETTINGS_HINT.to_owned(),
     };
@@ -257,4 +270,16 @@ async fn log_in_through_provider(
         ))
         .or_hint("ask an administrator to set up single sign-on, or to run `eccfg user invite NAME`")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn localhost_is_a_loopback_address() {
+        let servers = ["localhost:2027", "127.0.0.1:2027", "[::1]:2027", "10.0.0.1:2027", "localhost.example:2027"];
+        let found = servers.map(|server| is_loopback(&server.parse().unwrap()));
+        assert_eq!(found, [true, true, true, false, false]);
+    }
 }
