@@ -352,7 +352,7 @@ fn server_hint(error: &ClientError) -> Option<String> {
         return Some("the server has an older release, which does not know this: upgrade it first".to_owned());
     }
     match api.status {
-        401 => Some(format!("log in with --username and --password-file, or --token-file; {LOST_PASSWORD}")),
+        401 => Some(format!("run `eccfg login`, or pass --token-file or --username; {LOST_PASSWORD}")),
         403 => Some("to use another account, run `eccfg login --username NAME`".to_owned()),
         429 | 503 => Some(api.retry_after.map_or_else(
             || "try again later".to_owned(),

@@ -25,8 +25,9 @@ refuses "control" as dev put later/app/pw.j2 '{{ secret("pw") }}'
 # A machine that has chosen its own name waits for an administrator.
 refuses "eccfg node approve web" as lead put front/app/pw.j2 '{{ user ~ secret("pw") }}' --wait
 refuses "may not" as lead eccfg node approve web
-eccfg node approve web
+says "web tries its update again" eccfg node approve web
 eventually has web/app/pw a$VALUE
+eventually says "did you mean app?" eccfg secret set typo --generate --service apq --group all
 
 as dev put default/app/plain changed
 as dev put default/vars.toml $'user = "a"\nunrelated = 1'

@@ -70,6 +70,7 @@ eccfg_follows_git_pull_and_push() {
   eccfg commit -m Back
   served | has four
   colleague eight; pull
+  eccfg status 2>&1 | fails grep -e 'local commit' -e 'git has moved'
   echo four > default/app/a
   eccfg pull
   has four < default/app/a

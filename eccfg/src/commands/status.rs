@@ -97,7 +97,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     check_named_files(args, wc.as_ref(), cx).await?;
     let local = match &wc {
         Some(wc) => {
-            crate::pulled::note(wc, cx)?;
+            if args.local || crate::pulled::follow(wc, cx).await.is_err() {
+                crate::pulled::note(wc, cx)?;
+            }
             let mut status = update::status(wc).await?;
             limit(&mut status, &args.files, wc, cx)?;
             Some(Local { working_copy: wc.root().display().to_string(), status })

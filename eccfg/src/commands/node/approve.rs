@@ -1,8 +1,9 @@
 //! `eccfg node approve`.
 
+use cluster_api::FailureCause;
 use cluster_daemon::client::{Call, escape};
 
-use crate::client::random_key;
+use crate::client::{ConfigClient, random_key};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -29,6 +30,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let call = Call::post(&format!("/api/v1/nodes/{}/approve", escape(node)));
         client.api().send(call.idempotency_key(&random_key())).await?;
         cx.ui.progress(format!("{node} may fetch the secrets that are granted to it"))?;
+        if may_lack_a_secret(&client, node).await && client.retry_target(node).await.is_ok() {
+            cx.ui.note(format!("{node} tries its update again; `eccfg wait` shows the result"));
+        }
     }
     Ok(0)
+}
+
+/// Such a node also tries again by itself, but only after a minute.
+async fn may_lack_a_secret(client: &ConfigClient, node: &str) -> bool {
+    let failure = client.node(node).await.ok().and_then(|node| node.failure);
+    failure.is_some_and(|failure| failure.cause == FailureCause::Other)
 }

@@ -67,6 +67,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     for (turn, node) in nodes.iter().enumerate() {
         if let Err(error) = discard_on(node, args, &client, cx).await {
+            if client.node(node).await.is_ok_and(|node| node.needs_approval) {
+                cx.ui.note(format!("if the update needs a secret, it waits for `eccfg node approve {node}`"));
+            }
             let others = &nodes[turn + 1..];
             if !others.is_empty() {
                 cx.ui.warning(format!("stopped at {node}; nothing was discarded on {}", with_commas(others)));

@@ -147,7 +147,7 @@ impl Enrolment<'_> {
 
 fn not_enrolled(node: &str, error: IdentityError) -> CommandError {
     let hint = match &error {
-        IdentityError::Request { source, .. } => source.enrolment_hint(),
+        IdentityError::Request { source, .. } => source.enrolment_hint().or_else(|| source.api()?.problem.hint.clone()),
         _ => None,
     };
     CommandError::Failed { message: format!("{node} is not enrolled"), hint, source: Some(error.into()) }

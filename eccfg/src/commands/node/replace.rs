@@ -41,7 +41,13 @@ struct TokenJson {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    let answer = client.replace_node(&args.node).await?;
+    let answer = match client.replace_node(&args.node).await {
+        Err(error) if error.status() == Some(404) => {
+            let hint = format!("for a node without a server, run `eccfg node token --client --node {}`", args.node);
+            return Err(CommandError::caused_by(format!("{} is no server", args.node), error).or_hint(&hint));
+        }
+        answer => answer?,
+    };
     let wants_command = args.prints_command || cx.ui.out_is_terminal();
     let command = if wants_command { Some(command_for(&args.node, &answer, &client).await?) } else { None };
     if cx.ui.json() {

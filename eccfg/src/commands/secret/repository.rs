@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use cluster_api::name_lists::with_commas;
-use cluster_api::{ClientError, GLOBAL, RevisionSpec, SecretBytes, SecretGrant, SecretVersion};
+use cluster_api::{ClientError, GLOBAL, NodeInfo, RevisionSpec, SecretBytes, SecretGrant, SecretVersion};
 use cluster_daemon::client::{Call, escape};
+use cluster_documents::hint::nearest;
 use cluster_documents::secrets::{Reference, path_of};
 use repos::worktree::WorkingCopy;
 use repos::{Mode, RepoPath};
@@ -92,13 +93,14 @@ impl Repository {
         let message = options.message.clone().unwrap_or_else(|| format!("{verb} the {noun} {}", names.join(", ")));
         let grants: Vec<_> = secrets.iter().filter_map(|(_, secret)| Some(&secret.as_ref()?.grant)).collect();
         // Before the commit, because its wait would fail on these nodes.
-        self.warn_of_unapproved(&grants, cx).await;
+        let nodes = self.client.nodes().await.unwrap_or_default();
+        warn_of_misspelt(&grants, &nodes, cx);
+        self.warn_of_unapproved(&grants, nodes, cx);
         commit::deliver(&options.delivery, stored::request_of(&self.name, part), message, &self.client, wc, cx).await
     }
 
     /// Names the nodes that these grants cover, and that would get no value all the same. It is only advice.
-    async fn warn_of_unapproved(&self, grants: &[&SecretGrant], cx: &mut Context<'_>) {
-        let mut nodes = self.client.nodes().await.unwrap_or_default();
+    fn warn_of_unapproved(&self, grants: &[&SecretGrant], mut nodes: Vec<NodeInfo>, cx: &mut Context<'_>) {
         nodes.retain(|node| node.needs_approval && (self.name == GLOBAL || node.subcluster == self.name));
         nodes.retain(|node| grants.iter().any(|grant| grant.covers(&node.name, &node.groups)));
         let pools: BTreeSet<&String> = nodes.iter().filter_map(|node| Some(&node.pool.as_ref()?.name)).collect();
@@ -115,6 +117,17 @@ impl Repository {
                 with_commas(&names),
                 names.join(" ")
             ));
+        }
+    }
+}
+
+/// A grant may name a service that is yet to be declared, so only a name close to a known one gets a warning.
+fn warn_of_misspelt(grants: &[&SecretGrant], nodes: &[NodeInfo], cx: &mut Context<'_>) {
+    let known: BTreeSet<&str> = nodes.iter().flat_map(|node| node.services.keys()).map(String::as_str).collect();
+    let granted: BTreeSet<&str> = grants.iter().flat_map(|grant| &grant.services).map(String::as_str).collect();
+    for name in granted.difference(&known) {
+        if let Some(meant) = nearest(name, known.iter().copied()) {
+            cx.ui.warning(format!("no node has the service {name}; did you mean {meant}?"));
         }
     }
 }

@@ -85,6 +85,9 @@ fn sources(args: &Args) -> Result<Vec<(&str, Option<&str>)>, CommandError> {
     let mut sources = Vec::new();
     for word in &args.secrets {
         let (name, file) = word.split_once('=').unwrap_or((word, "-"));
+        if name.contains('/') {
+            return Err(CommandError::usage("a secret's name cannot be a path", "write NAME=FILE, without a space"));
+        }
         sources.push((name, (file != "-").then_some(file)));
     }
     super::check_names(sources.iter().map(|(name, _)| *name))?;

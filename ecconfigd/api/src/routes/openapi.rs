@@ -129,7 +129,7 @@ fn texts() -> Vec<(&'static [&'static str], Value)> {
         (&["AuditEntry.time"], json!({ "format": "date-time" })),
         (&["LoginCodeRequest.host"], pattern("^[A-Za-z0-9._-]{1,64}$")),
         (&["LoginCodeRequest.ttl"], pattern(DURATION)),
-        (&["LoginPollRequest.token"], json!({ "format": "password" })),
+        (&["JoinNameRequest.token", "LoginPollRequest.token"], json!({ "format": "password" })),
         (&["PoolEnrollRequest.token"], json!({ "format": "password" })),
         (&["PoolTokenRequest.subcluster"], pattern(SUBCLUSTER)),
         (&["PoolTokenRequest.remove_after", "PoolTokenRequest.ttl"], pattern(DURATION)),

@@ -122,7 +122,9 @@ fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
 fn unheard(facts: &Facts, node: &NodeFacts, health: NodeHealth, why: &str) -> Found {
     let name = node.name();
     let heard = node.agent.heard().map_or_else(|| "at least 30s".to_owned(), |ago| ago.to_string());
-    let silent = Found::new(&codes::NODE_SILENT, format!("agent is silent for {heard}{why}")).on(name);
+    // The last report does not say why the node is silent.
+    let earlier = if why.is_empty() { String::new() } else { format!("; before that{why}") };
+    let silent = Found::new(&codes::NODE_SILENT, format!("agent is silent for {heard}{earlier}")).on(name);
     let id = silent.id();
     if health == NodeHealth::Unknown && !facts.recorded.iter().any(|record| record.id == id) {
         return Found::new(&codes::NODE_UNKNOWN, format!("it is not known how the agent is doing{why}")).on(name);
