@@ -13,7 +13,7 @@ serve_releases() {
       open my $file, "<", "www/$name" or next;
       print $client "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: ", -s $file, "\r\n\r\n";
       select undef, undef, undef, 0.05 while -e "stall";
-      print $client <$file>;
+      print {$client} readline $file;
     }' "${WWW:-127.0.0.1:0}" &
   echo $! > www/pid
   eventually 'test -s www/port'

@@ -166,6 +166,7 @@ impl World {
         let has_crashed = self.attempt(false, crashes);
         while let Some(pause) = self.agent.pause(self.now.instant).filter(|pause| !pause.is_zero()) {
             self.pass(pause);
+            self.agent.retry_blocked();
             self.attempt(false, 0);
         }
         self.check_state()?;
