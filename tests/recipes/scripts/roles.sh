@@ -44,6 +44,7 @@ password_follows_its_secret() {
   as notes "$first"; not as notes second-value
 
   # A rollback changes it back.
+  echo 'timeout = "10s"' >> services.toml
   echo "verify = ['sh', '-c', '! PGPASSWORD=broken-value psql -w -h 127.0.0.1 -U notes -c select']" >> services.toml; accept
   not secret notes-db broken-value; said 'verify of db failed'
   as notes "$first"
@@ -78,11 +79,11 @@ password_follows_its_secret() {
 }
 
 existing_role_waits_for_consent() {
-  sed -i '/^existing/d; 1i existing = "keep"' /etc/eccluster/agent.toml; systemctl restart eccfg-agent
   sql "create role notes login password 'own-value'; create role same login password 'same-value'"
   secret notes-db new-value "${grant[@]}"; secret same same-value "${grant[@]}"
   mkdir -p "postgresql/$version/main/conf.d"; echo 'work_mem = 8MB' > "postgresql/$version/main/conf.d/app.conf"
   declares; accept
+  echo 'existing = "keep"' > /etc/eccluster/agent.toml; systemctl restart eccfg-agent
   declares 'roles.same = { secret = "same" }'; accept_quietly
 
   declares 'roles.same = { secret = "same" }' "${notes[@]}"; not commit
