@@ -3,6 +3,9 @@
 //! It is no [`DocumentKind`](super::DocumentKind), because repositories from before cluster version 3 may have files of
 //! this name that belong to other programs.
 
+#[doc(hidden)]
+pub mod variables;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -26,6 +29,9 @@ const MAINTENANCE_TIMEOUT: HumanDuration = HumanDuration::from_secs(3600);
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
+    /// [`variables`] reads it from each layer.
+    #[serde(rename = "variables")]
+    _variables: Option<bool>,
     service: Option<BTreeMap<String, RawService>>,
     metrics: Option<Metrics>,
     maintenance: Option<RawMaintenance>,
@@ -94,6 +100,7 @@ pub fn check_source(path: &str, data: &[u8]) -> Result<(), Findings> {
     let mut document = Document::parse(path, data)?;
     let anchor = Location { file: document.file.clone(), at: Position::START };
     if path.split_once('/').is_some_and(|(_, name)| name == FILE) {
+        variables::remove_templates(&mut document.root);
         return decode::check_layer::<Raw>(&document.root, &anchor).into_result(());
     }
     let mut findings = Findings::new();
@@ -109,12 +116,23 @@ pub fn check_source(path: &str, data: &[u8]) -> Result<(), Findings> {
 }
 
 impl NodeServices {
-    /// `systems` are the names of the node's operating system, for which recipes have keys of their own.
+    /// `systems` are the names of the node's operating system, for which recipes have keys of their own. Only a plan
+    /// renders the strings of a file with `variables = true`.
     pub fn load(files: &dyn Files, layers: &SearchPath, systems: &[String]) -> Result<Self, ConfError> {
-        let merged = effective::document(files, layers, FILE)?;
+        Self::resolve(&effective::document(files, layers, FILE)?, files, layers, systems)
+    }
+
+    /// The same for a merged document. The layers have its recipes.
+    #[doc(hidden)]
+    pub fn resolve(
+        merged: &Effective,
+        files: &dyn Files,
+        layers: &SearchPath,
+        systems: &[String],
+    ) -> Result<Self, ConfError> {
         let raw: Raw = merged.decode()?;
         let written = raw.service.unwrap_or_default();
-        let mut document = as_agent_toml(&merged, &written)?;
+        let mut document = as_agent_toml(merged, &written)?;
         recipes::complete_for(&mut document, &recipes_of(files, layers)?, systems)?;
         control_by_default(&mut document);
         let cluster = Cluster::default();
@@ -123,7 +141,7 @@ impl NodeServices {
         let agent = resolved.map_err(|findings| with_names(findings, &written))?;
         let pairs = written.into_iter().zip(agent.services);
         let entries = pairs.map(|((name, written), service)| (name, Entry { service, written })).collect();
-        let maintenance = raw.maintenance.map(|raw| resolve_maintenance(raw, &merged)).transpose()?;
+        let maintenance = raw.maintenance.map(|raw| resolve_maintenance(raw, merged)).transpose()?;
         Ok(Self { entries, metrics: raw.metrics.unwrap_or_default(), maintenance })
     }
 

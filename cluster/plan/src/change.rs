@@ -41,7 +41,7 @@ pub struct Change<'a> {
     /// Most changes touch nothing, and need no former plan.
     before: OnceCell<Result<Planner<'a>, PlanError>>,
     changed: &'a BTreeSet<String>,
-    /// Whether nodes may have other layers or other services.
+    /// Whether nodes may have other layers or other services, apart from what variables do.
     may_redeclare: bool,
     touched: RefCell<HashMap<SharedDirectory, Rc<Names>>>,
 }
@@ -81,12 +81,17 @@ impl<'a> Change<'a> {
         let mut scope = self.touched(&after)?;
         let mut daemons = self.touched_daemons(&after.tree);
         let reads_working_copy = after.services.iter().any(|service| !service.declared.paths.is_empty());
-        if !self.may_redeclare && !reads_working_copy && scope.is_empty() && daemons.is_empty() {
+        let may_redeclare = self.may_redeclare || first_changed(&after.variable_inputs, self.changed).is_some();
+        if !may_redeclare && !reads_working_copy && scope.is_empty() && daemons.is_empty() {
             return Ok(PlanDiff::default());
         }
 
         let former_planner = self.before()?;
         let before = former_planner.node(spec);
+        // Without a worker, both sides would have the reported services, and look the same.
+        if let Some(error @ PlanError::NoWorker { .. }) = after.mistake.as_ref().or(before.mistake.as_ref()) {
+            return Err(error.clone());
+        }
         let has_other_layers = before.tree.layers != after.tree.layers;
         for (node, other) in [(&before, &after), (&after, &before)] {
             for service in &node.services {
@@ -98,7 +103,7 @@ impl<'a> Change<'a> {
         if has_other_layers {
             daemons = DAEMONS.to_vec();
         }
-        if self.may_redeclare {
+        if may_redeclare {
             scope.add_declared_paths(&after.services);
         }
         scope.add_neighbours(&[before.services.as_slice(), &after.services].concat());
@@ -183,6 +188,11 @@ pub(crate) fn changed_names(
 
 fn is_list_of_cidr(path: &str) -> bool {
     path.split_once('/').is_some_and(|(_, name)| name.starts_with("cidr/"))
+}
+
+/// Returns the first of a node's inputs that is among the changed paths.
+pub(crate) fn first_changed<'p>(inputs: &'p [String], changed: &BTreeSet<String>) -> Option<&'p str> {
+    inputs.iter().find(|path| changed.contains(*path)).map(String::as_str)
 }
 
 /// Whether a change of these paths may give nodes other layers or other services.

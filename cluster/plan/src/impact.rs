@@ -25,7 +25,7 @@ pub struct Impact {
 impl<'a> Change<'a> {
     pub fn impact_on(&self, spec: &NodeSpec) -> Result<Impact, FilesError> {
         let diff = self.diff_or_whole(spec)?;
-        let tree = self.after().node(spec).tree;
+        let tree = self.after().tree(&spec.name, &spec.subcluster);
         let mut daemons = BTreeSet::new();
         for kind in [DocumentKind::Duravip, DocumentKind::Logd] {
             if self.reconfigures(kind, &diff, spec, &tree) {
@@ -42,7 +42,7 @@ impl<'a> Change<'a> {
 
     /// Whether a changed file is in one of a node's layers.
     pub fn is_in_layers(&self, spec: &NodeSpec) -> bool {
-        let tree = self.after().node(spec).tree;
+        let tree = self.after().tree(&spec.name, &spec.subcluster);
         self.changed().iter().any(|path| is_in_layers(&tree, path))
     }
 
@@ -53,7 +53,7 @@ impl<'a> Change<'a> {
         if !has_other_document && !may_have_other_members {
             return false;
         }
-        has_work(kind, spec, after) || self.before().is_ok_and(|before| has_work(kind, spec, &before.node(spec).tree))
+        has_work(kind, spec, after) || self.before().is_ok_and(|before| has_work(kind, spec, &before.tree(&spec.name, &spec.subcluster)))
     }
 }
 

@@ -21,6 +21,8 @@ pub struct Plan<'a> {
     pub settings: Settings,
     /// Why `services.toml` cannot be used. The node then keeps the services that it has reported.
     pub mistake: Option<PlanError>,
+    /// The paths that can change `services.toml` through variables, whether or not they exist. Empty if it has no templates.
+    pub variable_inputs: Vec<String>,
 }
 
 /// The tables of `services.toml` that belong to no service.

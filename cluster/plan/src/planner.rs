@@ -27,7 +27,7 @@ pub struct Planner<'a> {
     /// See [`Planner::with_templates`].
     templates: Option<&'a BTreeSet<String>>,
     renderer: Renderer<'a>,
-    catalog: Catalog<'a>,
+    pub(crate) catalog: Catalog<'a>,
     /// The services of each document that the catalog has loaded, by the document's address. The catalog keeps it alive.
     converted: RefCell<HashMap<*const NodeServices, Vec<Rc<Service>>>>,
 }
@@ -37,7 +37,9 @@ pub(crate) struct Node<'a> {
     pub(crate) tree: Rc<NodeTree<'a>>,
     pub(crate) services: Vec<Rc<Service>>,
     settings: Settings,
-    mistake: Option<PlanError>,
+    pub(crate) mistake: Option<PlanError>,
+    /// See [`Plan::variable_inputs`].
+    pub(crate) variable_inputs: Vec<String>,
 }
 
 /// The part of a plan that is made.
@@ -111,6 +113,14 @@ impl<'a> Planner<'a> {
         self.node(spec).services
     }
 
+    /// Returns [`Plan::variable_inputs`] without rendering anything.
+    pub fn variable_inputs(&self, spec: &NodeSpec) -> Vec<String> {
+        if spec.declarations.systems.is_none() {
+            return Vec::new();
+        }
+        self.catalog.variable_inputs_in(&self.tree(&spec.name, &spec.subcluster))
+    }
+
     /// Returns the directories in which a node looks files up.
     pub fn layers(&self, node: &str) -> SearchPath {
         SearchPath::of_node(node, self.renderer.conf().cluster().groups_of(node))
@@ -157,12 +167,13 @@ impl<'a> Planner<'a> {
     pub(crate) fn node(&self, spec: &NodeSpec) -> Node<'a> {
         let tree = self.tree(&spec.name, &spec.subcluster);
         let reported = &spec.declarations.services;
-        let mut node = Node { tree, services: Vec::new(), settings: Settings::default(), mistake: None };
+        let mut node = Node { tree, services: Vec::new(), settings: Settings::default(), mistake: None, variable_inputs: Vec::new() };
         let mut document = None;
         if let Some(systems) = &spec.declarations.systems {
-            match self.catalog.services_in(&node.tree.layers, systems) {
+            node.variable_inputs = self.catalog.variable_inputs_in(&node.tree);
+            match self.catalog.services_in(&node.tree, systems) {
                 Ok(loaded) => document = Some(loaded),
-                Err(error) => node.mistake = Some(error.into()),
+                Err(error) => node.mistake = Some(error),
             }
         }
         for declared in reported {
@@ -188,7 +199,7 @@ impl<'a> Planner<'a> {
     }
 
     pub(crate) fn plan_part(&self, node: Node<'a>, part: &Part<'_>) -> Plan<'a> {
-        let Node { tree, services, settings, mistake } = node;
+        let Node { tree, services, settings, mistake, variable_inputs } = node;
         let mut plans = Vec::new();
         for service in services {
             let files = self.files_of(&tree, &service, part);
@@ -196,7 +207,7 @@ impl<'a> Planner<'a> {
         }
         conflicts::refuse(&mut plans);
         let daemons = part.daemons.iter().map(|kind| DaemonPlan { kind: *kind, tree: Rc::clone(&tree) }).collect();
-        Plan { layers: Some(tree.layers.clone()), services: plans, daemons, settings, mistake }
+        Plan { layers: Some(tree.layers.clone()), services: plans, daemons, settings, mistake, variable_inputs }
     }
 
     fn files_of(

@@ -8,13 +8,13 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
-use crate::change::SharedDirectory;
+use crate::change::{SharedDirectory, may_redeclare};
 use crate::error::unless_mistake;
 use crate::gate::GLOBAL;
 use crate::tree::{NodeTree, name_in_layer};
 use crate::{CLUSTER_FILE, Comparison, NodeSpec, Planner};
-use cluster_documents::{FileKind, Files, FilesError};
-use cluster_templates::{FILE_RULES, Renderer, rendered_name};
+use cluster_documents::{FileKind, Files, FilesError, services};
+use cluster_templates::{FILE_RULES, RULES_FILE, Renderer, rendered_name};
 
 /// What an author may learn from the templates that a change affects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +37,8 @@ pub fn check_reading(comparison: Comparison<'_>, may_read: &dyn Fn(&str) -> bool
     let Some(planner) = unless_mistake(Planner::new(comparison.after))? else { return Ok(Reading::Outcome) };
     let affected = affected_templates(comparison, &planner)?;
     let expressions = changed_expressions(comparison)?;
-    if affected.is_empty() && !expressions.paths.iter().any(|path| is_evaluated(path)) {
+    let declarations = affected_declarations(comparison, &planner);
+    if affected.is_empty() && declarations.is_empty() && !expressions.paths.iter().any(|path| is_evaluated(path)) {
         return Ok(Reading::Everything);
     }
 
@@ -46,7 +47,7 @@ pub fn check_reading(comparison: Comparison<'_>, may_read: &dyn Fn(&str) -> bool
         // Every account may list the nodes, which is what `node` and `nodes` show of `cluster.toml`.
         hidden.remove(CLUSTER_FILE);
     }
-    let case = Case { comparison, planner, affected, expressions: expressions.paths, hidden };
+    let case = Case { comparison, planner, affected, declarations, expressions: expressions.paths, hidden };
     Ok(case.verdict())
 }
 
@@ -55,6 +56,8 @@ struct Case<'a> {
     comparison: Comparison<'a>,
     planner: Planner<'a>,
     affected: Vec<Affected<'a>>,
+    /// See [`affected_declarations`].
+    declarations: BTreeSet<BTreeSet<String>>,
     /// The changed files that have expressions.
     expressions: Vec<String>,
     /// The files that the author may not read.
@@ -64,7 +67,7 @@ struct Case<'a> {
 impl Case<'_> {
     fn verdict(&self) -> Reading {
         let leak = self.leaking_template().or_else(|| self.leaking_part()).or_else(|| self.leaking_value());
-        match leak {
+        match leak.or_else(|| self.leaking_declaration()) {
             Some(path) => Reading::Refused(path.clone()),
             None if self.errors_may_quote_hidden() => Reading::Outcome,
             None => Reading::Everything,
@@ -121,9 +124,16 @@ impl Case<'_> {
         None
     }
 
+    /// A changed expression must not be part of a `services.toml` that has a hidden input.
+    fn leaking_declaration(&self) -> Option<&String> {
+        let mut with_hidden = self.declarations.iter().filter(|inputs| !inputs.is_disjoint(&self.hidden));
+        with_hidden.find_map(|inputs| self.expressions.iter().find(|path| inputs.contains(*path)))
+    }
+
     /// An error can quote its template and all inputs of that template.
     fn errors_may_quote_hidden(&self) -> bool {
         self.affected.iter().any(|template| self.hidden.contains(&template.path) || template.may_read(&self.hidden))
+            || self.declarations.iter().any(|inputs| !inputs.is_disjoint(&self.hidden))
     }
 
     /// Renders a template for these nodes, and returns the hidden files that it reads.
@@ -202,6 +212,24 @@ fn affected_templates<'a>(comparison: Comparison<'a>, planner: &Planner<'a>) -> 
         }
     }
     Ok(affected)
+}
+
+/// Returns the inputs of each node's `services.toml` that has variables, and that the change may affect.
+fn affected_declarations(comparison: Comparison<'_>, planner: &Planner<'_>) -> BTreeSet<BTreeSet<String>> {
+    let mut affected = BTreeSet::new();
+    for spec in comparison.nodes {
+        let mut inputs = BTreeSet::from_iter(planner.variable_inputs(spec));
+        if inputs.is_empty() {
+            continue;
+        }
+        inputs.extend(planner.layers(&spec.name).layers_of(services::FILE));
+        if may_redeclare(comparison.changed) || !inputs.is_disjoint(comparison.changed) {
+            // No expression can show their text.
+            inputs.retain(|path| path != RULES_FILE && path != CLUSTER_FILE);
+            affected.insert(inputs);
+        }
+    }
+    affected
 }
 
 /// Returns the audiences of all directories that nodes install before or after the change.
@@ -315,7 +343,7 @@ impl Files for Watched<'_> {
 mod tests {
     use cluster_api::spec::DeclaredService;
     use cluster_documents::MemoryFiles;
-    use cluster_templates::{ANSIBLE_RULES, RULES_FILE};
+    use cluster_templates::ANSIBLE_RULES;
 
     use super::*;
 

@@ -11,6 +11,7 @@
 
 mod addresses;
 mod ansible;
+mod declarations;
 mod engine;
 pub mod facts;
 mod file_rules;
@@ -324,6 +325,8 @@ impl<'a> Renderer<'a> {
                 String::new()
             }
             Work::Parse(path) => self.parse_here(path).map(|()| String::new())?,
+            Work::RenderDeclared(texts) => serde_json::json!(self.render_declared_here(texts)?).to_string(),
+            Work::ParseDeclared(texts) => self.parse_declared_here(texts).map(|()| String::new())?,
             Work::Job(..) => unreachable!("a worker passes jobs to its handler"),
             Work::Names(rule) => serde_json::json!(self.evaluate_names(rule)?).to_string(),
             Work::Scan(path, role) => serde_json::json!(self.evaluate_scan(path, *role)?).to_string(),

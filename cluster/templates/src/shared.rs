@@ -14,6 +14,7 @@ use indexmap::IndexMap;
 use minijinja::Value;
 use minijinja::value::Serde;
 
+use super::ansible::Snippet;
 use super::ansible::variables::{Host, Hosts, Layer, Parsed, Variables};
 use super::engine::Engine;
 use super::inputs::{Input, Loaded, Used, arriving, is_visible, nodes_of, value_of};
@@ -23,6 +24,7 @@ use super::secrets::Rewriter;
 use super::worker::Session;
 use super::{Dialect, FILE_RULES, Rule, Rules, VARIABLES, YAML_VARIABLES, ansible, facts, rendered_name};
 use cluster_documents::schema::cluster::Node;
+use cluster_documents::services::variables::Rendered;
 use cluster_documents::{
     ConfError, DocumentKind, EffectiveFile, FileKind, Files, FilesError, Finding, Findings, NodeConf, SearchPath,
     effective,
@@ -34,6 +36,9 @@ pub(super) type Identity = Rc<[String]>;
 type Outcome = Result<(), Finding>;
 /// The outcomes of a template by the identities of its inputs, for each set of inputs that renderings used.
 type Outcomes = Vec<(Used, HashMap<Vec<Identity>, Outcome>)>;
+
+/// The results of a `services.toml`, by its templates and the files of their variables.
+type Declared = HashMap<(Vec<Snippet>, Identity), Rc<[Rendered]>>;
 
 /// Values that are made once.
 pub(super) struct Cache<K, V>(RefCell<HashMap<K, V>>);
@@ -81,6 +86,8 @@ pub(super) struct Shared<'a> {
     documents: RefCell<HashMap<(String, Identity), Loaded>>,
     /// By path.
     outcomes: RefCell<HashMap<String, Outcomes>>,
+    /// Only results that do not depend on the node itself.
+    pub declared: RefCell<Declared>,
     /// With workers, these render, and keep the documents and outcomes.
     pub session: Option<Session>,
     /// The templates that have exceeded a limit of a worker. They are not checked for further nodes, each of which
@@ -110,6 +117,7 @@ impl<'a> Shared<'a> {
             references: RefCell::default(),
             documents: RefCell::default(),
             outcomes: RefCell::default(),
+            declared: RefCell::default(),
             session: Session::new(),
             exceeded: RefCell::default(),
         }

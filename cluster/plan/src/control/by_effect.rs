@@ -14,7 +14,7 @@ use super::data::{DataNames, is_inert};
 use super::documents::controlled_effect;
 use super::working_copy::ReadPaths;
 use super::{Verdict, never_lists};
-use crate::change::declares_services;
+use crate::change::{declares_services, first_changed};
 use crate::diff::GuestFile;
 use crate::error::unless_mistake;
 use crate::gate::FIREWALL_LISTS;
@@ -28,7 +28,8 @@ use crate::{
 pub type Rule = fn(&Judge<'_>, &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError>;
 
 /// The first rule that objects decides.
-pub const RULES: [Rule; 8] = [
+pub const RULES: [Rule; 9] = [
+    variables_can_be_judged,
     declarations_stay,
     read_files_of_commands_stay,
     installed_files_of_commands_stay,
@@ -62,6 +63,12 @@ pub fn judge(rules: &[Rule], comparison: Comparison<'_>, deadline: Instant) -> R
     let Some(change) = unless_mistake(comparison.change())? else { return Ok(without_plans(first)) };
     let judge = Judge::new(comparison, change, deadline);
     for node in comparison.nodes {
+        if judge.is_out_of_time()
+            && let Some(file) = first_changed(&judge.change.after().variable_inputs(node), comparison.changed)
+        {
+            let case = Case { spec: node, diff: &PlanDiff::default() };
+            return Ok(case.doubts(services::FILE, file, OUT_OF_TIME));
+        }
         for spec in judge.views_of(node) {
             let Some(diff) = unless_mistake(judge.change.diff(&spec))? else { return Ok(without_plans(node)) };
             for rule in rules {
@@ -80,7 +87,17 @@ fn without_plans(node: &NodeSpec) -> Verdict<Effect> {
     Verdict::NeedsControl(Effect { node: node.name.clone(), service: "agent".into(), file, doubt: Some(FAILS) })
 }
 
-/// A declaration has commands. So no service of `services.toml` may come, go or change in any key.
+/// While a node's `services.toml` has a mistake, no comparison shows what a variable will do after its correction.
+fn variables_can_be_judged(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError> {
+    let PlanDiff { before, after, .. } = case.diff;
+    let has_mistake = before.mistake.is_some() || after.mistake.is_some();
+    Ok(match first_changed(&after.variable_inputs, judge.comparison.changed) {
+        Some(file) if has_mistake => case.doubts(services::FILE, file, FAILS),
+        _ => Verdict::Free,
+    })
+}
+
+/// A declaration has commands. So no service of `services.toml` may come, go or change in any key, also by a variable.
 pub fn declarations_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError> {
     let redeclared = case.diff.services().into_iter().find(ServiceDiff::is_redeclared);
     let service = match redeclared {
@@ -88,9 +105,11 @@ pub fn declarations_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdi
         None if case.diff.has_other_settings() => services::FILE,
         None => return Ok(Verdict::Free),
     };
-    // If no declaration has changed, the node's groups have.
-    let source = judge.comparison.changed.iter().find(|path| declares_services(path));
-    Ok(case.differs(service, source.map_or(CLUSTER_FILE, String::as_str)))
+    // If neither a declaration nor a variable has changed, the node's groups have.
+    let changed = judge.comparison.changed;
+    let source = changed.iter().find(|path| declares_services(path)).map(String::as_str);
+    let variables = first_changed(&case.diff.after.variable_inputs, changed);
+    Ok(case.differs(service, source.or(variables).unwrap_or(CLUSTER_FILE)))
 }
 
 /// A service that can run commands must find the same files in the working copy, apart from its data. That includes the

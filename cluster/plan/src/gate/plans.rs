@@ -17,7 +17,7 @@ use super::essential;
 use super::nodes::in_repo;
 use super::rendered::RenderedSyntax;
 use super::{Collector, Context, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRepo};
-use crate::change::may_redeclare;
+use crate::change::{first_changed, may_redeclare};
 use crate::error::unless_mistake;
 use crate::listing::Listings;
 use crate::tree::below;
@@ -195,6 +195,13 @@ impl<'a> Checker<'a> {
     fn check_lists(&mut self, change: &Change<'a>, spec: &'a NodeSpec) -> Result<Vec<Template<'a>>, FilesError> {
         let mut templates = Vec::new();
         let diff = change.diff_or_whole(spec)?;
+        // `services.rs` has checked a document without variables.
+        let variable_inputs = &diff.after.variable_inputs;
+        if let Some(error) = diff.after.mistake.as_ref().filter(|_| !variable_inputs.is_empty()) {
+            self.add(&spec.name, error.findings()?.clone(), diff.before.mistake.as_ref())?;
+        }
+        let may_be_redeclared =
+            self.meanwhile.as_ref().is_some_and(|paths| first_changed(variable_inputs, paths).is_some());
         for service in diff.services() {
             if let Some(error) = service.error() {
                 self.add(&spec.name, error.findings()?.clone(), service.known_error())?;
@@ -209,7 +216,7 @@ impl<'a> Checker<'a> {
                 let Some(after) = after.filter(|file| file.key.usage == Usage::Installed && file.is_template()) else {
                     continue;
                 };
-                if self.meanwhile.as_ref().is_none_or(|paths| may_be_affected(&after, paths)) {
+                if may_be_redeclared || self.meanwhile.as_ref().is_none_or(|paths| may_be_affected(&after, paths)) {
                     templates.push(Template { after, before: before.filter(|file| file.is_template()) });
                 }
             }

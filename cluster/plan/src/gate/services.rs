@@ -2,6 +2,9 @@
 //!
 //! Every node counts, since any may become managed. A file that was no valid declaration before may belong to another
 //! program, so its mistakes are notes.
+//!
+//! Non-goal: rendering a document with variables. Only managed nodes need values for those, so [`plans`](super::plans)
+//! checks the result.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +13,13 @@ use super::plans::{changed_paths, former_of};
 use super::{Collector, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRepo};
 use crate::CLUSTER_FILE;
 use crate::services::Catalog;
+use crate::tree::name_in_layer;
 use cluster_api::version::Feature;
 use cluster_documents::schema::since;
-use cluster_documents::services::{RECIPES, check_source, is_source};
+use cluster_documents::services::variables::Written;
+use cluster_documents::services::{FILE, RECIPES, check_source, is_source};
 use cluster_documents::{ConfError, Document, FileKind, Findings, MemoryFiles, Mounted, conf};
+use cluster_templates::{Renderer, rendered_name};
 
 /// The gate does not know a node's system. A document passes if it is complete on one of these.
 const SYSTEMS: [&str; 2] = ["debian", "fedora"];
@@ -29,6 +35,9 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
         let mut checker = Checker { proposal, subcluster, files: &files, former: &former, collector: &mut *collector };
         let mut layers = BTreeSet::new();
         for path in &changed {
+            if name_in_layer(path).and_then(rendered_name) == Some(FILE) {
+                checker.template(path)?;
+            }
             if let Some((layer, _)) = path.split_once('/').filter(|(_, name)| is_source(name)) {
                 checker.file(path)?;
                 layers.insert(layer);
@@ -55,6 +64,16 @@ impl Checker<'_> {
         self.proposal.version.version >= Feature::Plans.version()
     }
 
+    /// No node reads `services.toml.j2`, so renaming the document to that would remove all its services.
+    fn template(&mut self, path: &str) -> Result<(), FilesError> {
+        if self.is_supported() && self.files.kind(path)?.is_some() && self.former.kind(path)?.is_none() {
+            let finding = Finding::whole(path, format!("{FILE} cannot be a template, and no node would read this file"));
+            let hint = format!("call it {FILE}, and write `variables = true` in its first line");
+            self.collector.add(in_repo(self.subcluster, finding.with_hint(hint)));
+        }
+        Ok(())
+    }
+
     fn file(&mut self, path: &str) -> Result<(), FilesError> {
         if let Some(FileKind::Link(_)) = self.files.kind(path)? {
             self.note(Finding::whole(path, "managed nodes do not follow this link"));
@@ -68,6 +87,9 @@ impl Checker<'_> {
         let former = read(self.former, path)?;
         let mut findings = check_source(path, &data).err().unwrap_or_default();
         findings.extend(self.too_new(path, &data)?);
+        if findings.is_empty() {
+            findings.extend(self.invalid_templates(path, &data)?);
+        }
         let is_empty = |data: &[u8]| Document::parse(path, data).is_ok_and(|parsed| parsed.root == Default::default());
         if is_empty(&data) && former.as_ref().is_some_and(|former| !is_empty(former)) {
             let finding = Finding::whole(path, "the document has no entries left");
@@ -78,6 +100,18 @@ impl Checker<'_> {
             if is_foreign { self.note(finding) } else { self.collector.add(in_repo(self.subcluster, finding)) }
         }
         Ok(())
+    }
+
+    fn invalid_templates(&self, path: &str, data: &[u8]) -> Result<Findings, FilesError> {
+        let Ok(document) = Document::parse(path, data) else { return Ok(Findings::new()) };
+        let templates = Written::of_layer(document).templates;
+        // An invalid `cluster.toml` is reported with the documents.
+        let Ok(renderer) = Renderer::new(self.files, "", None) else { return Ok(Findings::new()) };
+        match renderer.parse_declared(&templates) {
+            Err(ConfError::Refused(findings)) => Ok(findings),
+            Err(ConfError::Files(error)) => Err(error),
+            _ => Ok(Findings::new()),
+        }
     }
 
     fn too_new(&self, path: &str, data: &[u8]) -> Result<Findings, FilesError> {
@@ -139,6 +173,9 @@ fn read(files: &dyn Files, path: &str) -> Result<Option<Vec<u8>>, FilesError> {
 
 fn mistakes(catalog: &Catalog<'_>, node: &str) -> Result<Vec<Finding>, FilesError> {
     let mut found = Vec::new();
+    if catalog.variable_inputs(node).is_ok_and(|inputs| !inputs.is_empty()) {
+        return Ok(found);
+    }
     for system in SYSTEMS.into_iter().rev() {
         match catalog.services(node, &[system.to_owned()]) {
             Err(ConfError::Refused(findings)) => found = findings.into_iter().collect(),

@@ -6,6 +6,7 @@
 //! Invariant: what cannot give Ansible's result is refused. Non-goals: lookups, randomness and the clock. The engine
 //! counts no steps here, so only a worker bounds the time.
 
+pub(super) mod confined;
 mod deferred;
 mod library;
 mod python;
@@ -150,6 +151,8 @@ pub(super) enum Subject<'a> {
     Template,
     Text(&'a Snippet),
     Expression(&'a Snippet),
+    /// A text of `services.toml`, which is [`confined`].
+    Declared(&'a Snippet),
 }
 
 impl Engine {
@@ -202,6 +205,15 @@ impl Engine {
         }
     }
 
+    /// Checks the syntax of a value of a document.
+    pub fn parse_value(&self, snippet: &Snippet) -> Result<(), Box<Finding>> {
+        let form = Form::Value { obeys_header: self.edition >= Edition::Third };
+        match self.store.translate(&snippet.text, &snippet.text, form).1.mistake() {
+            Some((_, message)) => Err(snippet.finding(message).into()),
+            None => Ok(()),
+        }
+    }
+
     /// Evaluates the template at `path`, or something on behalf of that file.
     pub fn evaluate(
         &self,
@@ -216,6 +228,7 @@ impl Engine {
             path: path.to_owned(),
             item: item.cloned(),
             is_template: matches!(subject, Subject::Template),
+            is_confined: matches!(subject, Subject::Declared(_)),
             shown: Mutex::default(),
             memory: Mutex::default(),
             result: Mutex::default(),
@@ -237,6 +250,8 @@ struct Rendering {
     item: Option<Value>,
     /// False for a file name and a condition, which may print no secret.
     is_template: bool,
+    /// It and its variables see only what [`confined`] allows.
+    is_confined: bool,
     /// For each variable that is being evaluated, the values with secrets that it has printed.
     shown: Mutex<Vec<Vec<Value>>>,
     memory: Mutex<scope::Memory>,
@@ -266,7 +281,7 @@ impl Rendering {
         let obeys_header = *edition >= Edition::Third;
         let (name, translation) = match subject {
             Subject::Template => store.translate(&self.path, &store.text(&self.path), Form::Template),
-            Subject::Text(snippet) => store.translate(&snippet.text, &snippet.text, Form::Value { obeys_header }),
+            Subject::Text(snippet) | Subject::Declared(snippet) => store.translate(&snippet.text, &snippet.text, Form::Value { obeys_header }),
             Subject::Expression(snippet) => store.translate(&snippet.text, &snippet.text, Form::Expression),
         };
         let render = || environment.get_template(&name)?.render(scope::root(self, host));
@@ -275,7 +290,7 @@ impl Rendering {
             (Ok(_), Some(misuse)) => {
                 let finding = match subject {
                     Subject::Template => Finding::whole(&self.path, misuse.message()),
-                    Subject::Text(snippet) | Subject::Expression(snippet) => snippet.finding(misuse.message()),
+                    Subject::Text(snippet) | Subject::Expression(snippet) | Subject::Declared(snippet) => snippet.finding(misuse.message()),
                 };
                 Err(Failure { finding: finding.into(), is_undefined: false })
             }
@@ -295,6 +310,9 @@ impl Rendering {
             of_variable.push(value);
             return Ok(secrets::MARKER.into());
         }
+        if self.is_confined {
+            return Err(python::error(confined::NO_SECRET));
+        }
         if !self.is_template {
             return Err(python::error(Misuse::Read.message()));
         }
@@ -309,7 +327,7 @@ impl Rendering {
         }
         let finding = |message: String| match subject {
             Subject::Template => Finding::at(id_of(name), at, message),
-            Subject::Text(snippet) | Subject::Expression(snippet) => snippet.finding(message),
+            Subject::Text(snippet) | Subject::Expression(snippet) | Subject::Declared(snippet) => snippet.finding(message),
         };
         let expression = expression.split_whitespace().collect::<Vec<_>>().join(" ");
         match error.kind() {

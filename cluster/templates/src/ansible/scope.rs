@@ -17,7 +17,7 @@ use super::source::is_template;
 use super::translate::INTERNAL;
 use super::variables::{Host, Parsed, Variables};
 use super::yaml::Vault;
-use super::{Rendering, Snippet, Subject, without_layer};
+use super::{Rendering, Snippet, Subject, confined, without_layer};
 use cluster_api::sync::locked;
 use cluster_documents::Finding;
 
@@ -184,6 +184,7 @@ impl Names {
     fn get(&self, name: &str) -> Result<Option<Value>> {
         let inputs = &self.rendering.inputs;
         match (self.view, name) {
+            (View::Root, "hostvars" | "nodes" | "vips") if self.rendering.is_confined => Err(confined::other_nodes(name)),
             (View::Facts, "ansible_local") => self.fact("local"),
             (View::Facts, _) => self.fact(name)?.map_or_else(|| self.missing_fact(name), |fact| Ok(Some(fact))),
             (View::Hosts, _) => self.host_named(name),
@@ -224,7 +225,8 @@ impl Names {
     }
 
     fn node(&self) -> Value {
-        self.host.as_ref().map_or_else(|| self.rendering.inputs.node(), |host| host.node.clone())
+        let node = self.host.as_ref().map_or_else(|| self.rendering.inputs.node(), |host| host.node.clone());
+        if self.rendering.is_confined { confined::node(&node) } else { node }
     }
 
     fn variables(&self) -> Result<Variables> {
@@ -232,7 +234,9 @@ impl Names {
     }
 
     fn facts(&self) -> Result<Option<Value>> {
-        self.valid(self.host.as_ref().map_or_else(|| self.rendering.inputs.facts(), |host| Ok(host.facts.clone()))?)
+        let parsed = self.host.as_ref().map_or_else(|| self.rendering.inputs.facts(), |host| Ok(host.facts.clone()))?;
+        let facts = self.valid(parsed)?;
+        Ok(if self.rendering.is_confined { facts.as_ref().map(confined::facts) } else { facts })
     }
 
     fn valid<T>(&self, parsed: Parsed<T>) -> Result<T> {
@@ -246,6 +250,9 @@ impl Names {
     }
 
     fn inventory(&self, name: &str) -> Result<Option<Value>> {
+        if self.rendering.is_confined && (name == "groups" || PLAY_HOSTS.contains(&name)) {
+            return Err(confined::other_nodes(name));
+        }
         Ok(Some(match name {
             "inventory_hostname" => self.node().get_attr("name")?,
             "inventory_hostname_short" => self.node().get_attr("name")?.to_string().split('.').next().into(),
@@ -272,6 +279,9 @@ impl Names {
 
     /// Refuses a fact that Ansible would have, so that no `default` takes its place unnoticed.
     fn missing_fact(&self, name: &str) -> Result<Option<Value>> {
+        if self.rendering.is_confined && confined::is_hidden_fact(name) {
+            return Err(confined::hidden_fact(name));
+        }
         if facts::is_left_out(name) {
             return Err(error(format!(
                 "the fact {name} is not collected; set ansible_{name} in a layer of vars.yml, and use that name"

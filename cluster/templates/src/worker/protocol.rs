@@ -8,6 +8,7 @@ use std::io::{self, BufRead, Read as _, Write};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::ansible::Snippet;
 use crate::reads::Role;
 use crate::{Item, Rule};
 use cluster_api::SecretBytes;
@@ -34,6 +35,10 @@ pub(crate) enum Work {
     Scan(String, Role),
     /// Only a mistake in the syntax is of interest.
     Parse(String),
+    /// The strings of a node's `services.toml`.
+    RenderDeclared(Vec<Snippet>),
+    /// Only a mistake in their syntax is of interest.
+    ParseDeclared(Vec<Snippet>),
     /// A request for the worker's [`JobHandler`](super::JobHandler), behind the file that it is about.
     Job(String, String),
 }
@@ -45,6 +50,9 @@ impl Work {
             Self::Render(path, _) | Self::Reveal(path, ..) | Self::Scan(path, _) => vec![path],
             Self::Parse(path) | Self::Job(path, _) => vec![path],
             Self::Check(templates) => templates.iter().map(|(path, _)| path.as_str()).collect(),
+            Self::RenderDeclared(texts) | Self::ParseDeclared(texts) => {
+                texts.iter().take(1).map(|text| text.file.as_str()).collect()
+            }
             Self::Names(rule) => vec![&rule.key.file],
         }
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::managed::{Clearance, UnreviewedFile};
-use cluster_documents::{ConfError, Files};
+use cluster_documents::{ConfError, Files, services};
 use cluster_plan::CLUSTER_FILE;
 use cluster_plan::Service;
 use cluster_plan::inputs::Inputs;
@@ -112,10 +112,26 @@ impl Case<'_> {
             used.extend(unjudged.get(CLUSTER_FILE).filter(|_| depends_on_groups).cloned());
             found.extend(used.into_iter().map(|path| (path, Some(service.name.clone()))));
         }
+        found.extend(self.planted_variables(&catalog)?);
+        found.sort();
+        found.dedup();
         // Its lines must not gain authority when `eccfg service accept` adds others.
         let list = format!("{node}/{}", accepted::FILE);
         if !found.is_empty() && self.is_unapproved(files, &list) {
             found.push((list, None));
+        }
+        Ok(found)
+    }
+
+    /// Returns the files of variables whose changes were not judged for a declaration that has templates.
+    fn planted_variables(&self, catalog: &Catalog<'_>) -> std::result::Result<Vec<(String, Option<String>)>, ConfError> {
+        let node = self.node.name.as_str();
+        let inputs = catalog.variable_inputs(node)?;
+        let mut found = Vec::new();
+        for service in catalog.written(node)?.services_with_templates() {
+            let name = service.as_deref().unwrap_or(services::FILE);
+            let unjudged = self.unjudged(VettingRecord::fingerprint_of_declaration(name));
+            found.extend(inputs.iter().filter(|path| unjudged.contains(*path)).map(|path| (path.clone(), service.clone())));
         }
         Ok(found)
     }

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::{MemoryFiles, Mounted, SearchPath, conf};
+use cluster_api::spec::{DeclaredBy, NodeSpec};
+use cluster_documents::{MemoryFiles, Mounted, SearchPath, conf, services};
 use repos::{Change, Oid};
 
 use super::build::BatchBuilder;
@@ -38,6 +39,7 @@ impl BatchBuilder {
         let files = Mounted { subcluster: MemoryFiles::default(), global };
         let cluster = needs_groups.then(|| conf::read_cluster(&files).ok()).flatten().unwrap_or_default();
         let mut fingerprints = BTreeMap::new();
+        let mut of_declarations = BTreeMap::new();
         let nodes = self.view.specs(repo);
         for node in &nodes {
             let layers = SearchPath::of_node(&node.name, cluster.groups_of(&node.name));
@@ -49,8 +51,22 @@ impl BatchBuilder {
                     }
                 }
             }
+            for name in declared_names(node) {
+                let fingerprint =
+                    *of_declarations.entry(name).or_insert_with(|| VettingRecord::fingerprint_of_declaration(name));
+                for (_, judged) in services.iter_mut().filter(|(layer, _)| layers.directories().contains(layer)) {
+                    judged.insert(fingerprint);
+                }
+            }
         }
         let controlled = with.iter().take(MAX_CONTROLLED).map(|change| change.path.to_string()).collect();
         Some(vetted(VettingRecord { services, controlled }))
     }
+}
+
+/// Returns the services that `services.toml` declares on a node. The document's own name stands for its other tables.
+fn declared_names(node: &NodeSpec) -> impl Iterator<Item = &str> {
+    let declared = node.declarations.services.iter().filter(|service| service.origin == DeclaredBy::Repository);
+    let other_tables = node.declarations.systems.is_some().then_some(services::FILE);
+    declared.map(|service| service.name.as_str()).chain(other_tables)
 }

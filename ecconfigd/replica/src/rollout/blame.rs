@@ -304,6 +304,9 @@ impl Case<'_> {
                 return Ok(true);
             };
             for node in self.view.specs(subcluster) {
+                if planner.variable_inputs(&node).iter().any(|input| paths.contains(input)) {
+                    return Ok(true);
+                }
                 for service in planner.services(&node).iter().filter(|service| service.declared.runs_commands) {
                     if !inputs.controlled(&node.name, &service.declared, paths).is_ok_and(|used| used.is_empty()) {
                         return Ok(true);
