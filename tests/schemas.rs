@@ -87,7 +87,7 @@ fn services_schema_agrees_with_the_gate() {
         schema: serde_json::from_str(SERVICES).unwrap(),
         gate: |data| services::check_source("default/services.toml", data),
     };
-    assert_eq!(comparison.compare(&comparison.schema, "", ""), 9);
+    assert_eq!(comparison.compare(&comparison.schema, "", ""), 12);
     let recipes = comparison.schema.pointer("/properties/service/additionalProperties/properties/use/examples");
     assert_eq!(recipes, Some(&json!(Recipes::default().names().unwrap())));
 }
@@ -146,6 +146,7 @@ fn services_schema_has_the_defaults_of_the_code() {
                 "install": [{ "from": "web", "to": "/etc/web" }],
                 "users": [{ "name": "web" }],
                 "directories": [{ "path": "/srv/web" }],
+                "fetch": [{ "url": "https://example.com/web", "sha256": "a".repeat(64), "to": "/opt/web" }],
                 "setup": [{ "run": ["true"], "creates": "/srv/web/key" }],
             } },
             "metrics": {},
@@ -157,7 +158,7 @@ fn services_schema_has_the_defaults_of_the_code() {
             format!("{:?} {:?} {:?}", services.entries["web"].service, services.metrics, services.maintenance)
         },
     };
-    assert_eq!(defaults.compare(&serde_json::from_str(SERVICES).unwrap(), ""), 23);
+    assert_eq!(defaults.compare(&serde_json::from_str(SERVICES).unwrap(), ""), 28);
 }
 
 #[test]

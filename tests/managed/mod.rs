@@ -115,6 +115,9 @@ stories! {
     trial_checks_new_services_and_installs_nothing,
     declarations_and_their_inputs_need_control,
     planted_files_wait_for_acceptance,
+    variables_change_declarations_only_with_control,
+    planted_variables_wait_for_acceptance,
+    new_node_sends_facts_that_declarations_need,
     #[ignore = "release tier"]
     acceptance_covers_later_rings,
     ring_gets_a_witness_for_a_declaration,

@@ -162,6 +162,56 @@ planted_files_wait_for_acceptance() {
   has reviewed < a/jobs/job
 }
 
+variables_change_declarations_only_with_control() {
+  server; add_dev
+  node a --managed; node b --managed; node c
+  put default/app/conf one
+  put default/vars.yml 'word: first'
+  put default/services.toml "variables = true\n[service.app]\n$(keys app '{{ node.name }}' '{{ word }}')" --wait
+  reloaded a first; reloaded b first
+  has one < b/app/conf
+
+  put a/vars.yml 'word: second' --wait
+  reloaded a second; reloaded b
+  fails as_dev put a/vars.yml 'word: planted' | has 'it changes what the service app on a gets from default:a/vars.yml'
+  as_dev put a/vars.yml 'word: second\nunused: 1' --wait
+  fails put default/vars.yml 'other: 1' | has 'default/services.toml:4:23: word is undefined (node b)'
+  # The servers have judged that change for this service, so the next declaration needs no acceptance.
+  put a/services.toml "[service.app]\nreload = ['sh', '-c', 'echo {{third}} >> $D/a/steps']" --wait
+  reloaded a '{{third}}'; reloaded b
+}
+
+planted_variables_wait_for_acceptance() {
+  server; add_dev
+  put default/app/conf one
+  put default/vars.yml 'word: usual'
+  put default/services.toml "variables = true\n[service.app]\nruns_commands = false\n$(keys app '{{ node.name }}' '{{ word }}')"
+  node b --managed
+  as_dev put a/vars.yml 'word: planted'
+  enroll a --managed; agent a
+  eventually 'eccfg service list 2>&1 | has "without control: a/vars.yml"'
+  reloaded a
+  eccfg service accept a
+  is a healthy
+  reloaded a planted
+
+  # The same for a later service.
+  as_dev put b/vars.yml 'job: planted' --wait
+  put default/jobs/job one
+  fails put b/services.toml "variables = true\n[service.jobs]\n$(keys jobs b '{{ job }}')" --wait | has 'control: b/vars.yml'
+  reloaded b usual
+  put b/vars.yml 'job: reviewed' --wait
+  reloaded b reviewed
+}
+
+new_node_sends_facts_that_declarations_need() {
+  server
+  put default/app/conf one
+  put default/services.toml "variables = true\n[service.app]\n$(keys app a '{{ ansible_architecture }}')"
+  node a --managed
+  reloaded a "$(uname -m)"
+}
+
 acceptance_covers_later_rings() {
   server; add_dev
   node a --managed; node b --managed

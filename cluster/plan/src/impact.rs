@@ -53,7 +53,8 @@ impl<'a> Change<'a> {
         if !has_other_document && !may_have_other_members {
             return false;
         }
-        has_work(kind, spec, after) || self.before().is_ok_and(|before| has_work(kind, spec, &before.tree(&spec.name, &spec.subcluster)))
+        has_work(kind, spec, after)
+            || self.before().is_ok_and(|before| has_work(kind, spec, &before.tree(&spec.name, &spec.subcluster)))
     }
 }
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use cluster_api::spec::{DeclaredBy, InstalledDirectory};
 use cluster_documents::services::NodeServices;
 use cluster_documents::{DocumentKind, Files, FilesError, SearchPath};
-use cluster_templates::{LayerFile, Renderer};
+use cluster_templates::{LayerFile, Renderer, facts};
 
 use crate::daemons::DAEMONS;
 use crate::listing::{Listings, is_shared};
@@ -67,8 +67,8 @@ impl<'a> Planner<'a> {
             listings: Listings::default(),
             patterns: Patterns::default(),
             templates: None,
+            catalog: Catalog::with(files, Some(renderer.for_node("", "default"))),
             renderer,
-            catalog: Catalog::new(files),
             converted: RefCell::default(),
         }
     }
@@ -121,6 +121,12 @@ impl<'a> Planner<'a> {
         self.catalog.variable_inputs_in(&self.tree(&spec.name, &spec.subcluster))
     }
 
+    /// Whether the tree has no facts of a node, and the node's `services.toml` has variables and a mistake.
+    pub fn may_lack_facts(&self, spec: &NodeSpec) -> bool {
+        let has_no_facts = matches!(self.files.kind(&format!("{}/{}", spec.name, facts::FILE)), Ok(None));
+        has_no_facts && !self.variable_inputs(spec).is_empty() && self.node(spec).mistake.is_some()
+    }
+
     /// Returns the directories in which a node looks files up.
     pub fn layers(&self, node: &str) -> SearchPath {
         SearchPath::of_node(node, self.renderer.conf().cluster().groups_of(node))
@@ -167,7 +173,13 @@ impl<'a> Planner<'a> {
     pub(crate) fn node(&self, spec: &NodeSpec) -> Node<'a> {
         let tree = self.tree(&spec.name, &spec.subcluster);
         let reported = &spec.declarations.services;
-        let mut node = Node { tree, services: Vec::new(), settings: Settings::default(), mistake: None, variable_inputs: Vec::new() };
+        let mut node = Node {
+            tree,
+            services: Vec::new(),
+            settings: Settings::default(),
+            mistake: None,
+            variable_inputs: Vec::new(),
+        };
         let mut document = None;
         if let Some(systems) = &spec.declarations.systems {
             node.variable_inputs = self.catalog.variable_inputs_in(&node.tree);

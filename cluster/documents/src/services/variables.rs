@@ -146,11 +146,13 @@ fn replace_templates(table: &mut Table, replace: &mut Replace<'_>) {
 fn replace_in(item: &mut Item, replace: &mut Replace<'_>) {
     let location = item.value_location();
     match &mut item.value {
-        Value::String(text) if has_tags(text) => match replace(Template { location, text: text.clone() }) {
-            Some(Rendered::Text(result)) => *text = result,
-            Some(Rendered::List(results)) => item.value = list_at(&location, results),
-            None => {}
-        },
+        Value::String(text) if has_tags(text) => {
+            match replace(Template { location: location.clone(), text: text.clone() }) {
+                Some(Rendered::Text(result)) => *text = result,
+                Some(Rendered::List(results)) => item.value = list_at(&location, results),
+                None => {}
+            }
+        }
         Value::Table(table) => replace_templates(table, replace),
         Value::Array(items) => {
             for mut element in std::mem::take(items) {
@@ -168,6 +170,7 @@ fn replace_in(item: &mut Item, replace: &mut Replace<'_>) {
 
 fn list_at(location: &Location, texts: Vec<String>) -> Value {
     let Location { file, at } = location;
-    let items = texts.into_iter().map(|text| Item { file: file.clone(), key_at: *at, at: *at, value: Value::String(text) });
+    let items =
+        texts.into_iter().map(|text| Item { file: file.clone(), key_at: *at, at: *at, value: Value::String(text) });
     Value::Array(items.collect())
 }

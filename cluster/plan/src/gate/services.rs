@@ -67,7 +67,8 @@ impl Checker<'_> {
     /// No node reads `services.toml.j2`, so renaming the document to that would remove all its services.
     fn template(&mut self, path: &str) -> Result<(), FilesError> {
         if self.is_supported() && self.files.kind(path)?.is_some() && self.former.kind(path)?.is_none() {
-            let finding = Finding::whole(path, format!("{FILE} cannot be a template, and no node would read this file"));
+            let finding =
+                Finding::whole(path, format!("{FILE} cannot be a template, and no node would read this file"));
             let hint = format!("call it {FILE}, and write `variables = true` in its first line");
             self.collector.add(in_repo(self.subcluster, finding.with_hint(hint)));
         }

@@ -4,7 +4,7 @@
 
 pub mod accepted;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
@@ -20,8 +20,8 @@ use crate::{CLUSTER_FILE, PlanError};
 /// one, and nodes that are not managed cost nothing.
 pub struct Catalog<'a> {
     files: &'a dyn Files,
-    /// Made for the first node that is asked for by its name.
-    renderer: OnceCell<Renderer<'a>>,
+    /// `None` if `cluster.toml` cannot be used.
+    renderer: Option<Renderer<'a>>,
     /// By layer.
     sources: RefCell<HashMap<String, Vec<String>>>,
     /// By sources.
@@ -39,13 +39,11 @@ struct Key {
 
 impl<'a> Catalog<'a> {
     pub fn new(files: &'a dyn Files) -> Self {
-        Self {
-            files,
-            renderer: OnceCell::new(),
-            sources: RefCell::default(),
-            written: RefCell::default(),
-            loaded: RefCell::default(),
-        }
+        Self::with(files, Renderer::new(files, "", None).ok())
+    }
+
+    pub(crate) fn with(files: &'a dyn Files, renderer: Option<Renderer<'a>>) -> Self {
+        Self { files, renderer, sources: RefCell::default(), written: RefCell::default(), loaded: RefCell::default() }
     }
 
     pub fn layers(&self, node: &str) -> Result<SearchPath, ConfError> {
@@ -123,15 +121,12 @@ impl<'a> Catalog<'a> {
     }
 
     fn tree(&self, node: &str) -> Result<Rc<NodeTree<'a>>, ConfError> {
-        let first = match self.renderer.get() {
-            Some(known) => known,
-            None => {
-                let made = Renderer::new(self.files, "", None)?;
-                self.renderer.get_or_init(|| made)
-            }
+        let renderer = match &self.renderer {
+            // No declaration depends on the subcluster.
+            Some(first) => first.for_node(node, "default"),
+            None => Renderer::new(self.files, node, None)?,
         };
-        // No declaration depends on the subcluster.
-        Ok(NodeTree::new(self.files, first.for_node(node, "default")))
+        Ok(NodeTree::new(self.files, renderer))
     }
 }
 

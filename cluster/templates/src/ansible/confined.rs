@@ -16,7 +16,8 @@ const FACTS: [&str; 6] = [
     "os_family",
 ];
 
-pub(super) const NO_SECRET: &str = "services.toml cannot contain a secret; install it as a file, or name it in a key `secret`";
+pub(super) const NO_SECRET: &str =
+    "services.toml cannot contain a secret; install it as a file, or name it in a key `secret`";
 
 /// Returns the visible part of the variable `node`.
 pub(super) fn node(whole: &Value) -> Value {

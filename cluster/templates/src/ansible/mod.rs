@@ -281,7 +281,9 @@ impl Rendering {
         let obeys_header = *edition >= Edition::Third;
         let (name, translation) = match subject {
             Subject::Template => store.translate(&self.path, &store.text(&self.path), Form::Template),
-            Subject::Text(snippet) | Subject::Declared(snippet) => store.translate(&snippet.text, &snippet.text, Form::Value { obeys_header }),
+            Subject::Text(snippet) | Subject::Declared(snippet) => {
+                store.translate(&snippet.text, &snippet.text, Form::Value { obeys_header })
+            }
             Subject::Expression(snippet) => store.translate(&snippet.text, &snippet.text, Form::Expression),
         };
         let render = || environment.get_template(&name)?.render(scope::root(self, host));
@@ -290,7 +292,9 @@ impl Rendering {
             (Ok(_), Some(misuse)) => {
                 let finding = match subject {
                     Subject::Template => Finding::whole(&self.path, misuse.message()),
-                    Subject::Text(snippet) | Subject::Expression(snippet) | Subject::Declared(snippet) => snippet.finding(misuse.message()),
+                    Subject::Text(snippet) | Subject::Expression(snippet) | Subject::Declared(snippet) => {
+                        snippet.finding(misuse.message())
+                    }
                 };
                 Err(Failure { finding: finding.into(), is_undefined: false })
             }
@@ -327,7 +331,9 @@ impl Rendering {
         }
         let finding = |message: String| match subject {
             Subject::Template => Finding::at(id_of(name), at, message),
-            Subject::Text(snippet) | Subject::Expression(snippet) | Subject::Declared(snippet) => snippet.finding(message),
+            Subject::Text(snippet) | Subject::Expression(snippet) | Subject::Declared(snippet) => {
+                snippet.finding(message)
+            }
         };
         let expression = expression.split_whitespace().collect::<Vec<_>>().join(" ");
         match error.kind() {

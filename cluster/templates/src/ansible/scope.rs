@@ -184,7 +184,9 @@ impl Names {
     fn get(&self, name: &str) -> Result<Option<Value>> {
         let inputs = &self.rendering.inputs;
         match (self.view, name) {
-            (View::Root, "hostvars" | "nodes" | "vips") if self.rendering.is_confined => Err(confined::other_nodes(name)),
+            (View::Root, "hostvars" | "nodes" | "vips") if self.rendering.is_confined => {
+                Err(confined::other_nodes(name))
+            }
             (View::Facts, "ansible_local") => self.fact("local"),
             (View::Facts, _) => self.fact(name)?.map_or_else(|| self.missing_fact(name), |fact| Ok(Some(fact))),
             (View::Hosts, _) => self.host_named(name),

@@ -9,7 +9,7 @@ use cluster_api::error::Chain;
 use cluster_api::managed::{ClearanceRequest, FirstFacts};
 use cluster_api::sync::blocking;
 use cluster_documents::recipes::system;
-use cluster_plan::{Change, PlanError};
+use cluster_plan::{Change, PlanError, Planner};
 use eccfg_agent_core::work::queries::Query;
 use eccfg_agent_core::{Entry, Event, Heads, NodeRevisions};
 use eccfg_base::update::{self, UpdateError};
@@ -46,6 +46,7 @@ impl Effects {
                 servers.clearance(&self.tree.node, &request).await.map_err(UpdateError::Server)?.into()
             }
             Query::Acknowledgement(serial) => Event::Answer(servers.acknowledge(&self.reporter, serial).await),
+            Query::LacksFacts(heads) => Event::Answer(self.lacks_facts(heads).await?),
             Query::SendFacts => Event::Answer(self.send_facts(servers).await?),
         })
     }
@@ -100,6 +101,17 @@ impl Effects {
             Ok(names)
         };
         blocking(compare).await.map_err(UpdateError::Died)?
+    }
+
+    /// A tree that cannot be read lacks none. The update reports that when it reads the plan.
+    async fn lacks_facts(&self, heads: Heads) -> Result<bool, UpdaterError> {
+        let spec = self.spec();
+        let tree = self.tree.clone();
+        let examine = move || {
+            let Ok(files) = tree.files_at(&heads) else { return false };
+            Planner::new(&files).is_ok_and(|planner| planner.may_lack_facts(&spec))
+        };
+        Ok(blocking(examine).await.map_err(UpdateError::Died)?)
     }
 
     /// Returns true if the servers have made a revision of them.

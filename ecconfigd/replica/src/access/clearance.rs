@@ -124,14 +124,19 @@ impl Case<'_> {
     }
 
     /// Returns the files of variables whose changes were not judged for a declaration that has templates.
-    fn planted_variables(&self, catalog: &Catalog<'_>) -> std::result::Result<Vec<(String, Option<String>)>, ConfError> {
+    fn planted_variables(
+        &self,
+        catalog: &Catalog<'_>,
+    ) -> std::result::Result<Vec<(String, Option<String>)>, ConfError> {
         let node = self.node.name.as_str();
         let inputs = catalog.variable_inputs(node)?;
         let mut found = Vec::new();
         for service in catalog.written(node)?.services_with_templates() {
             let name = service.as_deref().unwrap_or(services::FILE);
             let unjudged = self.unjudged(VettingRecord::fingerprint_of_declaration(name));
-            found.extend(inputs.iter().filter(|path| unjudged.contains(*path)).map(|path| (path.clone(), service.clone())));
+            found.extend(
+                inputs.iter().filter(|path| unjudged.contains(*path)).map(|path| (path.clone(), service.clone())),
+            );
         }
         Ok(found)
     }

@@ -477,7 +477,7 @@ fn answer(query: Query, servers: Servers<'_>) -> Event {
         },
         Query::Clearance(_) => Clearance { unreviewed: Vec::new(), is_final: true }.into(),
         Query::Acknowledgement(_) => Event::Answer(true),
-        Query::SendFacts => Event::Answer(false),
+        Query::LacksFacts(_) | Query::SendFacts => Event::Answer(false),
     }
 }
 

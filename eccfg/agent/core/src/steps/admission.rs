@@ -102,6 +102,15 @@ fn uses_new_files(cx: &Context<'_>, name: &str, is_all_new: bool) -> bool {
     is_all_new || before.declaration != after.declaration || before.sources != after.sources || !has_same_blocks
 }
 
+/// A `services.toml` that uses facts has no plan without them, so a new node cannot install its prerequisites first.
+pub(super) fn send_facts_for_variables(cx: &mut Context<'_>) -> Vec<Step> {
+    if !cx.memory.settings.is_managed || cx.ledger.footprint.has_sent_facts {
+        return Vec::new();
+    }
+    let query = Query::LacksFacts(cx.run.transition.to.revisions.clone());
+    vec![Step::of_node(query).then(|cx, lacks_facts: bool| if lacks_facts { send_facts(cx) } else { Vec::new() })]
+}
+
 /// It follows the prerequisites, which may add facts.
 pub(super) fn send_facts(cx: &mut Context<'_>) -> Vec<Step> {
     if !cx.memory.settings.is_managed || cx.ledger.footprint.has_sent_facts {

@@ -69,6 +69,7 @@ const UPDATE: &[Phase] = &[
     admission::report_fetch,
     plans::read_from,
     admission::check_out_early,
+    admission::send_facts_for_variables,
     plans::read_to,
     admission::ask_for_clearance,
     last_file::guard_plan,

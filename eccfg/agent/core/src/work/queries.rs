@@ -24,6 +24,8 @@ pub enum Query {
     Clearance(Heads),
     /// Waits until the servers have stored a report about the target with this serial. Answer: whether they have.
     Acknowledgement(u64),
+    /// Answer: whether these revisions have no facts of the node, and its `services.toml` may fail for that.
+    LacksFacts(Heads),
     /// Sends the node's first facts. Answer: whether the servers have made a revision of them.
     SendFacts,
 }
