@@ -2,6 +2,7 @@
 
 mod bounds;
 mod commits;
+mod downloads;
 mod limited;
 mod previews;
 mod programs;

@@ -23,6 +23,7 @@ mod conflicts;
 pub mod control;
 pub mod daemons;
 mod diff;
+pub mod download_secrets;
 pub mod editions;
 mod error;
 mod file;

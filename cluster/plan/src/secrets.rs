@@ -11,7 +11,7 @@ use cluster_documents::{Files, FilesError, Finding, secrets};
 use cluster_templates::{LayerFile, PlannedContent};
 
 use crate::error::unless_mistake;
-use crate::{Comparison, FileDiff, Names, NodeSpec, PlanError, PlannedFile, Planner, Usage};
+use crate::{Comparison, FileDiff, Names, NodeSpec, PlanError, PlannedFile, Planner, Usage, download_secrets};
 
 /// A file of a plan that has secrets.
 #[derive(Debug, PartialEq, Eq)]
@@ -141,6 +141,12 @@ fn unless_lasting_mistake<T>(path: &str, result: Result<T, PlanError>) -> Result
 /// Returns the uses of secrets that a change makes and no grant allows. Nodes are left out after the deadline: the
 /// servers would not give them the value either.
 pub fn ungranted(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Finding>, FilesError> {
+    let mut findings = ungranted_in_files(comparison, deadline)?;
+    findings.extend(download_secrets::newly_refused(comparison, deadline)?);
+    Ok(findings)
+}
+
+fn ungranted_in_files(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Finding>, FilesError> {
     if comparison.nodes.iter().all(|node| node.declarations.is_empty()) {
         return Ok(Vec::new());
     }

@@ -8,6 +8,7 @@ use cluster_api::report::{Partial, Report};
 use cluster_api::{ReportState, SecretInfo, SecretUse};
 use cluster_documents::secrets::Reference;
 use cluster_plan::Planner;
+use cluster_plan::download_secrets::DownloadSecret;
 use cluster_plan::secrets::SecretSearch;
 
 use super::Secrets;
@@ -187,6 +188,14 @@ impl Secrets<'_> {
                         };
                         (SecretId::of(subcluster, secret), used)
                     }));
+                }
+            }
+            for download in planner.download_secrets(&spec).unwrap_or_default() {
+                let DownloadSecret { service, file, granted: Ok(secret), .. } = download else { continue };
+                if services.include(&service) {
+                    let version = secret.version.clone();
+                    let used = SecretUse { node: node.to_owned(), service, file, version, approved };
+                    found.push((SecretId::of(subcluster, &secret), used));
                 }
             }
         }

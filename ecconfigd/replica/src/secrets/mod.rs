@@ -15,8 +15,8 @@ mod planned;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use cluster_api::{SecretBytes, SecretFetch};
-use cluster_documents::NodeConf;
 use cluster_documents::secrets::VERSION_DIGITS;
+use cluster_documents::{NodeConf, services};
 use x509_parser::pem::Pem;
 
 pub(crate) use self::planned::PlannedSecrets;
@@ -189,7 +189,11 @@ impl Secrets<'_> {
         }
         let target = self.core.watches().target(node)?;
         let files = rollout::files(&self.core.view(), &record.subcluster, &target.record.repos)?;
-        let used = self.core.memory::<PlannedSecrets>().of(&record, &target.record.repos, from, &files)?;
+        let used = if from == services::FILE {
+            planned::of_downloads(self.core.view().spec(&record), service, &files)?
+        } else {
+            self.core.memory::<PlannedSecrets>().of(&record, &target.record.repos, from, &files)?
+        };
         let Some(secret) = used.get(name).filter(|secret| secret.version == *version) else {
             return Err(Error::Forbidden(format!(
                 "the target of {node} does not use this version of the secret {name}"

@@ -17,6 +17,8 @@ use crate::rollout::Heads;
 /// Directories of nodes whose secrets are remembered. With one more, all are forgotten.
 const REMEMBERED: usize = 1024;
 
+const ASSUMED_SYSTEM: &str = "debian";
+
 /// By name.
 type Used = Arc<BTreeMap<String, Reference>>;
 
@@ -46,6 +48,18 @@ impl PlannedSecrets {
         known.insert(key, Arc::clone(&used));
         Ok(used)
     }
+}
+
+/// Returns the granted secrets of a service's downloads. Blocks.
+pub(super) fn of_downloads(reported: NodeSpec, service: &str, files: &dyn Files) -> Result<Used> {
+    // A new node may ask before its first report is stored. The systems only choose among the keys of a recipe.
+    let systems = reported.declarations.systems.clone().unwrap_or_else(|| vec![ASSUMED_SYSTEM.to_owned()]);
+    let declarations = Declarations { services: Vec::new(), systems: Some(systems) };
+    let spec = NodeSpec::new(&reported.name, &reported.subcluster, declarations);
+    let planner = Planner::on_node(files, &spec.name, Some(&spec.subcluster)).map_err(Error::internal)?;
+    let all = planner.download_secrets(&spec).map_err(Error::internal)?;
+    let own = all.into_iter().filter(|used| used.service == service);
+    Ok(Arc::new(own.filter_map(|used| Some((used.name, used.granted.ok()?))).collect()))
 }
 
 fn plan(node: &NodeRecord, from: &str, files: &dyn Files) -> Result<BTreeMap<String, Reference>> {
