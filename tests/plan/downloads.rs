@@ -49,13 +49,13 @@ fn secret_that_was_missing_before_refuses_nothing() {
 }
 
 #[test]
-fn new_token_is_fetched_and_changes_no_service() {
+fn new_token_counts_and_changes_no_service() {
     let commit = changing(&[(TOKEN, &GRANTED.replace("aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb"))]);
     assert!(commit.affected("n1").is_empty());
     let planner = Planner::new(&commit.after).unwrap();
-    assert_eq!(planner.download_secret(&managed("n1"), "app", "token").unwrap().version, "bbbbbbbbbbbbbbbb");
-    assert!(planner.download_secret(&managed("n1"), "db", "token").is_err());
-    assert!(planner.download_secret(&managed("n3"), "app", "token").is_err());
+    let version_on = |node| Some(planner.download_secrets(&managed(node)).unwrap().remove(0).granted.ok()?.version);
+    assert_eq!(version_on("n1").as_deref(), Some("bbbbbbbbbbbbbbbb"));
+    assert_eq!(version_on("n3"), None);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn preview_of_an_upgrade_names_its_migration() {
     for key in ["sha256 = \"bbbb", "secret = \"token\"", "user = \"app\"", "before_reload = true", "on_change = true"] {
         assert!(text.contains(key), "{key}: {text}");
     }
-    assert_eq!(preview.items[0].remarks, ["runs \"migrate\" for app, whose effects a revert does not undo"]);
+    assert_eq!(preview.items[0].remarks, ["runs \"migrate\" for app unless this is a revert, and its effects stay"]);
 
     let mirror = document("a").replace("example.com", "example.org");
     assert!(changing(&[(SERVICES, &mirror)]).preview("n1").items[0].remarks.is_empty());

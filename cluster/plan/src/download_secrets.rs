@@ -1,13 +1,12 @@
-//! The secrets that the entries of `fetch` name. The gate, the servers and the agent all ask here whether a node may have one.
+//! The secrets that the entries of `fetch` name. The gate and the servers ask here whether a node may have one.
 //!
 //! Non-goal: a version in the plan. The checksum names a download's content, so a new token changes no service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use cluster_api::SecretFetch;
 use cluster_documents::secrets::{self, Reference};
-use cluster_documents::{FilesError, Finding, KeyPath, services};
+use cluster_documents::{FilesError, Finding, KeyPath};
 
 use crate::change::{first_changed, may_redeclare};
 use crate::error::unless_mistake;
@@ -48,14 +47,6 @@ impl Planner<'_> {
             }
         }
         Ok(found)
-    }
-
-    /// Returns the request with which a node gets the secret of a download from the servers.
-    pub fn download_secret(&self, spec: &NodeSpec, service: &str, name: &str) -> Result<SecretFetch, PlanError> {
-        let used = self.download_secrets(spec)?.into_iter().find(|used| used.service == service && used.name == name);
-        let unused = || Finding::whole(services::FILE, format!("no download of {service} has the secret {name}"));
-        let Reference { name, version, .. } = used.ok_or_else(unused)?.granted?;
-        Ok(SecretFetch { name, version, service: service.to_owned(), from: services::FILE.to_owned() })
     }
 }
 

@@ -1,5 +1,7 @@
 //! What stays on a machine after a service is removed, and what no revert can undo.
 
+use std::collections::BTreeSet;
+
 use cluster_documents::schema::agent;
 use cluster_documents::schema::prerequisites::OnRemoval;
 
@@ -26,8 +28,26 @@ pub(super) fn remark(diff: ServiceDiff<'_, '_>) -> Option<String> {
     let mut added = lasting(after);
     added.retain(|one| !former.contains(one));
     let gift = (!added.is_empty()).then(|| format!("gives {name} what a revert cannot undo: {}", added.join(", ")));
-    let remarks: Vec<String> = gift.into_iter().chain(changed_removals(before, after)).collect();
+    let remarks: Vec<String> =
+        gift.into_iter().chain(repeated_migrations(before, after)).chain(changed_removals(before, after)).collect();
     (!remarks.is_empty()).then(|| remarks.join(". It "))
+}
+
+/// Names the migrations that run again because a download changes. A new command counts as [`lasting`].
+fn repeated_migrations(before: Option<&agent::Service>, after: &agent::Service) -> Vec<String> {
+    let Some(before) = before.filter(|before| checksums(before) != checksums(after)) else { return Vec::new() };
+    let mut remarks = Vec::new();
+    for setup in after.prerequisites.setup.iter().filter(|setup| setup.on_change) {
+        if before.prerequisites.setup.iter().any(|former| former.run == setup.run) {
+            let command = setup.run.join(" ");
+            remarks.push(format!("runs {command:?} for {} unless this is a revert, and its effects stay", after.name));
+        }
+    }
+    remarks
+}
+
+fn checksums(service: &agent::Service) -> BTreeSet<&str> {
+    service.prerequisites.fetch.iter().map(|download| download.sha256.as_str()).collect()
 }
 
 fn changed_removals(before: Option<&agent::Service>, after: &agent::Service) -> Vec<String> {
