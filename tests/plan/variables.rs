@@ -245,3 +245,15 @@ fn only_a_new_services_template_is_refused() {
         assert_eq!(Commit::new(&[(TEMPLATE, text)], &[changes]).refusal(), "", "{changes:?}");
     }
 }
+
+#[test]
+fn generated_files_have_the_rendered_values() {
+    let keys = "use = 'postgresql'\nroles.notes = { secret = \"{{ name | default('pw') }}\" }";
+    let other = (".secrets/other.ref.toml", "version = 'bbbbbbbbbbbbbbbb'\nservices = ['app']\ngroups = ['all']");
+    let commit = changing(keys, &[other, ("n1/vars.yml", "name: other")]);
+    assert_eq!(commit.refusal(), "");
+    let expected = Content::File { data: b"<secret other@bbbbbbbbbbbbbbbb>".to_vec(), executable: false };
+    let preview = commit.preview("n1");
+    assert!(preview.items.iter().any(|item| item.after.as_ref() == Some(&expected)), "{preview:?}");
+    assert!(commit.affected("n2").is_empty());
+}

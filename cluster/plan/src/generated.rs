@@ -8,7 +8,7 @@ use std::rc::Rc;
 use cluster_api::spec::InstalledDirectory;
 use cluster_documents::schema::databases::{self, GENERATED, Generated};
 use cluster_documents::secrets::Reference;
-use cluster_documents::{ConfError, Effective, FileKind, Finding, effective, services};
+use cluster_documents::{Effective, FileKind, Finding, services};
 use cluster_templates::{LayerFile, PlannedContent};
 
 use crate::tree::NodeTree;
@@ -54,7 +54,7 @@ pub(crate) fn files<'a>(
     tree: &Rc<NodeTree<'a>>,
     directory: &InstalledDirectory,
 ) -> Result<Vec<PlannedFile<'a>>, PlanError> {
-    let document = written(tree)?;
+    let document = crate::services::rendered(tree)?;
     let service = directory.from.strip_prefix(GENERATED).unwrap_or_default();
     let destination = directory.destination.clone().map(Rc::new);
     let mut files = Vec::new();
@@ -66,11 +66,6 @@ pub(crate) fn files<'a>(
         files.push(file);
     }
     Ok(files)
-}
-
-/// Returns the node's `services.toml`.
-fn written(tree: &NodeTree<'_>) -> Result<Effective, PlanError> {
-    Ok(effective::document(tree.files, &tree.layers, services::FILE).map_err(ConfError::from)?)
 }
 
 fn content(tree: &NodeTree<'_>, document: &Effective, generated: Generated) -> Result<Content, PlanError> {

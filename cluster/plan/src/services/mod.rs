@@ -131,7 +131,6 @@ impl<'a> Catalog<'a> {
 }
 
 /// Returns a node's merged `services.toml` with the results of its templates.
-#[allow(dead_code)]
 pub(crate) fn rendered(tree: &NodeTree<'_>) -> Result<Effective, PlanError> {
     let written = Written::read(tree.files, &tree.layers)?;
     let results = tree.evaluate(|renderer| renderer.render_declared(&written.templates))?;
