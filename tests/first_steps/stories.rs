@@ -22,6 +22,7 @@ macro_rules! stories {
 stories! {
     access: "release tier",
     addresses: "release tier",
+    application: "release tier",
     backup: "release tier",
     blocking: "release tier",
     blocking_behind_proxy: "release tier",
