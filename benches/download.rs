@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cluster_api::ReportState;
-use lab::{Agent, Server, ok};
+use lab::{Agent, Server, eventually, ok};
 
 /// Half of a release is one large file, and the rest are files of this size.
 const SMALL_FILE_BYTES: u64 = 50_000;
@@ -33,7 +33,7 @@ fn main() {
     let mut agent = Agent::new(&server, "");
     fs::write(agent.config.join("boot.toml"), "managed = true\n").unwrap();
     agent.spawn();
-    server.report("n1", server.head("default").revision, &[ReportState::Healthy]);
+    eventually("the agent reports", || server.node("n1").reports.pop());
     println!("a release of {megabytes} MB; the idle agent has used {}", peak_memory(&agent));
 
     for (name, options) in ARCHIVES {

@@ -62,7 +62,7 @@ fn set_permissions(directory: &OwnedFd, uid: Option<u32>, gid: Option<u32>, mode
     Ok(())
 }
 
-fn open_or_create(path: &str, mode: u32) -> io::Result<OwnedFd> {
+pub(crate) fn open_or_create(path: &str, mode: u32) -> io::Result<OwnedFd> {
     let mut directory = rustix::fs::open("/", FLAGS, Mode::empty())?;
     let mut reached = String::new();
     for name in path.split('/').skip(1) {

@@ -22,6 +22,15 @@ impl Anchor {
         Ok(Self { directory: rustix::fs::open(path, flags, Mode::empty())?.into() })
     }
 
+    /// Fails if any part of this absolute path is a link.
+    pub(super) fn open_from_root(path: &Path) -> io::Result<Self> {
+        let mut anchor = Self::open(Path::new("/"))?;
+        for name in path.iter().skip(1) {
+            anchor = Self::open(&anchor.join(name))?;
+        }
+        Ok(anchor)
+    }
+
     /// The path is valid as long as `self` lives.
     pub(super) fn join(&self, name: impl AsRef<Path>) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.directory.as_raw_fd())).join(name)

@@ -44,7 +44,7 @@ pub(super) enum Cause {
     Checksum { expected: String, actual: String },
     #[error("it has more than {0}, the download_size of boot.toml")]
     TooLarge(HumanSize),
-    #[error("it has more than {0} members, the download_members of boot.toml")]
+    #[error("it has more than {0} members, the download_members of boot.toml, or their names are too long")]
     TooManyMembers(u64),
     #[error(transparent)]
     Archive(#[from] ArchiveError),

@@ -56,12 +56,12 @@ struct Inspection {
 #[derive(Default)]
 pub(super) struct Touched(HashMap<PathBuf, (Stamp, bool)>);
 
-/// Blocks.
+/// Blocks. A release that cannot be read counts as absent, so that it is not used and its download names the fault.
 pub(crate) fn state(download: &Download) -> State {
     match compare(download, &mut Touched::default()) {
-        Ok(None) => State::Absent,
+        Ok(None) | Err(_) => State::Absent,
         Ok(Some(found)) if found.missing.is_empty() && found.changed.is_empty() => State::Intact,
-        Ok(Some(_)) | Err(_) => State::Damaged,
+        Ok(Some(_)) => State::Damaged,
     }
 }
 

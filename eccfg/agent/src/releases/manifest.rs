@@ -57,6 +57,10 @@ impl Name {
         Self(percent_encode(path.as_os_str().as_bytes(), ESCAPED).to_string())
     }
 
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.0.len() as u64
+    }
+
     pub(super) fn to_path(&self) -> PathBuf {
         OsString::from_vec(percent_decode_str(&self.0).collect()).into()
     }

@@ -175,7 +175,9 @@ impl Job {
         if actual != self.download.sha256 {
             return Err(Cause::Checksum { expected: self.download.sha256, actual });
         }
-        Ok(staging.commit(&self.download, &unpacked?)?)
+        let manifest = unpacked?;
+        unpack::check_links(&manifest)?;
+        Ok(staging.commit(&self.download, &manifest)?)
     }
 }
 

@@ -10,16 +10,16 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files;
 use cluster_documents::schema::downloads::Download;
 
 use super::anchor::Anchor;
 use super::error::{StoreError, cannot};
 use super::manifest::{Found, Manifest};
+use crate::os::directories;
 
 /// The running release, and the two before it.
 const KEPT_RELEASES: usize = 3;
@@ -75,6 +75,11 @@ fn release_name(download: &Download) -> String {
     format!("{}{form}", download.sha256)
 }
 
+fn is_release_name(name: &str) -> bool {
+    let Some((sum, form)) = name.split_at_checked(64) else { return false };
+    sum.bytes().all(|byte| byte.is_ascii_hexdigit()) && matches!(form, "" | "-stripped" | "-file")
+}
+
 fn linked_release(download: &Download) -> Option<String> {
     let target = fs::read_link(&download.to).ok()?;
     let name = target.strip_prefix(directory(download)).ok()?.iter().next()?;
@@ -84,7 +89,7 @@ fn linked_release(download: &Download) -> Option<String> {
 impl Store {
     pub(super) fn create(download: &Download) -> Result<Self, StoreError> {
         let path = directory(download);
-        files::create_dirs(&path, 0o755).map_err(io::Error::other).map_err(cannot("create", &path))?;
+        directories::open_or_create(&path.to_string_lossy(), 0o755).map_err(cannot("create", &path))?;
         let store = Self::open(download)?;
         store.ok_or_else(|| cannot("open", &path)(io::ErrorKind::NotFound.into()))
     }
@@ -104,17 +109,18 @@ impl Store {
 
     /// Waits until a cancelled download has removed its files.
     pub(super) fn stage(&self) -> Result<Staging<'_>, StoreError> {
-        let create = || {
-            let lock = self.lock_file()?;
-            lock.lock()?;
-            let staging = Staging { store: self, _lock: lock };
-            self.remove_partial()?;
-            DirBuilder::new().mode(0o700).create(self.anchor.join(PARTIAL))?;
-            fs::create_dir(staging.root())?;
-            fs::set_permissions(staging.root(), Permissions::from_mode(0o755))?;
-            Ok(staging)
-        };
-        create().map_err(cannot("write to", &self.path))
+        self.create_staging().map_err(cannot("write to", &self.path))
+    }
+
+    fn create_staging(&self) -> io::Result<Staging<'_>> {
+        let lock = self.lock_file()?;
+        lock.lock()?;
+        let staging = Staging { store: self, _lock: lock };
+        self.remove_partial()?;
+        DirBuilder::new().mode(0o700).create(self.anchor.join(PARTIAL))?;
+        fs::create_dir(staging.root())?;
+        fs::set_permissions(staging.root(), Permissions::from_mode(0o755))?;
+        Ok(staging)
     }
 
     fn manifest(&self, name: &str) -> io::Result<Option<Manifest>> {
@@ -134,7 +140,11 @@ impl Store {
         let history: Vec<String> = [name.clone()].into_iter().chain(earlier).take(KEPT_RELEASES).collect();
         let text = history.join("\n") + "\n";
         if text != stored {
-            self.write(&path, |file| file.write_all(text.as_bytes()))?;
+            let temporary = path.with_extension("new");
+            let mut file = create_private(&temporary)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            self.rename(&temporary, &path)?;
         }
         Ok(history)
     }
@@ -143,7 +153,7 @@ impl Store {
         for entry in fs::read_dir(self.anchor.join("."))? {
             let file = entry?.file_name();
             let name = file.to_str().and_then(|file| file.strip_suffix(MANIFEST_SUFFIX));
-            if let Some(name) = name.filter(|name| !kept.contains(*name)) {
+            if let Some(name) = name.filter(|name| is_release_name(name) && !kept.contains(*name)) {
                 self.delete(name)?;
             }
         }
@@ -182,13 +192,8 @@ impl Store {
         create_private(&self.anchor.join(LOCK))
     }
 
-    /// Replaces a file atomically. A manifest is streamed, because it may be large.
-    fn write(&self, path: &Path, content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
-        let temporary = path.with_extension("new");
-        let mut file = BufWriter::new(create_private(&temporary)?);
-        content(&mut file)?;
-        file.into_inner()?.sync_all()?;
-        fs::rename(&temporary, path)?;
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)?;
         self.anchor.directory.sync_all()
     }
 }
@@ -210,12 +215,17 @@ impl Staging<'_> {
 
     fn move_into_place(&self, name: &str, manifest: &Manifest) -> io::Result<()> {
         let store = self.store;
+        let staged_manifest = self.root().with_extension("json");
+        let mut file = BufWriter::new(create_private(&staged_manifest)?);
+        serde_json::to_writer(&mut file, manifest)?;
+        file.flush()?;
         // An fsync for each of many small files would take minutes.
         rustix::fs::syncfs(&store.anchor.directory)?;
+
+        // An earlier copy may be running, so it goes only when nothing is left to write.
         store.delete(name)?;
-        store.write(&store.manifest_path(name), |file| Ok(serde_json::to_writer(file, manifest)?))?;
-        fs::rename(self.root(), store.anchor.join(name))?;
-        store.anchor.directory.sync_all()
+        store.rename(&staged_manifest, &store.manifest_path(name))?;
+        store.rename(&self.root(), &store.anchor.join(name))
     }
 }
 
@@ -229,7 +239,7 @@ impl Drop for Staging<'_> {
 
 /// Refuses a directory in which another user could have planted a release.
 fn open_own(path: &Path) -> io::Result<Anchor> {
-    let anchor = Anchor::open(path)?;
+    let anchor = Anchor::open_from_root(path)?;
     let metadata = anchor.directory.metadata()?;
     if metadata.uid() != nix::unistd::geteuid().as_raw() || metadata.mode() & 0o022 != 0 {
         return Err(io::Error::other("another user owns it, or may write to it"));

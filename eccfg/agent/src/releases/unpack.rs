@@ -25,6 +25,8 @@ use super::store::{Staging, file_name};
 const ALLOWED_MODE: u32 = 0o755;
 /// What may precede the data of a member. `tar` reads long names and attributes into memory.
 const MAX_HEADER_BYTES: u64 = 4 << 20;
+/// Bounds the memory of the manifest. Longer names and targets of links use up the limit of members sooner.
+const NAME_BYTES_PER_MEMBER: u64 = 256;
 /// `xz -9` needs 65 MiB. zstd's own limit is 128 MiB.
 const MAX_XZ_MEMORY_KIB: u32 = 512 << 10;
 /// As in Linux.
@@ -45,12 +47,12 @@ pub(super) fn write(
         manifest: Manifest::default(),
         written_bytes: 0,
         members: 0,
+        name_bytes: 0,
         buffer: vec![0; BUFFER_BYTES],
     };
     if download.unpack {
         let names = Names { strip_top: download.strip_top, top: None };
         unpack(decompress(input).map_err(ArchiveError::Damaged)?, names, &mut tree)?;
-        check_links(&tree.manifest)?;
     } else {
         tree.add_file(Path::new(file_name(download)), input, ALLOWED_MODE, None)?;
     }
@@ -158,6 +160,7 @@ struct Tree<'a> {
     manifest: Manifest,
     written_bytes: u64,
     members: u64,
+    name_bytes: u64,
     buffer: Vec<u8>,
 }
 
@@ -239,10 +242,15 @@ impl Tree<'_> {
 
     fn record(&mut self, path: &Path, member: Member) -> Result<(), Cause> {
         self.members += 1;
-        if self.members > self.limits.members {
+        let name = Name::of(path);
+        self.name_bytes += name.size_bytes();
+        if let Member::Link { target } = &member {
+            self.name_bytes += target.size_bytes();
+        }
+        if self.members.max(self.name_bytes / NAME_BYTES_PER_MEMBER) > self.limits.members {
             return Err(Cause::TooManyMembers(self.limits.members));
         }
-        self.manifest.members.insert(Name::of(path), member);
+        self.manifest.members.insert(name, member);
         Ok(())
     }
 
@@ -284,8 +292,8 @@ fn finish(file: &File, mode: u32, modified: Option<SystemTime>) -> io::Result<St
     Ok(Stamp::of(&file.metadata()?))
 }
 
-/// It runs last, because a later link can change where an earlier one leads.
-fn check_links(manifest: &Manifest) -> Result<(), ArchiveError> {
+/// It needs the whole manifest, because a later link can change where an earlier one leads.
+pub(super) fn check_links(manifest: &Manifest) -> Result<(), ArchiveError> {
     for (name, member) in &manifest.members {
         let mut links_left = MAX_LINKS_IN_PATH;
         let is_link = matches!(member, Member::Link { .. });

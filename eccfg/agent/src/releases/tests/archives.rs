@@ -1,7 +1,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use tar::EntryType::{Char, Directory, Fifo, GNULongName, Link, Symlink, XGlobalHeader};
+use tar::EntryType::{Char, Directory, Fifo, GNULongLink, GNULongName, Link, Symlink, XGlobalHeader};
 
 use super::*;
 
@@ -106,5 +106,8 @@ async fn limits_count_what_is_unpacked() {
     }
     let error = node.unpack(&archive(&[file("a/b/c", "")]), false).await.unwrap_err();
     assert!(error.contains("more than 2 members"), "{error}");
+    let long_target = "a/".repeat(500);
+    let error = node.unpack(&archive(&[(GNULongLink, "a", &long_target), (Symlink, "a", "a")]), false).await;
+    assert!(error.unwrap_err().contains("names are too long"));
     node.unpack(&archive(&[file("a/b", &half)]), false).await.unwrap();
 }

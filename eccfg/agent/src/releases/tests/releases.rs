@@ -60,11 +60,13 @@ async fn running_release_and_two_before_are_kept() {
 }
 
 #[tokio::test]
-async fn linked_release_is_never_deleted() {
+async fn linked_release_and_other_files_are_kept() {
     let node = Node::new();
     let linked = release(&node, "1").await;
     symlink(target(&linked), &linked.to).unwrap();
+    fs::write(node.path(".app.releases/notes.json"), "{}").unwrap();
     prune(&release(&node, "2").await, &[]).unwrap();
+    assert_eq!(read(node.path(".app.releases/notes.json")), "{}");
     assert_eq!(read(node.path("app/bin/a")), "1");
 }
 
@@ -104,7 +106,20 @@ async fn directory_that_others_may_write_is_refused() {
     let node = Node::new();
     let download = release(&node, "1").await;
     fs::set_permissions(node.path(".app.releases"), Permissions::from_mode(0o777)).unwrap();
-    assert_eq!(state(&download), State::Damaged);
+    assert_eq!(state(&download), State::Absent);
     let error = node.fetch(&node.declare(&Host::serving(b"a").url, b"a")).await.unwrap_err();
     assert!(Chain(&error).to_string().contains("may write to it"), "{error:?}");
+}
+
+#[tokio::test]
+async fn link_above_to_is_not_followed() {
+    let node = Node::new();
+    let other = release(&node, "1").await;
+    symlink(node.dir.path(), node.path("link")).unwrap();
+    let mut download = node.declare(&Host::serving(b"a").url, b"a");
+    download.to = node.path("link/app").to_str().unwrap().to_owned();
+    let error = node.fetch(&download).await.unwrap_err();
+    assert!(Chain(&error).to_string().contains("link is a link"), "{error:?}");
+    assert!(prune(&download, &[]).is_err());
+    assert_eq!(state(&other), State::Intact);
 }
