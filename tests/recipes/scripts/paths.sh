@@ -68,6 +68,14 @@ ignored_cron_files_are_refused() {
 
   printf '1 2 * * * later true\n1 2 * * * root date +%%F\n' > etc/cron.d/doubtful
   warns 'doubtful:1: .*no user later'; said 'doubtful:2: cron ends the command'
+
+  # cron ends only after `systemctl restart` has succeeded.
+  systemctl start cron
+  printf '[service.cron]\nreload = ["systemctl", "restart", "cron"]\n' >> services.toml
+  echo "edits.options = { path = '/etc/default/cron', line = 'EXTRA_OPTS=-l' }" >> services.toml; accept_quietly
+  sed -i s/=-l/=--bogus/ services.toml; refuse 'reload of cron failed'
+  not grep bogus /etc/default/cron
+  systemctl is-active cron
 }
 
 unparsable_fstab_is_refused() {

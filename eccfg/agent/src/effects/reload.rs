@@ -14,7 +14,9 @@ use crate::fault;
 use crate::os;
 use crate::os::firewall_reload::FirewallReload;
 use crate::services::command::Role;
+use crate::services::running::Units;
 use crate::services::systemd::{self, Adapted, UnitCommand};
+use crate::services::verify;
 
 /// How often a command is repeated that has failed while systemd was slow.
 const SLOW_RETRIES: u32 = 3;
@@ -57,7 +59,21 @@ impl CommandRunner<'_> {
             self.ran.verb = self.ran.verb.or(written).or(Some(Verb::Reload));
         }
         fault::point("agent.reloaded");
-        Ok(())
+        self.watch_units().await
+    }
+
+    /// `systemctl` succeeds before a program has read its files. Without `verify`, nothing else notices that it then ends.
+    async fn watch_units(&mut self) -> Result<(), Interrupted> {
+        let service = &self.service;
+        if !service.verify.is_empty() || service.is_idle || self.ran.units.is_empty() {
+            return Ok(());
+        }
+        let units = UnitCommand::for_watching(&service.reload).and_then(|reload| reload.only(self.ran.units.clone()));
+        let report = verify::hold(&self.verify(), service.settle, Units::new(units), self.stop).await;
+        if report.ok {
+            return Ok(());
+        }
+        self.record(StepReport { step: Role::Reload.name().to_owned(), ..report }).await
     }
 
     /// systemd goes on with the reload of an agent that was killed. That time must not count against the next one.
