@@ -11,6 +11,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use cluster_api::actions::Action;
+use cluster_api::report::WARNING_MARK;
 use cluster_api::verdict::SILENT_CODE;
 use cluster_api::{CommandEvent, Head, StepReport};
 
@@ -59,13 +60,14 @@ impl FromStr for Revisions {
     }
 }
 
-/// What an event says, as lines for people. Checks that have succeeded say nothing.
+/// What an event says, as lines for people. Checks that have succeeded show only their warnings.
 pub fn lines(event: &CommandEvent) -> Vec<String> {
     let node = &event.node;
     if let Some(part) = &event.part {
-        let failed = StepReport::deserialize(part).ok().filter(|step| !step.ok || step.is_skipped());
-        let output = failed.map(|step| step.output).unwrap_or_default();
-        return output.lines().map(|line| format!("{node}: {line}")).collect();
+        let Ok(step) = StepReport::deserialize(part) else { return Vec::new() };
+        let shows_all = !step.ok || step.is_skipped();
+        let shown = step.output.lines().filter(|line| shows_all || line.starts_with(WARNING_MARK));
+        return shown.map(|line| format!("{node}: {line}")).collect();
     }
     let Some(error) = &event.error else {
         let accepted = event.ok.as_ref().and_then(|ok| Accepted::deserialize(ok).ok()).unwrap_or_default();
@@ -116,6 +118,7 @@ mod tests {
         let silent = Failure::new("no answer within 1m").code("silent");
         for (event, expected) in [
             (step(true, "fine"), vec![]),
+            (step(true, "fine\nwarning: no user x"), vec!["n1: warning: no user x"]),
             (step(false, "unknown x\ntest failed"), vec!["n1: unknown x", "n1: test failed"]),
             (CommandEvent::end("n1", Ok(json!({"services": []}))), vec!["n1: ok; no service is affected"]),
             (CommandEvent::end("n1", Ok(json!({"services": ["a", "b"]}))), vec!["n1: ok; affected: a, b"]),
