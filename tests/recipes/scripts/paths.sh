@@ -87,6 +87,17 @@ unparsable_fstab_is_refused() {
   echo 'UUID=0000-0000 /srv vfat defaults 0 2' >> etc/fstab; warns '/etc/fstab: /srv: unreachable'
   grep -q UUID /etc/fstab
   echo '# A comment' >> etc/fstab; accept_quietly
+
+  link() { sed -i /^links/d services.toml; echo "links = { '$1' = '$2' }" >> services.toml; }
+  printf '[service.base]\n' >> services.toml
+  link /etc/licence /usr/share/common-licenses/GPL-3; accept_quietly
+  link /etc/licence GPL-3
+  (cd ~/conf; eccfg try --node n1) > ~/printed 2>&1; said 'warning: .*its target /etc/GPL-3 does not exist'
+  warns 'its target /etc/GPL-3 does not exist'
+  echo brought > etc/brought; link /etc/licence brought; accept_quietly
+  ln -s /usr/share/common-licenses/GPL-3 /etc/by-hand
+  link /usr/share/common-licenses/GPL-3 /etc/by-hand; refuse 'would lead to itself'
+  link /usr/share/common-licenses/GPL-3 /etc/brought; warns 'the link replaces a file of a package'
 }
 
 bad_sshd_files_are_refused() {

@@ -6,6 +6,7 @@
 mod cron;
 mod flaw;
 mod fstab;
+mod links;
 mod scripts;
 mod sshd;
 mod sudo;
@@ -57,12 +58,16 @@ pub(crate) fn command(paths: &[MachinePath]) -> Vec<String> {
 /// Prints a line for each warning, and fails with a line for each error.
 pub(super) fn check(paths: &[String]) -> Result {
     let mut suspects: Vec<Suspect<'_>> = paths.iter().filter_map(|path| Suspect::at(Path::new(path))).collect();
+    let new_links: Vec<&str> = paths.iter().map(String::as_str).filter(|path| is_new_link(Path::new(path))).collect();
+    let mut flaws: Vec<Flaw> = new_links.iter().filter_map(|link| links::check(Path::new(link))).collect();
+    let needs_former = !suspects.is_empty() || !new_links.is_empty();
     // From here on, this process and its tools see the agent's files.
-    if !suspects.is_empty() && std::os::unix::fs::chroot(files::before_update(Path::new("/"))).is_ok() {
+    if needs_former && std::os::unix::fs::chroot(files::before_update(Path::new("/"))).is_ok() {
         suspects.iter_mut().for_each(Suspect::check_former);
+        flaws.extend(links::replaced_files(&new_links));
     }
 
-    let mut flaws: Vec<Flaw> = suspects.iter().flat_map(Suspect::caused_flaws).collect();
+    flaws.extend(suspects.iter().flat_map(Suspect::caused_flaws));
     flaws.sort();
     flaws.dedup();
     let (errors, warnings): (Vec<Flaw>, Vec<Flaw>) = flaws.into_iter().partition(Flaw::is_error);
@@ -121,6 +126,10 @@ impl<'p> Suspect<'p> {
         caused.truncate(MOST_FLAWS_PER_FILE);
         caused
     }
+}
+
+fn is_new_link(path: &Path) -> bool {
+    path.is_symlink() && path.read_link().ok() != files::before_update(path).read_link().ok()
 }
 
 fn is_unchanged(file: &Path) -> bool {

@@ -14,13 +14,17 @@ use crate::steps::loading::{command, undoes};
 use crate::steps::{Context, Step};
 use crate::transition::{Course, Transition};
 use crate::work::commands::{CANNOT_ISOLATE_STATUS, CommandKind, ERROR_MARK, Ran};
-use crate::{Failure, Service};
+use crate::{Failure, MachinePath, Service};
 
 /// Returns a step for each affected service that changes such paths. Each adds its failure to `failed_checks`.
 pub(super) fn checks(cx: &Context<'_>, is_sealed: bool) -> Vec<Step> {
     let mut steps = Vec::new();
     for service in &cx.run.affected {
-        let Some(paths) = cx.run.compared.checked_paths.get(&service.name).cloned() else { continue };
+        let mut paths = cx.run.compared.checked_paths.get(&service.name).cloned().unwrap_or_default();
+        paths.extend(changed_links(cx, service));
+        if paths.is_empty() {
+            continue;
+        }
         let only_warns = only_warns(cx, service);
         let step = command(cx, service, CommandKind::CheckPaths { paths, is_sealed });
         steps.push(step.found(move |cx, ran| note(cx, ran, only_warns)));
@@ -37,6 +41,14 @@ pub(super) fn summary(failures: &[Failure]) -> Option<String> {
         parts.insert(0, format!("mistakes in {}", Vec::from_iter(files).join(", ")));
     }
     (!parts.is_empty()).then(|| parts.join("; "))
+}
+
+fn changed_links(cx: &Context<'_>, service: &Service) -> Vec<MachinePath> {
+    let mut links = service.declared_files.links.clone();
+    if let Some(former) = cx.run.from.get(&service.name) {
+        links.retain(|path, target| former.declared_files.links.get(path) != Some(&*target));
+    }
+    links.into_keys().map(MachinePath::new).collect()
 }
 
 fn only_warns(cx: &Context<'_>, service: &Service) -> bool {
