@@ -83,6 +83,11 @@ removal_takes_nothing_along() {
   fails is_installed tool
   apt autoremove
   is_installed library
+
+  # A package that is only unpacked has its files on the machine.
+  dpkg --unpack /srv/own/tool1.deb
+  base "removes = ['tool']"; commit
+  test ! -e /lib/systemd/system/tool.service
 }
 
 reach_is_noted_before_a_removal() {

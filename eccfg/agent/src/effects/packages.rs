@@ -72,6 +72,7 @@ fn lacking(entries: Vec<String>) -> Vec<LackingPackage> {
     for entry in entries.into_iter().filter(|entry| !database.has(entry, manager)) {
         let Package { name, version, .. } = Package::of(&entry);
         let installed = match database.versions.get(name).zip(version) {
+            None if database.unfinished.contains(name) => InstalledVersion::Unfinished,
             None if database.provides(&entry) => InstalledVersion::Provider,
             None => InstalledVersion::None,
             Some((installed, named)) if manager.is_lower(named, installed) => {

@@ -84,7 +84,7 @@ fn is_due(cx: &Context<'_>, service: &str, lacking: &LackingPackage) -> bool {
     let is_revert = is_reverted(cx, service);
     let is_first_start = !cx.run.from.runs(service) && cx.run.to.runs(service);
     match lacking.installed {
-        InstalledVersion::None => true,
+        InstalledVersion::None | InstalledVersion::Unfinished => true,
         InstalledVersion::Lower => is_named_anew,
         InstalledVersion::Provider => (is_named_anew || is_first_start || replaces_others(cx, service)) && !is_revert,
         InstalledVersion::Higher(_) => is_named_anew && !is_revert,

@@ -14,7 +14,7 @@ use cluster_api::ReportState;
 use super::{Context, Step, loading, packages, prerequisites, replaced};
 use crate::footprint::Intent;
 use crate::transition::Course;
-use crate::work::prerequisites::{LackingPackage, Obstacle, Order, PackageWork};
+use crate::work::prerequisites::{InstalledVersion, LackingPackage, Obstacle, Order, PackageWork};
 use crate::work::units::{UnitState, UnitWork, Verb, is_trigger};
 use crate::{Event, Footprint, Plan, Service};
 
@@ -39,7 +39,8 @@ fn may_be_back(cx: &Context<'_>, service: &Service) -> bool {
     !cx.memory.got_packages.is_empty() || recorded.any(|package| package.intent == Intent::Restore)
 }
 
-fn simulate(cx: &mut Context<'_>, service: &Service, lacking: Vec<LackingPackage>) -> Vec<Step> {
+fn simulate(cx: &mut Context<'_>, service: &Service, mut lacking: Vec<LackingPackage>) -> Vec<Step> {
+    lacking.retain(|package| package.installed != InstalledVersion::Unfinished);
     let absent: Vec<String> = lacking.into_iter().map(|package| package.entry).collect();
     let mut packages = service.prerequisites.removes.clone();
     packages.retain(|name| !absent.contains(name));

@@ -112,6 +112,8 @@ pub enum InstalledVersion {
     /// None, but another package provides the name. An order accepts that package if the sources lack the real one, or if
     /// the two conflict and the provider is not removable.
     Provider,
+    /// Its installation has begun and not ended.
+    Unfinished,
     Lower,
     Higher(String),
 }
