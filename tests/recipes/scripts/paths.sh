@@ -110,6 +110,17 @@ bad_sshd_files_are_refused() {
   echo 'AuthorizedKeysCommand /bin/true' > keys.conf
   refuse 'without AuthorizedKeysCommandUser, with the change of /etc/ssh/sshd_config.d/keys.conf'
   echo 'MaxAuthTries 4' > unread; warns 'unread: no Include'
+
+  # The machine's earlier line wins over an added one.
+  cd ~/conf/default; rm -r etc/ssh; accept
+  systemctl start ssh
+  printf '[service.ssh]\nuse = "openssh"\n' >> services.toml
+  echo "edits.x11 = { path = '/etc/ssh/sshd_config', line = 'X11Forwarding no' }" >> services.toml
+  warns 'X11Forwarding: /etc/ssh/sshd_config:[0-9]* overrides it'
+  eventually prints 'X11Forwarding.*overrides it' eccfg doctor
+  echo "edits.former = { path = '/etc/ssh/sshd_config', matching = '^X11Forwarding yes' }" >> services.toml
+  accept_quietly
+  prints 'x11forwarding no' sshd -T
 }
 
 revert_restores_an_ignored_file() {

@@ -14,7 +14,20 @@ use super::access::{self, FileState, Kind};
 use super::lines::{Goal, Rule};
 use super::plan::NotInstallable;
 use super::wanted::{Wanted, WantedError, WantedFile};
-use super::{Part, Request};
+use super::{Installer, Part, Request};
+
+impl Installer {
+    /// Returns the lines that the edits of these entries own, by file, once the present installation is done.
+    pub(crate) fn edited_lines(&self, entries: &[InstallEntry]) -> BTreeMap<MachinePath, Vec<String>> {
+        let mut edits: BTreeMap<_, _> = self.inventory.edits.iter().collect();
+        if let Some(changes) = self.current() {
+            edits.retain(|path, _| !changes.earlier.edits.contains_key(*path));
+            edits.extend(&changes.inventory.edits);
+        }
+        edits.retain(|path, _| entries.iter().any(|entry| entry.declares(path)));
+        edits.into_iter().map(|(path, file)| (path.clone(), file.lines())).collect()
+    }
+}
 
 /// Returns the entry that stands for an edited file or a link.
 pub(crate) fn declared_entry(service: &str, path: &str) -> InstallEntry {

@@ -2,6 +2,7 @@
 //!
 //! A proof is a process of its own, because the program that it asks may hang.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -53,13 +54,17 @@ pub(crate) async fn run(
         return Ok(Vec::new());
     }
     let files = installed_files(proof, installer).await?;
+    // No other proof reads edited lines.
+    let edited =
+        if proof.recipe == "openssh" { locked(installer).edited_lines(&proof.entries) } else { BTreeMap::new() };
+    let has_settings = !files.is_empty() || !edited.is_empty();
     let mut units = proof.units.clone();
     if is_of_units {
         units.extend(units_of_files(&files));
     }
     let is_update = !variables.is_empty();
     let has_fstab = files.iter().any(|file| file == FSTAB) || (is_update && changes_fstab(installer));
-    let has_subject = if is_of_units { !units.is_empty() || has_fstab } else { is_update || !files.is_empty() };
+    let has_subject = if is_of_units { !units.is_empty() || has_fstab } else { is_update || has_settings };
     if !has_subject {
         return Ok(Vec::new());
     }
@@ -71,9 +76,10 @@ pub(crate) async fn run(
     }
     command.envs(proof.entries.first().map(|entry| ("EC_SERVICE", &entry.service)));
     command.envs(variables.iter().cloned()).env("EC_INSTALLED", "/proc/self/fd/0");
+    command.env("EC_EDITED", serde_json::to_string(&edited).map_err(io::Error::from)?);
     let answer = output_of(command, &files.join("\n")).await?;
     let mut found: Vec<Discrepancy> = serde_json::from_slice(&answer).map_err(io::Error::from)?;
-    if files.is_empty() && !is_of_units {
+    if !has_settings && !is_of_units {
         // No committed setting is left to be overridden, but the program may refuse what remains.
         found.retain(|one| one.cause == Cause::Refused);
     }

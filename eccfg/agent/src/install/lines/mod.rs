@@ -58,6 +58,19 @@ impl EditedFile {
         self.edits.iter().map(|applied| applied.rule.clone()).collect()
     }
 
+    /// Returns the lines that the edits put into the file.
+    pub(super) fn lines(&self) -> Vec<String> {
+        let mut all = Vec::new();
+        for applied in &self.edits {
+            match &applied.rule.goal {
+                Goal::Line { line, .. } => all.push(line.clone()),
+                Goal::Block { lines } => all.extend_from_slice(lines),
+                Goal::NoLines { .. } => {}
+            }
+        }
+        all
+    }
+
     /// Returns the edits whose lines were changed by hand.
     pub(super) fn drifted(&self, text: &Text) -> Vec<&Rule> {
         self.edits.iter().map(|applied| &applied.rule).filter(|rule| rule.holds(text) != Ok(true)).collect()

@@ -2,7 +2,7 @@
 //!
 //! `sshd -T` prints values without their origin, which this module supplies. It interprets no value.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::recipe_steps::machine::files;
@@ -32,6 +32,8 @@ pub(crate) struct Line {
     pub(super) value: String,
     /// The `Match` lines that it depends on, the outermost first.
     pub(super) blocks: Vec<Line>,
+    /// An edit of the service owns it, in a file of the machine.
+    pub(super) is_edited: bool,
 }
 
 impl Config {
@@ -41,6 +43,15 @@ impl Config {
         let mut config = Config { main: main.to_owned(), lines, files: BTreeSet::new() };
         config.include(main, &[], 0);
         config
+    }
+
+    /// `edited` has the lines that edits own, by file.
+    pub(super) fn mark_edited(&mut self, edited: &BTreeMap<PathBuf, Vec<String>>) {
+        for line in &mut self.lines {
+            let texts = line.file.as_ref().and_then(|file| edited.get(file));
+            let mut owned = texts.into_iter().flatten().filter_map(|text| Line::parse(text));
+            line.is_edited = owned.any(|own| own.keyword == line.keyword && own.value == line.value);
+        }
     }
 
     pub(crate) fn lines_of(&self, keyword: &str) -> impl Iterator<Item = &Line> {
@@ -96,6 +107,7 @@ impl Line {
             setting: setting_of(keyword),
             value: words.join(" "),
             blocks: Vec::new(),
+            is_edited: false,
         })
     }
 
@@ -106,9 +118,10 @@ impl Line {
         }
     }
 
+    /// True if it is committed: in one of these installed files, or as an edit.
     pub(super) fn is_in(&self, paths: &BTreeSet<PathBuf>) -> bool {
         let Some(file) = &self.file else { return false };
-        paths.contains(file) || file.canonicalize().is_ok_and(|real| paths.contains(&real))
+        self.is_edited || paths.contains(file) || file.canonicalize().is_ok_and(|real| paths.contains(&real))
     }
 
     pub(super) fn words(&self) -> impl Iterator<Item = &str> {

@@ -50,7 +50,9 @@ impl Setting<'_> {
         let rival = foreign.find(|other| self.overrides(other, line))?;
         let verb = if is_list(line) && covers(rival, line) { "adds to" } else { "overrides" };
         let scope = rival.blocks.last().map(|block| format!(" for `Match {}`", block.value)).unwrap_or_default();
-        let remedy = if !rival.blocks.is_empty() {
+        let remedy = if line.is_edited && rival.file == line.file && covers(rival, line) {
+            "remove that line with an edit that has only `matching`".to_owned()
+        } else if !rival.blocks.is_empty() {
             format!("remove that line and run {}, or commit that file", restart_command())
         } else if rival.file.is_some() {
             format!("remove that line, and run {}", restart_command())

@@ -22,7 +22,9 @@ const STOCK_KEYS: [&str; 4] = ["ssh_host_dsa_key", "ssh_host_ecdsa_key", "ssh_ho
 const OPENED_LATER: [&str; 3] = ["banner", "revokedkeys", "trustedusercakeys"];
 
 pub(crate) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
-    let sshd = Sshd::ask()?;
+    let mut sshd = Sshd::ask()?;
+    let edited = std::env::var("EC_EDITED").unwrap_or_default();
+    sshd.config.mark_edited(&serde_json::from_str(&edited).unwrap_or_default());
     let own = &step.installed;
     let mut found = overrides::find(&sshd, own);
     for file in own {
