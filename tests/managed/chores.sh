@@ -270,7 +270,8 @@ people_get_groups_and_are_locked_out() {
   people "'ssh-users'"; commit
   groups_of alice | has '<alice ssh-users>'
 
-  people "'ssh-users'" 'former.absent = true\nstranger.absent = true'; commit
+  people "'ssh-users'" 'former.absent = true\nstranger.absent = true'
+  commit | has 'stranger is not locked out, because this machine has no such account'
   fails as former
   fails id stranger
   groups_of former | has '<adm former ssh-users>'

@@ -26,6 +26,7 @@ pub(crate) use self::list::DIRECTORY as LISTS_OF_PEOPLE;
 use self::list::{People, Person};
 pub(super) use self::proof::{prove, shut_out_by};
 use super::error::{Error, Result, fail, fail_on};
+use super::machine::files::before_update;
 use super::machine::program::{print, run_with_input};
 use super::step::{Kind, Step};
 
@@ -64,7 +65,18 @@ pub(super) fn check(step: &Step) -> Result {
     if step.undoes.is_some() {
         return Ok(());
     }
+    warn_of_unknown(&people);
     fail_on(proof::new_refusals(&people))
+}
+
+/// A misspelt name locks no account. Only the update that lists it says so, because most machines may lack the account.
+fn warn_of_unknown(people: &People) {
+    let former = list::read(&before_update(Path::new(list::DIRECTORY))).unwrap_or_default();
+    for (name, person) in people {
+        if person.absent && !former.contains_key(name) && matches!(Account::find(name), Ok(None)) {
+            print(&format!("warning: {name} is not locked out, because this machine has no such account"));
+        }
+    }
 }
 
 pub(super) fn reload(step: &Step) -> Result {
