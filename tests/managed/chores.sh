@@ -274,6 +274,10 @@ people_get_groups_and_are_locked_out() {
   commit | has 'stranger is not locked out, because this machine has no such account'
   fails as former
   fails id stranger
+  chage --expiredate -1 former
+  eventually 'finding service-failing | grep "run .chage --expiredate 1 former"'
+  chage --expiredate 1 former
+  eventually '! finding service-failing'
   groups_of former | has '<adm former ssh-users>'
   undo
   as former

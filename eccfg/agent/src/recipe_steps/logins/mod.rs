@@ -101,7 +101,7 @@ pub(super) fn probe(step: &Step) -> Result {
     for name in people.iter().filter(|(_, person)| person.absent).map(|(name, _)| name) {
         let Some(account) = Account::find(name)? else { continue };
         if account.access(&account.shadow()?)?.expiry != Access::none().expiry {
-            differences.push(format!("{name} is listed as absent, and is not locked"));
+            differences.push(not_locked(name, "is listed as absent"));
         }
     }
     for (name, given) in read_record()? {
@@ -119,7 +119,7 @@ pub(super) fn probe(step: &Step) -> Result {
         let access = account.access(&shadow)?;
         let Some(person) = person else {
             if access.expiry != Access::none().expiry {
-                differences.push(format!("{name} has left the list, and is not locked"));
+                differences.push(not_locked(&name, "has left the list"));
             }
             continue;
         };
@@ -134,6 +134,11 @@ pub(super) fn probe(step: &Step) -> Result {
         }
     }
     fail_on(differences)
+}
+
+/// Only a change of the lists runs the reload again, so the message has the command.
+fn not_locked(name: &str, state: &str) -> String {
+    format!("{name} {state}, and is not locked; run `chage --expiredate {} {name}`", Access::none().expiry)
 }
 
 fn follow_list(name: &str, person: &Person, record: &mut Record, step: &Step) -> Result {
