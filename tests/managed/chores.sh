@@ -226,8 +226,8 @@ changed_mount_is_remounted_or_named() {
   undo
   options /srv/data | grep -v noexec | has size=1024k
   data tmpfs size=1m,noexce
-  commit | has 'srv-data.mount: /srv/data is still mounted with its previous options'
-  has_finding not-in-force
+  fails commit | has 'srv-data.mount cannot be remounted'
+  fails grep noexce /etc/systemd/system/srv-data.mount
   data other size=1m
   commit | has '/srv/data is still mounted with its previous device or type'
   data tmpfs size=1m; commit

@@ -52,7 +52,7 @@ pub(super) fn reload(step: &Step) -> Result {
     note.write(&owed);
 
     for unit in units.iter().filter(|unit| actions.remount.iter().any(|id| id == unit.get("Id"))) {
-        mounts::remount(unit);
+        mounts::remount(unit, step)?;
     }
     systemctl(&["stop"], &actions.stop)?;
     // systemd refuses a start after five others within ten seconds.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::change::type_of;
 use super::settings;
+use crate::recipe_steps::error::{Result, fail};
 use crate::recipe_steps::machine::files;
 use crate::recipe_steps::machine::note::Note;
 use crate::recipe_steps::machine::program::{print, systemctl};
@@ -26,6 +27,8 @@ const IDLE_OPTIONS: &[&str] = &[
     "user", "users", "nouser", "owner", "group",
 ];
 const IDLE_PREFIXES: [&str; 3] = ["x-", "X-", "comment="];
+/// The beginnings of the types of file systems that refuse most valid options in a remount.
+const RIGID_TYPES: [&str; 4] = ["nfs", "cifs", "smb3", "fuse"];
 /// Each has a directory `by-…` of links in `/dev/disk`.
 const TAGS: [&str; 5] = ["UUID", "LABEL", "PARTUUID", "PARTLABEL", "ID"];
 
@@ -52,23 +55,33 @@ struct Declaration {
     remounting: String,
 }
 
-/// Applies the options of a mount unit. If that fails, the proof warns.
-pub(super) fn remount(unit: &Unit) {
-    let Some(declaration) = of_unit(unit) else { return };
+/// Applies the options of a mount unit. Refused options fail the update, because they could fail the next boot.
+pub(super) fn remount(unit: &Unit, step: &Step) -> Result {
+    let Some(declaration) = of_unit(unit) else { return Ok(()) };
     let note = note_of(&declaration.target);
     let noted: Option<Seen> = note.read();
     if noted.as_ref().is_some_and(|seen| seen.declared.options == declaration.mount.options) {
-        return;
+        return Ok(());
     }
     let id = unit.get("Id");
     if systemctl(&["reload"], &[id.to_owned()]).is_err() {
-        return print(&format!("warning: {id} cannot be remounted; `journalctl -u {id}` says why"));
+        let why = format!("{id} cannot be remounted; `journalctl -u {id}` says why");
+        if step.undoes.is_none() && !is_rigid(unit) {
+            return fail(format!("{why}; if its options need a new mount, stop the unit during the update"));
+        }
+        print(&format!("warning: {why}"));
+        return Ok(());
     }
     // The kernel may show the same as before.
     if let Some(mut seen) = noted {
         seen.declared.options = declaration.mount.options;
         note.write(&seen);
     }
+    Ok(())
+}
+
+fn is_rigid(unit: &Unit) -> bool {
+    RIGID_TYPES.iter().any(|kind| unit.get("Type").starts_with(kind))
 }
 
 pub(super) fn prove(units: &[Unit], step: &Step) -> Vec<Discrepancy> {
@@ -107,9 +120,9 @@ fn in_force(noted: Option<&Seen>, shown: &Mount, declared: &Mount) -> Mount {
 fn discrepancy(declaration: Declaration, in_force: &Mount) -> Option<Discrepancy> {
     let Declaration { target, mount, files, remounting } = declaration;
     let (part, remedy) = if mount.source != in_force.source {
-        ("device or type", "unmount it and mount it again, or reboot".to_owned())
+        ("device or type", "unmount it and mount it again".to_owned())
     } else if mount.options != in_force.options {
-        ("options", format!("run `{remounting}`, or reboot"))
+        ("options", format!("run `{remounting}`; if that fails, check the options, and mount it anew"))
     } else {
         return None;
     };
