@@ -11,7 +11,9 @@ own() { echo "$2" | tee "/$1" > "$1"; }
 
 bad_sudoers_are_refused() {
   echo 'Cmnd_Alias LIST = /bin/ls' > etc/sudoers.d/m-aliases
-  echo 'nobody ALL=(root) NOPASSWD: LIST' > etc/sudoers.d/rule; accept_quietly
+  echo 'nobody ALL=(root) NOPASSWD: LIST' > etc/sudoers.d/rule; warns 'rule: .*mode 0440'
+  printf '["sudoers.d/%s"]\nmode = "0440"\n' m-aliases rule > etc/.files.toml; accept_quietly
+  visudo --check
   runuser -u nobody -- sudo --non-interactive /bin/ls /root
 
   printf '# deploy\nnobody ALL=(root) NOPASSWD /bin/true\n' > etc/sudoers.d/typo

@@ -19,6 +19,7 @@ pub(super) fn check(file: &Path) -> Vec<Flaw> {
     if file == Path::new(MAIN) || !says_nothing(file) {
         flaws.extend(why_unread(file, all.as_ref()));
         flaws.extend(why_distrusted(file));
+        flaws.extend(wide_mode(file).filter(|_| all.is_some()));
         // An error in another file keeps `visudo` from some of its tests. Alone, this file lacks the others' aliases.
         let alone = visudo(file).map(|output| complaints(file, &output)).unwrap_or_default();
         flaws.extend(alone.into_iter().filter(Flaw::is_error));
@@ -74,4 +75,9 @@ fn why_distrusted(file: &Path) -> Option<Flaw> {
     let foreign_writers = if metadata.gid() == 0 { 0o002 } else { 0o022 };
     let is_distrusted = metadata.uid() != 0 || metadata.mode() & foreign_writers != 0;
     is_distrusted.then(|| Flaw::error(file, "sudo ignores a file that a user other than root owns or may write"))
+}
+
+fn wide_mode(file: &Path) -> Option<Flaw> {
+    let is_wide = file.metadata().ok()?.mode() & 0o777 & !0o440 != 0;
+    is_wide.then(|| Flaw::warning(file, "`visudo -c` asks for the mode 0440; set this file's `mode` in .files.toml"))
 }
