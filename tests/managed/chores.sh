@@ -110,7 +110,9 @@ removed_package_gives_way_to_its_rival() {
   use_own_packages
   deb clock 1 '' clock.service
   deb ntp 1 'Conflicts: clock\n' ntp.service
-  apt update; apt install clock
+  deb exim 1 '' exim.service
+  deb postfix 1 'Conflicts: exim\n' postfix.service
+  apt update; apt install clock exim
   start
   base "packages = ['sed']"; commit
   base "packages = ['ntp']\nremoves = ['clock']"; commit
@@ -122,6 +124,15 @@ removed_package_gives_way_to_its_rival() {
 
   # Each update follows the clean-up of the one before. A deleted entry installs nothing.
   base "packages = ['ntp']\nremoves = ['clock']"; commit
+  # A second rival comes back alone, whichever service has displaced it.
+  for keys in "packages = ['ntp', 'postfix']" "packages = ['ntp']\n[service.mail]\npackages = ['postfix']"; do
+    base "removes = ['clock', 'exim']\n$keys"; commit
+    state exim | has '<inactive'
+    undo
+    eventually "state exim | has '<active enabled>'"
+    fails is_installed postfix
+    fails is_installed clock
+  done
   base "packages = ['sed']"; commit
   base "packages = ['sed', 'grep']"; commit
   is_installed ntp

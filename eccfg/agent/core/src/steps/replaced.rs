@@ -30,7 +30,9 @@ pub(super) fn forget_package(footprint: &mut Footprint, package: &str, former: &
         }
         if replacement.removed.is_empty() {
             footprint.replacements.remove(&service.name);
-            footprint.displaced.retain(|_, unit| unit.service != service.name || !replaces.is_empty());
+            if replaces.is_empty() {
+                footprint.displaced.retain(|_, unit| unit.service != service.name);
+            }
         }
     }
 }
@@ -150,7 +152,7 @@ pub(super) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
             // Otherwise the units that come back would count as brought by that installation.
             steps.push(Step::listing("", packages::complete));
             steps.extend(restore_packages(footprint, &service, &plan));
-            steps.push(Step::listing("", move |cx| restore_units(&cx.ledger.footprint, &service)));
+            steps.extend(restore_their_units(footprint, service, &plan));
         } else if let Some(heir) = heir_of(footprint, &service, &plan).filter(|_| !footprint.is_kept(&service, &plan)) {
             bequeath(footprint, &service, &heir);
         }
@@ -167,24 +169,59 @@ pub(super) fn is_owed(footprint: &Footprint, service: &str, plan: &Plan) -> bool
 fn restore_packages(footprint: &Footprint, service: &str, plan: &Plan) -> Vec<Step> {
     let Some(replacement) = footprint.replacements.get(service) else { return Vec::new() };
     let fixed = plan.packages();
-    let packages = replacement.removed.iter().cloned().collect();
+    let packages = owed_packages(footprint, service, plan);
+    let still_removed = plan.removed_packages();
     let order = Order { packages, removable: &replacement.added - &fixed, fixed, ..Order::default() };
     let name = service.to_owned();
     let step = packages::within_installation(service, PackageWork::Reinstall(order), move |cx, _| {
-        cx.ledger.footprint.replacements.remove(&name);
+        let replacements = &mut cx.ledger.footprint.replacements;
+        let Some(mut rest) = replacements.remove(&name) else { return Vec::new() };
+        rest.removed.retain(|package| still_removed.contains(package));
+        if !rest.removed.is_empty() {
+            replacements.insert(name, rest);
+        }
         Vec::new()
     });
     packages::installation(service, step)
 }
 
-fn restore_units(footprint: &Footprint, service: &str) -> Vec<Step> {
-    let mut units: Vec<_> = footprint.displaced.iter().filter(|(_, unit)| unit.service == service).collect();
+/// Returns the packages that have given way to a service, without those that the plan removes.
+fn owed_packages(footprint: &Footprint, service: &str, plan: &Plan) -> Vec<String> {
+    let Some(replacement) = footprint.replacements.get(service) else { return Vec::new() };
+    replacement.removed.difference(&plan.removed_packages()).cloned().collect()
+}
+
+/// Follows [`restore_packages`]. If some packages stay away, so do their units.
+fn restore_their_units(footprint: &Footprint, service: String, plan: &Plan) -> Vec<Step> {
+    let owed = owed_packages(footprint, &service, plan);
+    if footprint.replacements.get(&service).is_none_or(|replacement| replacement.removed.len() == owed.len()) {
+        return vec![Step::listing("", move |cx| {
+            let footprint = &cx.ledger.footprint;
+            restore_units(footprint, &service, |_| true, !footprint.replacements.contains_key(&service))
+        })];
+    }
+    let mut steps = Vec::new();
+    for package in owed {
+        let service = service.clone();
+        let step = Step::of(&service, PackageWork::UnitsOf(package.clone()));
+        steps.push(step.then(move |cx, units: Vec<UnitState>| {
+            let footprint = &cx.ledger.footprint;
+            let is_back = footprint.replacements.get(&service).is_none_or(|rest| !rest.removed.contains(&package));
+            restore_units(footprint, &service, |name| units.iter().any(|unit| unit.name == name), is_back)
+        }));
+    }
+    steps
+}
+
+/// The records stay unless the units' package `is_back`.
+fn restore_units(footprint: &Footprint, service: &str, selects: impl Fn(&str) -> bool, is_back: bool) -> Vec<Step> {
+    let mut units = Vec::from_iter(&footprint.displaced);
+    units.retain(|(name, unit)| unit.service == service && selects(name));
     units.sort_by_key(|(name, _)| !is_trigger(name));
     let mut steps = Vec::new();
     for (name, unit) in units {
         steps.extend(restore_unit(name, unit));
-        // Otherwise its package may not be back.
-        if !footprint.replacements.contains_key(service) {
+        if is_back {
             let name = name.clone();
             steps.push(Step::recording(service, move |footprint| drop(footprint.displaced.remove(&name))));
         }
@@ -211,6 +248,7 @@ fn heir_of(footprint: &Footprint, gone: &str, plan: &Plan) -> Option<String> {
     let mut replaced: Vec<&String> =
         footprint.replacements.get(gone).into_iter().flat_map(|one| &one.removed).collect();
     let remover = plan.managed().find(|one| one.prerequisites.removes.iter().any(|name| replaced.contains(&name)));
+    let remover = remover.filter(|_| owed_packages(footprint, gone, plan).is_empty());
     replaced.extend(footprint.displaced.iter().filter(|(_, unit)| unit.service == gone).map(|(name, _)| name));
     let is_replaced = |name: &String| replaced.iter().any(|other| is_same_unit(name, other));
     let heir = plan.running().find(|service| service.prerequisites.replaces.iter().any(is_replaced)).or(remover)?;
@@ -219,7 +257,9 @@ fn heir_of(footprint: &Footprint, gone: &str, plan: &Plan) -> Option<String> {
 
 fn bequeath(footprint: &mut Footprint, gone: &str, heir: &str) {
     if let Some(replacement) = footprint.replacements.remove(gone) {
-        footprint.replacements.entry(heir.to_owned()).or_insert(replacement);
+        let inherited = footprint.replacements.entry(heir.to_owned()).or_default();
+        inherited.removed.extend(replacement.removed);
+        inherited.added.extend(replacement.added);
     }
     for unit in footprint.displaced.values_mut().filter(|unit| unit.service == gone) {
         heir.clone_into(&mut unit.service);
