@@ -29,7 +29,7 @@ application() {
   echo "[service.app]"
   echo "install = [{ from = 'app', to = '$D/a/app' }]"
   echo "fetch = [{ url = 'http://$WWW/$1.tgz', sha256 = '${2:-$(checksum "$1")}', to = '$D/opt/app', unpack = true }]"
-  echo "setup = [{ run = ['sh', '-c', 'echo migrate-\$(cat program) >> $D/a/steps'], directory = '$D/opt/app', before_reload = true, on_change = true }]"
+  echo "setup = [{ run = ['sh', '-c', 'echo migrate-\$(cat program) >> $D/a/steps'], directory = '$D/opt/app', on_change = true }]"
   echo "reload = ['sh', '-c', 'echo run-\$(cat $D/opt/app/program) >> $D/a/steps']"
   echo "verify = ['sh', '-c', '! grep BAD $D/opt/app/program']"
   echo "settle = '0s'"
@@ -148,4 +148,13 @@ damaged_release_is_found_and_repaired() {
   reloaded a run-1
   touch opt/app/upload
   eventually "doctor | has $D/opt/app/upload"
+
+  # A repair that fails is not repeated for later commits.
+  deploy 2 --wait
+  upgrade=$(revision)
+  stop www
+  echo changed | tee opt/app/program > "opt/.app.releases/$(checksum 1)/program"
+  eccfg node retry a || :
+  put default/app/conf two --wait
+  revert "$upgrade" 2>&1 | has 'has missing or changed files'
 }

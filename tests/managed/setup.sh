@@ -71,6 +71,8 @@ migration_has_its_user_directory_and_timeout() {
   chmod 755 .; mkdir -m 777 open
   set_up "$(migration 'echo $(id -un) $USER $(id -G) > who' "user = 'nobody', directory = '$D/open'")" --wait
   echo "<$(cat open/who)>" | has "<nobody nobody $(id -G nobody)>"
+  mkdir -m 700 closed; mkdir closed/inner; ln -s "$D/closed/inner" open/link
+  fails set_up "$(migration true "user = 'nobody', directory = '$D/open/link'")" --wait | has 'setup of app failed'
   fails set_up "$(migration true "user = 'no-such-user'")" --wait | has 'there is no user no-such-user'
   fails set_up "$(migration true "directory = '$D/none'")" --wait | has "there is no directory $D/none"
   fails set_up "$(migration 'sleep 600' "timeout = '1s'")" --wait > said

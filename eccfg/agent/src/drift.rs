@@ -80,7 +80,7 @@ impl Watched {
         }
         for (path, service) in self.expected.created.iter().filter(|(path, _)| std::fs::symlink_metadata(path).is_err())
         {
-            let message = format!("{path} has vanished, which a set-up command of {service} creates");
+            let message = format!("{path} has vanished, after a set-up command of {service} created it");
             found.push(Symptom::new("setup-result-missing", path.as_str(), message));
         }
         found.extend(self.of_spool());

@@ -179,7 +179,8 @@ impl Setup {
     pub fn stage(&self) -> Stage {
         if self.after_reload {
             Stage::AfterReload
-        } else if self.before_reload {
+        } else if self.before_reload || self.on_change {
+            // Any earlier, a migration would run the program of the former release.
             Stage::BeforeReload
         } else {
             Stage::BeforeCheck

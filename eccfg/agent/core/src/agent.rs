@@ -199,11 +199,9 @@ impl Agent {
         }
         // A removed package may have been installed by hand.
         self.is_install_due |= !self.memory.plan.removed_packages().is_empty();
-        let can_lose = |service: &Arc<Service>| {
-            !service.prerequisites.fetch.is_empty() || service.lasting_paths().next().is_some()
-        };
-        self.memory.is_repair_requested = self.memory.plan.running().any(can_lose);
-        self.is_install_due |= self.memory.is_repair_requested;
+        let repairable = self.memory.plan.running().filter(|service| service.is_repairable());
+        self.memory.repairs = repairable.map(|service| service.name.clone()).collect();
+        self.is_install_due |= !self.memory.repairs.is_empty();
         self.retry_failed();
     }
 

@@ -271,10 +271,15 @@ impl Service {
         self.prerequisites.setup.iter().filter_map(|setup| setup.creates.as_deref()).map(MachinePath::new)
     }
 
-    /// Returns those of them that have to exist between updates. A revert may have left a migration out.
+    /// Returns the paths of `creates` that must exist between updates. A revert may have left a migration out.
     pub(crate) fn lasting_paths(&self) -> impl Iterator<Item = MachinePath> {
         let setups = self.prerequisites.setup.iter().filter(|setup| !setup.on_change);
         setups.filter_map(|setup| setup.creates.as_deref()).map(MachinePath::new)
+    }
+
+    /// Whether it has a release or a path of `creates` that a retry can restore.
+    pub(crate) fn is_repairable(&self) -> bool {
+        !self.prerequisites.fetch.is_empty() || self.lasting_paths().next().is_some()
     }
 
     /// Whether its recipe downloads images before an update, and has to tell its files from the machine's.

@@ -1,16 +1,17 @@
 //! Runs one download at a time in the background, and removes old releases. [`crate::releases`] does the work.
 
+use std::path::Path;
 use std::time::Duration;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
-use cluster_api::{SecretBytes, SecretFetch};
+use cluster_api::{FailureCause, NodeFailure, SecretBytes, SecretFetch};
 use cluster_documents::schema::downloads::Download;
 use cluster_documents::secrets::Reference;
 use cluster_documents::{ConfError, services};
-use eccfg_agent_core::Event;
 use eccfg_agent_core::work::downloads::{DownloadWork, Order, Provided};
 use eccfg_agent_core::work::prerequisites::Obstacle;
+use eccfg_agent_core::{Event, Refusal};
 use eccfg_base::update::UpdateError;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -18,7 +19,7 @@ use tokio::task::JoinHandle;
 use super::Effects;
 use super::driver::Servers;
 use super::error::UpdaterError;
-use crate::install::InstallError;
+use crate::install::{InstallError, cause};
 use crate::mask;
 use crate::releases::{self, FetchError, Progress, Settings, State};
 
@@ -59,8 +60,11 @@ impl Effects {
 
     async fn provide(&mut self, order: &Order, servers: &impl Servers) -> Result<Event, UpdaterError> {
         if self.downloads.transfer.as_ref().is_none_or(|transfer| transfer.download != order.download) {
-            if is_present(order).await? {
-                return Ok(Provided::Present.into());
+            let download = order.download.clone();
+            match blocking(move || releases::state(&download)).await.map_err(UpdateError::Died)? {
+                State::Intact => return Ok(Provided::Present.into()),
+                State::Damaged if !order.replaces_damaged => return Ok(Provided::Damaged.into()),
+                State::Damaged | State::Absent => {}
             }
             let token = match self.token(order, servers).await? {
                 Token::Absent => None,
@@ -109,13 +113,12 @@ enum Token {
     Unavailable(Box<Event>),
 }
 
-async fn is_present(order: &Order) -> Result<bool, UpdaterError> {
-    let download = order.download.clone();
-    Ok(match blocking(move || releases::state(&download)).await.map_err(UpdateError::Died)? {
-        State::Intact => true,
-        State::Damaged => !order.replaces_damaged,
-        State::Absent => false,
-    })
+/// A full disk is not tried again by itself either, because each try would fill it.
+fn refusal(order: &Order, error: &FetchError) -> Refusal {
+    let directory = Path::new(&order.download.to).parent();
+    let cause = cause::of_disk(error, directory).unwrap_or_else(|| FailureCause::Change.into());
+    let why = format!("the prerequisites of {} are not met: {}", order.service, Chain(error));
+    Refusal::new(why, NodeFailure { service: Some(order.service.clone()), ..cause })
 }
 
 impl Downloads {
@@ -151,7 +154,7 @@ impl Downloads {
         Ok(match ended {
             Ok(Ok(())) => Provided::Downloaded.into(),
             Ok(Err(error)) if error.is_transient() => Obstacle::Unreachable(Chain(&error).to_string()).into(),
-            Ok(Err(error)) => Obstacle::refused(Chain(&error).to_string()).into(),
+            Ok(Err(error)) => refusal(order, &error).into(),
             Err(panic) => Obstacle::Temporary(format!("the download has ended unexpectedly: {panic}")).into(),
         })
     }
@@ -160,9 +163,10 @@ impl Downloads {
     async fn prune(&mut self, running: Vec<Download>, wanted: Vec<Download>) -> Result<(), UpdaterError> {
         self.transfer.take_if(|transfer| !wanted.contains(&transfer.download));
         let lists = Some((running.clone(), wanted.clone()));
-        if std::mem::replace(&mut self.pruned, lists) == self.pruned || running.is_empty() {
+        if self.pruned == lists || running.is_empty() {
             return Ok(());
         }
+        self.pruned = lists;
         let prune = move || {
             for download in running {
                 if let Err(error) = releases::prune(&download, &wanted) {

@@ -66,10 +66,10 @@ impl CommandRunner<'_> {
             return Err(CannotStart::NoDirectory(directory.to_owned()));
         }
         let mut line = self.line(Role::Setup, command);
-        line.cwd = directory.into();
         line.timeout = setup.own_timeout().unwrap_or(line.timeout);
-        if let Some(name) = &setup.user {
-            run_as(&mut line, &find_user(name).await?);
+        match &setup.user {
+            Some(name) => run_as(&mut line, &find_user(name).await?, directory),
+            None => line.cwd = directory.into(),
         }
         Ok(line)
     }
@@ -89,8 +89,12 @@ async fn find_user(name: &str) -> Result<User, CannotStart> {
     }
 }
 
-/// `setpriv` gives the command the user's groups, and replaces itself with it.
-fn run_as(line: &mut CommandLine, user: &User) {
+/// `setpriv` gives the command the user's groups, and replaces itself with it. The directory is entered with the user's
+/// rights, because the user may have put a link on its path.
+fn run_as(line: &mut CommandLine, user: &User, directory: &str) {
+    let enter = ["sh", "-c", r#"cd "$0" && exec "$@""#, directory];
+    line.argv.splice(..0, enter.map(OsString::from));
+    line.cwd = "/".into();
     let uid = format!("--reuid={}", user.uid);
     let gid = format!("--regid={}", user.gid);
     line.argv.splice(..0, ["setpriv", &uid, &gid, "--init-groups", "--"].map(OsString::from));

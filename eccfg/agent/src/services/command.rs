@@ -34,7 +34,7 @@ pub(super) const CREDENTIALS: [&str; 3] = ["ECCFG_PASSWORD", "ECCFG_PROXY", "ECC
 /// When a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Before the checks, or after the reload.
+    /// Before the checks, before the reload, or after it.
     Setup,
     /// Before the exchange, on the staged tree.
     Check,

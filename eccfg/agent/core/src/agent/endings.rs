@@ -126,7 +126,6 @@ impl Agent {
     fn note_installed(&mut self, accepted: &NodeRevisions) {
         self.planned_at = accepted.is_whole().then(|| accepted.revisions.clone());
         self.is_install_due &= !accepted.is_whole();
-        self.memory.is_repair_requested &= !accepted.is_complete();
         self.memory.repaired.retain(|name| accepted.held.contains_key(name));
     }
 
@@ -154,6 +153,8 @@ impl Agent {
     }
 
     fn end_refused(&mut self, run: &Run, refusal: Refusal, seen: &Observed) -> Action {
+        // A repair that has failed must not fail later commits.
+        self.memory.repairs.retain(|name| refusal.service().is_some_and(|refused| refused != *name));
         let transition = &run.transition;
         let was_moved_by_hand = seen.tree == *transition.to.tree() && seen.tree != *transition.from.tree();
         if was_moved_by_hand && !transition.from.is_empty() && !refusal.is_transient {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use cluster_api::ReportState;
 use cluster_documents::schema::downloads::Download;
 
-use super::{Context, Step, prerequisites};
+use super::{Context, Step, prerequisites, setup};
 use crate::Service;
 use crate::work::downloads::{DownloadWork, Order, Provided};
 use crate::work::prerequisites::Obstacle;
@@ -26,7 +26,7 @@ pub(super) fn provide(cx: &mut Context<'_>) -> Vec<Step> {
         wanted.insert(service.name.clone(), service.prerequisites.fetch.clone());
         for download in &service.prerequisites.fetch {
             let is_running = cx.run.from.get(&service.name).is_some_and(|former| former.has_link_of(service, download));
-            if !is_running || cx.memory.is_repair_requested {
+            if !is_running || cx.memory.repairs.contains(&service.name) {
                 let service = Arc::clone(service);
                 let download = download.clone();
                 steps.push(Step::listing("", move |cx| vec![await_release(cx, service, download)]));
@@ -48,6 +48,7 @@ fn await_release(cx: &Context<'_>, service: Arc<Service>, download: Download) ->
     Step::of(&service.name.clone(), DownloadWork::Provide(Box::new(order))).then(move |cx, provided: Provided| {
         match provided {
             Provided::Present => {}
+            Provided::Damaged => warn_of_damage(cx, &service.name, &download),
             Provided::Downloaded => note_download(cx, &service, &download),
             Provided::Underway(progress) => return go_on_waiting(cx, service, download, &progress),
         }
@@ -63,6 +64,11 @@ fn note_download(cx: &mut Context<'_>, service: &Service, download: &Download) {
     }
 }
 
+fn warn_of_damage(cx: &mut Context<'_>, service: &str, download: &Download) {
+    let remedy = format!("`eccfg node retry {}` downloads it again", cx.memory.settings.node);
+    setup::warn(cx, service, format!("the release at {} has missing or changed files; {remedy}", download.to));
+}
+
 fn go_on_waiting(cx: &mut Context<'_>, service: Arc<Service>, download: Download, progress: &str) -> Vec<Step> {
     let activity = format!("{} downloads {}: {progress}", service.name, download.to);
     if delays_revert(cx, &service.name) {
@@ -73,12 +79,13 @@ fn go_on_waiting(cx: &mut Context<'_>, service: Arc<Service>, download: Download
     vec![await_release(cx, service, download)]
 }
 
-/// Whether the target also has the revert of another service, which can go ahead. In a ring, that would revert the commit.
+/// Whether the target also has the revert of another service, which can go ahead if this one is refused. In a ring, the
+/// refusal would revert the commit.
 fn delays_revert(cx: &Context<'_>, service: &str) -> bool {
     let transition = &cx.run.transition;
-    let is_other = |name: &String| name != service && !transition.to.held.contains_key(name);
     let reverted = &transition.reverted.services;
-    !transition.in_rings && !reverted.contains_key(service) && reverted.keys().any(is_other)
+    let has_revert = reverted.keys().any(|name| !transition.to.held.contains_key(name));
+    has_revert && !reverted.contains_key(service) && !transition.in_rings
 }
 
 /// Nothing is removed before an update has said which releases the target needs.

@@ -56,8 +56,8 @@ pub(crate) struct Memory {
     pub(crate) switched: BTreeMap<String, Instant>,
     /// The services for which packages were installed, and that have not loaded since.
     pub(crate) got_packages: BTreeSet<String>,
-    /// An operator has asked for a retry, so the next update also brings back damaged releases and paths of `creates`.
-    pub(crate) is_repair_requested: bool,
+    /// After an operator's retry: the services that get one try to restore damaged releases and paths of `creates`.
+    pub(crate) repairs: BTreeSet<String>,
     /// The services that have to load again for that.
     pub(crate) repaired: BTreeSet<String>,
     /// By service: the downloads of its last update, also if that has failed. `None` before the first update.

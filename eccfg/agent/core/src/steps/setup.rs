@@ -169,10 +169,11 @@ fn describe_unfinished(cx: &Context<'_>, service: &str, path: &MachinePath) -> S
     )
 }
 
-/// At an operator's request, lets the services load again that have lost a path of `creates`.
+/// At an operator's request, lets the services load again that have lost a path of `creates`. That ends the request.
 pub(super) fn find_vanished(cx: &mut Context<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
-    for service in cx.run.from.running().filter(|_| cx.memory.is_repair_requested) {
+    let repairs = std::mem::take(&mut cx.memory.repairs);
+    for service in cx.run.from.running().filter(|service| repairs.contains(&service.name)) {
         for path in service.lasting_paths() {
             let name = service.name.clone();
             steps.push(Step::of(&service.name, Work::Exists(path)).found(move |cx, exists: bool| {

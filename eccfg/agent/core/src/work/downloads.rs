@@ -25,6 +25,8 @@ pub struct Order {
 #[derive(Debug)]
 pub enum Provided {
     Present,
+    /// It is present with missing or changed files, and the order does not replace it.
+    Damaged,
     Downloaded,
     /// With its progress, in words.
     Underway(String),
