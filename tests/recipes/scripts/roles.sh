@@ -99,6 +99,18 @@ existing_role_waits_for_consent() {
   undo
   as notes own-value notes
 
+  # The same holds for a role without a password, and for an owner.
+  sql 'create database own'
+  declares 'roles.same = { secret = "same" }' 'roles.postgres = { secret = "same" }' 'databases.own = { owner = "same" }'; accept
+  as postgres same-value; as same same-value own 'create table pages ()'
+  undo
+  not as postgres same-value; not as same same-value own 'create table tags ()'
+
+  # A cluster that has failed cannot be asked.
+  systemctl kill --signal KILL "$cluster"; eventually systemctl is-failed --quiet "$cluster"
+  declares 'roles.same = { secret = "same" }' 'roles.notes = { secret = "same" }'; refuse 'db waits, because'
+  systemctl start "$cluster"; eventually as notes own-value
+
   # An update that fails halfway is rolled back too.
   declares 'roles.same = { secret = "same" }' 'databases.orphan = { owner = "nobody" }'; refuse 'role "nobody" does not exist'
   declares; accept

@@ -141,6 +141,11 @@ impl Cluster {
         }
     }
 
+    /// A server writes this file at each start, and never removes it.
+    pub(super) fn has_ever_run(&self) -> bool {
+        self.data_directory().is_ok_and(|data| data.join("postmaster.opts").exists())
+    }
+
     pub(super) fn is_unit_active(&self) -> bool {
         self.property("ActiveState") == "active"
     }

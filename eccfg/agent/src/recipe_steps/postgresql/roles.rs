@@ -19,8 +19,12 @@ use crate::recipe_steps::step::Step;
 
 /// Decides among several clusters, as it does for `psql`.
 const DEFAULT_PORT: &str = "5432";
-/// The note with the hash that each role had before its first declared password.
-const FORMER_HASHES: &str = "former-hashes";
+/// The note with a [`Former`].
+const FORMER: &str = "former-roles";
+
+/// For each file, the statement that restores the password or the owner from before its declaration. `None` if there
+/// is nothing to restore, as for a role that the agent has created.
+type Former = BTreeMap<PathBuf, Option<String>>;
 
 /// What one file declares.
 enum Declared {
@@ -63,11 +67,18 @@ pub(super) fn is_declaration(path: &Path) -> bool {
     path.starts_with(databases::DIRECTORY)
 }
 
-/// Whether a role exists with another password. False if no server can be asked.
+/// Whether a role may exist with another password. That includes a cluster that should run, and cannot be asked.
 pub(crate) fn has_other_password(role: &str, password: &[u8]) -> bool {
     let Ok(cluster) = main_cluster() else { return false };
-    let Ok(Some(catalog)) = cluster.ready_server().and_then(|server| Catalog::of(&server)) else { return false };
-    catalog.role(role).and_then(|role| role.hash.as_deref()).is_some_and(|hash| !scram::is_hash_of(hash, password))
+    cluster.await_recovery();
+    match cluster.ready_server().and_then(|server| Catalog::of(&server)) {
+        Ok(Some(catalog)) => {
+            let hash = catalog.role(role).and_then(|role| role.hash.as_deref());
+            hash.is_some_and(|hash| !scram::is_hash_of(hash, password))
+        }
+        Ok(None) => false,
+        Err(_) => cluster.has_ever_run() && !cluster.was_stopped(),
+    }
 }
 
 /// Applies the declarations among the service's `files`.
@@ -84,11 +95,14 @@ pub(super) fn apply(step: &Step, files: &BTreeSet<PathBuf>) -> Result {
     let server = cluster.ready_server()?;
     let Some(catalog) = Catalog::of(&server)? else { return Ok(()) };
 
-    let mut statements = former_passwords(step, &catalog, files);
+    let mut former: Former = step.note(FORMER).read().unwrap_or_default();
+    let mut statements = take_withdrawn(step, &mut former);
     for (path, declared) in read_all(files)? {
+        former.entry(path.to_owned()).or_insert_with(|| catalog.restoring_statement(&declared));
         let difference = catalog.difference(&declared)?;
         statements.extend(difference.filter(|one| !one.overwrites || step.changes(path)).map(|one| one.statement));
     }
+    step.note(FORMER).write(&former);
     if statements.is_empty() { Ok(()) } else { server.execute(&statements) }
 }
 
@@ -131,26 +145,11 @@ fn main_cluster() -> Result<Cluster> {
     }
 }
 
-/// Notes the passwords that declarations are about to replace. On a way back that withdraws such a declaration, it returns
-/// the statement that restores the password.
-fn former_passwords(step: &Step, catalog: &Catalog, files: &BTreeSet<PathBuf>) -> Vec<String> {
-    let note = step.note(FORMER_HASHES);
-    let mut hashes: BTreeMap<String, Option<String>> = note.read().unwrap_or_default();
-    let mut statements = Vec::new();
-    for path in files {
-        let Some(name) = path.to_str().and_then(databases::role_of_password) else { continue };
-        let role = catalog.role(name);
-        if path.exists() {
-            hashes.entry(name.to_owned()).or_insert_with(|| role.and_then(|role| role.hash.clone()));
-        } else if let Some(Some(hash)) = hashes.remove(name)
-            && step.undoes.is_some()
-            && role.is_some()
-        {
-            statements.push(set_password(name, &hash));
-        }
-    }
-    note.write(&hashes);
-    statements
+/// Removes the entries of the files that the update has removed. Returns their statements if it is a way back.
+fn take_withdrawn(step: &Step, former: &mut Former) -> Vec<String> {
+    let withdrawn = former.extract_if(.., |path, _| step.lists(path) && !path.exists());
+    let statements = withdrawn.filter_map(|(_, statement)| statement).collect();
+    if step.undoes.is_some() { statements } else { Vec::new() }
 }
 
 /// Reads the declarations among some files. Roles come first, because they own databases.
@@ -195,6 +194,19 @@ impl Catalog {
         self.roles.iter().find(|role| role.name == name)
     }
 
+    fn database(&self, name: &str) -> Option<&Database> {
+        self.databases.iter().find(|database| database.name == name)
+    }
+
+    /// Returns the statement that sets what a declaration overwrites to its present value.
+    fn restoring_statement(&self, declared: &Declared) -> Option<String> {
+        match declared {
+            Declared::Role { name, password: Some(_) } => Some(set_password(name, self.role(name)?.hash.as_deref())),
+            Declared::Database { name, owner: Some(_) } => Some(set_owner(name, &self.database(name)?.owner)),
+            _ => None,
+        }
+    }
+
     fn difference(&self, declared: &Declared) -> Result<Option<Difference>> {
         match declared {
             Declared::Role { name, password } => self.role_difference(name, password.as_deref()),
@@ -214,19 +226,19 @@ impl Catalog {
             return Ok(None);
         }
         let state = "does not have the password of its secret".to_owned();
-        let statement = set_password(name, &scram::hash(password)?);
+        let statement = set_password(name, Some(&scram::hash(password)?));
         Ok(Some(Difference { subject, state, statement, overwrites: true }))
     }
 
     fn database_difference(&self, name: &str, owner: Option<&str>) -> Option<Difference> {
         let subject = format!("database {name}");
-        let Some(database) = self.databases.iter().find(|database| database.name == name) else {
+        let Some(database) = self.database(name) else {
             let clause = owner.map(|owner| format!(" owner {}", identifier(owner))).unwrap_or_default();
             return Some(Difference::missing(subject, format!("create database {}{clause}", identifier(name))));
         };
         let owner = owner.filter(|owner| *owner != database.owner)?;
         let state = format!("belongs to {}, and not to {owner}", database.owner);
-        let statement = format!("alter database {} owner to {}", identifier(name), identifier(owner));
+        let statement = set_owner(name, owner);
         Some(Difference { subject, state, statement, overwrites: true })
     }
 }
@@ -237,8 +249,12 @@ impl Difference {
     }
 }
 
-fn set_password(role: &str, hash: &str) -> String {
-    format!("alter role {} password {}", identifier(role), literal(hash))
+fn set_password(role: &str, hash: Option<&str>) -> String {
+    format!("alter role {} password {}", identifier(role), hash.map_or_else(|| "null".to_owned(), literal))
+}
+
+fn set_owner(database: &str, owner: &str) -> String {
+    format!("alter database {} owner to {}", identifier(database), identifier(owner))
 }
 
 fn identifier(name: &str) -> String {
