@@ -432,7 +432,8 @@ impl Machine {
                 let fails = self.unit(name).loaded.is_some_and(|text| text.flaw == Some(Flaw::FailsVerify));
                 ran(name, "verify", Some(i32::from(fails)))
             }
-            CommandKind::CheckPaths { .. } => unreachable!("no path has a check"),
+            // Only the link of a download has such a check, and its release exists.
+            CommandKind::CheckPaths { .. } => Ran::default(),
             CommandKind::Fetch(_) => unreachable!("no service has a recipe"),
             CommandKind::BeginLoading { .. } | CommandKind::Prove { .. } | CommandKind::VerifyReach => Ran::default(),
             CommandKind::Start(_) | CommandKind::Restart(_) => unreachable!("`reload` names all units"),
