@@ -59,7 +59,7 @@ password_follows_its_secret() {
   declares "${notes[@]}" 'databases.more = {}'; accept
   as notes by-hand more
   eventually prints 'the role notes does not have the password of its secret' eccfg doctor
-  prints 'the database notes belongs to postgres, and not to notes; .*`eccfg recipe-step postgresql roles db`' eccfg doctor
+  eventually prints 'the database notes belongs to postgres, and not to notes; .*`eccfg recipe-step postgresql roles db`' eccfg doctor
   eccfg recipe-step postgresql roles db
   as notes third-value
   eventually not prints 'the role notes\|the database notes' eccfg doctor
