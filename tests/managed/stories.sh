@@ -175,8 +175,8 @@ variables_change_declarations_only_with_control() {
   reloaded a second; reloaded b
   fails as_dev put a/vars.yml 'word: planted' | has 'it changes what the service app on a gets from default:a/vars.yml'
   as_dev put a/vars.yml 'word: second\nunused: 1' --wait
-  fails put default/vars.yml 'other: 1' | has 'default/services.toml:4:23: word is undefined (node b)'
-  # The servers have judged that change for this service, so the next declaration needs no acceptance.
+  fails put default/vars.yml 'other: 1' | has 'default/services.toml:4: word is undefined (node b)'
+  # The servers have judged that change for these templates, so the next declaration needs no acceptance.
   put a/services.toml "[service.app]\nreload = ['sh', '-c', 'echo {{third}} >> $D/a/steps']" --wait
   reloaded a '{{third}}'; reloaded b
 }
@@ -202,6 +202,11 @@ planted_variables_wait_for_acceptance() {
   reloaded b usual
   put b/vars.yml 'job: reviewed' --wait
   reloaded b reviewed
+
+  # And for a service that exists, and begins to use a variable.
+  as_dev put b/vars.yml 'job: reviewed\nnext: planted' --wait
+  fails put b/services.toml "variables = true\n[service.jobs]\n$(keys jobs b '{{ next }}')" --wait | has 'control: b/vars.yml'
+  reloaded b
 }
 
 new_node_sends_facts_that_declarations_need() {

@@ -12,7 +12,7 @@ use super::trees::{CLUSTER, SERVICES};
 
 const VARIABLES: &str = r#"
 tools: [curl, jq]
-none: []
+nothing: []
 port: 8080
 looks_like_list: !unsafe "['a', 'b']"
 quoting: !unsafe "x\"]\nrun = [\"y"
@@ -63,7 +63,7 @@ fn strings_give_texts_and_lists() {
         ("{{ port }}-{{ notes.version }}", &["8080-1.2"]),
         ("{{ tools }}", &["curl", "jq"]),
         ("{{- tools + [port] -}}", &["curl", "jq", "8080"]),
-        ("{{ none }}", &[]),
+        ("{{ nothing }}", &[]),
         ("{{ looks_like_list }}", &["['a', 'b']"]),
         ("{{ quoting }}", &["x\"]\nrun = [\"y"]),
         ("{% if port > 80 %}high{% endif %}", &["high"]),

@@ -33,6 +33,7 @@ pub mod print;
 pub mod recipes;
 pub mod schema;
 pub mod search_path;
+mod secret_name;
 pub mod secrets;
 pub mod services;
 #[doc(hidden)]

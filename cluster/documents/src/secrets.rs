@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
+pub use super::secret_name::name_error;
 use super::{ConfError, Document, Effective, FileKind, Files, FilesError, Finding, Findings, NodeConf};
 use cluster_api::SecretGrant;
 use cluster_api::names::node_name_error;
@@ -14,7 +15,6 @@ use cluster_api::names::node_name_error;
 const DIRECTORY: &str = ".secrets";
 const ENDING: &str = ".ref.toml";
 const IN_GLOBAL: &str = "global/";
-const MAX_NAME: usize = 100;
 /// The hex digits of a version.
 pub const VERSION_DIGITS: usize = 16;
 
@@ -123,16 +123,6 @@ pub fn name_at(path: &str) -> Option<&str> {
 pub fn paths(files: &dyn Files) -> Result<BTreeSet<String>, FilesError> {
     let listed = [files.list(DIRECTORY)?, files.list(&format!("{IN_GLOBAL}{DIRECTORY}"))?];
     Ok(listed.into_iter().flatten().filter(|path| name_at(path).is_some()).collect())
-}
-
-/// Why a secret cannot have this name. The message does not repeat it, since it may be a misplaced value.
-pub fn name_error(name: &str) -> Option<String> {
-    let is_valid = name.len() <= MAX_NAME
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_'));
-    (!is_valid).then(|| {
-        format!("the name of a secret has 1 to {MAX_NAME} letters, digits and - . _ and starts with a letter or digit")
-    })
 }
 
 pub fn version_error(version: &str) -> Option<String> {

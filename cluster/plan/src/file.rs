@@ -11,7 +11,7 @@ use cluster_documents::{FileKind, Finding};
 use cluster_templates::{LayerFile, PlannedContent, RevealedBytes};
 
 use crate::tree::NodeTree;
-use crate::{Patterns, PlanError, Service, generated};
+use crate::{Patterns, PlanError, Service, generated_content};
 
 /// What a service does with a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +55,7 @@ pub struct PlannedFile<'a> {
     /// `None` if the file is not installed, or the node has not reported where.
     pub destination: Option<Rc<Destination>>,
     pub(crate) tree: Rc<NodeTree<'a>>,
-    pub(crate) generated: Option<generated::Content>,
+    pub(crate) generated: Option<generated_content::Content>,
     rendered: OnceCell<Result<Rc<PlannedContent>, PlanError>>,
 }
 
@@ -176,7 +176,7 @@ impl<'a> PlannedFile<'a> {
 
     /// Renders it with the values of its secrets. An error has only file and line.
     pub fn reveal(&self, values: BTreeMap<String, SecretBytes>) -> Result<RevealedBytes, PlanError> {
-        if let Some(generated::Content::Secret { secret, .. }) = &self.generated {
+        if let Some(generated_content::Content::Secret { secret, .. }) = &self.generated {
             let value = values.get(&secret.name).expect("the caller has the values of all its secrets");
             return Ok(RevealedBytes::of_value(value.clone()));
         }

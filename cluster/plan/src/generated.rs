@@ -8,42 +8,12 @@ use std::rc::Rc;
 use cluster_api::spec::InstalledDirectory;
 use cluster_documents::schema::databases::{self, GENERATED, Generated};
 use cluster_documents::secrets::Reference;
-use cluster_documents::{Effective, FileKind, Finding, services};
-use cluster_templates::{LayerFile, PlannedContent};
+use cluster_documents::{Effective, FileKind, services};
+use cluster_templates::LayerFile;
 
+use crate::generated_content::Content;
 use crate::tree::NodeTree;
 use crate::{FileKey, PlanError, PlannedFile, Usage};
-
-/// What a generated file has.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Content {
-    Text(String),
-    /// The value of a secret, and nothing else. `at` has the place that names it.
-    Secret {
-        secret: Reference,
-        at: Box<Finding>,
-    },
-}
-
-impl Content {
-    pub(crate) fn planned(&self) -> PlannedContent {
-        match self {
-            Self::Text(text) => PlannedContent { data: text.clone().into(), secrets: Vec::new() },
-            Self::Secret { secret, .. } => {
-                let placeholder = format!("<secret {}@{}>", secret.name, secret.version);
-                PlannedContent { data: placeholder.into(), secrets: vec![secret.clone()] }
-            }
-        }
-    }
-
-    /// Moves the refusal of its secret to the line that names the secret.
-    pub(crate) fn locate(&self, refusal: Finding) -> Finding {
-        let Self::Secret { secret, at } = self else { return refusal };
-        let mut finding = Finding::clone(at);
-        finding.message = refusal.message;
-        finding.with_hint(format!("run `eccfg secret grant {}`, and name all services that use it", secret.name))
-    }
-}
 
 /// Whether the files of a `from` are generated.
 pub(crate) fn is_directory(from: &str) -> bool {

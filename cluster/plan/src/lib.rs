@@ -29,6 +29,7 @@ mod error;
 mod file;
 pub mod gate;
 mod generated;
+mod generated_content;
 pub mod hand_edits;
 mod impact;
 pub mod inputs;

@@ -97,7 +97,8 @@ impl Renderer<'_> {
         Ok(answer)
     }
 
-    /// The type of an expression decides whether it is a list, and never the look of its text.
+    /// The type of an expression decides whether it is a list, and never the look of its text. So an expression is
+    /// rendered twice: as it is written, which gives its text or its error, and as JSON, which gives its type.
     fn result_of(&self, snippet: &Snippet, depends_on_node: &mut bool) -> Result<Rendered, ConfError> {
         let text = self.text_of(snippet, depends_on_node)?;
         let Some(expression) = only_expression(&snippet.text) else { return Ok(Rendered::Text(text)) };

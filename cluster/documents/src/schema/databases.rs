@@ -17,7 +17,7 @@ use super::Checker;
 use super::agent::{Install, RawService};
 use super::values::FileMode;
 use crate::location::{KeyPath, shortened};
-use crate::{Effective, Findings, secrets, services};
+use crate::{Effective, Findings, secret_name};
 
 /// The `from` of a service's generated files, before the name of the service. The layers are not searched for it.
 #[doc(hidden)]
@@ -106,7 +106,7 @@ pub(super) fn resolve(raw: &RawService, path: &KeyPath, check: &mut Checker<'_>)
     for (name, role) in raw.roles.iter().flatten() {
         let key = path.key("roles").key(name);
         check_role_name(name, &key, check);
-        if let Some(why) = role.secret.as_deref().and_then(secrets::name_error) {
+        if let Some(why) = role.secret.as_deref().and_then(secret_name::name_error) {
             check.refuse(&key.key("secret"), why);
         }
         keys.push(key);
@@ -145,7 +145,7 @@ fn check_service(raw: &RawService, key: &KeyPath, check: &mut Checker<'_>) {
 
 fn is_in_services_toml(key: &KeyPath, check: &Checker<'_>) -> bool {
     let origin = check.effective.origin(key);
-    origin.is_some_and(|origin| origin.file.split_once('/').is_some_and(|(_, name)| name == services::FILE))
+    origin.is_some_and(|origin| origin.file.split_once('/').is_some_and(|(_, name)| name == "services.toml"))
 }
 
 fn check_role_name(name: &str, key: &KeyPath, check: &mut Checker<'_>) {

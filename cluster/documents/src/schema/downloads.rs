@@ -11,7 +11,7 @@ use super::Checker;
 use super::agent::Service;
 use super::prerequisites::resolve_path;
 use crate::location::{KeyPath, shortened};
-use crate::secrets;
+use crate::secret_name;
 
 const SHA256_DIGITS: usize = 64;
 /// The directory of the releases has this name too, and adds to it. Linux allows 255 bytes.
@@ -60,7 +60,7 @@ pub(super) fn resolve(raw: &RawDownload, path: &KeyPath, check: &mut Checker<'_>
     if let Some(sum) = &raw.sha256 {
         check_sum(sum, &path.key("sha256"), check);
     }
-    if let Some(reason) = raw.secret.as_deref().and_then(secrets::name_error) {
+    if let Some(reason) = raw.secret.as_deref().and_then(secret_name::name_error) {
         check.refuse(&path.key("secret"), reason);
     }
     let download = Download {

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::FILE;
-use crate::location::Segment;
 use crate::{ConfError, Document, Effective, Files, Item, Location, SearchPath, Table, Value, effective};
 
 const KEY: &str = "variables";
@@ -71,20 +70,6 @@ impl Written {
         Self { merged, templates, with_variables }
     }
 
-    /// Returns the services that have templates. `None` stands for the other tables.
-    pub fn services_with_templates(&self) -> BTreeSet<Option<String>> {
-        let mut found = BTreeSet::new();
-        self.merged.root().leaves(&mut |path, item| {
-            if self.with_variables.contains(&item.file) && has_templates(item) {
-                found.insert(match path.segments() {
-                    [Segment::Key(table), Segment::Key(name), ..] if table == "service" => Some(name.clone()),
-                    _ => None,
-                });
-            }
-        });
-        found
-    }
-
     /// Returns the document with a result for each of its templates. A result has the location of its template.
     pub fn with_results(&self, results: &[Rendered]) -> Effective {
         assert_eq!(results.len(), self.templates.len(), "each template has one result");
@@ -113,15 +98,6 @@ fn remove_from(item: &mut Item) {
             items.retain(|item| item.value != Value::Absent);
         }
         _ => {}
-    }
-}
-
-fn has_templates(item: &Item) -> bool {
-    match &item.value {
-        Value::String(text) => has_tags(text),
-        Value::Table(table) => table.entries.values().any(has_templates),
-        Value::Array(items) => items.iter().any(has_templates),
-        _ => false,
     }
 }
 

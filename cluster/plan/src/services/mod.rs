@@ -11,9 +11,9 @@ use std::rc::Rc;
 use cluster_documents::services::variables::{Rendered, Written};
 use cluster_documents::services::{NodeServices, sources_in};
 use cluster_documents::{ConfError, Effective, Files, SearchPath};
-use cluster_templates::Renderer;
+use cluster_templates::{RULES_FILE, Renderer, VARIABLES, YAML_VARIABLES, facts};
 
-use crate::tree::NodeTree;
+use crate::tree::{NodeTree, name_in_layer};
 use crate::{CLUSTER_FILE, PlanError};
 
 /// Answers for the nodes of one tree. Nodes with the same sources and the same values of their variables cost as much as
@@ -128,6 +128,12 @@ impl<'a> Catalog<'a> {
         };
         Ok(NodeTree::new(self.files, renderer))
     }
+}
+
+/// Whether a path of the working copy may be among the [`Catalog::variable_inputs`] of some node.
+pub fn may_be_variable_input(path: &str) -> bool {
+    matches!(path, CLUSTER_FILE | RULES_FILE)
+        || matches!(name_in_layer(path), Some(VARIABLES | YAML_VARIABLES | facts::FILE))
 }
 
 /// Returns a node's merged `services.toml` with the results of its templates.

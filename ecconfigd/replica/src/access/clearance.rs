@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::managed::{Clearance, UnreviewedFile};
-use cluster_documents::{ConfError, Files, services};
+use cluster_documents::{ConfError, Files};
 use cluster_plan::CLUSTER_FILE;
 use cluster_plan::Service;
 use cluster_plan::inputs::Inputs;
@@ -112,9 +112,8 @@ impl Case<'_> {
             used.extend(unjudged.get(CLUSTER_FILE).filter(|_| depends_on_groups).cloned());
             found.extend(used.into_iter().map(|path| (path, Some(service.name.clone()))));
         }
-        found.extend(self.planted_variables(&catalog)?);
-        found.sort();
-        found.dedup();
+        // They name no service, so that they count whichever key of a declaration changes.
+        found.extend(self.planted_variables(&catalog)?.into_iter().map(|path| (path, None)));
         // Its lines must not gain authority when `eccfg service accept` adds others.
         let list = format!("{node}/{}", accepted::FILE);
         if !found.is_empty() && self.is_unapproved(files, &list) {
@@ -123,20 +122,14 @@ impl Case<'_> {
         Ok(found)
     }
 
-    /// Returns the files of variables whose changes were not judged for a declaration that has templates.
-    fn planted_variables(
-        &self,
-        catalog: &Catalog<'_>,
-    ) -> std::result::Result<Vec<(String, Option<String>)>, ConfError> {
+    /// Returns the files of variables whose changes were not judged for a template of the node's `services.toml`.
+    fn planted_variables(&self, catalog: &Catalog<'_>) -> std::result::Result<BTreeSet<String>, ConfError> {
         let node = self.node.name.as_str();
         let inputs = catalog.variable_inputs(node)?;
-        let mut found = Vec::new();
-        for service in catalog.written(node)?.services_with_templates() {
-            let name = service.as_deref().unwrap_or(services::FILE);
-            let unjudged = self.unjudged(VettingRecord::fingerprint_of_declaration(name));
-            found.extend(
-                inputs.iter().filter(|path| unjudged.contains(*path)).map(|path| (path.clone(), service.clone())),
-            );
+        let mut found = BTreeSet::new();
+        for template in &catalog.written(node)?.templates {
+            let unjudged = self.unjudged(VettingRecord::fingerprint_of_template(&template.text));
+            found.extend(inputs.iter().filter(|path| unjudged.contains(*path)).cloned());
         }
         Ok(found)
     }

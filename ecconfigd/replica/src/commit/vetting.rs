@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::spec::{DeclaredBy, NodeSpec};
-use cluster_documents::{MemoryFiles, Mounted, SearchPath, conf, services};
+use cluster_documents::{MemoryFiles, Mounted, SearchPath, conf};
+use cluster_plan::services::{Catalog, may_be_variable_input};
 use repos::{Change, Oid};
 
 use super::build::BatchBuilder;
 use crate::entry::{DiagnosisChange, Op, RepoName, VettingRecord};
-use crate::tree_files::LazyFiles;
+use crate::rollout;
+use crate::tree_files::{LazyFiles, in_working_copy};
 
 /// Paths with `control` that a record names. Further ones count as changed without it.
 const MAX_CONTROLLED: usize = 1000;
@@ -25,9 +26,7 @@ impl BatchBuilder {
             return None;
         }
         if without.is_empty() {
-            let declares =
-                |change: &Change| change.path.as_str().is_some_and(|path| VettingRecord::is_authoritative(repo, path));
-            return changes.iter().any(declares).then(|| vetted(VettingRecord::default()));
+            return declares_services(repo, changes).then(|| vetted(VettingRecord::default()));
         }
         let layer = |change: &&Change| VettingRecord::layer_of(repo, &change.path.to_string()).to_owned();
         let mut services: BTreeMap<String, BTreeSet<u64>> =
@@ -39,7 +38,6 @@ impl BatchBuilder {
         let files = Mounted { subcluster: MemoryFiles::default(), global };
         let cluster = needs_groups.then(|| conf::read_cluster(&files).ok()).flatten().unwrap_or_default();
         let mut fingerprints = BTreeMap::new();
-        let mut of_declarations = BTreeMap::new();
         let nodes = self.view.specs(repo);
         for node in &nodes {
             let layers = SearchPath::of_node(&node.name, cluster.groups_of(&node.name));
@@ -51,22 +49,34 @@ impl BatchBuilder {
                     }
                 }
             }
-            for name in declared_names(node) {
-                let fingerprint =
-                    *of_declarations.entry(name).or_insert_with(|| VettingRecord::fingerprint_of_declaration(name));
-                for (_, judged) in services.iter_mut().filter(|(layer, _)| layers.directories().contains(layer)) {
-                    judged.insert(fingerprint);
-                }
+        }
+        // The templates are those before the commit, so it must leave them alone.
+        let changes_variables =
+            without.iter().any(|change| may_be_variable_input(&in_working_copy(repo, &change.path)));
+        if changes_variables && !declares_services(repo, changes) {
+            for subcluster in self.view.targets.keys().filter(|name| repo.is_global() || *name == repo) {
+                self.add_templates(subcluster, &mut services);
             }
         }
         let controlled = with.iter().take(MAX_CONTROLLED).map(|change| change.path.to_string()).collect();
         Some(vetted(VettingRecord { services, controlled }))
     }
+
+    /// Adds to each layer the templates in the `services.toml` of its managed nodes. What cannot be read stays unjudged.
+    fn add_templates(&self, subcluster: &RepoName, by_layer: &mut BTreeMap<String, BTreeSet<u64>>) {
+        let Ok(files) = rollout::files(&self.view, subcluster, &self.view.target_heads(subcluster)) else { return };
+        let catalog = Catalog::new(&files);
+        for node in self.view.specs(subcluster).iter().filter(|node| node.declarations.systems.is_some()) {
+            let Ok(layers) = catalog.layers(&node.name) else { continue };
+            let Ok(written) = catalog.written(&node.name) else { continue };
+            for layer in layers.directories() {
+                let Some(judged) = by_layer.get_mut(layer) else { continue };
+                judged.extend(written.templates.iter().map(|one| VettingRecord::fingerprint_of_template(&one.text)));
+            }
+        }
+    }
 }
 
-/// Returns the services that `services.toml` declares on a node. The document's own name stands for its other tables.
-fn declared_names(node: &NodeSpec) -> impl Iterator<Item = &str> {
-    let declared = node.declarations.services.iter().filter(|service| service.origin == DeclaredBy::Repository);
-    let other_tables = node.declarations.systems.is_some().then_some(services::FILE);
-    declared.map(|service| service.name.as_str()).chain(other_tables)
+fn declares_services(repo: &RepoName, changes: &[Change]) -> bool {
+    changes.iter().any(|change| change.path.as_str().is_some_and(|path| VettingRecord::is_authoritative(repo, path)))
 }

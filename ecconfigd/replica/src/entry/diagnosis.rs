@@ -70,7 +70,7 @@ pub struct FindingEpisode {
 /// For what a revision without `control` was judged. An empty record says that `control` has declared services.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VettingRecord {
-    /// By changed layer: the fingerprints of the controlled services and of the declarations on the nodes that had it.
+    /// By changed layer: the fingerprints of the controlled services and of the templates in `services.toml` on the nodes that had it.
     pub services: BTreeMap<String, BTreeSet<u64>>,
     /// The changed paths for which the author did have `control`.
     pub controlled: BTreeSet<String>,
@@ -87,11 +87,11 @@ impl VettingRecord {
         if repo.is_global() { repo.as_str() } else { path.split_once('/').map_or("", |(layer, _)| layer) }
     }
 
-    /// Stands for a declaration that variables may change: a service by its name, or the other tables by that of the
-    /// document. It is stored, so it must not change.
-    pub(crate) fn fingerprint_of_declaration(name: &str) -> u64 {
-        // The text for a service's files has two separators, and this has one.
-        u64::from_be_bytes(Sha256::digest(format!("variables\0{name}"))[..8].try_into().expect("SHA-256 has 32 bytes"))
+    /// Of a string of `services.toml` that is a template. It is stored, so it must not change.
+    pub(crate) fn fingerprint_of_template(text: &str) -> u64 {
+        // No directory of a service begins with a slash.
+        let digest = Sha256::digest(format!("/variables\0{text}"));
+        u64::from_be_bytes(digest[..8].try_into().expect("SHA-256 has 32 bytes"))
     }
 
     /// Of what decides which files of a service need `control`. It is stored, so it must not change.

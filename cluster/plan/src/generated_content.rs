@@ -1,0 +1,36 @@
+//! The content of a file that a declaration generates.
+
+use cluster_documents::Finding;
+use cluster_documents::secrets::Reference;
+use cluster_templates::PlannedContent;
+
+/// What a generated file has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Content {
+    Text(String),
+    /// The value of a secret, and nothing else. `at` has the place that names it.
+    Secret {
+        secret: Reference,
+        at: Box<Finding>,
+    },
+}
+
+impl Content {
+    pub(crate) fn planned(&self) -> PlannedContent {
+        match self {
+            Self::Text(text) => PlannedContent { data: text.clone().into(), secrets: Vec::new() },
+            Self::Secret { secret, .. } => {
+                let placeholder = format!("<secret {}@{}>", secret.name, secret.version);
+                PlannedContent { data: placeholder.into(), secrets: vec![secret.clone()] }
+            }
+        }
+    }
+
+    /// Moves the refusal of its secret to the line that names the secret.
+    pub(crate) fn locate(&self, refusal: Finding) -> Finding {
+        let Self::Secret { secret, at } = self else { return refusal };
+        let mut finding = Finding::clone(at);
+        finding.message = refusal.message;
+        finding.with_hint(format!("run `eccfg secret grant {}`, and name all services that use it", secret.name))
+    }
+}
