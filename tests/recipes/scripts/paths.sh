@@ -69,7 +69,7 @@ ignored_cron_files_are_refused() {
   test ! -e /etc/cron.d/dos
 
   printf '1 2 * * * later true\n1 2 * * * root date +%%F\n' > etc/cron.d/doubtful
-  (cd ~/conf; eccfg try --add-all --node n1) > ~/printed 2>&1; said 'n1: warning: .*no user later'
+  (cd ~/conf; eccfg try --add-all --delete-all --node n1) > ~/printed 2>&1; said 'n1: warning: .*no user later'
   warns 'doubtful:1: .*no user later'; said 'doubtful:2: cron ends the command'
 
   # cron ends only after `systemctl restart` has succeeded.
