@@ -132,8 +132,7 @@ forgotten_file_stays_also_on_a_stopped_node() {
   fails put old/web/main.conf again | has 'default/web/.files.toml:2 has `leave = true`'
   echo edited > m/web/other.conf
   eventually "{ eccfg doctor || :; } | has $D/m/web/other.conf"
-  eccfg adopt web --node old --wait > said 2>&1
-  fails grep "may be refused" said
+  eccfg adopt web --node old --wait
 }
 
 # The agent is stopped before it could install anything in /etc.

@@ -61,7 +61,7 @@ pub struct Args {
 impl Args {
     /// Commits these files alone.
     pub(super) fn of_files(paths: BTreeSet<repos::RepoPath>, message: String, wait: bool) -> Args {
-        let delivery = Delivery::of_adoption(wait);
+        let delivery = Delivery::plain(wait);
         let choice = Choice::ALL;
         Args { choice, message: Some(message), emergency: None, delivery, only: Some(paths) }
     }
@@ -91,15 +91,13 @@ pub(super) struct Delivery {
     /// The commit is a revert that need not wait for holds.
     #[arg(skip)]
     pub(super) skip_holds: bool,
-    #[arg(skip)]
-    is_adoption: bool,
 }
 
 impl Delivery {
-    /// That of `eccfg adopt`, whose only such option is `--wait`.
-    pub(super) fn of_adoption(wait: bool) -> Self {
+    /// That of a command whose only such option is `--wait`.
+    pub(super) fn plain(wait: bool) -> Self {
         let timeout = super::wait::DEFAULT_TIMEOUT.parse().expect("the default is a duration");
-        Self { confirm: None, wait, timeout, allow_absent: false, skip_holds: false, is_adoption: true }
+        Self { confirm: None, wait, timeout, allow_absent: false, skip_holds: false }
     }
 }
 
@@ -189,16 +187,10 @@ pub(super) async fn deliver(
         Err(error) => Err(error),
     };
     uploads.remove(client).await;
-    let mut answer = match (answer, wc.filter(|_| is_of_edits)) {
+    let answer = match (answer, wc.filter(|_| is_of_edits)) {
         (Err(error), Some(wc)) => return Err(own_reverts::explain(error, client, wc, cx).await),
         (answer, _) => answer?,
     };
-    if delivery.is_adoption {
-        // The servers do not know that this commit has the edit by hand.
-        for repo in answer.repos.values_mut() {
-            repo.notes.retain(|note| !note.message.contains("until you run `eccfg adopt`"));
-        }
-    }
     show_notes(wc, &answer, cx);
     // The repositories have the same changes already. Only the working copy has to move to them.
     if answer.repos.values().all(|repo| repo.unchanged) {

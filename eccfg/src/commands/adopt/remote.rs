@@ -54,7 +54,7 @@ pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result
     mark_edits(&client, node, &work, Mark::Adopted).await;
     // A node's working copy follows its agent, and may be held back.
     let delivered =
-        commit::deliver(&Delivery::of_adoption(args.wait), request, args.message_for(node), &client, None, cx).await;
+        commit::deliver(&Delivery::plain(args.wait), request, args.message_for(node), &client, None, cx).await;
     if delivered.as_ref().is_err_and(|error| !args.wait || super::has_committed_nothing(error)) {
         mark_edits(&client, node, &work, Mark::Undone).await;
     }
