@@ -79,6 +79,12 @@ ignored_cron_files_are_refused() {
   sed -i s/=-l/=--bogus/ services.toml; refuse 'reload of cron failed'
   not grep bogus /etc/default/cron
   systemctl is-active cron
+
+  # Neither a stopped unit nor a job that has failed earlier counts against an update.
+  not systemd-run --wait --unit=job --property=Type=oneshot false
+  systemctl stop cron
+  sed -i 's/"restart", "cron"/"try-restart", "cron", "job"/; s/=-l/=-n/' services.toml; accept
+  grep -q =-n /etc/default/cron
 }
 
 unparsable_fstab_is_refused() {

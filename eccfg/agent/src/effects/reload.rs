@@ -68,8 +68,17 @@ impl CommandRunner<'_> {
         if !service.verify.is_empty() || service.is_idle || self.ran.units.is_empty() {
             return Ok(());
         }
-        let units = UnitCommand::for_watching(&service.reload).and_then(|reload| reload.only(self.ran.units.clone()));
-        let report = verify::hold(&self.verify(), service.settle, Units::new(units), self.stop).await;
+        let Some(reload) = UnitCommand::for_watching(&service.reload) else { return Ok(()) };
+        let states = reload.show().await.unwrap_or_default();
+        let mut names = Vec::new();
+        for (name, state) in reload.units.iter().zip(&states) {
+            // The state of a job may be that of an earlier run.
+            if self.ran.units.contains(name) && !state.is_oneshot() {
+                names.push(name.clone());
+            }
+        }
+        let Some(units) = reload.only(names) else { return Ok(()) };
+        let report = verify::hold(&self.verify(), service.settle, Units::new(Some(units)), self.stop).await;
         if report.ok {
             return Ok(());
         }
