@@ -166,7 +166,8 @@ kinds! {
     RELEASE_DIFFERS = warn("release-differs", topic::SERVICES,
         "A file of a downloaded release is missing or changed, or does not come from the download",
         "Move added files out of {SUBJECT}, because the next release hides them. To restore the other files, run \
-         `eccfg node retry {NODE}`. It downloads the release again, and reloads the service.")
+         `eccfg node retry {NODE}`. It downloads the release again, and reloads the service. Added files then \
+         move to a directory `kept-N` beside the releases.")
         .reported();
     SETUP_RESULT_MISSING = warn("setup-result-missing", topic::SERVICES,
         "The path that a set-up command has created has vanished",
