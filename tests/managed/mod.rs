@@ -46,6 +46,7 @@ stories! {
     release_is_migrated_reverted_and_redone,
     broken_release_is_rolled_back_without_migration,
     wrong_checksum_changes_nothing,
+    new_url_is_verified_and_restarts_nothing,
     #[ignore = "release tier"]
     download_gets_its_token_only_with_a_grant,
     #[ignore = "release tier"]

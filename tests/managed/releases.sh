@@ -61,9 +61,22 @@ release_is_migrated_reverted_and_redone() {
   reloaded a run-1 run-1
   revert "$undo"
   reloaded a migrate-2 run-2
+}
 
-  # The checksum names the release.
-  declare_application "$(WWW=127.0.0.1:${WWW#*:}/mirror application 2)" --wait
+new_url_is_verified_and_restarts_nothing() {
+  first_release
+  pack 2
+  fails declare_application "$(application 2 "$(checksum 1)")" --wait > said
+  has "$(checksum 2), but $(checksum 1) is declared, which is the checksum of an earlier url" < said
+
+  cp www/1.tgz www/mirror.tgz
+  declare_application "$(application mirror)" --wait
+  has mirror.tgz < www/requests
+  reloaded a
+
+  # A known URL needs no network.
+  stop www
+  declare_application "$(application 1)" --wait
   reloaded a
 }
 

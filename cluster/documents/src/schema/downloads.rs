@@ -34,7 +34,7 @@ pub struct RawDownload {
 #[non_exhaustive]
 pub struct Download {
     pub url: String,
-    /// In lower case. It names the content, so a new URL alone changes nothing on a node that has the release.
+    /// In lower case. It names the content, so a new URL with the same content restarts nothing.
     pub sha256: String,
     /// The link to the release.
     pub to: String,

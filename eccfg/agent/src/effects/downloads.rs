@@ -21,7 +21,7 @@ use super::driver::Servers;
 use super::error::UpdaterError;
 use crate::install::{InstallError, cause};
 use crate::mask;
-use crate::releases::{self, FetchError, Progress, Settings, State};
+use crate::releases::{self, FetchError, Progress, Purpose, Settings, State};
 
 /// How long one step waits for a download. Each report of its progress is a write on the servers.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,6 +39,7 @@ pub(crate) struct Downloads {
 /// A download in the background. Dropping it cancels the download.
 struct Transfer {
     download: Download,
+    purpose: Purpose,
     progress: watch::Receiver<Progress>,
     task: JoinHandle<Result<(), FetchError>>,
 }
@@ -61,17 +62,21 @@ impl Effects {
     async fn provide(&mut self, order: &Order, servers: &impl Servers) -> Result<Event, UpdaterError> {
         if self.downloads.transfer.as_ref().is_none_or(|transfer| transfer.download != order.download) {
             let download = order.download.clone();
-            match blocking(move || releases::state(&download)).await.map_err(UpdateError::Died)? {
+            let inspect = move || (releases::state(&download), releases::knows_url(&download));
+            let (state, knows_url) = blocking(inspect).await.map_err(UpdateError::Died)?;
+            let purpose = match state {
+                State::Absent => Purpose::Install,
+                State::Damaged if order.replaces_damaged => Purpose::Install,
+                _ if order.verifies_url && !knows_url => Purpose::VerifyUrl,
+                State::Damaged => return Ok(Provided::Damaged.into()),
                 State::Intact => return Ok(Provided::Present.into()),
-                State::Damaged if !order.replaces_damaged => return Ok(Provided::Damaged.into()),
-                State::Damaged | State::Absent => {}
-            }
+            };
             let token = match self.token(order, servers).await? {
                 Token::Absent => None,
                 Token::Value(value) => Some(value),
                 Token::Unavailable(end) => return Ok(*end),
             };
-            self.downloads.start(order.download.clone(), token).await;
+            self.downloads.start(order.download.clone(), purpose, token).await;
         }
         self.downloads.await_transfer(order, servers).await
     }
@@ -122,7 +127,7 @@ fn refusal(order: &Order, error: &FetchError) -> Refusal {
 }
 
 impl Downloads {
-    async fn start(&mut self, download: Download, token: Option<SecretBytes>) {
+    async fn start(&mut self, download: Download, purpose: Purpose, token: Option<SecretBytes>) {
         // Both may write to the same directory.
         if let Some(mut other) = self.transfer.take() {
             other.task.abort();
@@ -135,9 +140,9 @@ impl Downloads {
         let task = tokio::spawn(async move {
             let token = token.as_ref().map(|token| token.0.as_slice());
             let note = move |progress| sender.send_modify(|known| *known = progress);
-            releases::fetch(&fetched, token, &settings, note).await
+            releases::fetch(&fetched, purpose, token, &settings, note).await
         });
-        self.transfer = Some(Transfer { download, progress, task });
+        self.transfer = Some(Transfer { download, purpose, progress, task });
     }
 
     async fn await_transfer(&mut self, order: &Order, servers: &impl Servers) -> Result<Event, UpdaterError> {
@@ -150,8 +155,10 @@ impl Downloads {
                 return Ok(Provided::Underway(transfer.progress.borrow().to_string()).into());
             }
         };
+        let purpose = transfer.purpose;
         self.transfer = None;
         Ok(match ended {
+            Ok(Ok(())) if purpose == Purpose::VerifyUrl => Provided::Verified.into(),
             Ok(Ok(())) => Provided::Downloaded.into(),
             Ok(Err(error)) if error.is_transient() => Obstacle::Unreachable(Chain(&error).to_string()).into(),
             Ok(Err(error)) => refusal(order, &error).into(),

@@ -42,6 +42,8 @@ pub(super) enum Cause {
     Secret,
     #[error("its sha256 is {actual}, but {expected} is declared")]
     Checksum { expected: String, actual: String },
+    #[error("its sha256 is {actual}, but {expected} is declared, which is the checksum of an earlier url")]
+    FormerChecksum { expected: String, actual: String },
     #[error("it has more than {0}, the download_size of boot.toml")]
     TooLarge(HumanSize),
     #[error("it has more than {0} members, the download_members of boot.toml, or their names are too long")]
@@ -58,6 +60,8 @@ pub(super) enum Cause {
 pub(super) enum ArchiveError {
     #[error("it is no tar archive, neither plain nor with gzip, xz or zstd")]
     NotTar,
+    #[error("it is {0}, and unpack takes only a tar archive, plain or with gzip, xz or zstd")]
+    OtherFormat(&'static str),
     #[error("the archive is damaged")]
     Damaged(#[source] io::Error),
     #[error("the archive has no files")]

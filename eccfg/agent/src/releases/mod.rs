@@ -38,7 +38,7 @@ pub(crate) use error::FetchError;
 pub(crate) use inspect::{Inspector, State, state};
 use request::{Body, Client};
 use store::Store;
-pub(crate) use store::{prune, target};
+pub(crate) use store::{knows_url, prune, target};
 
 /// The chunks that wait for a stage, each of at most 400 KiB. If the queue is full, the stage before it waits.
 const QUEUE_CHUNKS: usize = 8;
@@ -55,6 +55,14 @@ pub(crate) struct Settings {
 pub(crate) struct Progress {
     pub(crate) received_bytes: u64,
     pub(crate) total_bytes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Replaces an earlier copy of the release.
+    Install,
+    /// Only compares the checksum, and leaves the release that the node has as it is.
+    VerifyUrl,
 }
 
 impl Settings {
@@ -76,11 +84,12 @@ impl fmt::Display for Progress {
     }
 }
 
-/// Downloads a release, and replaces an earlier copy of it. `secret` is the value of the download's secret.
+/// Downloads a release, and records its URL. `secret` is the value of the download's secret.
 ///
 /// To cancel the download, drop the future.
 pub(crate) async fn fetch(
     download: &Download,
+    purpose: Purpose,
     secret: Option<&[u8]>,
     settings: &Settings,
     progress: impl FnMut(Progress) + Send,
@@ -89,7 +98,7 @@ pub(crate) async fn fetch(
         let own_settings = settings.clone();
         let connect = move || Client::new(&own_settings, request::machine_authorities());
         let client = blocking(connect).await.map_err(Cause::Thread)??;
-        fetch_with(&client, download, secret, &settings.limits, progress).await
+        fetch_with(&client, download, purpose, secret, &settings.limits, progress).await
     };
     fetching.await.map_err(|cause| FetchError::new(download, cause))
 }
@@ -97,6 +106,7 @@ pub(crate) async fn fetch(
 async fn fetch_with(
     client: &Client,
     download: &Download,
+    purpose: Purpose,
     secret: Option<&[u8]>,
     limits: &Downloads,
     progress: impl FnMut(Progress) + Send,
@@ -106,7 +116,7 @@ async fn fetch_with(
     let (sender, chunks) = mpsc::channel(QUEUE_CHUNKS);
     let cancelled = CancellationToken::new();
     let _cancel_on_drop = cancelled.clone().drop_guard();
-    let job = Job { download: download.clone(), limits: limits.clone(), cancelled: cancelled.clone() };
+    let job = Job { download: download.clone(), purpose, limits: limits.clone(), cancelled: cancelled.clone() };
     let receiving = async {
         let received = receive(body, &sender, limits.size, progress).await;
         if received.is_err() {
@@ -152,6 +162,7 @@ async fn receive(
 /// The blocking part of a download.
 struct Job {
     download: Download,
+    purpose: Purpose,
     limits: Downloads,
     cancelled: CancellationToken,
 }
@@ -159,25 +170,39 @@ struct Job {
 impl Job {
     fn run(self, received: mpsc::Receiver<Bytes>) -> Result<(), Cause> {
         let store = Store::create(&self.download)?;
-        let staging = store.stage()?;
-
         let (sender, hashed) = mpsc::channel(QUEUE_CHUNKS);
         let hashing = std::thread::Builder::new().spawn(move || hash(received, &sender)).map_err(Cause::Thread)?;
-        let mut input = Input { chunks: hashed, current: Bytes::new(), cancelled: self.cancelled };
+        let input = Input { chunks: hashed, current: Bytes::new(), cancelled: self.cancelled.clone(), hashing };
+        match self.purpose {
+            Purpose::Install => self.install(input, &store)?,
+            Purpose::VerifyUrl => self.verify(input)?,
+        }
+        Ok(store.record_url(&self.download)?)
+    }
+
+    fn install(&self, mut input: Input, store: &Store) -> Result<(), Cause> {
+        let staging = store.stage()?;
         let unpacked = match unpack::write(&mut input, &staging, &self.download, &self.limits) {
             // A wrong checksum explains a bad archive better, for example if the host has sent its login page.
             unpacked @ (Ok(_) | Err(Cause::Archive(_))) => unpacked,
             Err(cause) => return Err(cause),
         };
-
-        io::copy(&mut input, &mut io::sink()).map_err(Cause::Thread)?;
-        let actual = hashing.join().expect("hashing does not panic");
-        if actual != self.download.sha256 {
-            return Err(Cause::Checksum { expected: self.download.sha256, actual });
-        }
+        self.verify(input)?;
         let manifest = unpacked?;
         unpack::check_links(&manifest)?;
         Ok(staging.commit(&self.download, &manifest)?)
+    }
+
+    /// Reads the rest of the input, and compares the checksum.
+    fn verify(&self, mut input: Input) -> Result<(), Cause> {
+        io::copy(&mut input, &mut io::sink()).map_err(Cause::Thread)?;
+        let actual = input.hashing.join().expect("hashing does not panic");
+        let expected = self.download.sha256.clone();
+        match self.purpose {
+            _ if actual == expected => Ok(()),
+            Purpose::Install => Err(Cause::Checksum { expected, actual }),
+            Purpose::VerifyUrl => Err(Cause::FormerChecksum { expected, actual }),
+        }
     }
 }
 
@@ -198,6 +223,7 @@ struct Input {
     chunks: mpsc::Receiver<Bytes>,
     current: Bytes,
     cancelled: CancellationToken,
+    hashing: std::thread::JoinHandle<String>,
 }
 
 impl Read for Input {

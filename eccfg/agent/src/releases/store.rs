@@ -3,6 +3,7 @@
 //! ```text
 //! SHA256/            an unpacked archive; SHA256-stripped/ with `strip_top`, SHA256-file/notes for a single file
 //! SHA256.json        its manifest, which is written before the directory and deleted after it
+//! SHA256.urls        the hashes of the URLs that had this content, one to a line
 //! history            the names of the releases that have run, one to a line, the latest first
 //! partial/           a download in progress, while its process holds `lock`
 //! kept-N/            what a deleted release had apart from its own files
@@ -15,6 +16,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use cluster_documents::schema::downloads::Download;
+use sha2::{Digest as _, Sha256};
 
 use super::anchor::Anchor;
 use super::error::{StoreError, cannot};
@@ -55,6 +57,18 @@ pub(crate) fn prune(running: &Download, spare: &[Download]) -> Result<(), StoreE
     kept.extend(spare.iter().filter(|other| other.to == running.to).map(release_name));
     kept.extend(linked_release(running));
     store.delete_all_but(&kept).map_err(cannot("delete old releases in", &store.path))
+}
+
+/// Whether the release was verified with this URL. Blocks.
+pub(crate) fn knows_url(download: &Download) -> bool {
+    let Ok(Some(store)) = Store::open(download) else { return false };
+    let urls = fs::read_to_string(store.urls_path(&release_name(download)));
+    urls.is_ok_and(|urls| urls.contains(&url_hash(download)))
+}
+
+/// A URL's query may be a signature.
+fn url_hash(download: &Download) -> String {
+    hex::encode(Sha256::digest(&download.url))
 }
 
 pub(super) fn file_name(download: &Download) -> &str {
@@ -110,6 +124,16 @@ impl Store {
     /// Waits until a cancelled download has removed its files.
     pub(super) fn stage(&self) -> Result<Staging<'_>, StoreError> {
         self.create_staging().map_err(cannot("write to", &self.path))
+    }
+
+    pub(super) fn record_url(&self, download: &Download) -> Result<(), StoreError> {
+        let path = self.urls_path(&release_name(download));
+        let file = File::options().append(true).create(true).mode(0o600).open(path);
+        file.and_then(|mut file| writeln!(file, "{}", url_hash(download))).map_err(cannot("write to", &self.path))
+    }
+
+    fn urls_path(&self, name: &str) -> PathBuf {
+        self.anchor.join(format!("{name}.urls"))
     }
 
     fn create_staging(&self) -> io::Result<Staging<'_>> {
@@ -173,6 +197,7 @@ impl Store {
                 self.save_remains(&path)?;
             }
         }
+        existing(fs::remove_file(self.urls_path(name)))?;
         existing(fs::remove_file(self.manifest_path(name))).map(drop)
     }
 

@@ -52,7 +52,7 @@ pub(super) fn write(
     };
     if download.unpack {
         let names = Names { strip_top: download.strip_top, top: None };
-        unpack(decompress(input).map_err(ArchiveError::Damaged)?, names, &mut tree)?;
+        unpack(decompress(input)?, names, &mut tree)?;
     } else {
         tree.add_file(Path::new(file_name(download)), input, ALLOWED_MODE, None)?;
     }
@@ -63,9 +63,9 @@ pub(super) fn write(
 }
 
 /// Recognises the compression by its first bytes, because a URL often has no extension.
-fn decompress<'a>(input: &'a mut dyn Read) -> io::Result<Box<dyn Read + 'a>> {
+fn decompress<'a>(input: &'a mut dyn Read) -> Result<Box<dyn Read + 'a>, ArchiveError> {
     let mut magic = Vec::new();
-    Read::take(&mut *input, 6).read_to_end(&mut magic)?;
+    Read::take(&mut *input, 6).read_to_end(&mut magic).map_err(ArchiveError::Damaged)?;
     let whole = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(magic.clone()).chain(input));
     Ok(match magic[..] {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(whole)),
@@ -74,8 +74,10 @@ fn decompress<'a>(input: &'a mut dyn Read) -> io::Result<Box<dyn Read + 'a>> {
         }
         // pzstd begins with a skippable frame.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            Box::new(zstd::stream::read::Decoder::with_buffer(whole)?)
+            Box::new(zstd::stream::read::Decoder::with_buffer(whole).map_err(ArchiveError::Damaged)?)
         }
+        [b'P', b'K', 3, 4, ..] => return Err(ArchiveError::OtherFormat("a zip file")),
+        _ if magic.trim_ascii_start().starts_with(b"<") => return Err(ArchiveError::OtherFormat("an HTML page")),
         _ => Box::new(whole),
     })
 }
@@ -131,7 +133,7 @@ struct Names {
 }
 
 impl Names {
-    /// Returns `None` for the directory of the release itself.
+    /// Returns `None` for the directory of the release itself, and for its attributes.
     fn resolve(&mut self, written: &Path, is_directory: bool) -> Result<Option<PathBuf>, ArchiveError> {
         let mut names = Vec::new();
         for component in written.components() {
@@ -143,6 +145,10 @@ impl Names {
         }
         if self.strip_top && !names.is_empty() {
             let top = names.remove(0);
+            // macOS stores the attributes of the top directory beside it.
+            if names.is_empty() && !is_directory && top.as_encoded_bytes().starts_with(b"._") {
+                return Ok(None);
+            }
             let is_other_top = self.top.get_or_insert_with(|| top.to_owned()) != top;
             if is_other_top || (names.is_empty() && !is_directory) {
                 return Err(ArchiveError::NoTop(written.to_owned()));

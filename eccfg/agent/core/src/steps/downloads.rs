@@ -25,8 +25,7 @@ pub(super) fn provide(cx: &mut Context<'_>) -> Vec<Step> {
     for service in cx.run.to.managed().filter(|service| !held.contains_key(&service.name)) {
         wanted.insert(service.name.clone(), service.prerequisites.fetch.clone());
         for download in &service.prerequisites.fetch {
-            let is_running = cx.run.from.get(&service.name).is_some_and(|former| former.has_link_of(service, download));
-            if !is_running || cx.memory.repairs.contains(&service.name) {
+            if needs_intact_release(cx, service, download) || has_new_url(cx, service, download) {
                 let service = Arc::clone(service);
                 let download = download.clone();
                 steps.push(Step::listing("", move |cx| vec![await_release(cx, service, download)]));
@@ -36,19 +35,35 @@ pub(super) fn provide(cx: &mut Context<'_>) -> Vec<Step> {
     steps
 }
 
+fn needs_intact_release(cx: &Context<'_>, service: &Service, download: &Download) -> bool {
+    !is_running(cx, service, download) || cx.memory.repairs.contains(&service.name)
+}
+
+fn is_running(cx: &Context<'_>, service: &Service, download: &Download) -> bool {
+    cx.run.from.get(&service.name).is_some_and(|former| former.has_link_of(service, download))
+}
+
+fn has_new_url(cx: &Context<'_>, service: &Service, download: &Download) -> bool {
+    let Some(former) = cx.run.from.get(&service.name) else { return true };
+    !former.prerequisites.fetch.iter().any(|other| other.to == download.to && other.url == download.url)
+}
+
 fn await_release(cx: &Context<'_>, service: Arc<Service>, download: Download) -> Step {
     let transition = &cx.run.transition;
+    // Going back needs no network.
+    let goes_forward = !transition.reverted.services.contains_key(&service.name);
     let order = Order {
         service: service.name.clone(),
         target: transition.target_of(&service.name),
         download: download.clone(),
-        // Going back needs no network.
-        replaces_damaged: !transition.reverted.services.contains_key(&service.name),
+        replaces_damaged: goes_forward && needs_intact_release(cx, &service, &download),
+        verifies_url: goes_forward,
     };
     Step::of(&service.name.clone(), DownloadWork::Provide(Box::new(order))).then(move |cx, provided: Provided| {
         match provided {
             Provided::Present => {}
             Provided::Damaged => warn_of_damage(cx, &service.name, &download),
+            Provided::Verified => cx.announce(ReportState::Fetched, String::new()),
             Provided::Downloaded => note_download(cx, &service, &download),
             Provided::Underway(progress) => return go_on_waiting(cx, service, download, &progress),
         }
@@ -59,7 +74,7 @@ fn await_release(cx: &Context<'_>, service: Arc<Service>, download: Download) ->
 /// A service whose running release was replaced has to load it, although no link changes.
 fn note_download(cx: &mut Context<'_>, service: &Service, download: &Download) {
     cx.announce(ReportState::Fetched, String::new());
-    if cx.run.from.get(&service.name).is_some_and(|former| former.has_link_of(service, download)) {
+    if is_running(cx, service, download) {
         cx.memory.repaired.insert(service.name.clone());
     }
 }

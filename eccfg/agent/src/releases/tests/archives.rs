@@ -32,6 +32,7 @@ async fn members_lose_owner_and_dangerous_modes() {
     let node = Node::new();
     let entries = [
         (XGlobalHeader, "pax_global_header", "13 comment=a\n"),
+        file("._top", "attributes"),
         (Directory, "top/bin", ""),
         file("top/bin/a", "first"),
         file("top/bin/a", "second"),
@@ -87,8 +88,10 @@ async fn strip_top_needs_one_directory() {
 #[tokio::test]
 async fn other_and_truncated_files_are_refused() {
     let node = Node::new();
-    let error = node.unpack(&b"PK\x03\x04".repeat(500), false).await.unwrap_err();
-    assert!(error.contains("no tar archive"), "{error}");
+    for (start, expected) in [("PK\x03\x04", "a zip file"), ("\n<html>", "an HTML page"), ("ELF", "no tar archive")] {
+        let error = node.unpack(start.repeat(500).as_bytes(), false).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
     let error = node.unpack(&archive(&[file("a", "content")])[..515], false).await.unwrap_err();
     assert!(error.contains("the archive is damaged"), "{error}");
 }

@@ -43,7 +43,7 @@ impl Node {
     }
 
     async fn fetch(&self, download: &Download) -> Result<(), FetchError> {
-        fetch(download, None, &self.settings, |_| {}).await
+        fetch(download, Purpose::Install, None, &self.settings, |_| {}).await
     }
 
     /// Returns the download, or the message of a permanent failure.

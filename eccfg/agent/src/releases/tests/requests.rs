@@ -13,7 +13,9 @@ async fn single_file_is_executable() {
     let node = Node::new();
     let download = node.declare(&Host::serving(b"program").url, b"program");
     let mut reports = Vec::new();
-    fetch(&download, None, &node.settings, |progress| reports.push(progress.to_string())).await.unwrap();
+    fetch(&download, Purpose::Install, None, &node.settings, |progress| reports.push(progress.to_string()))
+        .await
+        .unwrap();
     assert_eq!(target(&download), node.path(&format!(".app.releases/{}-file/app", download.sha256)));
     assert_eq!(read(target(&download)), "program");
     assert_eq!(target(&download).metadata().unwrap().mode() & 0o7777, 0o755);
@@ -93,7 +95,9 @@ async fn cancelled_download_leaves_nothing() {
 async fn unknown_authority_gets_no_request() {
     let host = Host::start(Some(certified().0), vec![ok(b"a")]);
     let node = Node::new();
-    let error = fetch(&node.declare(&host.url, b"a"), Some(b"token"), &node.settings, |_| {}).await.unwrap_err();
+    let error = fetch(&node.declare(&host.url, b"a"), Purpose::Install, Some(b"token"), &node.settings, |_| {})
+        .await
+        .unwrap_err();
     assert!(Chain(&error).to_string().contains("certificate"), "{error:?}");
     assert!(host.requests.lock().unwrap().is_empty());
 }
@@ -106,7 +110,7 @@ async fn secret_stays_with_its_host() {
     let node = Node::new();
     let client = Client::new(&node.settings, trust).unwrap();
     let download = node.declare(&format!("{}/repos/o/r/releases/assets/1", forge.url), b"a");
-    fetch_with(&client, &download, Some(b"token\n"), &node.settings.limits, |_| {}).await.unwrap();
+    fetch_with(&client, &download, Purpose::Install, Some(b"token\n"), &node.settings.limits, |_| {}).await.unwrap();
     assert!(forge.request(0).contains("accept: application/octet-stream\r\n"));
     assert!(forge.request(0).contains("authorization: Bearer token\r\n"));
     assert!(forge.request(1).contains("authorization: Bearer token\r\n"));
@@ -121,7 +125,7 @@ async fn password_is_sent_only_over_https() {
     for (tls, is_sent) in [(Some(server), true), (None, false)] {
         let host = Host::start(tls, vec![ok(b"a")]);
         let download = node.declare(&host.url, b"a");
-        fetch_with(&client, &download, Some(b"u:p"), &node.settings.limits, |_| {}).await.unwrap();
+        fetch_with(&client, &download, Purpose::Install, Some(b"u:p"), &node.settings.limits, |_| {}).await.unwrap();
         assert_eq!(host.request(0).contains("authorization: Basic dTpw\r\n"), is_sent);
     }
 }
