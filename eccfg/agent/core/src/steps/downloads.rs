@@ -18,11 +18,11 @@ use crate::work::prerequisites::Obstacle;
 
 pub(super) fn provide(cx: &mut Context<'_>) -> Vec<Step> {
     let held = &cx.run.transition.to.held;
-    let wanted = cx.memory.wanted_releases.get_or_insert_default();
-    wanted.retain(|name, _| held.contains_key(name));
+    cx.memory.wanted_releases.get_or_insert_default().retain(|name, _| held.contains_key(name));
 
     let mut steps = Vec::new();
     for service in cx.run.to.managed().filter(|service| !held.contains_key(&service.name)) {
+        let wanted = cx.memory.wanted_releases.get_or_insert_default();
         wanted.insert(service.name.clone(), service.prerequisites.fetch.clone());
         for download in &service.prerequisites.fetch {
             if needs_intact_release(cx, service, download) || has_new_url(cx, service, download) {
