@@ -15,8 +15,8 @@ use super::inventory::above;
 use super::origins::{Collision, Collisions, Consents, Digest, Listing};
 use super::wanted::{Permissions, Selected, Wanted, WantedError, WantedFile, source_entries, wanted_files};
 use super::{InstallError, Installer, Part, Request, access, adopt, takeover};
-use crate::os::packaged;
 use crate::recipe_steps;
+use crate::recipe_steps::packaged;
 
 /// By service.
 type Surveys = BTreeMap<String, Survey>;

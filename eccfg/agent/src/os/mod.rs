@@ -12,7 +12,6 @@ pub(super) mod firewall;
 pub(super) mod firewall_reload;
 pub(super) mod firewall_restart;
 pub(super) mod former_units;
-pub(super) mod packaged;
 pub(super) mod packages;
 pub(super) mod tmpfiles;
 

@@ -41,6 +41,7 @@ use error::{Error, Result};
 pub(crate) use logins::{LISTS_OF_PEOPLE, displaced_keys};
 pub(crate) use machine::journal::{last_lines, own_lines};
 pub(crate) use machine::note::notes_directory;
+pub(crate) use machine::packaged;
 pub(crate) use machine::processes::from_ticks;
 use machine::program::print;
 pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};

@@ -5,7 +5,7 @@ use std::path::Path;
 use nix::errno::Errno;
 
 use super::flaw::Flaw;
-use crate::os::packaged;
+use crate::recipe_steps::machine::packaged;
 
 pub(super) fn check(link: &Path) -> Option<Flaw> {
     let target = link.read_link().ok()?;

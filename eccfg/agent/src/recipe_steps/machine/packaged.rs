@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::recipe_steps::attempt_program;
+use super::program::attempt;
 
 /// The digests of the files that packages install through ucf, such as `sshd_config`.
 const UCF_DIGESTS: &str = "/var/lib/ucf/hashfile";
@@ -52,5 +52,5 @@ fn output(command: &[&str], operands: &[&str]) -> String {
     if operands.is_empty() {
         return String::new();
     }
-    attempt_program(&[command, &["--"], operands].concat()).map(|output| output.stdout).unwrap_or_default()
+    attempt(&[command, &["--"], operands].concat()).map(|output| output.stdout).unwrap_or_default()
 }
