@@ -207,6 +207,21 @@ fn changed_input_affects_the_service_and_needs_control() {
 }
 
 #[test]
+fn new_expression_needs_control_despite_its_value() {
+    let document = document(&echoing("{{ program }} {{ version }}"));
+    let tree = [
+        TREE,
+        &[(SERVICES, &document), ("n1/vars.yml", "version: 1"), ("default/vars.yml", "program: good\nversion: 1")],
+    ]
+    .concat();
+    let trap = "version: 1\nprogram: \"{{ 'good' if version == 1 else 'evil' }}\"";
+    let commit = Commit::new(&tree, &[("n1/vars.yml", trap)]);
+    assert!(commit.affected("n1").is_empty());
+    assert_eq!(commit.needs_control().unwrap().file, "n1/vars.yml");
+    assert_eq!(Commit::new(&tree, &[("n1/vars.yml", "unread: '{{ version }}'")]).needs_control(), None);
+}
+
+#[test]
 fn variable_of_a_broken_declaration_needs_control() {
     let keys = echoing("{{ missing }} {{ port }}");
     let effect = changing(&keys, &[("n1/vars.yml", "port: 1")]).needs_control().unwrap();

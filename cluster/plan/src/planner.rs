@@ -121,6 +121,13 @@ impl<'a> Planner<'a> {
         self.catalog.variable_inputs_in(&self.tree(&spec.name, &spec.subcluster))
     }
 
+    /// Returns the variables that a node's `services.toml` reads and that are templates, each with its text.
+    pub(crate) fn declared_expressions(&self, spec: &NodeSpec) -> Result<BTreeSet<String>, PlanError> {
+        let tree = self.tree(&spec.name, &spec.subcluster);
+        let written = self.catalog.written_in(&tree.layers)?;
+        tree.evaluate(|renderer| renderer.expressions_of_declared(&written.templates))
+    }
+
     /// Whether the tree has no facts of a node, and the node's `services.toml` has variables and a mistake.
     pub fn may_lack_facts(&self, spec: &NodeSpec) -> bool {
         let has_no_facts = matches!(self.files.kind(&format!("{}/{}", spec.name, facts::FILE)), Ok(None));

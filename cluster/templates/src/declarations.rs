@@ -3,6 +3,7 @@
 //! Invariant: a result depends only on the node's variables, its name and groups, its architecture and its distribution
 //! ([`confined`](super::ansible::confined)). So no other node can change what this one runs as root.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -18,11 +19,12 @@ use cluster_documents::services::variables::{Rendered, Template};
 /// For the results of one node together. They are validated outside of any worker.
 const MAX_BYTES: usize = 256 << 10;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Answer {
     results: Vec<Rendered>,
     /// False if all nodes with the same files of variables get these results.
     depends_on_node: bool,
+    expressions: BTreeSet<String>,
 }
 
 impl Renderer<'_> {
@@ -43,6 +45,16 @@ impl Renderer<'_> {
             self.shared.declared.borrow_mut().insert(key, Rc::clone(&results));
         }
         Ok(results)
+    }
+
+    /// Returns the variables that such templates read and that are templates themselves, each with its text.
+    #[doc(hidden)]
+    pub fn expressions_of_declared(&self, templates: &[Template]) -> Result<BTreeSet<String>, ConfError> {
+        if templates.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let answer: Answer = self.ask(Work::RenderDeclared(self.snippets(templates)?))?;
+        Ok(answer.expressions)
     }
 
     /// Checks the syntax of such templates, and evaluates nothing.
@@ -83,10 +95,10 @@ impl Renderer<'_> {
     }
 
     pub(super) fn render_declared_here(&self, snippets: &[Snippet]) -> Result<Answer, ConfError> {
-        let mut answer = Answer { results: Vec::new(), depends_on_node: false };
+        let mut answer = Answer::default();
         let mut total_bytes = 0;
         for snippet in snippets {
-            let result = self.result_of(snippet, &mut answer.depends_on_node)?;
+            let result = self.result_of(snippet, &mut answer)?;
             total_bytes += serde_json::json!(result).to_string().len();
             if total_bytes > MAX_BYTES {
                 let message = format!("with this string, the variables make more than {}KiB of text", MAX_BYTES >> 10);
@@ -99,12 +111,12 @@ impl Renderer<'_> {
 
     /// The type of an expression decides whether it is a list, and never the look of its text. So an expression is
     /// rendered twice: as it is written, which gives its text or its error, and as JSON, which gives its type.
-    fn result_of(&self, snippet: &Snippet, depends_on_node: &mut bool) -> Result<Rendered, ConfError> {
-        let text = self.text_of(snippet, depends_on_node)?;
+    fn result_of(&self, snippet: &Snippet, answer: &mut Answer) -> Result<Rendered, ConfError> {
+        let text = self.text_of(snippet, answer)?;
         let Some(expression) = only_expression(&snippet.text) else { return Ok(Rendered::Text(text)) };
         let mut as_json = snippet.clone();
         as_json.text = format!("{{{{ ({expression}) | to_json }}}}");
-        let json = match self.text_of(&as_json, depends_on_node) {
+        let json = match self.text_of(&as_json, answer) {
             // JSON has no form for some values, such as that of `x if false`.
             Err(ConfError::Refused(_)) => return Ok(Rendered::Text(text)),
             json => json?,
@@ -123,9 +135,10 @@ impl Renderer<'_> {
         }
     }
 
-    fn text_of(&self, snippet: &Snippet, depends_on_node: &mut bool) -> Result<String, ConfError> {
+    fn text_of(&self, snippet: &Snippet, answer: &mut Answer) -> Result<String, ConfError> {
         let (result, used) = self.attempt(&snippet.file, Subject::Declared(snippet), None, &Arc::default())?;
-        *depends_on_node |= used.node || used.inputs.contains(&Input::Facts);
+        answer.depends_on_node |= used.node || used.inputs.contains(&Input::Facts);
+        answer.expressions.extend(used.expressions);
         Ok(result.map_err(refused)?.to_string())
     }
 }

@@ -46,6 +46,8 @@ pub(super) struct Used {
     /// The variable `node`, which differs on every node.
     pub node: bool,
     pub inputs: Vec<Input>,
+    /// For a string of `services.toml`: the templates in the values of variables that it has evaluated.
+    pub expressions: BTreeSet<String>,
 }
 
 /// An effective document as templates see it.
@@ -189,6 +191,7 @@ pub(super) struct Scope {
     has_used_variables: AtomicBool,
     has_used_addresses: AtomicBool,
     used: Mutex<BTreeSet<Input>>,
+    expressions: Mutex<BTreeSet<String>>,
 }
 
 impl Scope {
@@ -201,6 +204,7 @@ impl Scope {
             has_used_variables: AtomicBool::new(false),
             has_used_addresses: AtomicBool::new(false),
             used: Mutex::default(),
+            expressions: Mutex::default(),
         })
     }
 
@@ -217,7 +221,12 @@ impl Scope {
                 inputs.insert(Input::Document(file.to_owned()));
             }
         }
-        Used { node: self.has_used_node.load(Relaxed), inputs: inputs.into_iter().collect() }
+        let expressions = locked(&self.expressions).clone();
+        Used { node: self.has_used_node.load(Relaxed), inputs: inputs.into_iter().collect(), expressions }
+    }
+
+    pub(super) fn note_expression(&self, variable: &str, text: &str) {
+        locked(&self.expressions).insert(format!("{variable}: {text}"));
     }
 
     /// The path of an included template. `None` also if it is not known yet: then the attempt is void.

@@ -28,9 +28,10 @@ use crate::{
 pub type Rule = fn(&Judge<'_>, &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError>;
 
 /// The first rule that objects decides.
-pub const RULES: [Rule; 9] = [
+pub const RULES: [Rule; 10] = [
     variables_can_be_judged,
     declarations_stay,
+    expressions_of_declarations_stay,
     read_files_of_commands_stay,
     installed_files_of_commands_stay,
     guest_files_of_commands_stay,
@@ -110,6 +111,20 @@ pub fn declarations_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdi
     let source = changed.iter().find(|path| declares_services(path)).map(String::as_str);
     let variables = first_changed(&case.diff.after.variable_inputs, changed);
     Ok(case.differs(service, source.or(variables).unwrap_or(CLUSTER_FILE)))
+}
+
+/// An expression in a variable may give today's value now, and another one after a later commit of an administrator.
+fn expressions_of_declarations_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdict<Effect>, FilesError> {
+    let Some(file) = first_changed(&case.diff.after.variable_inputs, judge.comparison.changed) else {
+        return Ok(Verdict::Free);
+    };
+    let before = unless_mistake(judge.change.before().and_then(|planner| planner.declared_expressions(case.spec)))?;
+    let after = unless_mistake(judge.change.after().declared_expressions(case.spec))?;
+    Ok(match before.zip(after) {
+        Some((before, after)) if after.is_subset(&before) => Verdict::Free,
+        Some(_) => case.differs(services::FILE, file),
+        None => case.doubts(services::FILE, file, FAILS),
+    })
 }
 
 /// A service that can run commands must find the same files in the working copy, apart from its data. That includes the

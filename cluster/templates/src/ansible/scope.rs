@@ -352,6 +352,9 @@ impl Names {
         if !is_template(&snippet.text, self.rendering.engine.edition) {
             return Ok(snippet.text.as_str().into());
         }
+        if self.rendering.is_confined {
+            self.rendering.inputs.note_expression(name, &snippet.text);
+        }
         if let Some(value) = self.aliased_scalar(&snippet.text)? {
             return Ok(value);
         }
