@@ -176,6 +176,9 @@ variables_change_declarations_only_with_control() {
   fails as_dev put a/vars.yml 'word: planted' | has 'it changes what the service app on a gets from default:a/vars.yml'
   as_dev put a/vars.yml 'word: second\nunused: 1' --wait
   fails put default/vars.yml 'other: 1' | has 'default/services.toml:4: word is undefined (node b)'
+  eccfg bootstrap --subcluster default --wc me
+  mv me/default/services.toml{,.j2}
+  fails eccfg commit -A -m Rename --wc me | has 'services.toml cannot be a template'
   # The servers have judged that change for these templates, so the next declaration needs no acceptance.
   put a/services.toml "[service.app]\nreload = ['sh', '-c', 'echo {{third}} >> $D/a/steps']" --wait
   reloaded a '{{third}}'; reloaded b

@@ -36,7 +36,7 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
         let mut layers = BTreeSet::new();
         for path in &changed {
             if name_in_layer(path).and_then(rendered_name) == Some(FILE) {
-                checker.template(path)?;
+                checker.template(path, &changed)?;
             }
             if let Some((layer, _)) = path.split_once('/').filter(|(_, name)| is_source(name)) {
                 checker.file(path)?;
@@ -65,8 +65,13 @@ impl Checker<'_> {
     }
 
     /// No node reads `services.toml.j2`, so renaming the document to that would remove all its services.
-    fn template(&mut self, path: &str) -> Result<(), FilesError> {
-        if self.is_supported() && self.files.kind(path)?.is_some() && self.former.kind(path)?.is_none() {
+    fn template(&mut self, path: &str, changed: &BTreeSet<String>) -> Result<(), FilesError> {
+        // `former` has a moved file at its new path.
+        let mut is_new = self.former.kind(path)?.is_none();
+        for document in changed.iter().filter(|other| name_in_layer(other) == Some(FILE)) {
+            is_new |= self.files.kind(document)?.is_none();
+        }
+        if self.is_supported() && is_new && self.files.kind(path)?.is_some() {
             let finding =
                 Finding::whole(path, format!("{FILE} cannot be a template, and no node would read this file"));
             let hint = format!("call it {FILE}, and write `variables = true` in its first line");
