@@ -103,7 +103,7 @@ fn first_server_needs_no_login() {
     let mut command = eccfg(&["node", "token"]);
     command.env("ECCFG_SERVER", other.url()).env("ECCFG_CA", other.ca());
     let refused = command.output().expect("eccfg runs");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("log in with"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("run `eccfg login`"), "{refused:?}");
 }
 
 #[test]
