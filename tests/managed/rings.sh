@@ -208,7 +208,8 @@ queued_fix_keeps_the_good_lines() {
   queue_two 'BAD\n#\n#\n#\nnew' 'one\n#\n#\n#\nnew'
   eventually "xargs < a/web/conf | has 'one # # # new'"
   eccfg wait
-  fails eccfg wait "$bad"
+  # The fix may join the rollout before the canary has tried the bad commit, which then has failed nowhere.
+  if grep -q ok=false a/log; then fails eccfg wait "$bad"; fi
 }
 
 queued_change_of_other_lines_is_no_fix() {
