@@ -181,6 +181,7 @@ debounce = "0s"
 name = "all"
 paths = ["default/all/**"]
 reload = ["systemctl", "restart", "{}"]
+settle = "0s"
 debounce = "0s"
 "#,
         names.join("\", \"")
