@@ -24,6 +24,7 @@ pub mod pools;
 pub mod proxy;
 pub mod redo;
 pub mod report;
+pub mod runs;
 pub mod served_addresses;
 pub mod source;
 pub mod spec;

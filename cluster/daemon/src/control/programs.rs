@@ -102,6 +102,10 @@ pub mod agent {
         "let updates replace edits that `eccfg adopt` is committing",
         &[required("paths", Rest("\n")), flag("undo")],
     );
+    /// Servers send it only from their route for it. `order` is a [`RunOrder`](cluster_api::runs::RunOrder) as JSON.
+    #[doc(hidden)]
+    pub static RUN: Declaration =
+        change("run", "run a command that a service declares, for `eccfg run`", &[required("order", Text)]);
     pub static FACTS: Declaration = read("facts", "the facts of the machine, for templates", &[]);
     /// Before a rollout, the leader sends it with `quick`.
     pub static PROBE: Declaration = read(
@@ -115,7 +119,8 @@ pub mod agent {
     pub static REBOOT: Declaration =
         change("reboot", "reboot, unless this boot has ended already", &[required("boot", Text)]);
     pub(super) static ALL: &[&Declaration] = &[
-        &STATUS, &UPDATE, &RETRY, &TRY, &DISCARD, &HAND_WORK, &ADOPTING, &FACTS, &PROBE, &MACHINE, &MAINTAIN, &REBOOT,
+        &STATUS, &UPDATE, &RETRY, &TRY, &DISCARD, &HAND_WORK, &ADOPTING, &RUN, &FACTS, &PROBE, &MACHINE, &MAINTAIN,
+        &REBOOT,
     ];
 }
 
