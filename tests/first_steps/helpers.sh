@@ -67,7 +67,7 @@ has_lines() {
 only_reads() {
   local readers='eccfg (node list|service list|source show|status|log|doctor|unicast|broadcast)|eccfg (rollout|cluster version)$'
   readers+='|logd (logs|cat|grep|count|trace)|cidr (count|query|lookup|blocks|status|test)|duravip (show|members|explain)'
-  readers+='|systemctl is-active|nft list|curl|ls |cat /'
+  readers+='|eccfg run [a-z]+ (list|status|journal) |systemctl is-active|nft list|curl|ls |cat /'
   [[ $1 =~ ^($readers) ]]
 }
 

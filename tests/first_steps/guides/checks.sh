@@ -1,8 +1,9 @@
 # What surrounds the guide on the machine admin, and what has to hold between its sections.
 #
-# mail.py keeps four lists in the current directory:
+# mail.py keeps five lists in the current directory:
 #   accepted   SUBJECT ADDRESS RELAY CERTIFICATE QUEUE-ID
 #   failed     TIME ADDRESS REASON
+#   deferred   SUBJECT
 #   received   SUBJECT signed|unsigned RECIPIENT
 #   sources    SUBJECT SOURCE-ADDRESS
 A=10.78.0.101 B=10.78.0.102 NEW=10.78.0.103 RELAYS='mx1 mx2 mx3'
@@ -121,6 +122,73 @@ mistake_is_reverted() {
   no_mail_failed
   no_mail_lost
   for relay in mx2 mx3; do test "$(logd grep -c --node $relay -F 127.0.0.1:8981 system || true)" = 0; done
+}
+
+# queue_id SUBJECT
+queue_id() { grep "^$1 " accepted | cut -d' ' -f5; }
+
+# The provider answers 451 while the file `outage` exists. Each relay gets a mail for Carol, whose subject is in `waiting`.
+provider_defers() {
+  touch outage
+  for relay in $RELAYS; do python3 mail.py send $relay carol@example.net; done > waiting
+  eventually 'cat deferred | lacking waiting'
+}
+
+queues_are_listed() {
+  eccfg run postfix list --group relays > listed
+  for subject in $(cat waiting); do grep "$(queue_id "$subject")" listed; done
+}
+
+# The subjects of two further mails are in `held` and `deleted`.
+mails_are_held_and_deleted() {
+  python3 mail.py send mx2 carol@example.net > held
+  python3 mail.py send mx2 carol@example.net > deleted
+  eventually 'cat deferred | lacking <(cat held deleted)'
+  eventually "test \$(eccfg run postfix list --node mx2 | grep -cE '($(queue_id "$(cat held)")|$(queue_id "$(cat deleted)")) ') = 2"
+  eccfg run postfix hold id="$(queue_id "$(cat held)")" --node mx2
+  eccfg run postfix delete id="$(queue_id "$(cat deleted)")" --node mx2
+  fails eccfg run postfix delete id=ALL --node mx2
+  eccfg run postfix list --node mx2 > listed
+  grep -F "$(queue_id "$(cat held)")!" listed
+  grep "$(queue_id "$(sed -n 2p waiting)")" listed
+  fails grep "$(queue_id "$(cat deleted)")" listed
+}
+
+provider_recovers() { rm outage; }
+
+# By itself, Postfix would try again only after five minutes, which is longer than `eventually` waits.
+queues_are_flushed() {
+  eventually "cut -d' ' -f1 received | lacking waiting"
+  fails grep -f held -f deleted received
+  eccfg run postfix release id="$(queue_id "$(cat held)")" --node mx2
+  eccfg run postfix flush --node mx2
+  eventually 'grep -f held received'
+  # The streams append to `accepted`, so it can be edited only while they are stopped.
+  stop_stream $A
+  stop_stream $B
+  sed -i "/^$(cat deleted) /d" accepted
+  start_stream $A
+  start_stream $B
+  no_mail_failed
+  no_mail_lost
+}
+
+# starts_of RELAY: how often its Postfix has started.
+starts_of() { logd grep -c --node "$1" 'postfix/master.* daemon started' system; }
+
+before_restart() {
+  for relay in $RELAYS; do starts_of $relay > "starts-$relay"; done
+  wc -l < accepted > accepted-before
+}
+
+# No session has failed, and another relay has served each address meanwhile.
+relays_are_restarted() {
+  for relay in $RELAYS; do eventually "test \$(starts_of $relay) = $(($(cat "starts-$relay") + 1))"; done
+  no_mail_failed
+  no_mail_lost
+  tail -n +$(($(cat accepted-before) + 1)) accepted | cut -d' ' -f2,3 | sort | uniq -c > served
+  grep -E " $A mx[13]" served
+  grep -E " $B mx[12]" served
 }
 
 # The other stream goes on.

@@ -75,6 +75,9 @@ def stream(address):
 
 class Provider:
     async def handle_DATA(self, server, session, envelope):
+        if Path("outage").exists():
+            record("deferred", message_from_bytes(envelope.content)["Subject"])
+            return "451 Try again later"
         published = Path("/root/dkim.txt").read_bytes().strip()
         records = {b"mail._domainkey.example.com.": published}
         is_signed = dkim.verify(envelope.content, dnsfunc=lambda name, timeout: records.get(name))

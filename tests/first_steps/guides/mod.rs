@@ -54,6 +54,7 @@ fn mail_relay_loses_no_mail_and_no_secret() {
     guide.play_through(&site.machines, "Make a mistake");
     site.check("mistake_is_reverted");
 
+    guide.skip_through("Restart the relays");
     site.check("empty_queue_of_mx3");
     eventually("the queue of mx3 is empty", || site.has_empty_queue("mx3").then_some(()));
     site.machines.destroy("mx3");
@@ -70,6 +71,24 @@ fn mail_relay_loses_no_mail_and_no_secret() {
     for relay in RELAYS {
         assert_eq!(site.files_with_secrets(relay, "/var/lib/eccluster/agent/"), INSTALLED, "on {relay}");
     }
+}
+
+#[test]
+#[ignore = "release tier"]
+fn relays_are_flushed_and_restarted_without_loss() {
+    let (site, mut guide) = Site::with_relays();
+    guide.skip_through("Make a mistake");
+    site.check("provider_defers");
+    guide.play_through(&site.machines, "See what waits in the queues");
+    site.check("queues_are_listed");
+    site.check("mails_are_held_and_deleted");
+    site.check("provider_recovers");
+    guide.play_through(&site.machines, "Flush the queues");
+    site.check("queues_are_flushed");
+    site.check("before_restart");
+    guide.play_through(&site.machines, "Restart the relays");
+    site.check("relays_are_restarted");
+    site.check("all_mail_has_arrived");
 }
 
 #[test]
