@@ -31,6 +31,8 @@ pub mod location;
 pub mod parse;
 pub mod print;
 pub mod recipes;
+#[doc(hidden)]
+pub mod reload;
 pub mod schema;
 pub mod search_path;
 mod secret_name;

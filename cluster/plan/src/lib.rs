@@ -42,13 +42,14 @@ pub mod preview;
 pub mod private_keys;
 pub mod programs;
 pub mod reading;
-pub mod reload;
 pub mod rollback;
 mod scope;
 pub mod secrets;
 mod service;
 pub mod services;
 mod tree;
+
+pub use cluster_documents::reload;
 
 pub use change::{Change, Comparison};
 pub use cluster_api::spec::NodeSpec;

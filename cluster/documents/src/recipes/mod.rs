@@ -266,9 +266,26 @@ fn add_missing(service: &mut Table, mut keys: Table, name: &str, used: &Item) {
             insert_missing(entry, same.cloned().unwrap_or_default());
         }
     }
+    if let (Some(own), Some(given)) = (service.entries.get_mut("commands"), keys.entries.get("commands"))
+        && let (Value::Table(own), Value::Table(given)) = (&mut own.value, &given.value)
+    {
+        add_commands(own, given);
+    }
     insert_missing(service, keys);
     let name = Item { value: Value::String(name.to_owned()), ..used.clone() };
     service.entries.entry("name".to_owned()).or_insert(name);
+}
+
+/// A command with its own `run` replaces that of the recipe. Any other is completed by it.
+fn add_commands(own: &mut Table, given: &Table) {
+    for (name, command) in &given.entries {
+        let written = own.entries.entry(name.clone()).or_insert_with(|| command.clone());
+        if let (Value::Table(keys), Some(command)) = (&mut written.value, table_of(command))
+            && !keys.entries.contains_key("run")
+        {
+            insert_missing(keys, command.clone());
+        }
+    }
 }
 
 fn insert_name(value: &mut Value, name: &str) {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::commands::{self, Commands, RawCommand};
 use super::databases::{self, RawDatabase, RawRole};
 use super::declared_files::{self, DeclaredFiles, RawEdit};
 use super::downloads::RawDownload;
@@ -76,6 +77,7 @@ pub struct RawService {
     pub roles: Option<BTreeMap<String, RawRole>>,
     pub databases: Option<BTreeMap<String, RawDatabase>>,
     pub on_removal: Option<OnRemoval>,
+    pub commands: Option<BTreeMap<String, RawCommand>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -138,6 +140,8 @@ pub struct Service {
     pub prerequisites: Prerequisites,
     /// … and what happens when it is no longer declared.
     pub on_removal: OnRemoval,
+    /// For a service of `services.toml`: the commands that it or its recipe writes. [`commands::of`] returns all.
+    pub commands: Commands,
 }
 
 /// How a service is watched between changes. The units that its `reload` names count, too.
@@ -253,6 +257,8 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         !prerequisites.is_empty() || raw.packages.iter().chain(&raw.units).any(|names| !names.is_empty());
     let declared_files = declared_files::resolve(&raw, path, check);
     let generated = databases::resolve(&raw, path, check);
+    let timeout = raw.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let commands = commands::resolve(&raw, timeout, path, check);
     // An empty table counts too, because deleting the last edit or link leaves one.
     let has_files = raw.edits.is_some() || raw.links.is_some() || raw.install.iter().any(|entries| !entries.is_empty());
     let entries = raw.install.unwrap_or_default().into_iter().enumerate();
@@ -261,17 +267,17 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
     install.extend(generated);
     let paths = raw.paths.unwrap_or_default();
     let has_steps = raw.check.is_some() || raw.reload.is_some() || raw.verify.is_some();
-    // A service that is only watched needs no files.
-    if paths.is_empty() && !has_files && !has_software && (has_steps || raw.health.is_none()) {
+    // A service that is only watched, or only has commands, needs no files.
+    let works_without_files = raw.health.is_some() || raw.commands.is_some();
+    if paths.is_empty() && !has_files && !has_software && (has_steps || !works_without_files) {
         declared_files::refuse_without_files(path, check);
     }
-    if !has_steps && raw.health.is_none() && !has_files && !has_software {
+    if !has_steps && !works_without_files && !has_files && !has_software {
         check.refuse(path, "a service needs at least one of install, check, reload, verify and health");
     }
     for (key, argv) in [("check", &raw.check), ("reload", &raw.reload), ("verify", &raw.verify)] {
         check_argv(argv.as_deref(), &path.key(key), check);
     }
-    let timeout = raw.timeout.unwrap_or(DEFAULT_TIMEOUT);
     if timeout == HumanDuration::default() {
         check.refuse(&path.key("timeout"), "timeout must be more than 0");
     }
@@ -308,6 +314,7 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         after: raw.after.unwrap_or_default(),
         prerequisites,
         on_removal: raw.on_removal.unwrap_or_default(),
+        commands,
     }
 }
 

@@ -135,7 +135,7 @@ pub(super) fn check_owners(services: &[Service], check: &mut Checker<'_>) {
     }
 }
 
-/// The servers do not see `agent.toml`, so they could not require `control` for its blocks.
+/// The servers do not see `agent.toml`, so they could not require `control` for its blocks, nor authorize its commands.
 pub(super) fn refuse_in_agent_toml(document: &Document) -> Result<(), Findings> {
     let mut findings = Findings::new();
     let Some(Value::Array(services)) = document.root.entries.get("service").map(|item| &item.value) else {
@@ -143,7 +143,7 @@ pub(super) fn refuse_in_agent_toml(document: &Document) -> Result<(), Findings> 
     };
     for service in services {
         let Value::Table(keys) = &service.value else { continue };
-        for (key, item) in keys.entries.iter().filter(|(key, _)| matches!(key.as_str(), "edits" | "links")) {
+        for (key, item) in keys.entries.iter().filter(|(key, _)| matches!(key.as_str(), "edits" | "links" | "commands")) {
             findings.push(Finding::at_location(&item.location(), format!("only services.toml can have \"{key}\"")));
         }
     }

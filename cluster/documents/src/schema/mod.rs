@@ -9,6 +9,8 @@ pub mod agent;
 pub mod boot;
 pub mod cidr;
 pub mod cluster;
+#[doc(hidden)]
+pub mod commands;
 pub mod console_certificate;
 #[doc(hidden)]
 pub mod databases;

@@ -358,7 +358,7 @@ pub fn is_account_name(name: &str) -> bool {
     is_plain && name.len() <= 32 && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
 }
 
-fn check_account(name: &str, what: &str, path: &KeyPath, check: &mut Checker<'_>) {
+pub(super) fn check_account(name: &str, what: &str, path: &KeyPath, check: &mut Checker<'_>) {
     if !is_account_name(name) {
         check.refuse(path, format!("\"{}\" is not the name of a {what}", shortened(name)));
     }

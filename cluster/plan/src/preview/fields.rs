@@ -3,6 +3,7 @@
 
 use cluster_documents::location::quoted_key;
 use cluster_documents::schema::agent::{self, Install};
+use cluster_documents::schema::commands::{Action, Command};
 use cluster_documents::schema::prerequisites::OnRemoval;
 use cluster_documents::services::Metrics;
 use toml::{Table, Value};
@@ -69,6 +70,7 @@ fn service_keys(service: &agent::Service) -> Table {
         after,
         prerequisites,
         on_removal,
+        commands,
     } = service;
     let mut keys = Table::try_from(prerequisites).expect("they have only strings, numbers and lists");
     put(&mut keys, "on_removal", (*on_removal == OnRemoval::Retire).then_some("retire"));
@@ -82,6 +84,9 @@ fn service_keys(service: &agent::Service) -> Table {
     }
     for (path, target) in &declared_files.links {
         put(&mut keys, &format!("links.{}", quoted_key(path)), Some(target.as_str()));
+    }
+    for (name, command) in commands {
+        put(&mut keys, &format!("commands.{}", quoted_key(name)), Some(command_keys(command)));
     }
     put_list(&mut keys, "paths", texts(paths));
     put_list(&mut keys, "data", texts(data));
@@ -114,6 +119,23 @@ fn install_keys(install: &Install) -> Table {
     put(&mut keys, "mode", Some(mode.to_string()));
     put(&mut keys, "whole", whole.then_some(true));
     put_list(&mut keys, "local", texts(local));
+    keys
+}
+
+fn command_keys(command: &Command) -> Table {
+    let Command { action, arguments, allow, user, timeout } = command;
+    let mut keys = Table::new();
+    put_list(&mut keys, "allow", allow.clone());
+    // A built-in command has no other key.
+    let Action::Run(run) = action else { return keys };
+    let mut patterns = Table::new();
+    for (name, argument) in arguments {
+        put(&mut patterns, name, Some(argument.pattern.as_str()));
+    }
+    put(&mut keys, "run", Some(run.clone()));
+    put(&mut keys, "arguments", Some(patterns).filter(|patterns| !patterns.is_empty()));
+    put(&mut keys, "user", user.as_deref());
+    put(&mut keys, "timeout", Some(timeout.to_string()));
     keys
 }
 

@@ -47,6 +47,7 @@ pub fn check_services(document: &Document, reached: &Reached, is_own_recipe: &dy
         }
         refuse(Feature::Prerequisites, &[service, &["packages", "*"]].concat(), &|entry| entry.contains('='));
         refuse(Feature::MachineFiles, &[service, &["removes"]].concat(), &|_| true);
+        refuse(Feature::DeclaredCommands, &[service, &["commands"]].concat(), &|_| true);
         for key in ["fetch", "roles", "databases"] {
             refuse(Feature::Applications, &[service, &[key]].concat(), &|_| true);
         }
