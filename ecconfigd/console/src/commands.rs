@@ -1,8 +1,9 @@
-//! Commands to the programs of nodes, and their answers.
+//! Commands to the programs of nodes, and their answers. The page also offers the commands of services ([`runs`]).
 
 use std::collections::BTreeMap;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster_api::runs::OfferedCommand;
 use cluster_api::{AccountRole, CommandInfo, CommandRequest, CommandState, NodeAnswer, NodeInfo, ProgramInfo};
 use cluster_daemon::client::escape;
 use cluster_daemon::delegation;
@@ -18,6 +19,7 @@ use super::failure::notice;
 use super::frame::{Page, Section};
 use super::parts::{Tone, ago, badge, names};
 use super::question::Question;
+use super::runs;
 use super::submission::Submission;
 use super::visit::Visit;
 
@@ -41,10 +43,12 @@ pub(super) struct Wanted {
     to: String,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(transparent)]
 struct Commands {
     commands: Vec<CommandInfo>,
+    #[serde(skip)]
+    offered: Vec<OfferedCommand>,
     #[serde(skip)]
     programs: Vec<ProgramInfo>,
     #[serde(skip)]
@@ -108,10 +112,15 @@ fn select(wanted: &Wanted) -> CommandRequest {
 
 impl Commands {
     async fn read(visit: &Visit, wanted: Wanted, problem: Option<ApiError>) -> Result<Self, ApiError> {
+        let offered = runs::allowed(visit, None).await?;
+        // An account that only `allow` names need not have any other permission.
+        if !reaches_programs(visit) && !visit.wants_json() {
+            return Ok(Self { offered, wanted, problem, ..Self::default() });
+        }
         let newest = format!("/api/v1/commands?limit={COMMANDS}");
         let (commands, programs, nodes) =
             tokio::join!(visit.get(&newest), visit.get("/api/v1/programs"), visit.get("/api/v1/nodes"));
-        Ok(Self { commands: commands?, programs: programs?, nodes: nodes?, wanted, problem })
+        Ok(Self { commands: commands?, offered, programs: programs?, nodes: nodes?, wanted, problem })
     }
 
     /// Values and texts of the choice of nodes.
@@ -142,6 +151,22 @@ impl Page for Commands {
         html! {
             h1 { "Commands" }
             @if let Some(problem) = &self.problem { (notice(problem)) }
+            h2 { "Of services" }
+            @if self.offered.is_empty() { p.empty { "No service has a command that you may run." } } @else { (runs::table(&self.offered)) }
+            div #runs data-live { (visit.console.runs.list(visit)) }
+            @if reaches_programs(visit) { (self.to_programs(visit)) }
+        }
+    }
+}
+
+fn reaches_programs(visit: &Visit) -> bool {
+    authorize(&visit.caller, Action::Command(AccountRole::Reader)).is_ok()
+}
+
+impl Commands {
+    fn to_programs(&self, visit: &Visit) -> Markup {
+        html! {
+            h2 { "To the agents and daemons" }
             @if visit.session.is_some() {
                 form.filter method="post" action="/commands" {
                     input type="hidden" name="csrf" value=(visit.csrf());
@@ -174,9 +199,7 @@ impl Page for Commands {
             (self.known(visit))
         }
     }
-}
 
-impl Commands {
     fn table(&self, visit: &Visit) -> Markup {
         let (commands, pager) = visit.paged("page", &self.commands);
         html! {
@@ -202,7 +225,7 @@ impl Commands {
             details.form {
                 summary { "All commands" }
                 @for program in &self.programs {
-                    h2 { @if program.program.is_empty() { "Every program" } @else { (program.program) } }
+                    h3 { @if program.program.is_empty() { "Every program" } @else { (program.program) } }
                     table.rows {
                         tbody {
                             @for command in program.commands.iter().filter(|command| visit.may(Action::Command(command.role))) {
@@ -299,10 +322,7 @@ impl Page for Command {
                 }
                 div.answers {
                     @for (outcome, nodes) in outcomes.iter().skip(self.from).take(ANSWERS) {
-                        section {
-                            h2 { (badge(if outcome.is_good { Tone::Good } else { Tone::Bad }, &nodes.len().to_string())) " " (nodes.join(", ")) }
-                            pre.answer tabindex="0" role="region" aria-label={ "Answer of " (names(nodes)) } { (shown(&outcome.text, chars)) }
-                        }
+                        (answer(outcome.is_good, &shown(&outcome.text, chars), nodes))
                     }
                 }
             }
@@ -314,15 +334,25 @@ impl Page for Command {
     }
 }
 
+/// The text that these nodes have answered.
+pub(super) fn answer(is_good: bool, text: &str, nodes: &[&str]) -> Markup {
+    html! {
+        section {
+            h2 { (badge(if is_good { Tone::Good } else { Tone::Bad }, &nodes.len().to_string())) " " (nodes.join(", ")) }
+            pre.answer tabindex="0" role="region" aria-label={ "Answer of " (names(nodes)) } { (text) }
+        }
+    }
+}
+
 /// An answer, as it is shown. Errors are the first ones.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Outcome {
-    is_good: bool,
-    text: String,
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct Outcome {
+    pub(super) is_good: bool,
+    pub(super) text: String,
 }
 
 /// The answers, each with the nodes that gave it: hundreds of nodes often say the same.
-fn outcomes(answers: &BTreeMap<String, NodeAnswer>) -> BTreeMap<Outcome, Vec<&str>> {
+pub(super) fn outcomes(answers: &BTreeMap<String, NodeAnswer>) -> BTreeMap<Outcome, Vec<&str>> {
     let mut all: BTreeMap<Outcome, Vec<&str>> = BTreeMap::new();
     for (node, answer) in answers {
         let ok = answer.ok.as_ref().filter(|value| !value.is_null());
@@ -337,8 +367,8 @@ fn outcomes(answers: &BTreeMap<String, NodeAnswer>) -> BTreeMap<Outcome, Vec<&st
     all
 }
 
-/// The beginning of a long answer. As JSON, the page has all of it.
-fn shown(text: &str, chars: usize) -> String {
+/// The beginning of a long answer.
+pub(super) fn shown(text: &str, chars: usize) -> String {
     match text.char_indices().nth(chars) {
         Some((end, _)) => format!("{}\n… {} more bytes", &text[..end], text.len() - end),
         None => text.to_owned(),

@@ -104,10 +104,9 @@ impl Section {
             | Self::Configuration
             | Self::Secrets
             | Self::Rollouts
+            | Self::Commands
             | Self::Timeline => true,
-            Self::Addresses | Self::Logs | Self::Counters | Self::Blocks | Self::Commands => {
-                may(Action::Command(AccountRole::Reader))
-            }
+            Self::Addresses | Self::Logs | Self::Counters | Self::Blocks => may(Action::Command(AccountRole::Reader)),
             Self::Accounts => may(Action::OwnAccount),
             Self::Audit => may(Action::ReadAudit),
         }

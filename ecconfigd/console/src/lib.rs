@@ -44,6 +44,7 @@ mod paging;
 mod parts;
 mod question;
 mod rollouts;
+mod runs;
 mod secrets;
 mod services;
 mod submission;
@@ -72,6 +73,7 @@ pub struct Console {
     /// The HTTP API without its connections.
     api: Router,
     editors: configuration::Editors,
+    runs: runs::RecentRuns,
     /// What open pages share.
     asked: ask::RecentAnswers,
     /// What pages show without waiting for it.
@@ -88,6 +90,7 @@ impl Console {
             app: app.clone(),
             api,
             editors: configuration::Editors::default(),
+            runs: runs::RecentRuns::default(),
             asked: ask::RecentAnswers::default(),
             servers: Arc::default(),
             daemons: Arc::default(),
@@ -147,6 +150,9 @@ fn routes(console: &Arc<Console>) -> Router<Arc<App>> {
         .route("/counters", get(counters::page))
         .route("/blocks", get(blocks::page).post(blocks::order))
         .route("/commands", get(commands::page).post(commands::send))
+        .route("/commands/run", get(runs::form).post(runs::submit))
+        .route("/commands/runs/{id}", get(runs::page))
+        .route("/commands/runs/{id}/stop", post(runs::stop))
         .route("/commands/{id}", get(commands::one))
         .route("/commands/{id}/stop", post(commands::stop))
         .merge(accounts::routes())

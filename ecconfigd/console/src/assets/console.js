@@ -126,7 +126,8 @@ function repeat() {
   const every = one('[data-every]')?.dataset.every;
   if (!every) return;
   setTimeout(async () => {
-    if (!document.hidden && !hasEnded) await refresh();
+    // A restart goes from node to node only while its page is read.
+    if ((!document.hidden || one('[data-also-hidden]')) && !hasEnded) await refresh();
     repeat();
   }, every * 1000);
 }
