@@ -8,6 +8,7 @@ pub mod browser;
 mod editing;
 mod grid;
 mod operations;
+mod runs;
 mod screenshots;
 mod timeline;
 pub mod tour;

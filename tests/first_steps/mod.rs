@@ -34,7 +34,7 @@ fn preamble(machine: &str, password: &str) -> String {
 }
 
 /// Runs the blocks of pages in their order. Returns what the last one printed.
-fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
+pub fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
     let preamble = |machine: &str| {
         let password = match machine {
             "laptop" => machines.run("n1", "cat /var/lib/eccluster/ecconfigd/admin-password 2>/dev/null || true"),
@@ -71,7 +71,7 @@ fn on_all(names: &[&str], action: impl Fn(&str) -> String + Sync) -> String {
 }
 
 /// Puts the package to where the pages expect it: into the current directory.
-fn place_package(machines: &Machines, names: &[&str]) {
+pub fn place_package(machines: &Machines, names: &[&str]) {
     let package = packages::package();
     for machine in names {
         machines.run(machine, "mkdir /root/eccluster");

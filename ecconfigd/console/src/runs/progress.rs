@@ -281,7 +281,9 @@ impl Page for RunPage {
                 @for (state, nodes) in progress.lists() {
                     @if !nodes.is_empty() { p { b { (state) ":" } " " (nodes.join(", ")) } }
                 }
-                @if has_further_turns && !progress.is_stopped {
+                @if has_further_turns && progress.is_stopped {
+                    p { "No further node begins." }
+                } @else if has_further_turns {
                     form method="post" action={ (run_address(&run.id)) "/stop" } {
                         p { "Keep this page open, or no further node begins." noscript { " Reload it to go on." } }
                         input type="hidden" name="csrf" value=(visit.csrf());

@@ -14,10 +14,12 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
+use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
+use crate::network::on_own_thread;
 use crate::process::{children_of, systemd_below};
 use crate::{binary, eventually};
 
@@ -262,6 +264,15 @@ impl Machines {
     #[track_caller]
     pub fn wait(&self, machine: &str, script: &str) {
         eventually(&format!("on {machine}: {script}"), || self.shell(machine, script).status.success().then_some(()));
+    }
+
+    /// Runs a function on the network segment, but on none of the machines.
+    pub fn in_network(&self, act: impl FnOnce() + Send) {
+        let namespace = File::open(format!("/proc/{}/ns/net", self.network.id())).unwrap();
+        on_own_thread(|| {
+            setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
+            act();
+        });
     }
 
     /// The output of a script on the network segment, but on none of the machines: what clients see.
