@@ -39,6 +39,7 @@ stories! {
     recipes: "release tier",
     rollouts: "release tier",
     security: "release tier",
+    service_commands: "release tier",
     services: "release tier",
     snapshot: "release tier",
     system_files: "release tier",

@@ -135,7 +135,7 @@ provider_defers() {
 }
 
 queues_are_listed() {
-  eccfg run postfix list --group relays > listed
+  eccfg run postfix list --all > listed
   for subject in $(cat waiting); do grep "$(queue_id "$subject")" listed; done
 }
 
@@ -161,7 +161,7 @@ queues_are_flushed() {
   eventually "cut -d' ' -f1 received | lacking waiting"
   fails grep -f held -f deleted received
   eccfg run postfix release id="$(queue_id "$(cat held)")" --node mx2
-  eccfg run postfix flush --node mx2
+  eccfg run postfix flush --all
   eventually 'grep -f held received'
   # The streams append to `accepted`, so it can be edited only while they are stopped.
   stop_stream $A
