@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::runs::OfferedCommand;
 use cluster_api::{AccountRole, CommandInfo, CommandRequest, CommandState, NodeAnswer, NodeInfo, ProgramInfo};
 use cluster_daemon::client::escape;
 use cluster_daemon::delegation;
@@ -48,7 +47,7 @@ pub(super) struct Wanted {
 struct Commands {
     commands: Vec<CommandInfo>,
     #[serde(skip)]
-    offered: Vec<OfferedCommand>,
+    offered: Markup,
     #[serde(skip)]
     programs: Vec<ProgramInfo>,
     #[serde(skip)]
@@ -112,7 +111,7 @@ fn select(wanted: &Wanted) -> CommandRequest {
 
 impl Commands {
     async fn read(visit: &Visit, wanted: Wanted, problem: Option<ApiError>) -> Result<Self, ApiError> {
-        let offered = runs::allowed(visit, None).await?;
+        let offered = runs::overview(visit).await;
         // An account that only `allow` names need not have any other permission.
         if !reaches_programs(visit) && !visit.wants_json() {
             return Ok(Self { offered, wanted, problem, ..Self::default() });
@@ -152,7 +151,7 @@ impl Page for Commands {
             h1 { "Commands" }
             @if let Some(problem) = &self.problem { (notice(problem)) }
             h2 { "Of services" }
-            @if self.offered.is_empty() { p.empty { "No service has a command that you may run." } } @else { (runs::table(&self.offered)) }
+            (self.offered)
             div #runs data-live { (visit.console.runs.list(visit)) }
             @if reaches_programs(visit) { (self.to_programs(visit)) }
         }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster_api::NodeInfo;
 use cluster_api::runs::{OfferedCommand, RESTART, RunRequest, RunStarted};
-use cluster_api::version::Feature;
 use cluster_daemon::client::escape;
 use cluster_documents::schema::commands::{FORCE, JOURNAL, STATUS};
 use ecconfigd_api::extract::Query;
@@ -17,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::failure::notice;
 use super::frame::{Page, Section};
-use super::parts::counted;
+use super::parts::{counted, with_code};
 use super::question::Question;
 use super::submission::{Fields, Submission};
 use super::visit::Visit;
@@ -31,18 +30,25 @@ const VALUE: &str = "value.";
 const READING: [&str; 2] = [STATUS, JOURNAL];
 
 /// Returns the commands that the user may run, of one service or of all.
-pub(super) async fn allowed(visit: &Visit, service: Option<&str>) -> Result<Vec<OfferedCommand>, ApiError> {
-    if !visit.supports(Feature::DeclaredCommands).await? {
-        return Ok(Vec::new());
-    }
+async fn allowed(visit: &Visit, service: Option<&str>) -> Result<Vec<OfferedCommand>, ApiError> {
     let query = service.map(|service| format!("?service={}", escape(service))).unwrap_or_default();
     let mut offered: Vec<OfferedCommand> = visit.get(&format!("/api/v1/service-commands{query}")).await?;
     offered.retain(|offer| offer.allowed);
     Ok(offered)
 }
 
+/// The commands of all services that the user may run, or the reason why there are none.
+pub(super) async fn overview(visit: &Visit) -> Markup {
+    match allowed(visit, None).await {
+        Ok(offered) if offered.is_empty() => html! { p.empty { "No service has a command that you may run." } },
+        Ok(offered) => table(&offered),
+        // The rest of the page also works for limited tokens, and in a cluster of an earlier version.
+        Err(error) => html! { p.empty { "They are not available: " (with_code(&error.problem().detail)) } },
+    }
+}
+
 /// A row for each service, with links to the forms of its commands.
-pub(super) fn table(offered: &[OfferedCommand]) -> Markup {
+fn table(offered: &[OfferedCommand]) -> Markup {
     let mut services: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for offer in offered {
         services.entry(&offer.service).or_default().insert(&offer.command);
