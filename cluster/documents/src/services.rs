@@ -3,6 +3,7 @@
 //! It is no [`DocumentKind`](super::DocumentKind), because repositories from before cluster version 3 may have files of
 //! this name that belong to other programs.
 
+mod command_sources;
 #[doc(hidden)]
 pub mod variables;
 
@@ -12,6 +13,7 @@ use std::net::SocketAddr;
 use cluster_api::units::HumanDuration;
 use serde::Deserialize;
 
+use self::command_sources::CommandSources;
 use super::recipes::{self, Recipes};
 use super::schema::agent::{self, Agent, RawService, Service};
 use super::schema::cluster::Cluster;
@@ -66,6 +68,8 @@ pub struct NodeServices {
     pub entries: BTreeMap<String, Entry>,
     pub metrics: Metrics,
     pub maintenance: Option<MaintenanceCommand>,
+    /// By service. They are no part of an [`Entry`], because a declaration that moves to another file stays the same.
+    sources: BTreeMap<String, CommandSources>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -134,6 +138,7 @@ impl NodeServices {
         let written = raw.service.unwrap_or_default();
         let mut document = as_agent_toml(merged, &written)?;
         recipes::complete_for(&mut document, &recipes_of(files, layers)?, systems)?;
+        let sources = written.keys().cloned().zip(CommandSources::of_services(&document)).collect();
         control_by_default(&mut document);
         let cluster = Cluster::default();
         let context = Context { cluster: &cluster, subcluster: "default", node: None };
@@ -142,7 +147,13 @@ impl NodeServices {
         let pairs = written.into_iter().zip(agent.services);
         let entries = pairs.map(|((name, written), service)| (name, Entry { service, written })).collect();
         let maintenance = raw.maintenance.map(|raw| resolve_maintenance(raw, merged)).transpose()?;
-        Ok(Self { entries, metrics: raw.metrics.unwrap_or_default(), maintenance })
+        Ok(Self { entries, metrics: raw.metrics.unwrap_or_default(), maintenance, sources })
+    }
+
+    /// Returns the files that declare a command of a service. Running the command needs `control` over them.
+    #[doc(hidden)]
+    pub fn sources_of(&self, service: &str, command: &str) -> Vec<String> {
+        self.sources.get(service).map(|sources| sources.of(command)).unwrap_or_default()
     }
 
     /// The services that only one of the two has, or that differ in any key. The other tables are named by the document.

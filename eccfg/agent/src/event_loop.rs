@@ -22,6 +22,7 @@ use eccfg_base::metadata::CopyMetadata;
 use super::config::{Config, ConfigError};
 use super::control::hand_work::{Inspection, Inspections};
 use super::control::revert::{Discard, Restoration, Reverts};
+use super::control::run::{RunRequest, RunRequests};
 use super::control::trial::{Trial, Trials};
 use super::damage::Stores;
 use super::effects::addresses::begin_unready;
@@ -71,6 +72,7 @@ pub(super) struct EventLoop {
     /// Revisions that users want to be checked.
     pub(super) trials: Trials,
     pub(super) inspections: Inspections,
+    pub(super) runs: RunRequests,
     /// Watches `boot.toml` and `agent.toml`.
     pub(super) files: Option<DirWatch>,
     pub(super) stop: CancellationToken,
@@ -110,6 +112,8 @@ enum Wake {
     Try(Trial),
     /// `eccfg node diff`, or `eccfg adopt` from another machine.
     Inspect(Inspection),
+    /// `eccfg run`.
+    Run(Box<RunRequest>),
     Stop,
 }
 
@@ -228,6 +232,7 @@ impl EventLoop {
                 }
                 Wake::Try(trial) => trial.run(&mut driver, &self.cluster).await,
                 Wake::Inspect(inspection) => inspection.run(&mut driver).await,
+                Wake::Run(request) => request.begin(&mut driver).await,
                 Wake::Update => {
                     self.follow_config(&event, &mut driver);
                     driver.tell(Agent::retry_blocked);
@@ -291,6 +296,7 @@ impl EventLoop {
             changed = self.targets.changed() => if changed.is_ok() { Wake::Target } else { Wake::Stop },
             Some(trial) = self.trials.recv() => Wake::Try(trial),
             Some(inspection) = self.inspections.recv() => Wake::Inspect(inspection),
+            Some(request) = self.runs.recv() => Wake::Run(Box::new(request)),
             Ok(()) = self.cluster.cut_off.changed() => Wake::CutOff,
             Ok(()) = health, if verification.is_some() => Wake::Health,
             () = tokio::time::sleep(verification.unwrap_or_default()), if verification.is_some() => Wake::Verify,
@@ -465,6 +471,7 @@ impl EventLoop {
                 Wake::Revert(request) => drop(request),
                 Wake::Try(trial) => drop(trial),
                 Wake::Inspect(inspection) => drop(inspection),
+                Wake::Run(request) => drop(request),
                 // No target may mean that the configured servers are wrong.
                 event @ (Wake::Reload | Wake::FilesChanged | Wake::Update) => drop(self.reload_config(&event)),
                 Wake::Stop => return Ok(None),

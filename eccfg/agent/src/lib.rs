@@ -39,6 +39,7 @@ mod services;
 mod simulation;
 mod states;
 mod stop;
+mod transcript;
 mod unit;
 mod with_spare;
 
@@ -245,6 +246,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let (commands, reverts) = revert::add_commands(commands.router(), Arc::clone(&installer));
     let (commands, trials) = trial::add_command(watcher.prober().add_command(commands));
     let (commands, inspections) = control::hand_work::add_command(commands);
+    let (commands, runs) = control::run::add_command(commands);
     let (watched, expectations) = watch::channel(None);
     let commands = control::maintenance::add_commands(commands, &data, expectations.clone(), watcher.prober());
     let discrepancies = Arc::default();
@@ -293,6 +295,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         reverts,
         trials,
         inspections,
+        runs,
         files,
         stop: shutdown.token(),
         status,

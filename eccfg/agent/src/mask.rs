@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 use cluster_api::sync::locked;
 
-const WINDOW: usize = 8;
+pub(crate) const WINDOW: usize = 8;
 /// Shorter lines of a longer text, such as a brace, say nothing.
 const SHORTEST_LINE: usize = 4;
 const REPLACEMENT: &[u8] = b"[secret]";

@@ -5,6 +5,8 @@ use std::io;
 
 use tokio::net::unix::pipe;
 
+use crate::transcript::Transcript;
+
 /// How much of a command's output is kept: some hundred lines, small enough to be part of every report.
 pub(crate) const OUTPUT_LIMIT_BYTES: usize = 16 * 1024;
 
@@ -20,9 +22,15 @@ pub(crate) fn shown_output(output: &[u8]) -> String {
 pub(crate) struct Tail {
     bytes: VecDeque<u8>,
     cut: bool,
+    /// Gets all that is read.
+    copy: Option<Transcript>,
 }
 
 impl Tail {
+    pub(crate) fn copying_to(transcript: Transcript) -> Self {
+        Self { copy: Some(transcript), ..Self::default() }
+    }
+
     /// Reads what is available now; false at the end of the pipe.
     pub(crate) fn read(&mut self, output: &pipe::Receiver) -> bool {
         let mut buffer = [0; 8 * 1024];
@@ -52,6 +60,9 @@ impl Tail {
     }
 
     fn push(&mut self, bytes: &[u8]) {
+        if let Some(transcript) = &self.copy {
+            transcript.push(bytes);
+        }
         self.bytes.extend(bytes);
         if self.bytes.len() > OUTPUT_LIMIT_BYTES {
             self.cut = true;

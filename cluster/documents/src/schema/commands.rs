@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use cluster_api::names;
+use cluster_api::runs::RESTART;
 use cluster_api::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
@@ -16,13 +17,8 @@ use super::{Checker, patterns, prerequisites};
 use crate::location::{KeyPath, shortened};
 use crate::reload::managed_units;
 
-pub const STATUS: &str = "status";
-pub const JOURNAL: &str = "journal";
-pub const RESTART: &str = "restart";
-/// The argument of `journal` that says how many lines it prints.
-pub const LINES: &str = "lines";
-/// The argument by which the caller of `restart` insists.
-pub const FORCE: &str = "force";
+const STATUS: &str = "status";
+const JOURNAL: &str = "journal";
 
 /// That of a path. Values are kept in the audit log.
 const MAX_VALUE_BYTES: usize = 4096;
@@ -48,7 +44,8 @@ pub type Values = BTreeMap<String, String>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     pub action: Action,
-    pub arguments: BTreeMap<String, Argument>,
+    /// By name: the regular expression that the whole value has to match.
+    pub arguments: BTreeMap<String, String>,
     /// The groups of accounts that may run it without `control`.
     pub allow: Vec<String>,
     /// `None`: the agent's own.
@@ -63,13 +60,6 @@ pub enum Action {
     Status,
     Journal,
     Restart,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Argument {
-    /// A regular expression that the whole value has to match.
-    pub pattern: String,
-    pub is_optional: bool,
 }
 
 /// Why the values of a request do not fit its command.
@@ -102,12 +92,9 @@ impl Command {
         if let Some(name) = values.keys().find(|name| !self.arguments.contains_key(*name)) {
             return Err(BadValue::Unknown(name.clone()));
         }
-        for (name, argument) in &self.arguments {
-            match values.get(name) {
-                Some(value) => argument.check(name, value)?,
-                None if argument.is_optional => {}
-                None => return Err(BadValue::Missing(name.clone())),
-            }
+        for (name, pattern) in &self.arguments {
+            let value = values.get(name).ok_or_else(|| BadValue::Missing(name.clone()))?;
+            check_value(name, pattern, value)?;
         }
         Ok(())
     }
@@ -122,24 +109,22 @@ impl Command {
     }
 }
 
-impl Argument {
-    fn check(&self, name: &str, value: &str) -> Result<(), BadValue> {
-        let name = name.to_owned();
-        if value.starts_with('-') {
-            return Err(BadValue::Option(name));
-        }
-        if value.len() > MAX_VALUE_BYTES {
-            return Err(BadValue::TooLong(name));
-        }
-        if value.contains('\0') {
-            return Err(BadValue::Nul(name));
-        }
-        let whole = patterns::regex(&format!(r"\A(?:{})\z", self.pattern));
-        if !whole.is_ok_and(|whole| whole.is_match(value)) {
-            return Err(BadValue::Mismatch { name, pattern: self.pattern.clone() });
-        }
-        Ok(())
+fn check_value(name: &str, pattern: &str, value: &str) -> Result<(), BadValue> {
+    let name = name.to_owned();
+    if value.starts_with('-') {
+        return Err(BadValue::Option(name));
     }
+    if value.len() > MAX_VALUE_BYTES {
+        return Err(BadValue::TooLong(name));
+    }
+    if value.contains('\0') {
+        return Err(BadValue::Nul(name));
+    }
+    let whole = patterns::regex(&format!(r"\A(?:{pattern})\z"));
+    if !whole.is_ok_and(|whole| whole.is_match(value)) {
+        return Err(BadValue::Mismatch { name, pattern: pattern.to_owned() });
+    }
+    Ok(())
 }
 
 /// Returns the commands that a service and its recipe write. `timeout` is that of the service.
@@ -190,7 +175,7 @@ fn resolve_program(
     }
     let mut arguments = BTreeMap::new();
     for (name, pattern) in raw.arguments.iter().flatten() {
-        arguments.insert(name.clone(), Argument { pattern: pattern.to_string(), is_optional: false });
+        arguments.insert(name.clone(), pattern.to_string());
     }
     check_placeholders(run, &arguments, path, check);
     Command {
@@ -202,7 +187,7 @@ fn resolve_program(
     }
 }
 
-fn check_placeholders(run: &[String], arguments: &BTreeMap<String, Argument>, path: &KeyPath, check: &mut Checker<'_>) {
+fn check_placeholders(run: &[String], arguments: &BTreeMap<String, String>, path: &KeyPath, check: &mut Checker<'_>) {
     for name in arguments.keys() {
         let at = path.key("arguments").key(name);
         let placeholder = format!("{{{name}}}");
@@ -232,19 +217,14 @@ fn built_in(units: &[String], timeout: HumanDuration) -> Commands {
     if units.is_empty() {
         return Commands::new();
     }
-    let command = |action, timeout, optional: &[(&str, &str)]| {
-        let mut arguments = BTreeMap::new();
-        for (name, pattern) in optional {
-            arguments.insert((*name).to_owned(), Argument { pattern: (*pattern).to_owned(), is_optional: true });
-        }
-        Command { action, arguments, allow: Vec::new(), user: None, timeout }
-    };
+    let command =
+        |action, timeout| Command { action, arguments: BTreeMap::new(), allow: Vec::new(), user: None, timeout };
     // One for `check`, two for `verify`, and one for `health`.
     let turn = HumanDuration::from(timeout.get().saturating_mul(4).saturating_add(RESTART_ALLOWANCE.get()));
     Commands::from([
-        (STATUS.to_owned(), command(Action::Status, timeout, &[])),
-        (JOURNAL.to_owned(), command(Action::Journal, timeout, &[(LINES, "[1-9][0-9]{0,3}")])),
-        (RESTART.to_owned(), command(Action::Restart, turn, &[(FORCE, "yes")])),
+        (STATUS.to_owned(), command(Action::Status, timeout)),
+        (JOURNAL.to_owned(), command(Action::Journal, timeout)),
+        (RESTART.to_owned(), command(Action::Restart, turn)),
     ])
 }
 
@@ -266,14 +246,13 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::services::NodeServices;
-    use crate::{MemoryFiles, NodeConf};
+    use crate::{MemoryFiles, SearchPath};
 
     /// Returns the commands of the service `a`, or the mistakes.
     fn commands(keys: &str) -> Result<Commands, String> {
         let document = format!("[service.a]\n{keys}");
         let files = MemoryFiles::from_texts([("default/services.toml", document.as_str())]);
-        let conf = NodeConf::read(&files, "n1", None).unwrap();
-        let services = NodeServices::load(&files, conf.search_path(), &["debian".to_owned()]);
+        let services = NodeServices::load(&files, &SearchPath::of_node("n1", &[]), &["debian".to_owned()]);
         services.map(|services| of(&services.entries["a"].service)).map_err(|error| format!("{error:?}"))
     }
 
@@ -327,6 +306,18 @@ mod tests {
                 assert!(matches!(all[name].check(&values(&[("id", "ALL")])), Err(BadValue::Mismatch { .. })));
             }
         }
+    }
+
+    #[test]
+    fn allow_is_no_source_of_a_command() {
+        let files = MemoryFiles::from_texts([
+            ("default/services.toml", "[service.a]\nuse = 'postfix'"),
+            ("n1/services.toml", "[service.a.commands]\nhold.allow = ['ops']\nown.run = ['true']"),
+        ]);
+        let services = NodeServices::load(&files, &SearchPath::of_node("n1", &[]), &[]).unwrap();
+        assert_eq!(services.sources_of("a", "hold"), ["default/services.toml"]);
+        assert_eq!(services.sources_of("a", "restart"), ["default/services.toml"]);
+        assert_eq!(services.sources_of("a", "own"), ["n1/services.toml"]);
     }
 
     #[test]

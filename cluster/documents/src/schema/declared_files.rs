@@ -143,7 +143,8 @@ pub(super) fn refuse_in_agent_toml(document: &Document) -> Result<(), Findings> 
     };
     for service in services {
         let Value::Table(keys) = &service.value else { continue };
-        for (key, item) in keys.entries.iter().filter(|(key, _)| matches!(key.as_str(), "edits" | "links" | "commands")) {
+        for (key, item) in keys.entries.iter().filter(|(key, _)| matches!(key.as_str(), "edits" | "links" | "commands"))
+        {
             findings.push(Finding::at_location(&item.location(), format!("only services.toml can have \"{key}\"")));
         }
     }

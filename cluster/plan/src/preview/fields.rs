@@ -129,8 +129,8 @@ fn command_keys(command: &Command) -> Table {
     // A built-in command has no other key.
     let Action::Run(run) = action else { return keys };
     let mut patterns = Table::new();
-    for (name, argument) in arguments {
-        put(&mut patterns, name, Some(argument.pattern.as_str()));
+    for (name, pattern) in arguments {
+        put(&mut patterns, name, Some(pattern.as_str()));
     }
     put(&mut keys, "run", Some(run.clone()));
     put(&mut keys, "arguments", Some(patterns).filter(|patterns| !patterns.is_empty()));

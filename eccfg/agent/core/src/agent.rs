@@ -151,6 +151,13 @@ impl Agent {
         &self.memory.plan
     }
 
+    /// Returns the services that the running update is known to change.
+    pub fn updated_services(&self) -> BTreeSet<String> {
+        let Some((Purpose::Transition, run)) = &self.running else { return BTreeSet::new() };
+        let affected = run.affected.iter().map(|service| service.name.clone());
+        affected.chain(run.difference.redeclared.iter().cloned()).collect()
+    }
+
     /// Forgets a recorded update whose journal has not begun. It has changed nothing.
     pub fn forget_unbegun(&mut self) {
         if self.ledger.record.pending.as_ref().is_some_and(|pending| pending.failure.is_none()) {

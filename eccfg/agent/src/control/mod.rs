@@ -5,6 +5,7 @@ pub(super) mod hand_work;
 pub(super) mod maintenance;
 pub(super) mod metrics;
 pub(super) mod revert;
+pub(super) mod run;
 pub(super) mod trial;
 
 use std::path::{Path, PathBuf};

@@ -11,7 +11,7 @@ use cluster_daemon::client::{ApiClient, escape};
 use cluster_daemon::control;
 use cluster_daemon::os::node_orders::Order;
 use cluster_documents::NodeConf;
-use cluster_documents::schema::duravip::{Duravip, Probe};
+use cluster_documents::schema::duravip::{Check, Duravip, Probe};
 use eccfg_agent_core::work::node::NodeWork;
 
 use super::Effects;
@@ -57,16 +57,37 @@ impl Effects {
 
     /// Returns when the addresses have moved, as far as they can.
     pub(super) async fn give_way(&self, service: &str) {
-        let Some(order) = self.order(Order::give_way) else { return };
-        write(&order, Some(&format!("the agent stops {service}")));
-        let handed_over = async {
-            while ownership().await.is_some_and(|ownership| !is_handed_over(&ownership, &self.tree.node)) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        if tokio::time::timeout(TIMEOUT, handed_over).await.is_err() {
+        if !self.hand_over(&format!("the agent stops {service}")).await {
             tracing::warn!(service, "it is stopped although this node still has virtual addresses");
         }
+    }
+
+    /// Gives way for this reason. Returns false if the addresses that can move have not moved in time.
+    pub(super) async fn hand_over(&self, why: &str) -> bool {
+        let Some(order) = self.order(Order::give_way) else { return true };
+        write(&order, Some(why));
+        wait_until(|ownership| is_handed_over(ownership, &self.tree.node)).await
+    }
+
+    /// Returns the addresses that this node can serve now.
+    pub(super) async fn servable_addresses(&self) -> BTreeSet<String> {
+        ownership().await.map(|ownership| servable(&ownership, &self.tree.node)).unwrap_or_default()
+    }
+
+    /// Stops giving way. Returns false unless the node can soon serve these addresses again.
+    pub(super) async fn take_back(&self, addresses: &BTreeSet<String>) -> bool {
+        self.end_giving_way();
+        wait_until(|ownership| servable(ownership, &self.tree.node).is_superset(addresses)).await
+    }
+
+    /// Waits until the checks that name a service have seen its present state often enough to follow it.
+    pub(super) async fn await_checks(&self, service: &str) {
+        let Some(duravip) = self.duravip() else { return };
+        let checks = duravip.checks.values().filter(|check| is_check_of(check, service));
+        let times =
+            checks.map(|check| check.interval.get().saturating_mul(check.rise.max(check.fall).saturating_add(1)));
+        let longest = times.max().unwrap_or_default();
+        tokio::time::sleep(longest.min(TIMEOUT)).await;
     }
 
     pub(super) fn end_giving_way(&self) {
@@ -99,7 +120,26 @@ fn write(order: &Order, reason: Option<&str>) {
 fn is_checked(duravip: &Duravip, service: &str) -> bool {
     let names = duravip.vips.values().flat_map(|vip| &vip.checks);
     let mut checks = names.filter_map(|name| duravip.checks.get(name));
-    checks.any(|check| matches!(&check.probe, Probe::Service(checked) if checked == service))
+    checks.any(|check| is_check_of(check, service))
+}
+
+fn is_check_of(check: &Check, service: &str) -> bool {
+    matches!(&check.probe, Probe::Service(checked) if checked == service)
+}
+
+/// Returns false after [`TIMEOUT`]. Without DuraVIP there is nothing to wait for.
+async fn wait_until(is_reached: impl Fn(&Ownership) -> bool) -> bool {
+    let reached = async {
+        while ownership().await.is_some_and(|ownership| !is_reached(&ownership)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, reached).await.is_ok()
+}
+
+fn servable(ownership: &Ownership, node: &str) -> BTreeSet<String> {
+    let vips = ownership.vips.iter().filter(|vip| vip.candidates.iter().any(|candidate| candidate == node));
+    vips.map(|vip| vip.address.clone()).collect()
 }
 
 /// `None` if DuraVIP does not run.

@@ -180,6 +180,7 @@ impl Driver {
                 let _ = parts.send(report.clone()).await;
                 shown += 1;
             }
+            self.effects.runs.until_ended(self.agent.updated_services()).await;
             let event = self.effects.perform(work, servers, stop).await?;
             let seen = self.observe(clock())?;
             action = self.agent.handle(event, &seen);

@@ -95,6 +95,24 @@ impl Effects {
         self.with_installer(move |installer| installer.lasting_edits(&entries, &scanned)).await
     }
 
+    /// Returns the edited files that a service would load: installed ones, and those that it reads in the working copy.
+    pub(super) async fn edits_of(&mut self, service: &Service) -> Result<Vec<MachinePath>, UpdaterError> {
+        let entries = service.install.clone();
+        let find = move |installer: &mut Installer| {
+            let scanned = installer.edited();
+            installer.lasting_edits(&entries, &scanned)
+        };
+        let mut edited = self.with_installer(find).await?;
+        let status = self.tree.status().await?;
+        for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
+            let is_read = change.path.as_str().is_some_and(|path| service.reads(&TreePath::new(path)));
+            if is_read && change.kind != ChangeKind::Untracked {
+                edited.push(self.machine_path(&change.path));
+            }
+        }
+        Ok(edited)
+    }
+
     /// Whether the pause after the last scan is over.
     pub(crate) fn is_scan_due(&self) -> bool {
         self.writes.next_scan <= Instant::now()

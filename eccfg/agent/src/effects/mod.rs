@@ -24,7 +24,9 @@ pub(crate) mod plans;
 mod queries;
 mod reload;
 mod removal;
+mod restart;
 mod reverts;
+pub(crate) mod runs;
 mod setup;
 mod sources;
 pub(crate) mod stored;
@@ -52,6 +54,7 @@ use self::driver::Servers;
 use self::edits::Writes;
 use self::error::UpdaterError;
 use self::plans::Plans;
+use self::runs::Runs;
 use self::tree::Tree;
 use self::uplink::{Reached, Uplink};
 use crate::drift::Watched;
@@ -84,6 +87,7 @@ pub(crate) struct Effects {
     turns: Turns,
     /// The service whose commands run, and which is not probed meanwhile.
     turn: Option<(String, OwnedMutexGuard<()>)>,
+    runs: Runs,
     /// When each service's last reload began: see `EC_RELOADED`.
     reloaded: BTreeMap<String, String>,
     /// The servers that the node has reached before the reloads.
@@ -148,6 +152,7 @@ impl Effects {
             underway: Underway::default(),
             writes: Writes::new(),
             turn: None,
+            runs: Runs::default(),
             reloaded: BTreeMap::new(),
             reached: None,
             refused_secret: None,

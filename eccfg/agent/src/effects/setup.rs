@@ -14,7 +14,7 @@ use crate::services::verify::spoiled;
 
 /// Why a set-up command cannot start.
 #[derive(Debug, thiserror::Error)]
-enum CannotStart {
+pub(super) enum CannotStart {
     #[error("there is no user {0}; declare it in `users`")]
     NoUser(String),
     #[error("the user {0} cannot be looked up")]
@@ -80,7 +80,7 @@ pub(super) fn exists(path: &str) -> bool {
     Path::new(path).symlink_metadata().is_ok()
 }
 
-async fn find_user(name: &str) -> Result<User, CannotStart> {
+pub(super) async fn find_user(name: &str) -> Result<User, CannotStart> {
     let owned = name.to_owned();
     match blocking(move || User::from_name(&owned)).await {
         Ok(Ok(Some(user))) => Ok(user),
@@ -91,7 +91,7 @@ async fn find_user(name: &str) -> Result<User, CannotStart> {
 
 /// `setpriv` gives the command the user's groups, and replaces itself with it. The directory is entered with the user's
 /// rights, because the user may have put a link on its path.
-fn run_as(line: &mut CommandLine, user: &User, directory: &str) {
+pub(super) fn run_as(line: &mut CommandLine, user: &User, directory: &str) {
     let enter = ["sh", "-c", r#"cd "$0" && exec "$@""#, directory];
     line.argv.splice(..0, enter.map(OsString::from));
     line.cwd = "/".into();

@@ -51,6 +51,7 @@ pub(crate) use postgresql::{files_awaiting_restart, has_other_password};
 pub(crate) use proof::has_proof;
 pub(crate) use quadlet::{CRASHED, may_take_over_container, unloaded_by_containers};
 use step::{Kind, Step};
+pub(crate) use systemd::decide::is_restartable;
 pub(crate) use systemd::{FSTAB, changed_since_start, failed_units, have_loaded, is_down, units_of_files};
 
 /// The hidden command of `eccfg`.
@@ -80,7 +81,7 @@ pub fn run(args: &[OsString]) -> u8 {
 }
 
 fn dispatch(step: &Step) -> Result {
-    use Kind::{Build, Check, Fetch, Health, Prove, Reload, Restart, Roles, Spool, Verify};
+    use Kind::{Build, Check, Fetch, Health, Prove, Reload, Restart, Roles, Servers, Spool, Verify};
     match (step.recipe.as_str(), step.kind) {
         ("apache", Reload) => web::reload_apache(step),
         ("apache", Verify | Health) => web::probe_apache(step),
@@ -93,6 +94,7 @@ fn dispatch(step: &Step) -> Result {
         ("exim", Reload) => mail::reload_exim(step),
         ("exim", Verify | Health) => mail::probe_exim(step),
         ("haproxy", Verify | Health) => web::probe_haproxy(step),
+        ("haproxy", Servers) => web::list_servers(),
         ("logins", Check) => logins::check(step),
         ("logins", Reload) => logins::reload(step),
         ("logins", Verify | Health) => logins::probe(step),

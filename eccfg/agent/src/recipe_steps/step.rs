@@ -27,6 +27,8 @@ pub(super) enum Kind {
     Spool,
     /// The agent never runs it. It restores the roles and databases of the service that is named instead of a unit.
     Roles,
+    /// For `eccfg run`: lists the servers behind a proxy.
+    Servers,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,7 @@ impl Step {
             "health" => Kind::Health,
             "prove" => Kind::Prove,
             "spool" => Kind::Spool,
+            "servers" => Kind::Servers,
             "roles" => Kind::Roles,
             _ => return Err(Error::Usage),
         };

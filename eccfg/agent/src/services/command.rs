@@ -23,6 +23,7 @@ use super::leftover::Running;
 use crate::output::Tail;
 use crate::recipe_steps;
 use crate::stop::Stop;
+use crate::transcript::Transcript;
 
 /// How long a command has between SIGTERM and SIGKILL.
 pub(crate) const TERM_GRACE: Duration = Duration::from_secs(2);
@@ -46,6 +47,8 @@ pub(crate) enum Role {
     Verify,
     /// Between updates.
     Health,
+    /// On request, between updates.
+    Run,
 }
 
 impl Role {
@@ -58,6 +61,7 @@ impl Role {
             Role::Reload => "reload",
             Role::Verify => "verify",
             Role::Health => "health",
+            Role::Run => "run",
         }
     }
 
@@ -98,6 +102,17 @@ impl CommandLine {
 
     /// Runs the command with what is left of its timeout after earlier runs.
     pub(crate) async fn run_within(&self, remaining: Duration, stop: &Stop) -> StepReport {
+        self.run_into(Tail::default(), remaining, stop).await
+    }
+
+    /// Runs the command, and adds its output to a transcript as it comes.
+    pub(crate) async fn run_transcribed(&self, transcript: &Transcript, stop: &Stop) -> StepReport {
+        let report = self.run_into(Tail::copying_to(transcript.clone()), self.timeout, stop).await;
+        transcript.end_line();
+        report
+    }
+
+    async fn run_into(&self, tail: Tail, remaining: Duration, stop: &Stop) -> StepReport {
         let begun = Instant::now();
         let mut report = StepReport {
             service: self.service.clone(),
@@ -111,7 +126,7 @@ impl CommandLine {
         match self.spawn() {
             Ok((group, output)) => {
                 running.iter_mut().zip(group.id()).for_each(|(running, pid)| running.started(pid));
-                self.supervise(group, output, remaining, stop, &mut report).await;
+                self.supervise(group, output, tail, remaining, stop, &mut report).await;
             }
             Err(cause) => {
                 report.exit = (cause.kind() == io::ErrorKind::NotFound).then_some(NOT_FOUND_STATUS);
@@ -152,11 +167,11 @@ impl CommandLine {
         &self,
         mut group: ProcessGroup,
         output: pipe::Receiver,
+        mut tail: Tail,
         remaining: Duration,
         stop: &Stop,
         report: &mut StepReport,
     ) {
-        let mut tail = Tail::default();
         let ended = tokio::select! {
             exited = read_until_exit(&mut group, &output, &mut tail) => Ok(exited),
             () = tokio::time::sleep(remaining) => Err(format!("ended after its timeout of {:?}", self.timeout)),
@@ -238,6 +253,8 @@ async fn read_until_exit(group: &mut ProcessGroup, output: &pipe::Receiver, tail
             ready = output.readable(), if open => {
                 ready?;
                 open = tail.read(output);
+                // Output without end must not keep the timeout, or other tasks, from their turn.
+                tokio::task::yield_now().await;
             }
         }
     }

@@ -265,6 +265,8 @@ const PROPERTIES: &[&str] = &[
     "ConsistsOf",
     "Conflicts",
     "ConflictedBy",
+    "RefuseManualStart",
+    "RefuseManualStop",
     "ConditionResult",
     "ConditionTimestampMonotonic",
 ];

@@ -119,11 +119,19 @@ fn is_new(changes: &[Change<'_>], unit: &Unit, units: &[Unit]) -> bool {
 }
 
 pub(super) fn is_spared(unit: &Unit, units: &[Unit]) -> bool {
+    ends_by_itself(unit, units) || is_wrapper_of_package(unit) || must_not_restart(unit)
+}
+
+/// Whether `eccfg run` may restart a unit of a service. Its sockets and timers stay, so that no client is refused.
+pub(crate) fn is_restartable(unit: &Unit) -> bool {
+    matches!(type_of(unit.get("Id")), "service" | "target") && !is_job(unit) && !must_not_restart(unit)
+}
+
+fn must_not_restart(unit: &Unit) -> bool {
     let refuses = unit.get("RefuseManualStop") == "yes" || unit.get("RefuseManualStart") == "yes";
     // Its stop would remove the rules of all programs.
     let is_loaded_firewall = is_firewall(unit.get("Id")) && exists(unit) && unit.get("ActiveState") == "active";
-    let is_harmful = is_loaded_firewall || is_wrapper_of_package(unit);
-    ends_by_itself(unit, units) || refuses || is_harmful || SPARED.iter().any(|start| unit.get("Id").starts_with(start))
+    refuses || is_loaded_firewall || SPARED.iter().any(|start| unit.get("Id").starts_with(start))
 }
 
 /// True for a unit such as Debian's `postgresql`. Its restart would restart its members, which get none of its settings.

@@ -13,7 +13,7 @@ use eccfg_agent_core::Discrepancy;
 
 use super::error::{Error, Result, fail};
 use super::includes;
-use super::machine::program::run;
+use super::machine::program::{print, run};
 use super::machine::{files, sockets};
 use super::probe::{Daemon, PATIENCE, RELOAD_TIME, exchange, holds_after_reload};
 use super::step::Step;
@@ -54,6 +54,22 @@ pub(super) fn probe_haproxy(step: &Step) -> Result {
     step.explained("haproxy", daemon.must_have_workers(step, &daemon.processes, "`journalctl -u haproxy`"))?;
     let Some(answer) = ask_haproxy(&daemon, "@1 show info")? else { return Ok(()) };
     if answer.contains("Uptime") { Ok(()) } else { fail(format!("HAProxy's worker does not answer: {answer}")) }
+}
+
+/// Prints each server of HAProxy with its state. Counters are left out, so that nodes which agree print the same.
+pub(super) fn list_servers() -> Result {
+    // The type 4 selects servers.
+    let Some(table) = ask_haproxy(&haproxy()?, "@1 show stat -1 4 -1")? else {
+        return fail("HAProxy has no master socket; start it with -S");
+    };
+    for line in table.lines().filter(|line| !line.starts_with('#')) {
+        let fields: Vec<&str> = line.split(',').collect();
+        // The columns `pxname`, `svname` and `status`.
+        if let Some(status) = fields.get(17) {
+            print(&format!("{}/{} {status}", fields[0], fields[1]));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn prove_nginx(step: &Step) -> Result<Vec<Discrepancy>> {

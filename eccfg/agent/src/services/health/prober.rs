@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_api::ServiceHealth;
 use cluster_api::maintenance::FailingServices;
@@ -20,6 +20,8 @@ const PROBES_BEFORE_UPDATE: u32 = 10;
 /// How long these probes may take together. A busy machine must not look like a service that hangs. Before a rollout, the leader
 /// waits slightly longer.
 const PROBING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Between two probes of a service that has been restarted.
+const RESTART_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub(crate) struct Prober {
@@ -53,6 +55,25 @@ impl Prober {
         failing.extend(found.into_keys());
         self.environment.reporter.change_states(|states| states.note_probes_before_update(services, &failing));
         failing
+    }
+
+    /// Probes a restarted service until it does not fail, or `patience` is over. The last result becomes its state at once.
+    /// Returns the reason if it fails.
+    pub(crate) async fn probe_restarted(&self, name: &str, patience: Duration) -> Option<String> {
+        let probe = locked(&self.probes).get(name).cloned()?;
+        let begun = Instant::now();
+        let stop = self.environment.stop.child();
+        let _turn = self.environment.turns.of(name).for_probe(&stop).await;
+        let mut found = probe.run(name, &self.environment, &stop).await;
+        while found.state == ServiceHealth::Failing && begun.elapsed() < patience && !stop.is_requested() {
+            tokio::time::sleep(RESTART_PAUSE).await;
+            found = probe.run(name, &self.environment, &stop).await;
+        }
+        let failure = (found.state == ServiceHealth::Failing).then(|| found.reason.clone().unwrap_or_default());
+        if !stop.is_requested() {
+            self.environment.reporter.change_states(|states| states.set(name, found));
+        }
+        failure
     }
 
     /// Tests the selected services in parallel.

@@ -1,0 +1,175 @@
+//! Decides whether an order of `eccfg run` may run on this node, and runs its program.
+//!
+//! Invariants: the command, its patterns and its `allow` come from the revisions that the service has accepted, whatever the
+//! servers have checked. An update of a service waits for its running commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::sync::Arc;
+
+use cluster_api::NOT_FOUND_STATUS;
+use cluster_api::error::Failure;
+use cluster_api::runs::{NO_SERVICE, RunOrder};
+use cluster_api::sync::blocking;
+use cluster_documents::recipes::system;
+use cluster_documents::schema::commands::{self, Action, Command};
+use cluster_plan::services::Catalog;
+use eccfg_agent_core::{Heads, Service};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Effects;
+use super::driver::Driver;
+use super::setup::{find_user, run_as};
+use super::tree::Tree;
+use crate::services::command::{CommandLine, Role};
+use crate::stop::Stop;
+use crate::transcript::Transcript;
+
+/// The concurrent commands of one service, each with up to a megabyte of output. A further one is refused as "busy".
+const MAX_RUNNING: u32 = 16;
+/// Some minutes of a busy service.
+const JOURNAL_LINES: &str = "--lines=200";
+
+/// By service: a permit for each command that may begin.
+#[derive(Default)]
+pub(super) struct Runs(BTreeMap<String, Arc<Semaphore>>);
+
+/// An order that has passed all checks.
+pub(crate) enum Admitted {
+    Program(Box<Program>),
+    Restart(Arc<Service>),
+}
+
+/// A program that is ready to run. Updates of its service wait until it is dropped.
+pub(crate) struct Program {
+    line: CommandLine,
+    stop: Stop,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// A command with the files that declare it.
+struct Declared {
+    command: Command,
+    sources: Vec<String>,
+}
+
+impl Driver {
+    pub(crate) async fn admit(&mut self, order: &RunOrder) -> Result<Admitted, Failure> {
+        if !self.ledger().is_between_updates() {
+            return Err(Failure::new("an update of this node has not ended").hint("try again later").code("busy"));
+        }
+        let service = self.agent().plan().get(&order.service).filter(|service| service.is_managed()).cloned();
+        let service = service.ok_or_else(|| no_service(&order.service))?;
+
+        let tree = self.effects.tree.clone();
+        let heads = self.ledger().accepted().of(&service.name).clone();
+        let asked = order.clone();
+        let read = blocking(move || read_declared(&tree, &heads, &asked)).await;
+        let Declared { command, sources } = read.map_err(|error| Failure::of(&error))??;
+
+        let RunOrder { caller, values, .. } = order;
+        if !caller.may_run(&self.effects.tree.subcluster, &sources, &command.allow) {
+            let message = format!("{} may not run {} of {} on this node", caller.name, order.command, service.name);
+            let hint = "it needs `control` over the command's declaration, or a group that its `allow` names";
+            return Err(Failure::new(message).hint(hint).code("forbidden"));
+        }
+        let argv = match command.invocation(values).map_err(|error| Failure::of(&error).code("usage"))? {
+            Action::Run(argv) => argv,
+            Action::Status => status_argv(&service.units),
+            Action::Journal => journal_argv(&service.units),
+            Action::Restart => return Ok(Admitted::Restart(service)),
+        };
+        let program = self.effects.prepare(&service.name, &command, argv).await?;
+        Ok(Admitted::Program(Box::new(program)))
+    }
+}
+
+impl Effects {
+    async fn prepare(&mut self, service: &str, command: &Command, argv: Vec<String>) -> Result<Program, Failure> {
+        let mut line = CommandLine {
+            service: service.to_owned(),
+            role: Role::Run,
+            argv: argv.into_iter().map(OsString::from).collect(),
+            arg0: None,
+            env: Role::Run.variables(&self.tree.node, service, self.tree.wc.root()),
+            // An update of another service may exchange the working copy.
+            cwd: "/".into(),
+            timeout: command.timeout.get(),
+            data: None,
+        };
+        if let Some(name) = &command.user {
+            let user = find_user(name).await.map_err(|error| Failure::of(&error))?;
+            run_as(&mut line, &user, "/");
+        }
+        Ok(Program { line, stop: self.stop.clone(), _permit: self.runs.begin(service)? })
+    }
+}
+
+impl Program {
+    pub(crate) async fn run(&self, transcript: &Transcript) -> Result<(), Failure> {
+        let report = self.line.run_transcribed(transcript, &self.stop).await;
+        tracing::info!(service = report.service, ok = report.ok, duration_ms = report.duration_ms, "ran a command");
+        match report.exit {
+            Some(0) => Ok(()),
+            Some(status) if status != NOT_FOUND_STATUS || report.output.is_empty() => {
+                Err(Failure::new(format!("exit status {status}")))
+            }
+            // The last line says why it has not started, or what has ended it.
+            _ => Err(Failure::new(report.output.lines().next_back().unwrap_or_default())),
+        }
+    }
+}
+
+impl Runs {
+    /// Waits until no command of these services runs.
+    pub(super) async fn until_ended(&self, services: BTreeSet<String>) {
+        for (service, permits) in self.0.iter().filter(|(service, _)| services.contains(*service)) {
+            if permits.try_acquire_many(MAX_RUNNING).is_err() {
+                tracing::info!(service, "waiting for a command of the service");
+                drop(permits.acquire_many(MAX_RUNNING).await);
+            }
+        }
+    }
+
+    fn begin(&mut self, service: &str) -> Result<OwnedSemaphorePermit, Failure> {
+        let permits =
+            self.0.entry(service.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(MAX_RUNNING as usize)));
+        let permit = Arc::clone(permits).try_acquire_owned();
+        permit.map_err(|_| Failure::new(format!("{MAX_RUNNING} commands of {service} run already")).code("busy"))
+    }
+}
+
+/// Blocks.
+fn read_declared(tree: &Tree, heads: &Heads, order: &RunOrder) -> Result<Declared, Failure> {
+    let files = tree.files_at(heads).map_err(|error| Failure::new(error.explain()))?;
+    let services = Catalog::new(&files).services(&tree.node, &system::names()).map_err(|error| Failure::of(&error))?;
+    let entry = services.entries.get(&order.service).ok_or_else(|| no_service(&order.service))?;
+    let Some(command) = commands::of(&entry.service).remove(&order.command) else {
+        let message = format!("{} has no command {} on this node", order.service, order.command);
+        return Err(Failure::new(message).hint("the node may not have accepted it yet").code("unknown-command"));
+    };
+    Ok(Declared { command, sources: services.sources_of(&order.service, &order.command) })
+}
+
+fn no_service(name: &str) -> Failure {
+    Failure::new(format!("this node has no service {name} in services.toml")).code(NO_SERVICE)
+}
+
+/// It shows no lines of the journal, because `journal` has its own `allow`.
+fn status_argv(units: &[String]) -> Vec<String> {
+    let mut argv = ["systemctl", "status", "--no-pager", "--full", "--lines=0", "--"].map(str::to_owned).to_vec();
+    argv.extend(with_instances(units));
+    argv
+}
+
+fn journal_argv(units: &[String]) -> Vec<String> {
+    let mut argv = ["journalctl", "--no-pager", "--quiet", JOURNAL_LINES].map(str::to_owned).to_vec();
+    argv.extend(with_instances(units).iter().map(|unit| format!("--unit={unit}")));
+    argv
+}
+
+/// Adds patterns for the units that do the work of a wrapper, such as `postfix@-` on Debian 12.
+fn with_instances(units: &[String]) -> Vec<String> {
+    let stems = units.iter().map(|unit| unit.trim_end_matches(".service")).filter(|stem| !stem.contains(['.', '@']));
+    units.iter().cloned().chain(stems.map(|stem| format!("{stem}@*.service"))).collect()
+}
