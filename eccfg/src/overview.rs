@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Follow a change, or undo it", "wait rollout confirm revert rollback redo log show watch"),
     (
         "Operate the cluster",
-        "doctor silence test-alert node service backup cluster subcluster broadcast unicast console",
+        "doctor silence test-alert node service run backup cluster subcluster broadcast unicast console",
     ),
     ("Accounts and permissions", "connect login logout password user group provider token audit"),
     ("Set up a machine", "bootstrap agent recipes import completions man"),

@@ -115,6 +115,7 @@ const COMMANDS: &[&[&str]] = &[
     &["node", "discard"],
     &["node", "facts"],
     &["node", "maintain"],
+    &["run"],
     &["membership"],
     &["info"],
     &["broadcast"],

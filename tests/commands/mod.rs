@@ -4,3 +4,4 @@
 mod fleet;
 mod notifications;
 mod programs;
+mod runs;

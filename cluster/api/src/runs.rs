@@ -86,7 +86,6 @@ pub struct RunOrder {
     pub service: String,
     pub command: String,
     pub values: BTreeMap<String, String>,
-    pub force: bool,
     pub caller: RunCaller,
 }
 

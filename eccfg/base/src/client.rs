@@ -10,6 +10,7 @@ use cluster_api::diagnosis::{ClusterFinding, Silence, SilenceRequest};
 use cluster_api::hand_work::{HandWork, HandWorkQuery};
 use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::redo::OwnRevert;
+use cluster_api::runs::{OfferedCommand, RunRequest, RunStarted};
 use cluster_api::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
 use cluster_api::timeline::Timeline;
 use cluster_api::units::HumanDuration;
@@ -576,6 +577,31 @@ impl ConfigClient {
     pub async fn hand_work(&self, node: &str, query: &HandWorkQuery) -> Result<Vec<HandWork>, ClientError> {
         let call = Call::post(&format!("/api/v1/nodes/{}/hand-work", escape(node))).json(query)?;
         self.client.send(call.timeout(Duration::from_secs(90)).idempotency_key(&random_key())).await?.json().await
+    }
+
+    /// Lists the commands of a request's service on the nodes that it selects.
+    pub async fn service_commands(&self, request: &RunRequest) -> Result<Vec<OfferedCommand>, ClientError> {
+        let mut call = Call::get("/api/v1/service-commands").query("service", &request.service);
+        if !request.nodes.is_empty() {
+            call = call.query("nodes", request.nodes.join(","));
+        }
+        if let Some(group) = &request.group {
+            call = call.query("group", group);
+        }
+        if let Some(subcluster) = &request.subcluster {
+            call = call.query("subcluster", subcluster);
+        }
+        self.client.send(call).await?.json().await
+    }
+
+    /// Runs a command of a service. A request that may have arrived is not repeated.
+    pub async fn start_run(&self, request: &RunRequest) -> Result<RunStarted, ClientError> {
+        self.client.send(Call::post("/api/v1/runs").json(request)?).await?.json().await
+    }
+
+    /// The output of a run, as it arrives.
+    pub fn run_events(&self, id: &str) -> EventStream {
+        self.client.events(&format!("/api/v1/runs/{}", escape(id)), None)
     }
 
     /// Has nodes check a change. `None` if it makes no difference.

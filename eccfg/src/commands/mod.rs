@@ -42,6 +42,7 @@ mod resolve;
 mod revert;
 mod rollback;
 mod rollout;
+mod run;
 mod running;
 mod secret;
 mod service;
@@ -105,6 +106,7 @@ pub enum Command {
     Effective(effective::Args),
     Render(render::Args),
     Service(service::Args),
+    Run(run::Args),
     Recipes(recipes::Args),
     Import(import::Args),
     Validate(validate::Args),
@@ -189,6 +191,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Watch(args) => watch::run(&args, cx).await,
         Command::Doctor(args) => doctor::run(&args, cx).await,
         Command::Service(args) => service::run(&args, cx).await,
+        Command::Run(args) => run::run(&args, cx).await,
         Command::Silence(args) => silence::run(args, cx).await,
         Command::TestAlert(_) => test_alert::run(cx).await,
         Command::Backup(args) => backup::run(&args, cx).await,

@@ -21,7 +21,7 @@ pub(crate) fn in_working_copy(repo: &RepoName, path: &impl std::fmt::Display) ->
 }
 
 /// The repository that has a file of a subcluster's working copy, and its path there.
-pub(crate) fn in_repository<'p>(subcluster: &RepoName, path: &'p str) -> (RepoName, &'p str) {
+pub fn in_repository<'p>(subcluster: &RepoName, path: &'p str) -> (RepoName, &'p str) {
     path.strip_prefix("global/").map_or_else(|| (subcluster.clone(), path), |inner| (RepoName::global(), inner))
 }
 

@@ -3,6 +3,7 @@
 //! A report only says that a machine is managed, which system it has, and which names its own `agent.toml` has taken.
 
 pub mod accepted;
+pub mod commands;
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -185,7 +185,7 @@ pub async fn watch(
 }
 
 /// Waits until this process is to end: by Ctrl-C, with its terminal, or by `timeout`.
-async fn stopped() {
+pub(super) async fn stopped() {
     let kinds = [SignalKind::interrupt(), SignalKind::hangup(), SignalKind::terminate()];
     let mut signals: Vec<Signal> = kinds.into_iter().filter_map(|kind| signal(kind).ok()).collect();
     std::future::poll_fn(|cx| match signals.iter_mut().any(|signal| signal.poll_recv(cx).is_ready()) {

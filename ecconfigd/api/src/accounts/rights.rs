@@ -39,6 +39,7 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         Action::ResetPassword => role == NodeRole::Voter,
         Action::Commit(_)
         | Action::Command(_)
+        | Action::RunDeclared
         | Action::WritePath(..)
         | Action::Control(..)
         | Action::GrantSecrets(_)
@@ -153,6 +154,7 @@ mod tests {
             (Action::RemoveNode(&n1), [true, false, false, true, true]),
             (Action::RemoveNode(&n2), [true, false, false, false, false]),
             (Action::MoveNode, [true, false, false, false, false]),
+            (Action::RunDeclared, [true, true, true, false, false]),
             (Action::OwnAccount, [true, true, true, false, false]),
             (Action::AllAccounts, [true, false, false, false, false]),
             (Action::ListAccounts, [true, false, false, false, false]),

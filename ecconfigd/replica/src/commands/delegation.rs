@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_api::clock::is_of_the_future;
+use cluster_api::runs::is_run;
 use cluster_api::sync::{blocking, locked};
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::runs::audited_parts;
 use crate::actor::Actor;
 use crate::applied::{Contacts, SILENT_AFTER};
 use crate::core::{Core, Inner};
@@ -107,7 +109,11 @@ impl Commands<'_> {
         let Order { command, line, user, role, nodes, timeout } = order;
         let id = CommandId::new(self.core.inner.raft_id);
         let (changes, needed) = (command.declaration.changes, command.declaration.role);
-        if changes {
+        if is_run(&line) {
+            for part in audited_parts(&nodes) {
+                self.record_command(actor, id, &user, &line, &part).await?;
+            }
+        } else if changes {
             self.record_command(actor, id, &user, &line, &nodes).await?;
         }
         let new = NewCommand { id, line, user: user.clone(), role: needed, changes, nodes };
@@ -327,6 +333,16 @@ impl Commands<'_> {
         let mut all: Vec<_> = all.into_iter().rev().collect();
         all.sort_by_key(|(id, _)| is_of_the_future(id.time_ms, now_ms));
         Ok(all.into_iter().map(|(_, info)| info).collect())
+    }
+
+    /// A command that this server has sent, while it keeps the answers.
+    pub(super) fn kept(self, id: CommandId) -> Option<Arc<Run>> {
+        self.delegation.answers.get(id)
+    }
+
+    /// Drops the answers of a command that this server has sent.
+    pub(super) fn forget(self, id: CommandId) {
+        self.delegation.answers.remove(id);
     }
 
     /// Waits until all nodes have answered a command that this server has sent.

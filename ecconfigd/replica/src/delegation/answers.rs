@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_api::runs::is_run;
 use cluster_api::sync::locked;
 use cluster_api::{AccountRole, AnswerReceipt, CommandAnswer, CommandEvent, CommandInfo, CommandState, NodeAnswer};
 use cluster_daemon::control::Failure;
@@ -51,6 +52,7 @@ pub(crate) struct NewCommand {
 /// A command with its answers.
 pub struct Run {
     command: NewCommand,
+    sent: Instant,
     progress: Mutex<Progress>,
     /// The size of the answers.
     bytes: AtomicUsize,
@@ -74,6 +76,8 @@ struct Progress {
 struct Node {
     /// The process that executes the command.
     instance: Option<String>,
+    /// When its last message has arrived.
+    heard: Option<Instant>,
     /// The parts that have arrived.
     parts: u64,
     /// Its agent is connected to a server, which has passed the command on.
@@ -220,9 +224,9 @@ impl Answers {
         locked(&self.runs).remove(&id);
     }
 
-    /// Forgets the finished commands.
+    /// Forgets the finished commands. The caller of a run may not have read its end yet.
     pub(crate) fn flush(&self) {
-        locked(&self.runs).retain(|_, run| !run.is_done());
+        locked(&self.runs).retain(|_, run| !run.is_done() || is_run(&run.command.line));
     }
 }
 
@@ -238,7 +242,13 @@ impl Run {
         let nodes: BTreeMap<NodeName, Node> =
             command.nodes.iter().map(|node| (node.clone(), Node::default())).collect();
         let progress = Progress { waiting: nodes.len(), nodes, ..Progress::default() };
-        Self { command, progress: Mutex::new(progress), bytes: AtomicUsize::new(0), changed: watch::Sender::new(0) }
+        Self {
+            command,
+            sent: Instant::now(),
+            progress: Mutex::new(progress),
+            bytes: AtomicUsize::new(0),
+            changed: watch::Sender::new(0),
+        }
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -283,6 +293,7 @@ impl Run {
             return STOP;
         }
         node.instance = Some(message.instance);
+        node.heard = Some(Instant::now());
         node.is_reached = true;
         let mut number = message.from;
         for (event, bytes) in message.events {
@@ -343,6 +354,24 @@ impl Run {
         };
         for (node, is_reached, has_parts) in unfinished {
             self.end(&node, Err(why(&node, is_reached, has_parts)));
+        }
+    }
+
+    /// Ends the answers of the nodes that have not begun in time, or have sent nothing for `quiet_limit`. A node asks before
+    /// it begins a command that changes something, so the former never run it.
+    pub(crate) fn end_quiet(&self, begin_within: Duration, quiet_limit: Duration) {
+        let mut quiet = Vec::new();
+        for (name, node) in locked(&self.progress).nodes.iter().filter(|(_, node)| node.end.is_none()) {
+            let failure = match node.heard {
+                None if self.sent.elapsed() > begin_within => Failure::new("its agent does not answer"),
+                Some(heard) if heard.elapsed() > quiet_limit => Failure::new("its agent has stopped answering")
+                    .hint("the command may have been executed all the same"),
+                _ => continue,
+            };
+            quiet.push((name.clone(), failure.code("silent")));
+        }
+        for (name, failure) in quiet {
+            self.end(&name, Err(failure));
         }
     }
 

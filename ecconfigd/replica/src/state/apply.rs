@@ -62,6 +62,7 @@ use crate::raft::Entry;
 use crate::sim::mutants::{self, Mutant};
 use crate::watch::{Event, SubclusterTargets};
 pub(super) use audit::AuditState;
+pub(crate) use audit::MAX_TEXT_BYTES as MAX_AUDIT_TEXT_BYTES;
 
 // These limits are part of the format: all replicas must refuse and remove alike.
 

@@ -35,6 +35,7 @@ mod standing;
 mod tests;
 mod view;
 
+pub(crate) use apply::MAX_AUDIT_TEXT_BYTES;
 pub use apply::{Effects, IDEMPOTENCY_KEYS, IdempotentAnswer, MAX_UPLOAD_BYTES, MAX_UPLOADS, Upload};
 pub use audit::{AuditPart, PART_ENTRIES, audit_part_path};
 pub use copy::StateCopy;

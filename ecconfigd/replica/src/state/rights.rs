@@ -29,6 +29,8 @@ pub struct Rights {
     pub is_auditor: bool,
     /// Whether the account is limited to the files. Unlike its other limits, that also holds for its groups.
     pub is_files_only: bool,
+    /// The names of the account's groups.
+    pub groups: Vec<String>,
     /// The records that it was compiled from, to notice changes.
     records: Vec<GrantRecord>,
 }
@@ -56,6 +58,7 @@ impl Rights {
             limit: limit.as_ref().map(grant),
             is_auditor: false,
             is_files_only: false,
+            groups: Vec::new(),
             records: grants.into_iter().chain(limit).collect(),
         }
     }
@@ -139,13 +142,16 @@ impl State {
     }
 
     fn compile_rights(&self, user: UserRecord, token: Option<&str>) -> Result<Rights, StateError> {
-        let AccountRecord { limits, groups } = self.account(&user.name)?;
+        let AccountRecord { limits, groups: named } = self.account(&user.name)?;
         let mut grants = vec![GrantRecord { role: user.role, limits }];
-        for group in &groups {
-            grants.extend(self.account_group(group)?);
+        let mut groups = Vec::new();
+        for group in named {
+            let Some(grant) = self.account_group(&group)? else { continue };
+            grants.push(grant);
+            groups.push(group);
         }
         let limit = token.map(|id| self.token_limit(id)).transpose()?.flatten();
         let is_files_only = self.is_files_only(&user.name)?;
-        Ok(Rights { is_auditor: self.is_auditor(&user.name)?, is_files_only, ..Rights::new(grants, limit) })
+        Ok(Rights { is_auditor: self.is_auditor(&user.name)?, is_files_only, groups, ..Rights::new(grants, limit) })
     }
 }

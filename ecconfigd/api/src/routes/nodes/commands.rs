@@ -10,6 +10,7 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use cluster_api::runs::is_run;
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
 use cluster_api::{
@@ -29,7 +30,7 @@ use tokio::time::Instant;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::hand_work;
+use super::{hand_work, runs};
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload, Query, accepts, number, preferred_wait_s};
@@ -61,7 +62,11 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 
 /// The endpoints that may wait for nodes.
 pub(crate) fn waiting_routes() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new().routes(routes!(list, send, flush)).routes(routes!(read, cancel)).merge(hand_work::routes())
+    OpenApiRouter::new()
+        .routes(routes!(list, send, flush))
+        .routes(routes!(read, cancel))
+        .merge(hand_work::routes())
+        .merge(runs::routes())
 }
 
 /// Sends a command to the programs of nodes.
@@ -121,7 +126,8 @@ async fn list(
     let words = |line: &str| delegation::split(line).ok();
     let wanted = query.command.as_deref().map(words);
     commands.retain(|command| {
-        (command.role != AccountRole::Reader || !command.command.starts_with(OF_PAGE))
+        !is_run(&command.command)
+            && (command.role != AccountRole::Reader || !command.command.starts_with(OF_PAGE))
             && wanted.as_ref().is_none_or(|wanted| *wanted == words(&command.command))
             && query.node.as_ref().is_none_or(|node| command.nodes.iter().any(|name| name == node.as_str()))
             && authorize(&caller, Action::Command(command.role)).is_ok()
@@ -166,15 +172,26 @@ async fn read(
 ) -> Result<Response, ApiError> {
     let info = app.core.commands().get(id).await?;
     may_see(&caller, &info)?;
+    answers(app, caller, id, &info, &headers).await
+}
+
+/// Responds with the answers to a command that the caller may see, as a document or as a stream.
+pub(super) async fn answers(
+    app: Arc<App>,
+    caller: Caller,
+    id: CommandId,
+    info: &CommandInfo,
+    headers: &HeaderMap,
+) -> Result<Response, ApiError> {
     let permit = app.permits.watchers.acquire().await?;
-    if !accepts(&headers, EVENT_STREAM) {
-        let info = app.command_answers(id, wait(&app, &headers)).await?;
+    if !accepts(headers, EVENT_STREAM) {
+        let info = app.command_answers(id, wait(&app, headers)).await?;
         return app.blocking(move || Ok(JsonBody(info).into_response())).await;
     }
     if info.state == CommandState::Forgotten {
         return Err(ApiError::not_found("the answers to this command are no longer kept"));
     }
-    let after = last_event_id(&headers)?.unwrap_or_default();
+    let after = last_event_id(headers)?.unwrap_or_default();
     let events = answer_events(app.clone(), id, usize::try_from(after).unwrap_or(usize::MAX));
     Ok(event_stream(app, caller, after, events, permit))
 }
@@ -245,19 +262,34 @@ async fn list_programs(caller: Caller) -> Result<JsonBody<Vec<ProgramInfo>>, Api
 
 /// Trial runs need less than the other commands of their role. Answers may quote any file.
 fn may_see(caller: &Caller, command: &CommandInfo) -> Result<(), ApiError> {
+    if is_run(&command.command) {
+        return Err(ApiError::not_found(format!("{} is a run, whose output goes only to its caller", command.id)));
+    }
     if let Ok(parsed) = delegation::parse(&command.command) {
-        refuse_hand_work(parsed.declaration)?;
+        refuse_reserved(parsed.declaration)?;
     }
     let needed = if caller.name() == command.user { AccountRole::Reader } else { command.role };
     authorize(caller, Action::Command(needed))
 }
 
-/// Its own route checks the rights for each file.
-fn refuse_hand_work(declaration: &Declaration) -> Result<(), ApiError> {
-    if declaration.name == hand_work::COMMAND {
-        return Err(ApiError::new(Code::Invalid, "only servers use this command").hint("run `eccfg node diff NODE`"));
+/// These commands have routes of their own, which check other rights.
+fn refuse_reserved(declaration: &Declaration) -> Result<(), ApiError> {
+    let hint = if declaration.name == hand_work::COMMAND {
+        "run `eccfg node diff NODE`"
+    } else if declaration == &programs::agent::RUN {
+        "use `eccfg run SERVICE COMMAND`"
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(Code::Invalid, "only servers use this command").hint(hint))
+}
+
+pub(super) fn unknown_node(name: &str, known: Vec<&str>) -> ApiError {
+    let error = ApiError::new(Code::Invalid, format!("no node {name} has joined or enrolled"));
+    match nearest(name, known) {
+        Some(meant) => error.hint(format!("did you mean {meant}?")),
+        None => error.hint("`eccfg node list` shows the nodes"),
     }
-    Ok(())
 }
 
 fn wait(app: &App, headers: &HeaderMap) -> Duration {
@@ -277,7 +309,7 @@ impl App {
     pub(crate) async fn send_command(&self, caller: &Caller, request: CommandRequest) -> Result<CommandId, ApiError> {
         let command = delegation::parse(&request.command).map_err(invalid)?;
         authorize(caller, Action::Command(command.declaration.role))?;
-        refuse_hand_work(command.declaration)?;
+        refuse_reserved(command.declaration)?;
         self.core.quorum().ensure_connected()?;
         let timeout = match &request.timeout {
             None => TIMEOUT,
@@ -376,11 +408,7 @@ impl App {
         };
         let known: Vec<&str> = all.iter().map(|record| record.name.as_str()).collect();
         if let Some(unknown) = request.nodes.iter().find(|name| !known.contains(&name.as_str())) {
-            let error = ApiError::new(Code::Invalid, format!("no node {unknown} has joined or enrolled"));
-            return Err(match nearest(unknown, known) {
-                Some(meant) => error.hint(format!("did you mean {meant}?")),
-                None => error.hint("`eccfg node list` shows the nodes"),
-            });
+            return Err(unknown_node(unknown, known));
         }
         let selected = all.iter().filter(|record| {
             let (name, subcluster) = (record.name.as_str(), record.subcluster.as_str());

@@ -13,6 +13,7 @@ pub(super) mod rendered;
 mod reports;
 pub(super) mod rollout_history;
 pub(super) mod rollouts;
+mod runs;
 pub(super) mod trust;
 pub(super) mod undo;
 

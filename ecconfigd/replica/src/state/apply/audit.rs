@@ -24,7 +24,7 @@ use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
 
 /// Longer texts are truncated: a line has to be shorter than the longest one that [`cluster_api::audit::verify`] reads.
-const MAX_TEXT_BYTES: usize = 1000;
+pub(crate) const MAX_TEXT_BYTES: usize = 1000;
 
 /// Where the audit log stands.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -42,6 +42,8 @@ pub enum Action<'a> {
     ReadCluster,
     /// Send commands that need this role to nodes, and read their answers.
     Command(AccountRole),
+    /// List and run the commands of services. Which ones, their declarations decide.
+    RunDeclared,
     /// Read a node's target and the reports of its programs, which quote any file.
     ReadReports(&'a NodeName),
     /// Follow a node's target and read its effective documents.
@@ -106,10 +108,11 @@ impl Rights {
 
 /// Logs and counts are read with commands, and daemons ask for the same right.
 pub(super) fn reaches_nodes(action: Action<'_>) -> bool {
-    matches!(action, Action::Command(_) | Action::ReadReports(_) | Action::RetryTarget(_))
+    matches!(action, Action::Command(_) | Action::RunDeclared | Action::ReadReports(_) | Action::RetryTarget(_))
 }
 
-/// A token with limits could otherwise create one without, or log in with a password that it has set.
+/// A token with limits could otherwise create one without, or log in with a password that it has set. Its limits
+/// also say nothing about the commands of services.
 fn needs_whole_login(action: Action<'_>) -> bool {
     matches!(
         action,
@@ -123,6 +126,7 @@ fn needs_whole_login(action: Action<'_>) -> bool {
             | Action::RotateCa
             | Action::MoveNode
             | Action::SetSource(_)
+            | Action::RunDeclared
     )
 }
 
@@ -135,7 +139,7 @@ impl Grant {
             Action::Commit(repo) => self.write.touches(repo),
             Action::WritePath(repo, path) => self.write.contains(repo, path),
             Action::Control(repo, path) => self.control && self.write.contains(repo, path),
-            Action::ReadCluster | Action::Follow(_) | Action::OwnAccount => true,
+            Action::ReadCluster | Action::Follow(_) | Action::OwnAccount | Action::RunDeclared => true,
             Action::ReadReports(_) => self.read.is_everything(),
             // As the agent's command `retry`.
             Action::RetryTarget(_) => self.allows(Action::Command(AccountRole::Committer)),
@@ -186,6 +190,7 @@ fn describe(action: Action<'_>) -> String {
         Action::Command(AccountRole::Reader) => "send commands to nodes".into(),
         Action::Command(AccountRole::Committer) => "send commands that change nodes".into(),
         Action::Command(_) => "send commands that are reserved for administrators".into(),
+        Action::RunDeclared => "run the commands of services".into(),
         Action::ReadReports(node) => format!("read the reports of {node}"),
         Action::Follow(node) => format!("follow {node}"),
         Action::Report(node) => format!("report for {node}"),
