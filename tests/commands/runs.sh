@@ -89,7 +89,7 @@ wrong_request_runs_on_no_node() {
   ask flush '"dry_run":true' | has 'status 200'
   post runs '{"service":"mail","command":"flush"}' | has 'no node is selected'
 
-  local order='{"service":"mail","command":"flush","values":{},"caller":{"name":"x","groups":[],"controls_all":true,"controls":{}}}'
+  local order='{"service":"mail","command":"flush","values":{},"force":false,"caller":{"name":"x","groups":[],"controls_all":true,"controls":{}}}'
   fails eccfg broadcast agent run "$order" | has 'only servers use this command'
   eccfg audit | lacks 'run mail'
   reloaded a; reloaded b

@@ -86,6 +86,7 @@ pub struct RunOrder {
     pub service: String,
     pub command: String,
     pub values: BTreeMap<String, String>,
+    pub force: bool,
     pub caller: RunCaller,
 }
 

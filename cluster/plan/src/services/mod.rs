@@ -3,7 +3,6 @@
 //! A report only says that a machine is managed, which system it has, and which names its own `agent.toml` has taken.
 
 pub mod accepted;
-pub mod commands;
 
 use std::cell::RefCell;
 use std::collections::HashMap;

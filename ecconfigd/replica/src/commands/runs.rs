@@ -16,7 +16,6 @@ use cluster_daemon::delegation::{parse, programs};
 use cluster_documents::ConfError;
 use cluster_documents::schema::commands::{self, Command};
 use cluster_plan::services::Catalog;
-use cluster_plan::services::commands::declaring_files;
 use time::OffsetDateTime;
 
 use super::Order;
@@ -190,10 +189,9 @@ fn declared(
     let Some(systems) = &spec.declarations.systems else { return Ok(None) };
     let services = catalog.services(&spec.name, systems)?;
     let Some(entry) = services.entries.get(service) else { return Ok(None) };
-    let written = catalog.written(&spec.name)?;
     let mut all = BTreeMap::new();
     for (name, command) in commands::of(&entry.service) {
-        let sources = declaring_files(&written.merged, service, &name);
+        let sources = services.sources_of(service, &name);
         all.insert(name, Declared { command, sources });
     }
     Ok(Some(all))

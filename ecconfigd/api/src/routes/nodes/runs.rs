@@ -17,7 +17,6 @@ use cluster_api::runs::{self, OfferedCommand, RunCaller, RunOrder, RunRequest, R
 use cluster_api::version::Feature;
 use cluster_api::{CommandInfo, Problem};
 use cluster_documents::hint::nearest;
-use cluster_documents::schema::commands::FORCE;
 use ecconfigd_replica::commands::{Declared, Offer};
 use ecconfigd_replica::delegation::CommandId;
 use ecconfigd_replica::entry::{NodeName, NodeRecord, RepoName};
@@ -93,15 +92,11 @@ async fn list(
 async fn start(
     State(app): State<Arc<App>>,
     caller: Caller,
-    Json(mut request): Json<RunRequest>,
+    Json(request): Json<RunRequest>,
 ) -> Result<(StatusCode, JsonBody<RunStarted>), ApiError> {
     authorize_runs(&caller)?;
     app.core.quorum().ensure_connected()?;
     let offers = app.offers(&selection_of(&request)?, Some(request.service.clone())).await?;
-    let line = request.line();
-    if request.force {
-        request.values.insert(FORCE.to_owned(), "yes".to_owned());
-    }
     let runner = runner(&caller, &offers);
     let timeout = check(&caller, &runner, &request, &offers)?;
 
@@ -116,8 +111,9 @@ async fn start(
         return Err(error.hint("send one request for each node, as `eccfg run` does"));
     }
 
-    let RunRequest { service, command, values, .. } = request;
-    let order = RunOrder { service, command, values, caller: runner };
+    let line = request.line();
+    let RunRequest { service, command, values, force, .. } = request;
+    let order = RunOrder { service, command, values, force, caller: runner };
     let id = app.core.runs().start(&caller.actor(), line, &order, nodes, timeout).await?;
     Ok((StatusCode::CREATED, JsonBody(RunStarted { id: Some(id.to_string()), nodes: names })))
 }
@@ -193,10 +189,7 @@ fn visible_commands(caller: &Caller, offers: &[Offer]) -> Vec<OfferedCommand> {
             if !allowed && !reads_all {
                 continue;
             }
-            let arguments = declared.command.arguments.iter();
-            let patterns: BTreeMap<String, String> =
-                arguments.map(|(name, argument)| (name.clone(), argument.pattern.clone())).collect();
-            let key = (offer.service.clone(), name.clone(), patterns, allowed);
+            let key = (offer.service.clone(), name.clone(), declared.command.arguments.clone(), allowed);
             let nodes: &mut BTreeSet<String> = nodes_by_command.entry(key).or_default();
             nodes.extend(offer.nodes.iter().map(ToString::to_string));
         }
