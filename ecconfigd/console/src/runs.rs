@@ -8,7 +8,6 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster_api::NodeInfo;
 use cluster_api::runs::{OfferedCommand, RESTART, RunRequest, RunStarted};
 use cluster_daemon::client::escape;
-use cluster_documents::schema::commands::{FORCE, JOURNAL, STATUS};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Markup, html};
@@ -27,7 +26,7 @@ const RUNS: &str = "/api/v1/runs";
 /// In front of the names of the fields for a command's values.
 const VALUE: &str = "value.";
 /// The built-in commands that change nothing, and so need no question.
-const READING: [&str; 2] = [STATUS, JOURNAL];
+const READING: [&str; 2] = ["status", "journal"];
 
 /// Returns the commands that the user may run, of one service or of all.
 async fn allowed(visit: &Visit, service: Option<&str>) -> Result<Vec<OfferedCommand>, ApiError> {
@@ -122,10 +121,6 @@ impl Form {
                 arguments.extend(offer.arguments);
                 nodes.extend(offer.nodes);
             }
-        }
-        if name.command == RESTART {
-            // It has a checkbox.
-            arguments.remove(FORCE);
         }
         if nodes.is_empty() {
             return Err(ApiError::not_found(format!("you may run `{}` on no node", name.words())));
