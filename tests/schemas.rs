@@ -87,7 +87,7 @@ fn services_schema_agrees_with_the_gate() {
         schema: serde_json::from_str(SERVICES).unwrap(),
         gate: |data| services::check_source("default/services.toml", data),
     };
-    assert_eq!(comparison.compare(&comparison.schema, "", ""), 12);
+    assert_eq!(comparison.compare(&comparison.schema, "", ""), 13);
     let recipes = comparison.schema.pointer("/properties/service/additionalProperties/properties/use/examples");
     assert_eq!(recipes, Some(&json!(Recipes::default().names().unwrap())));
 }

@@ -1,4 +1,5 @@
-//! Packages, accounts and units on booted machines. Each test is a function of `booted.sh`, `in_use.sh` or `chores.sh`.
+//! Packages, accounts and units on booted machines. Each test is a function of `booted.sh`, `in_use.sh`, `chores.sh` or
+//! `restarts.sh`.
 
 use lab::machines::{Machines, PACKAGES};
 
@@ -11,10 +12,11 @@ fn play_on(machines: &Machines, story: &str) {
     machines.copy("n1", &tiers::checkout().join("tests/managed/booted.sh"), "/run/booted.sh");
     machines.copy("n1", &tiers::checkout().join("tests/managed/in_use.sh"), "/run/in_use.sh");
     machines.copy("n1", &tiers::checkout().join("tests/managed/chores.sh"), "/run/chores.sh");
+    machines.copy("n1", &tiers::checkout().join("tests/managed/restarts.sh"), "/run/restarts.sh");
     let newest = cluster_api::version::NEWEST;
     machines.run(
         "n1",
-        &format!("NEWEST={newest}; . /run/helpers.sh; . /run/booted.sh; . /run/in_use.sh; . /run/chores.sh; {story} < /dev/null"),
+        &format!("NEWEST={newest}; . /run/helpers.sh; . /run/booted.sh; . /run/in_use.sh; . /run/chores.sh; . /run/restarts.sh; {story} < /dev/null"),
     );
 }
 
@@ -289,4 +291,56 @@ fn stopped_unit_reverts_nothing() {
     let join = created.lines().find(|line| line.contains("eccluster join ecjoin_")).unwrap();
     machines.run("n2", &format!("{prepare}; {join}"));
     play_on(&machines, "stopped_unit_reverts_nothing");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn restart_refuses_what_is_unsafe() {
+    play("restart_refuses_what_is_unsafe", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn exim_holds_and_deletes_a_mail() {
+    play("exim_holds_and_deletes_a_mail", &["exim4-daemon-light", "openssl"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn bind_flushes_a_name() {
+    play("bind_flushes_a_name", &["bind9", "bind9-dnsutils"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn unbound_flushes_a_name() {
+    play("unbound_flushes_a_name", &["unbound", "dns-root-data", "bind9-dnsutils"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn haproxy_lists_its_servers() {
+    play("haproxy_lists_its_servers", &["haproxy", "curl"]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn restart_hands_the_address_over() {
+    let machines = Machines::boot(&["n1", "n2"], PACKAGES);
+    // Each stop of the unit notes whether the machine has the address.
+    let prepare = "printf '[Service]\\nExecStart=sleep infinity\\nExecStop=-sh -c \"ip -o address >> /root/at-stop\"\\n' \
+                   > /etc/systemd/system/shop.service\n/opt/eccluster install > /dev/null";
+    let created = machines.run("n1", &format!("{prepare}; eccluster init"));
+    let join = created.lines().find(|line| line.contains("eccluster join ecjoin_")).unwrap();
+    machines.run("n2", &format!("{prepare}; {join}"));
+    play_on(&machines, "declare_shop_with_an_address");
+    for node in ["n1", "n2"] {
+        machines.run(node, ": > /root/at-stop");
+    }
+    machines.run("n1", "eccfg run shop restart --all");
+    for node in ["n1", "n2"] {
+        let addresses = machines.run(node, "cat /root/at-stop");
+        assert!(addresses.contains("10.78.0.") && !addresses.contains("10.78.0.100"), "{node}: {addresses}");
+    }
+    play_on(&machines, "both_can_serve_the_address");
 }

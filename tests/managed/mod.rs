@@ -1,6 +1,6 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
 //! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh`,
-//! `edits.sh`, `journals.sh`, `verdict.sh`, `daily.sh`, `setup.sh` or `releases.sh`.
+//! `edits.sh`, `journals.sh`, `verdict.sh`, `daily.sh`, `setup.sh`, `releases.sh` or `commands.sh`.
 //!
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services/managed.md`.
 
@@ -15,7 +15,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,edits,journals,verdict,daily,setup,releases}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,edits,journals,verdict,daily,setup,releases,commands}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -34,6 +34,14 @@ macro_rules! stories {
 }
 
 stories! {
+    node_checks_each_order_itself,
+    node_runs_only_accepted_commands,
+    command_outlives_its_caller_and_delays_its_update,
+    output_of_commands_is_masked_and_bounded,
+    #[ignore = "system tier"]
+    command_runs_as_its_user,
+    #[cfg(debug_assertions)] // a release cannot act as an older one
+    commands_wait_for_their_version,
     half_a_result_waits_for_its_removal,
     #[ignore = "release tier"]
     half_a_result_of_a_crash_is_accepted,
