@@ -328,7 +328,7 @@ fn haproxy_lists_its_servers() {
 fn restart_hands_the_address_over() {
     let machines = Machines::boot(&["n1", "n2"], PACKAGES);
     // Each stop of the unit notes whether the machine has the address.
-    let prepare = "printf '[Service]\\nExecStart=sleep infinity\\nExecStop=-sh -c \"ip -o address >> /root/at-stop\"\\n' \
+    let prepare = "printf '[Service]\\nExecStart=systemd-socket-activate --accept --inetd --listen 8080 cat\\nExecStop=-sh -c \"ip -o address >> /root/at-stop\"\\n' \
                    > /etc/systemd/system/shop.service\n/opt/eccluster install > /dev/null";
     let created = machines.run("n1", &format!("{prepare}; eccluster init"));
     let join = created.lines().find(|line| line.contains("eccluster join ecjoin_")).unwrap();

@@ -48,7 +48,7 @@ declare_shop_with_an_address() {
   file shop/conf one
   file services.toml "[service.shop]\ninstall = [{ from = 'shop', to = '/etc/shop' }]\nreload = ['systemctl', 'restart', 'shop']"
   commit
-  file duravip.toml "[topology.'10.78.0.0/24']\ninterface = 'eth0'\n[vip.'10.78.0.100']\nchecks = ['shop']\n[check.shop]\nservice = 'shop'"
+  file duravip.toml "[topology.'10.78.0.0/24']\ninterface = 'eth0'\n[vip.'10.78.0.100']\nchecks = ['shop']\n[check.shop]\ntcp = '127.0.0.1:8080'"
   commit
   eventually both_can_serve_the_address
 }

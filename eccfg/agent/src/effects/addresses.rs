@@ -7,15 +7,18 @@ use std::time::Duration;
 use cluster_api::ClientError;
 use cluster_api::daemons::duravip::{Ownership, Vip};
 use cluster_api::error::Chain;
+use cluster_api::sync::blocking;
 use cluster_daemon::client::{ApiClient, escape};
 use cluster_daemon::control;
 use cluster_daemon::os::node_orders::Order;
 use cluster_documents::NodeConf;
 use cluster_documents::schema::duravip::{Check, Duravip, Probe};
+use eccfg_agent_core::Service;
 use eccfg_agent_core::work::node::NodeWork;
 
 use super::Effects;
 use super::stored::LedgerFiles;
+use crate::recipe_steps::ports_of_units;
 
 /// The way back must end even if no leader takes the addresses. Without a leader their lease ends anyway.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,14 +83,15 @@ impl Effects {
         wait_until(|ownership| servable(ownership, &self.tree.node).is_superset(addresses)).await
     }
 
-    /// Waits until the checks that name a service have seen its present state often enough to follow it.
-    pub(super) async fn await_checks(&self, service: &str) {
-        let Some(duravip) = self.duravip() else { return };
-        let checks = duravip.checks.values().filter(|check| is_check_of(check, service));
-        let times =
-            checks.map(|check| check.interval.get().saturating_mul(check.rise.max(check.fall).saturating_add(1)));
-        let longest = times.max().unwrap_or_default();
-        tokio::time::sleep(longest.min(TIMEOUT)).await;
+    /// Returns the checks of addresses that depend on a service: they name it, or connect to a port of its units.
+    pub(super) async fn checks_of(&self, service: &Service) -> Vec<Check> {
+        let Some(duravip) = self.duravip() else { return Vec::new() };
+        let units = service.units.clone();
+        let ports = blocking(move || ports_of_units(&units)).await.unwrap_or_default();
+        let names: BTreeSet<&String> = duravip.vips.values().flat_map(|vip| &vip.checks).collect();
+        let checks = names.into_iter().filter_map(|name| duravip.checks.get(name));
+        let has_port = |check: &Check| port_of(&check.probe).is_some_and(|port| ports.contains(&port));
+        checks.filter(|check| is_check_of(check, &service.name) || has_port(check)).cloned().collect()
     }
 
     pub(super) fn end_giving_way(&self) {
@@ -125,6 +129,21 @@ fn is_checked(duravip: &Duravip, service: &str) -> bool {
 
 fn is_check_of(check: &Check, service: &str) -> bool {
     matches!(&check.probe, Probe::Service(checked) if checked == service)
+}
+
+fn port_of(probe: &Probe) -> Option<u16> {
+    match probe {
+        Probe::Tcp(endpoint) => Some(endpoint.port),
+        Probe::Http(url, _) => reqwest::Url::parse(url).ok()?.port_or_known_default(),
+        Probe::Exec(_) | Probe::Service(_) => None,
+    }
+}
+
+/// Waits until these checks have run often enough to follow what their service is now.
+pub(super) async fn await_checks(checks: &[Check]) {
+    let time_of = |check: &Check| check.interval.get().saturating_mul(check.rise.max(check.fall).saturating_add(1));
+    let longest = checks.iter().map(time_of).max().unwrap_or_default();
+    tokio::time::sleep(longest.min(TIMEOUT)).await;
 }
 
 /// Returns false after [`TIMEOUT`]. Without DuraVIP there is nothing to wait for.

@@ -16,6 +16,7 @@ use cluster_api::{ServiceHealth, Target};
 use eccfg_agent_core::work::commands::{Command, CommandKind, Past};
 use eccfg_agent_core::{Event, MachinePath, Service};
 
+use super::addresses::await_checks;
 use super::commands::CHANGED;
 use super::driver::Driver;
 use super::{Effects, units};
@@ -73,28 +74,25 @@ impl Restart<'_> {
     }
 
     async fn take_turn(&mut self, units: Vec<String>) -> Result<(), Failure> {
-        let name = self.service.name.clone();
         if !self.service.check.is_empty() {
             self.step(CommandKind::Check { is_sealed: false }).await?;
             self.transcript.say("check has passed");
         }
-        if self.effects.checked_among(vec![name.clone()]).is_empty() {
-            return self.restart_and_probe(units).await;
+        let checks = self.effects.checks_of(&self.service).await;
+        if checks.is_empty() || self.is_failing() {
+            self.restart_and_probe(units).await?;
+            // DuraVIP has to know of a recovery before the next node gives way.
+            await_checks(&self.effects.checks_of(&self.service).await).await;
+            return Ok(());
         }
 
         let served = self.effects.servable_addresses().await;
-        let was_failing = self.is_failing();
-        if !was_failing {
-            self.hand_over().await?;
-        }
-        let outcome = self.restart_and_probe(units).await;
-        // DuraVIP has to know of a failure before the addresses may return, and of a recovery before the next node gives way.
-        if was_failing != self.is_failing() {
-            self.effects.await_checks(&name).await;
-        }
-        if was_failing || outcome.is_err() {
+        self.hand_over().await?;
+        if let Err(failure) = self.restart_and_probe(units).await {
+            // DuraVIP has to know of the failure before the addresses may return.
+            await_checks(&checks).await;
             self.effects.end_giving_way();
-            return outcome;
+            return Err(failure);
         }
         self.take_back(&served).await
     }

@@ -45,6 +45,7 @@ pub(crate) use machine::packaged;
 pub(crate) use machine::processes::from_ticks;
 use machine::program::print;
 pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};
+pub(crate) use machine::sockets::ports_of_units;
 pub(crate) use nftables::{AddedRules, Rules};
 pub(crate) use postfix::spool_shortage;
 pub(crate) use postgresql::{files_awaiting_restart, has_other_password};

@@ -52,12 +52,25 @@ impl Process {
 
 /// The processes with one of these names, the oldest first. Those in containers are not the machine's service.
 pub(crate) fn named(names: &[&str]) -> Vec<Process> {
-    let directories = files::entries("/proc").into_iter().filter(|path| files::name(path).parse::<u32>().is_ok());
-    let all = directories.filter_map(|directory| Process::parse(&files::text(directory.join("stat"))));
     let mut found: Vec<Process> =
-        all.filter(|process| names.contains(&process.name.as_str()) && !process.is_in_container()).collect();
+        all().filter(|process| names.contains(&process.name.as_str()) && !process.is_in_container()).collect();
     found.sort_by_key(|process| (process.started, process.id));
     found
+}
+
+/// The processes of these units, and of instances such as `postfix@-` for `postfix`.
+pub(crate) fn of_units(units: &[String]) -> Vec<Process> {
+    let is_named = |group: &str| {
+        let Some(name) = group.trim_end().strip_suffix(".service") else { return false };
+        let template = name.split('@').next().unwrap_or_default();
+        units.iter().any(|unit| [name, template].contains(&unit.trim_end_matches(".service")))
+    };
+    all().filter(|process| files::text(format!("/proc/{}/cgroup", process.id)).split('/').any(is_named)).collect()
+}
+
+fn all() -> impl Iterator<Item = Process> {
+    let directories = files::entries("/proc").into_iter().filter(|path| files::name(path).parse::<u32>().is_ok());
+    directories.filter_map(|directory| Process::parse(&files::text(directory.join("stat"))))
 }
 
 pub(crate) fn uptime() -> Duration {

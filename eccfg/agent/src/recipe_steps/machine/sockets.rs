@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
 use super::files;
-use super::processes::Process;
+use super::processes::{self, Process};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Listener {
@@ -25,6 +25,11 @@ pub(crate) fn tcp(processes: &[Process]) -> Vec<Listener> {
     // The kernel lists the listeners before the connections, which can be very many.
     let listening = |table: &'static str| rows(table).take_while(|row| row.state == "0A");
     owned(listening("tcp").chain(listening("tcp6")), processes)
+}
+
+/// The TCP ports on which these units listen.
+pub(crate) fn ports_of_units(units: &[String]) -> BTreeSet<u16> {
+    tcp(&processes::of_units(units)).iter().map(|listener| listener.address.port()).collect()
 }
 
 pub(crate) fn udp(processes: &[Process]) -> Vec<Listener> {
