@@ -1,4 +1,7 @@
-//! An on-call account runs the commands of a service, on booted machines. `runs.sh` declares them.
+//! An on-call account runs the commands of a service: by curl (`run_forms.sh`), and in a browser on booted machines
+//! (`runs.sh`).
+
+use std::process::Command;
 
 use lab::eventually;
 use lab::machines::{Machines, PACKAGES};
@@ -10,6 +13,16 @@ use crate::first_steps::{place_package, run};
 
 const NODES: [&str; 2] = ["web1", "web2"];
 const CONSOLE: &str = "https://10.78.0.1:2027";
+
+#[test]
+fn forms_run_commands_and_restart_in_turn() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = "for file in first_steps/helpers managed/site console/run_forms; do . \"$0/$file.sh\"; done";
+    let mut bash = Command::new("bash");
+    bash.args(["-ec", script]).arg(tiers::checkout().join("tests")).current_dir(dir.path());
+    bash.env("NEWEST", cluster_api::version::NEWEST.to_string()).env("E", lab::binary());
+    lab::ok(bash.env("LISTEN", lab::reserve_port([127, 0, 0, 1]).to_string()));
+}
 
 #[test]
 #[ignore = "release tier"]
