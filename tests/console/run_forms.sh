@@ -11,8 +11,7 @@ browse() {
 field() { grep -oP "name=\"$1\" value=\"\K[^\"]*" page | head -n 1; }
 
 log_in() {
-  browse "$1" /login > /dev/null
-  browse "$1" /login --data "csrf=$(field csrf)&username=$1&next=/commands" --data-urlencode 'password=a long password'
+  browse "$1" /login --data "username=$1&next=/commands" --data-urlencode 'password=a long password'
 }
 
 # submit FIELDS: sends Olga's form.
@@ -31,8 +30,8 @@ server
 eccfg group set oncall --role reader --read default:default/notes
 eccfg user add olga --role reader --read default:default/notes --group oncall --password-stdin <<< 'a long password'
 add_dev
-node a
-node b
+node a --managed
+node b --managed
 cat > services.toml <<END
 [service.shop]
 install = []
