@@ -75,19 +75,20 @@ quick.run = ['echo', 'meanwhile']"
 
 output_of_commands_is_masked_and_bounded() {
   web_and_mail
-  eccfg secret set pw=a-telling-value --service web --node a
+  printf a-telling-value | eccfg secret set pw --service web --node a
   put default/web/key.j2 'key={{ secret("pw") }}' --wait
   declare_commands "show.run = ['sh', '-c', 'cat $D/a/web/key; printf unended >&2; exit 3']
 endless = { run = ['yes', 'a line that never ends'], timeout = '2s' }
+long = { run = ['sh', '-c', 'yes a line that repeats | head -c 20000000'], timeout = '5m' }
 absent.run = ['no-such-program']"
   fails eccfg run web show --node a > said
   has 'key=[secret]' < said
   has unended < said
   has 'exit status 3' < said
   fails eccfg run web absent --node a | has 'cannot start no-such-program'
-  fails eccfg run web endless --node a > said
+  fails eccfg run web endless --node a | tail | has 'timeout of 2s'
+  eccfg run web long --node a > said
   tail said | has 'the rest of the output is left out'
-  tail said | has 'timeout of 2s'
   test "$(wc -c < said)" -lt 1500000
 }
 

@@ -321,6 +321,14 @@ mod tests {
     }
 
     #[test]
+    fn agent_toml_takes_only_a_recipes_commands() {
+        let parse = |text: &str| crate::local::parse_local::<agent::Agent>("agent.toml", text.as_bytes());
+        assert!(parse("[[service]]\nuse = 'postfix'").is_ok());
+        let error = parse("[[service]]\nuse = 'postfix'\ncommands.hold.allow = ['ops']").unwrap_err();
+        assert!(format!("{error:?}").contains("only services.toml can have"), "{error:?}");
+    }
+
+    #[test]
     fn mistakes_in_a_declaration_are_refused() {
         for (keys, reason) in [
             ("commands.restart.allow = ['ops']", "has no command"),

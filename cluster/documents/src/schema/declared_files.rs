@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::agent::{RawService, Service, has_plain_names};
 use super::{Checker, DocumentKind};
 use crate::location::{KeyPath, shortened};
-use crate::{Document, Finding, Findings, Value};
+use crate::{Document, Finding, Findings, Item, Value};
 use cluster_api::names;
 
 /// The longest name of a file on Linux.
@@ -143,8 +143,13 @@ pub(super) fn refuse_in_agent_toml(document: &Document) -> Result<(), Findings> 
     };
     for service in services {
         let Value::Table(keys) = &service.value else { continue };
-        for (key, item) in keys.entries.iter().filter(|(key, _)| matches!(key.as_str(), "edits" | "links" | "commands"))
-        {
+        let is_refused = |key: &str, item: &Item| match key {
+            "edits" | "links" => true,
+            // Those of a recipe have no effect here.
+            "commands" => item.file == document.file,
+            _ => false,
+        };
+        for (key, item) in keys.entries.iter().filter(|(key, item)| is_refused(key, item)) {
             findings.push(Finding::at_location(&item.location(), format!("only services.toml can have \"{key}\"")));
         }
     }
