@@ -20,6 +20,7 @@
 
 mod accounts;
 mod addresses;
+mod answers;
 mod api;
 mod ask;
 mod assets;

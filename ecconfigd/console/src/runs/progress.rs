@@ -22,7 +22,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 
 use super::{RUNS, form_address, run_address};
-use crate::commands::{Outcome, answer, outcomes, shown};
+use crate::answers::{Outcome, answer, outcomes, shown};
 use crate::failure::notice;
 use crate::frame::{Page, Section};
 use crate::parts::{Tone, badge};
