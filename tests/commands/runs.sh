@@ -48,12 +48,12 @@ command_runs_once_on_selected_nodes() {
   eccfg run mail | has_lines $'flush a, b\nhold id=[-0-9A-F ;]+ a, b'
   eccfg run mail flush --all | has_lines '… 231 mails'
   reloaded a flush; reloaded b flush
-  eccfg audit | has 'run mail flush'
+  eccfg audit list | has 'run mail flush'
 
   eccfg run mail hold 'id=4A; 11F' --node b
   reloaded a; reloaded b '1:4A; 11F'
-  eccfg audit --json | tr -d ' \n' | has '"b"'
-  eccfg audit | has 'id=4A; 11F'
+  eccfg audit list --json | tr -d ' \n' | has '"b"'
+  eccfg audit list | has 'id=4A; 11F'
 
   put global/cluster.toml "$(group a relays)" --wait
   eccfg run mail flush --group relays --json | has_lines $'{"node":"a","part":"231 mails\\n"}\n{"node":"a","ok":null}'
@@ -91,7 +91,7 @@ wrong_request_runs_on_no_node() {
 
   local order='{"service":"mail","command":"flush","values":{},"force":false,"caller":{"name":"x","groups":[],"controls_all":true,"controls":{}}}'
   fails eccfg broadcast agent run "$order" | has 'only servers use this command'
-  eccfg audit | lacks 'run mail'
+  eccfg audit list | lacks 'run mail'
   reloaded a; reloaded b
 }
 
@@ -157,7 +157,7 @@ output_goes_only_to_the_caller() {
   api "commands/$id" | has 'status 404'
   api "commands/$id" -X DELETE | has 'status 404'
   api commands | lacks "$id"
-  eccfg audit | lacks '231 mails'
+  eccfg audit list | lacks '231 mails'
 
   eccfg run mail flush --all
   reloaded a flush flush
