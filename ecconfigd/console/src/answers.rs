@@ -72,13 +72,4 @@ mod tests {
     fn long_answer_is_cut() {
         assert_eq!((shown("äö", 2), shown("äöü", 2)), ("äö".to_owned(), "äö\n… 2 more bytes".to_owned()));
     }
-
-    #[test]
-    fn form_selects_nodes() {
-        let of = |to: &str| select(&Wanted { command: "version".into(), to: to.into() });
-        assert_eq!(of("node:n1").nodes, ["n1"]);
-        assert_eq!(of("label:web").label.as_deref(), Some("web"));
-        assert_eq!(of("subcluster:east").subcluster.as_deref(), Some("east"));
-        assert_eq!(of(""), CommandRequest { command: "version".into(), ..CommandRequest::default() });
-    }
 }

@@ -332,3 +332,17 @@ impl Page for Command {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn form_selects_nodes() {
+        let of = |to: &str| select(&Wanted { command: "version".into(), to: to.into() });
+        assert_eq!(of("node:n1").nodes, ["n1"]);
+        assert_eq!(of("label:web").label.as_deref(), Some("web"));
+        assert_eq!(of("subcluster:east").subcluster.as_deref(), Some("east"));
+        assert_eq!(of(""), CommandRequest { command: "version".into(), ..CommandRequest::default() });
+    }
+}
