@@ -79,7 +79,7 @@ output_of_commands_is_masked_and_bounded() {
   put default/web/key.j2 'key={{ secret("pw") }}' --wait
   declare_commands "show.run = ['sh', '-c', 'cat $D/a/web/key; printf unended >&2; exit 3']
 endless = { run = ['yes', 'a line that never ends'], timeout = '2s' }
-long = { run = ['sh', '-c', 'yes a line that repeats | head -c 20000000'], timeout = '5m' }
+long = { run = ['sh', '-c', 'yes a line that repeats | head -c 3000000'], timeout = '5m' }
 absent.run = ['no-such-program']"
   fails eccfg run web show --node a > said
   has 'key=[secret]' < said

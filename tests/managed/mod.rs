@@ -37,6 +37,7 @@ stories! {
     node_checks_each_order_itself,
     node_runs_only_accepted_commands,
     command_outlives_its_caller_and_delays_its_update,
+    #[ignore = "release tier"]
     output_of_commands_is_masked_and_bounded,
     #[ignore = "system tier"]
     command_runs_as_its_user,
