@@ -118,7 +118,7 @@ fn start_agent(eccfg: &impl Fn(&[&str]) -> Command, node: &str, dir: &Path) -> P
         command
     };
     let token = ok(&mut eccfg(&["node", "token", "--client", "--node", node]));
-    ok(&mut on_node(&["node", "enroll", "--token", token.trim(), "--node", node]));
+    ok(&mut on_node(&["node", "enroll", "--managed", "--token", token.trim(), "--node", node]));
     let mut agent = on_node(&["agent"]);
     agent.stderr(Stdio::null());
     Program::start(agent.arg("--wc").arg(dir.join("conf")).arg("--data").arg(dir.join("data")))
