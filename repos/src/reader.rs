@@ -114,8 +114,6 @@ pub struct Reader {
     /// Shared with the store: how many reads found a damaged object.
     damaged_reads: Arc<AtomicU64>,
     commit_index: Arc<CommitIndex>,
-    /// Commits that are treated as having no parents: the boundary of a shallow history.
-    shallow: HashSet<Oid>,
     /// Only servers know the revisions.
     pub(crate) revisions: Option<Box<dyn Revisions>>,
 }
@@ -255,7 +253,6 @@ impl Reader {
             memtable,
             damaged_reads,
             commit_index,
-            shallow: HashSet::new(),
             revisions: None,
         }
     }
@@ -268,13 +265,6 @@ impl Reader {
         // It holds exactly one pack, which never changes.
         received.refresh_never();
         self.received = Some(received);
-        self
-    }
-
-    /// Treats these commits as having no parents, like a shallow clone. [`CommitInfo::parents`] still has
-    /// them.
-    pub fn with_shallow(mut self, commits: impl IntoIterator<Item = Oid>) -> Reader {
-        self.shallow.extend(commits);
         self
     }
 
@@ -395,19 +385,13 @@ impl Reader {
         Ok(data)
     }
 
-    /// Parents, tree and time of a commit. The parents are empty at a shallow boundary.
+    /// Parents, tree and time of a commit.
     pub(crate) fn links(&self, id: Oid, buffer: &mut Vec<u8>) -> Result<CommitLinks> {
-        let mut links = match self.commit_index.get(id) {
-            Some(known) => known.links.clone(),
-            None => {
-                self.expect(id, ObjectKind::Commit, buffer)?;
-                object::links(buffer).ok_or_else(|| damaged(id, "it is not a commit"))?
-            }
-        };
-        if self.shallow.contains(&id) {
-            links.parents.clear();
+        if let Some(known) = self.commit_index.get(id) {
+            return Ok(known.links.clone());
         }
-        Ok(links)
+        self.expect(id, ObjectKind::Commit, buffer)?;
+        object::links(buffer).ok_or_else(|| damaged(id, "it is not a commit"))
     }
 
     /// Reads any object that is not larger than `limit_bytes`.

@@ -53,11 +53,6 @@ pub enum JournalError {
 pub type Result<T, E = JournalError> = std::result::Result<T, E>;
 
 impl JournalError {
-    /// True for lack of space, on the disk or below the backlog limit: the same call can succeed later.
-    pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::DiskFull { .. } | Self::BacklogFull { .. })
-    }
-
     pub(crate) fn io<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Self + 'a {
         move |source| match source.kind() {
             _ if is_disk_full(&source) => Self::DiskFull { path: path.into(), source },

@@ -34,11 +34,6 @@ impl Encoding {
         }
     }
 
-    /// The size of its smallest unit.
-    pub fn unit_bytes(self) -> usize {
-        if self == Self::Utf8 { 1 } else { 2 }
-    }
-
     /// The end of the first line, and the beginning of the next one.
     fn line_end(self, bytes: &[u8]) -> Option<(usize, usize)> {
         if self == Self::Utf8 {

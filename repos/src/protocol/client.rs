@@ -2,8 +2,7 @@
 //!
 //! An agent knows from its watch which commit it needs, and which one it has. So one request without an
 //! advertisement is enough: [`fetch_request`] makes the body of `POST git-upload-pack` (with the header
-//! `Git-Protocol: version=2`), and [`read_fetch_response`] installs the response into a store. If names must
-//! be resolved first, [`ls_refs_request`] and [`read_ls_refs_response`] take one more request.
+//! `Git-Protocol: version=2`), and [`read_fetch_response`] installs the response into a store.
 //!
 //! # Non-goals
 //! Negotiation in several rounds: the haves are sent together with `done`.
@@ -12,9 +11,9 @@ use std::io::{self, Read};
 
 use gix_packetline::Channel;
 
-use super::packet::{Packet, PacketReader, PacketWriter, clip};
+use super::packet::{Packet, PacketReader, PacketWriter};
 use super::{AGENT, Error, printable};
-use crate::{Oid, PackId, PackLimits, RefMap, RefName, Store};
+use crate::{Oid, PackId, PackLimits, Store};
 
 /// The limit for everything but the pack: enough for a hundred thousand references.
 const MAX_HEADER_BYTES: u64 = 32 << 20;
@@ -50,16 +49,6 @@ pub struct Fetched {
     pub unshallow: Vec<Oid>,
 }
 
-/// The response to `ls-refs`.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RemoteRefs {
-    pub refs: RefMap,
-    /// The objects that annotated tags point at, by the name of the reference.
-    pub peeled: RefMap,
-    /// The target of the symbolic reference `HEAD`, whether or not it exists.
-    pub head: Option<String>,
-}
-
 /// Why a fetch failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -88,14 +77,6 @@ impl From<Error> for ClientError {
             other => ClientError::Malformed(other.to_string()),
         }
     }
-}
-
-/// The request for the references that begin with one of `prefixes`, or for all if there are none.
-pub fn ls_refs_request(prefixes: &[&str]) -> Vec<u8> {
-    let mut lines: Vec<String> = ["peel", "symrefs", "unborn"].map(String::from).into();
-    // No reference is longer, and a shorter prefix only lists more.
-    lines.extend(prefixes.iter().map(|prefix| format!("ref-prefix {}", clip(prefix, 1000))));
-    command("ls-refs", &lines)
 }
 
 /// The request for a pack.
@@ -131,40 +112,6 @@ fn command(name: &str, lines: &[String]) -> Vec<u8> {
     })();
     written.expect("memory takes everything, and no line is near the limit of a packet");
     std::mem::take(out.inner())
-}
-
-/// Parses the response to [`ls_refs_request`].
-pub fn read_ls_refs_response(response: &mut dyn Read) -> Result<RemoteRefs> {
-    let mut response = PacketReader::new(response, MAX_HEADER_BYTES);
-    let mut found = RemoteRefs::default();
-    loop {
-        match response.next()? {
-            Some(Packet::Line(line)) => {
-                check_for_error(line)?;
-                let text = std::str::from_utf8(line).map_err(|_| unexpected_line(line))?;
-                read_ref(text, &mut found).ok_or_else(|| unexpected_line(line))?;
-            }
-            Some(Packet::Flush) => return Ok(found),
-            Some(_) => return Err(ClientError::Malformed("a delimiter in the list of references".into())),
-            None => return Err(ClientError::Malformed("it ends before its flush".into())),
-        }
-    }
-}
-
-/// Parses `<id or unborn> <name>[ symref-target:<name>][ peeled:<id>]`.
-fn read_ref(line: &str, found: &mut RemoteRefs) -> Option<()> {
-    let mut fields = line.split(' ');
-    let (id, name) = (fields.next()?, fields.next()?);
-    if name == "HEAD" {
-        found.head = fields.find_map(|field| field.strip_prefix("symref-target:")).map(String::from);
-        return Some(());
-    }
-    let name = RefName::try_from(name).ok()?;
-    if let Some(peeled) = fields.find_map(|field| field.strip_prefix("peeled:")) {
-        found.peeled.insert(name.clone(), peeled.parse().ok()?);
-    }
-    found.refs.insert(name, id.parse().ok()?);
-    Some(())
 }
 
 /// Parses the response to [`fetch_request`] and installs its pack into `store`. `progress` receives the
@@ -340,8 +287,6 @@ mod tests {
             id("2"),
         );
         assert_eq!(text, expected);
-        let text = String::from_utf8(ls_refs_request(&["refs/heads/"])).unwrap();
-        assert!(text.ends_with("0009peel\n000csymrefs\n000bunborn\n001bref-prefix refs/heads/\n0000"), "{text}");
     }
 
     fn lines(lines: &[&str], end: &str) -> Vec<u8> {
@@ -352,34 +297,12 @@ mod tests {
     }
 
     #[test]
-    fn ls_refs_response_is_parsed() {
-        let (a, b) = (id("1"), id("2"));
-        let response = lines(
-            &[
-                &format!("{a} HEAD symref-target:refs/heads/main\n"),
-                &format!("{a} refs/heads/main\n"),
-                &format!("{b} refs/tags/v1 peeled:{a}\n"),
-            ],
-            "0000",
-        );
-        let found = read_ls_refs_response(&mut &response[..]).unwrap();
-        assert_eq!(found.head.as_deref(), Some("refs/heads/main"));
-        assert_eq!(found.refs.values().copied().collect::<Vec<_>>(), [a, b]);
-        assert_eq!(found.peeled.values().copied().collect::<Vec<_>>(), [a]);
-
-        let unborn = lines(&["unborn HEAD symref-target:refs/heads/main\n"], "0000");
-        assert_eq!(read_ls_refs_response(&mut &unborn[..]).unwrap().head.as_deref(), Some("refs/heads/main"));
-    }
-
-    #[test]
     fn server_errors_are_returned_as_refused() {
         let response = lines(&["ERR upload-pack: not our ref x\n"], "");
-        let error = read_ls_refs_response(&mut &response[..]).unwrap_err();
-        assert!(matches!(&error, ClientError::Refused(text) if text == "upload-pack: not our ref x"), "{error:?}");
         let mut body = &response[..];
         let error = read_section(&mut PacketReader::new(&mut body as &mut dyn Read, 1000), &mut Fetched::default())
             .unwrap_err();
-        assert!(matches!(error, ClientError::Refused(_)), "{error:?}");
+        assert!(matches!(&error, ClientError::Refused(text) if text == "upload-pack: not our ref x"), "{error:?}");
     }
 
     #[test]

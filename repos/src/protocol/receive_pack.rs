@@ -132,18 +132,6 @@ impl Outcome {
         Outcome { unpack_error: Some(reason.into()), ..Outcome::all_refused(push, "unpacker error") }
     }
 
-    /// Applies the rule for atomic pushes: if one reference is refused, so are all others. Other pushes are
-    /// unchanged.
-    pub fn made_atomic(mut self, push: &Push) -> Self {
-        let failed = self.refs.iter().any(|outcome| *outcome != RefOutcome::Done);
-        if push.capabilities.atomic && failed {
-            for outcome in self.refs.iter_mut().filter(|outcome| **outcome == RefOutcome::Done) {
-                *outcome = RefOutcome::Refused("atomic push failed".into());
-            }
-        }
-        self
-    }
-
     pub fn with_message(mut self, message: impl Into<String>) -> Self {
         self.messages.push(message.into());
         self
@@ -550,7 +538,7 @@ mod tests {
         let mut outcome = Outcome::all_done(&push);
         assert_eq!(reported(&push, &outcome), "000eunpack ok\n0014ok refs/heads/a\n0014ok refs/heads/b\n0000");
         outcome.refs[1] = RefOutcome::Refused("two\nlines\x1b[1m".into());
-        let outcome = outcome.made_atomic(&push);
+        outcome.refs[0] = RefOutcome::Refused("atomic push failed".into());
         let expected =
             "000eunpack ok\n0027ng refs/heads/a atomic push failed\n0023ng refs/heads/b two; lines [1m\n0000";
         assert_eq!(reported(&push, &outcome), expected);

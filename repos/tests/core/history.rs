@@ -85,19 +85,6 @@ fn log_filters_by_path() {
     assert_eq!(log("none", LogOptions::default()), []);
 }
 
-#[test]
-fn log_stops_at_shallow_boundary() {
-    let repo = Repo::new();
-    let mut draft = repos::Draft::new(&repo.store).unwrap();
-    let absent = Oid::from_bytes([9; 20]);
-    let oldest = draft.commit(&crate::core::support::new_commit(Oid::EMPTY_TREE, &[absent], 1)).unwrap();
-    let tip = draft.commit(&crate::core::support::new_commit(Oid::EMPTY_TREE, &[oldest], 2)).unwrap();
-    repo.store.install_pack(&draft.into_pack().unwrap().unwrap()).unwrap();
-    assert!(repo.store.reader().unwrap().log(tip, &LogOptions::default()).is_err());
-    let reader = repo.store.reader().unwrap().with_shallow([oldest]);
-    assert_eq!(reader.log(tip, &LogOptions::default()).unwrap().len(), 2);
-}
-
 fn any_text() -> impl Strategy<Value = String> {
     (prop::collection::vec(prop::sample::select(vec!["a", "b", "c", "", "  x", "y y"]), 0..30), any::<bool>())
         .prop_map(|(lines, end)| format!("{}{}", lines.join("\n"), if end { "\n" } else { "" }))

@@ -1,6 +1,6 @@
 //! This crate's client with its server, and the store that it fetches into.
 
-use repos::protocol::client::{self, ClientError, FetchRequest, fetch_request, ls_refs_request, read_fetch_response};
+use repos::protocol::client::{self, ClientError, FetchRequest, fetch_request, read_fetch_response};
 use repos::protocol::upload_pack::{self, UploadLimits, WantPolicy};
 use repos::protocol::{AdvertisedRefs, Version};
 use repos::{Oid, PackLimits, RefName, Store};
@@ -34,20 +34,6 @@ fn setup(sandbox: &Sandbox) -> (Repo, Store, Store) {
     server.install_pack(&source.git_with_input(&["pack-objects", "--all", "--stdout", "-q"], b"")).unwrap();
     let node = Store::init(&sandbox.path("node.git")).unwrap();
     (source, server, node)
-}
-
-#[test]
-fn lists_references() {
-    let sandbox = Sandbox::new();
-    let (source, server, _) = setup(&sandbox);
-    let response = serve(&server, &source, &ls_refs_request(&[]));
-    let found = client::read_ls_refs_response(&mut &response[..]).unwrap();
-    assert_eq!(found.refs, source.refs());
-    assert_eq!(found.head.as_deref(), Some("refs/heads/main"));
-    assert_eq!(found.peeled.values().copied().collect::<Vec<_>>(), [source.id("main")]);
-    let response = serve(&server, &source, &ls_refs_request(&["refs/heads/"]));
-    let found = client::read_ls_refs_response(&mut &response[..]).unwrap();
-    assert_eq!((found.refs.len(), found.head), (1, None));
 }
 
 #[test]

@@ -5,9 +5,7 @@ use std::io::Read;
 use std::sync::LazyLock;
 
 use proptest::prelude::*;
-use repos::protocol::client::{
-    FetchRequest, fetch_request, ls_refs_request, read_fetch_response, read_ls_refs_response,
-};
+use repos::protocol::client::{FetchRequest, fetch_request, read_fetch_response};
 use repos::protocol::receive_pack::{self, Outcome, ReceiveLimits};
 use repos::protocol::upload_pack::{self, UploadLimits};
 use repos::protocol::{AdvertisedRefs, Version, decode_body};
@@ -37,7 +35,7 @@ static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     store.install_pack(&pack).unwrap();
     let (old, new) = (source.id("main~3"), source.id("main"));
     let upload_requests = vec![
-        ls_refs_request(&["refs/heads/"]),
+        b"0014command=ls-refs\n00010009peel\n000csymrefs\n000bunborn\n001bref-prefix refs/heads/\n0000".to_vec(),
         fetch_request(&FetchRequest {
             wants: &[new],
             haves: &[old],
@@ -178,7 +176,6 @@ proptest! {
     fn random_bytes(version in version(), bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         check_framing(&FIXTURE.upload(version, &bytes));
         FIXTURE.push(&bytes);
-        let _ = read_ls_refs_response(&mut &bytes[..]);
         let mut out = Vec::new();
         let _ = decode_body(Some("gzip"), &bytes[..], 1 << 16).unwrap().read_to_end(&mut out);
     }
@@ -205,7 +202,6 @@ proptest! {
     fn damaged_responses(which in any::<prop::sample::Index>(), damages in prop::collection::vec(damage(), 0..4)) {
         let response = apply(which.get(&FIXTURE.responses).clone(), &damages);
         FIXTURE.read_response(&response);
-        let _ = read_ls_refs_response(&mut &response[..]);
     }
 }
 

@@ -185,7 +185,11 @@ fn commit(state: &State, push: &Push) -> Outcome {
     for option in &push.options {
         outcome = outcome.with_message(format!("note: option {option}"));
     }
-    let outcome = outcome.made_atomic(push);
+    if push.capabilities.atomic && outcome.refs.iter().any(|outcome| *outcome != RefOutcome::Done) {
+        for outcome in outcome.refs.iter_mut().filter(|outcome| **outcome == RefOutcome::Done) {
+            *outcome = RefOutcome::Refused("atomic push failed".into());
+        }
+    }
     if let Some(pack) = push.quarantine.as_ref().and_then(|quarantine| quarantine.pack_file()) {
         state.store.install_pack_file(pack).unwrap();
     }

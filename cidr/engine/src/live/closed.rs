@@ -90,6 +90,7 @@ impl ClosedWindow {
         self.sums();
     }
 
+    #[cfg(test)]
     pub fn is_sorted(&self) -> bool {
         self.window.sums.get().is_some()
     }

@@ -79,10 +79,6 @@ impl Lease {
         drop(self.shared.changed.wait_timeout_while(self.state(), timeout, open));
     }
 
-    pub fn open_until(&self) -> Option<Time> {
-        self.state().open_until
-    }
-
     /// Whether the fence did not exist at the last attempt to open it.
     pub fn is_fence_missing(&self) -> bool {
         self.state().missing

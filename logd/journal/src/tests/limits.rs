@@ -225,7 +225,9 @@ fn full_disk_refuses_groups_of_writers() {
     let append = |payload: &str| loop {
         match journal.append(payload.as_bytes()) {
             Ok(number) => return format!("{number}={payload}"),
-            Err(error) => assert!(error.is_retryable() || matches!(error, JournalError::SyncFailed { .. }), "{error}"),
+            Err(JournalError::DiskFull { .. } | JournalError::BacklogFull { .. } | JournalError::SyncFailed { .. }) => {
+            }
+            Err(error) => panic!("{error}"),
         }
         if refused.fetch_add(1, Ordering::Relaxed) == 100 {
             fs.set_capacity(None);
