@@ -27,6 +27,7 @@ mod cluster_key;
 pub(crate) mod peer;
 pub(crate) mod pem;
 mod reload;
+mod signatures;
 mod store;
 pub mod tls;
 mod token;

@@ -9,12 +9,12 @@
 
 use std::sync::{Arc, OnceLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, DistinguishedName, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::verifier::Verifier;
@@ -137,7 +137,7 @@ pub fn pinned_by_fingerprint(ca: Fingerprint) -> Result<(ClientConfig, Arc<Pinne
 }
 
 pub(crate) fn pinned_verifier(ca: Fingerprint) -> (Arc<dyn ServerCertVerifier>, Arc<PinnedCa>) {
-    let pinned = Arc::new(PinnedCa { fingerprint: ca, verified: OnceLock::new(), provider: provider() });
+    let pinned = Arc::new(PinnedCa { fingerprint: ca, verified: OnceLock::new() });
     let verifier = ServersOnly { verifier: pinned.clone(), names_of_cas: Vec::new() };
     (Arc::new(verifier), pinned)
 }
@@ -190,7 +190,6 @@ pub(crate) fn verify_issued_by(leaf: &CertificateDer<'_>, ca: &CertificateDer<'_
 pub struct PinnedCa {
     fingerprint: Fingerprint,
     verified: OnceLock<CertificateDer<'static>>,
-    provider: Arc<CryptoProvider>,
 }
 
 impl PinnedCa {
@@ -215,7 +214,7 @@ impl ServerCertVerifier for PinnedCa {
             .ok_or(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))?;
         let mut roots = RootCertStore::empty();
         roots.add(pinned.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), self.provider.clone())
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
         let verified = verifier.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)?;
@@ -223,29 +222,7 @@ impl ServerCertVerifier for PinnedCa {
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    crate::verify_handshake_signatures!();
 }
 
 /// Refuses the certificates of clients. They are of the same CA, and valid for `localhost` and for addresses that a
@@ -284,25 +261,5 @@ impl ServerCertVerifier for ServersOnly {
         (1..=MAX_NAMED_CAS).contains(&names.len()).then_some(names)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
-    }
+    crate::verify_handshake_signatures!();
 }
