@@ -5,8 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use cluster_documents::schema::ecconfigd::Limits as Settings;
-use ecconfigd::init::{InitError, init};
+use ecconfigd::init::init;
 use ecconfigd::server::{Options, Server, StartError};
+use ecconfigd::setup::SetupError;
 
 use crate::support;
 use crate::support::{TestServer, init_options};
@@ -27,7 +28,7 @@ async fn init_writes_the_documented_files() {
     assert_eq!(cluster_daemon::identity::Identity::load(&data.join("identity")).unwrap().node(), "n1");
 
     let again = init(&init_options(&data)).await;
-    assert!(matches!(again, Err(InitError::Done { .. })), "{again:?}");
+    assert!(matches!(again, Err(SetupError::Done { .. })), "{again:?}");
     assert_eq!(fs::read_to_string(data.join("admin-password")).unwrap(), password, "nothing was changed");
 }
 
@@ -66,7 +67,7 @@ async fn invalid_names_are_refused() {
     {
         let mut options = init_options(&dir.path().join("data"));
         (options.node, options.subcluster, options.cluster) = (node.into(), subcluster.into(), name.into());
-        assert!(matches!(init(&options).await, Err(InitError::Name(_))), "{node} {subcluster} {name}");
+        assert!(matches!(init(&options).await, Err(SetupError::Name(_))), "{node} {subcluster} {name}");
     }
     assert!(!dir.path().join("data").exists(), "nothing was created");
 }

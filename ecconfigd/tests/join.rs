@@ -5,8 +5,9 @@ use std::path::Path;
 
 use cluster_daemon::identity::JoinToken;
 use cluster_documents::schema::ecconfigd::Limits as Settings;
-use ecconfigd::join::{self, JoinError};
+use ecconfigd::join;
 use ecconfigd::server::{Options, Server};
+use ecconfigd::setup::SetupError;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -65,7 +66,7 @@ async fn servers_join_change_roles_and_are_removed() {
         let options = options(&first, dir.path(), node, &token(&first).await);
         let report = join::join(&options).await.unwrap();
         assert_eq!((report.cluster.as_str(), report.subcluster.as_str()), ("test", "default"));
-        assert!(matches!(join::join(&options).await, Err(JoinError::Done { .. })));
+        assert!(matches!(join::join(&options).await, Err(SetupError::Done { .. })));
         servers.push(run(dir.path()).await);
     }
     members(&first, &[("n1", "voter"), ("n2", "voter"), ("n3", "voter")]).await;

@@ -1,12 +1,10 @@
 //! The command `ecconfigd init`.
 
 use clap::Args;
-use cluster_api::error::Chain;
 use cluster_daemon::command_line::Failure;
 
-use super::new_server::{Consent, NewServer, already_done, in_the_way, print, print_end, print_notes, start_units};
-use crate::setup::init;
-use crate::setup::init::InitError;
+use super::new_server::{Consent, NewServer, print, print_end, print_notes, setup_failure, start_units};
+use crate::setup::{SetupError, init};
 
 /// Create a cluster of one node.
 ///
@@ -69,13 +67,6 @@ pub(super) async fn run(options: Init) -> Result<(), Failure> {
 }
 
 /// Returns the message, the hint and the exit status.
-pub fn failure(error: InitError) -> Failure {
-    let message = Chain(&error).to_string();
-    match error {
-        InitError::Done { data } => already_done(message, &data, "second"),
-        InitError::Name(_) => Failure::new(message).usage(),
-        InitError::Lock(_) => Failure::new(message).conflict(),
-        InitError::InTheWay(_) => in_the_way(message),
-        _ => Failure::new(message).hint("repeat the command when the cause is fixed"),
-    }
+pub fn failure(error: SetupError) -> Failure {
+    setup_failure(&error, "repeat the command when the cause is fixed")
 }

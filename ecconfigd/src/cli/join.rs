@@ -9,9 +9,8 @@ use cluster_daemon::command_line::Failure;
 use cluster_daemon::identity::{IdentityError, JoinToken};
 use cluster_daemon::os::shutdown::Shutdown;
 
-use super::new_server::{Consent, NewServer, already_done, in_the_way, print, print_end, print_notes, start_units};
-use crate::setup::join;
-use crate::setup::join::JoinError;
+use super::new_server::{Consent, NewServer, print, print_end, print_notes, setup_failure, start_units};
+use crate::setup::{SetupError, join};
 
 /// Join an existing cluster.
 ///
@@ -98,20 +97,18 @@ fn join_token(options: &Join) -> Result<JoinToken, Failure> {
 }
 
 /// Returns the message, the hint and the exit status.
-pub fn failure(error: JoinError) -> Failure {
+pub fn failure(error: SetupError) -> Failure {
     let message = Chain(&error).to_string();
     match error {
-        JoinError::Done { data } => already_done(message, &data, "second"),
-        JoinError::Name(_) => Failure::new(message).usage(),
-        JoinError::Lock(_) => Failure::new(message).conflict(),
-        JoinError::InTheWay(_) => in_the_way(message),
-        JoinError::Request(ClientError::Api(error)) if error.status < 500 => Failure::new(message)
+        SetupError::Request(ClientError::Api(error)) if error.status < 500 => Failure::new(message)
             .hint("eccfg node token creates a new token, eccfg node replace one for a name that is in use"),
-        JoinError::Request(error) if error.had_no_effect() => {
+        SetupError::Request(error) if error.had_no_effect() => {
             let remedy = error.enrolment_hint().map(|hint| format!("; {hint}")).unwrap_or_default();
             Failure::new(message).hint(format!("nothing was created, and the token is still good{remedy}"))
         }
-        _ => Failure::new(message)
-            .hint("repeat the command with the same token when the cause is fixed; it continues where it stopped"),
+        other => setup_failure(
+            &other,
+            "repeat the command with the same token when the cause is fixed; it continues where it stopped",
+        ),
     }
 }

@@ -3,9 +3,12 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use cluster_api::error::Chain;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::enroll::installed_units::{self, Started};
 use cluster_documents::schema::values::HostPort;
+
+use crate::setup::SetupError;
 
 // Not a doc comment, which would replace the help of the commands.
 #[derive(Debug, clap::Args)]
@@ -38,6 +41,18 @@ impl Consent {
     pub(super) fn record(&self) -> Option<String> {
         use cluster_daemon::os::node_files::{config_dir, set_managed};
         self.managed.then(|| set_managed(&config_dir())).flatten()
+    }
+}
+
+/// Returns the message, the hint and the exit status. `repeat` is the hint for a cause that the user can remove.
+pub(super) fn setup_failure(error: &SetupError, repeat: &str) -> Failure {
+    let message = Chain(error).to_string();
+    match error {
+        SetupError::Done { data } => already_done(message, data, "second"),
+        SetupError::Name(_) => Failure::new(message).usage(),
+        SetupError::Lock(_) => Failure::new(message).conflict(),
+        SetupError::InTheWay(_) => in_the_way(message),
+        _ => Failure::new(message).hint(repeat),
     }
 }
 

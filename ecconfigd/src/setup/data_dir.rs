@@ -13,6 +13,8 @@ use dir_lock::{DirLock, LOCK_FILE, LockError, Owner};
 use ecconfigd_replica::core::{BOOTSTRAP_MARKER, Core};
 use ecconfigd_replica::state::has_state;
 
+use super::SetupError;
+
 /// Names within the data directory.
 pub const CONFIG_FILE: &str = ecconfigd_replica::core::CONFIG_FILE;
 pub const IDENTITY_DIR: &str = "identity";
@@ -46,6 +48,15 @@ pub struct InTheWay {
 }
 
 impl NewDataDir {
+    /// Like [`open`](Self::open), but refuses a directory that a server can run in already.
+    pub(crate) fn open_without_cluster(data: &Path, node: &str) -> Result<Self, SetupError> {
+        let new = Self::open::<SetupError>(data, node)?;
+        if data.join(CONFIG_FILE).exists() {
+            return Err(SetupError::Done { data: data.to_owned() });
+        }
+        Ok(new)
+    }
+
     pub(crate) fn open<E: From<FileError> + From<LockError>>(data: &Path, node: &str) -> Result<Self, E> {
         let mut dirs = NewFiles::default();
         dirs.expect_dir(data);

@@ -23,10 +23,13 @@ use ecconfigd_replica::first_files::{self, FirstNode};
 use ecconfigd_replica::lifecycle::FIRST_RAFT_ID;
 use serde::Serialize;
 
+use crate::setup::SetupError;
 use crate::setup::data_dir::{self, InTheWay, NewDataDir};
 pub use crate::setup::data_dir::{CA_FILE, CONFIG_FILE, IDENTITY_DIR, PASSWORD_FILE};
 pub use crate::setup::machine::link_identity;
-use crate::setup::machine::{advertised, issue_identity, local_url, run_command, write_config, write_node_files};
+use crate::setup::machine::{
+    advertised, issue_identity, local_url, node_name, run_command, write_config, write_node_files,
+};
 
 /// Name of the first account.
 pub const ADMIN: &str = "admin";
@@ -69,38 +72,10 @@ pub struct Report {
     pub notes: Vec<String>,
 }
 
-/// Why no cluster was created.
-#[derive(Debug, thiserror::Error)]
-pub enum InitError {
-    #[error("{} already contains a cluster", data.display())]
-    Done { data: PathBuf },
-    /// A name that is not allowed.
-    #[error("{0}")]
-    Name(String),
-    #[error("there is no address to listen on")]
-    NoAddress,
-    #[error(transparent)]
-    InTheWay(#[from] InTheWay),
-    #[error(transparent)]
-    File(#[from] files::FileError),
-    /// Another process uses the data directory.
-    #[error(transparent)]
-    Lock(#[from] dir_lock::LockError),
-    #[error("cannot create the node's identity")]
-    Identity(#[from] IdentityError),
-    #[error("cannot create the password of {ADMIN}")]
-    Password(#[from] password::PasswordError),
-    #[error("cannot create the cluster's state")]
-    Core(#[from] Error),
-}
-
 /// Creates a cluster.
-pub async fn init(options: &Options) -> Result<Report, InitError> {
+pub async fn init(options: &Options) -> Result<Report, SetupError> {
     let names = Names::check(options)?;
-    let mut new = NewDataDir::open::<InitError>(&options.data, &options.node)?;
-    if options.data.join(CONFIG_FILE).exists() {
-        return Err(InitError::Done { data: options.data.clone() });
-    }
+    let mut new = NewDataDir::open_without_cluster(&options.data, &options.node)?;
     data_dir::check_not_restored(&options.data)?;
     if data_dir::has_begun(&options.data) {
         // State, password and CA belong together, and some of them are older than this attempt.
@@ -110,7 +85,7 @@ pub async fn init(options: &Options) -> Result<Report, InitError> {
     }
     let (ca, identity) = certificates(options)?;
     let admin = admin(options)?;
-    let advertise = advertised(&options.listen, options.advertise.as_ref()).ok_or(InitError::NoAddress)?;
+    let advertise = advertised(&options.listen, options.advertise.as_ref()).ok_or(SetupError::NoAddress)?;
     state(options, &names, admin, &identity, &advertise).await?;
     write_config(&options.data, &options.listen, options.advertise.as_ref())?;
     let mut notes = Vec::new();
@@ -145,28 +120,25 @@ struct Names {
 }
 
 impl Names {
-    fn check(options: &Options) -> Result<Self, InitError> {
-        let invalid_name = |error: &dyn std::fmt::Display| InitError::Name(error.to_string());
-        identity::check_node_name(&options.node).map_err(|error| invalid_name(&error))?;
+    fn check(options: &Options) -> Result<Self, SetupError> {
+        let invalid_name = |error: &dyn std::fmt::Display| SetupError::Name(error.to_string());
+        let node = node_name(&options.node).map_err(SetupError::Name)?;
         identity::check_subcluster_name(&options.subcluster).map_err(|error| invalid_name(&error))?;
         let cluster = options.cluster.trim();
         if cluster.is_empty()
             || cluster.len() > 63
             || !cluster.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'.')
         {
-            return Err(InitError::Name(format!(
+            return Err(SetupError::Name(format!(
                 "{cluster:?} cannot be a cluster name: a name has 1 to 63 letters, digits, '-' and '.'"
             )));
         }
-        Ok(Self {
-            node: options.node.parse().map_err(|error| invalid_name(&error))?,
-            subcluster: options.subcluster.parse().map_err(|error| invalid_name(&error))?,
-        })
+        Ok(Self { node, subcluster: options.subcluster.parse().map_err(|error| invalid_name(&error))? })
     }
 }
 
 /// Creates the CA and the node's certificate. Reuses the CA of an interrupted init.
-fn certificates(options: &Options) -> Result<(Ca, Identity), InitError> {
+fn certificates(options: &Options) -> Result<(Ca, Identity), SetupError> {
     let ca = match Ca::load(&options.data) {
         Ok(ca) => ca,
         Err(IdentityError::Missing { .. }) => {
@@ -192,27 +164,31 @@ fn certificates(options: &Options) -> Result<(Ca, Identity), InitError> {
 
 /// The admin's account. The password is written to disk before its hash gets into the replicated state, so it
 /// cannot be lost.
-fn admin(options: &Options) -> Result<UserRecord, InitError> {
+fn admin(options: &Options) -> Result<UserRecord, SetupError> {
     let path = options.data.join(PASSWORD_FILE);
     let password = match files::read_limited(&path, 4096)? {
         Some(bytes) if !bytes.trim_ascii().is_empty() => {
             Secret::new(String::from_utf8_lossy(bytes.trim_ascii()).into_owned())
         }
         _ => {
-            let password = random_password()?;
+            let password = random_password().map_err(password_error)?;
             files::write_atomic(&path, format!("{}\n", password.expose()).as_bytes(), 0o600)?;
             password
         }
     };
     Ok(UserRecord {
         name: ADMIN.into(),
-        password_hash: password::hash(&password)?,
+        password_hash: password::hash(&password).map_err(password_error)?,
         role: Role::Admin,
         full_name: String::new(),
         email: String::new(),
         created_time_ms: ecconfigd_replica::environment::now_ms(),
         generation: 0,
     })
+}
+
+fn password_error(source: password::PasswordError) -> SetupError {
+    SetupError::Password { user: ADMIN, source }
 }
 
 /// 24 letters and digits: 142 random bits, without characters that need quoting in a shell or URL.
@@ -237,7 +213,7 @@ async fn state(
     admin: UserRecord,
     identity: &Identity,
     advertise: &HostPort,
-) -> Result<(), InitError> {
+) -> Result<(), SetupError> {
     let core_options = || CoreOptions {
         data: options.data.clone(),
         node: names.node.clone(),

@@ -13,16 +13,15 @@ use std::{fs, io};
 
 use cluster_api::{JoinRequest, JoinResponse};
 use cluster_daemon::client::{ApiClient, ClientError, ServerUrl};
-use cluster_daemon::identity::{self, Fingerprint, IdentityError, JoinToken, KeyRequest};
+use cluster_daemon::identity::{Fingerprint, JoinToken, KeyRequest};
 use cluster_daemon::os::files;
 use cluster_documents::schema::values::HostPort;
 use ecconfigd_replica::core::Core;
-use ecconfigd_replica::entry::NodeName;
-use ecconfigd_replica::error::Error;
 use serde::Serialize;
 
-use crate::setup::data_dir::{self, CA_FILE, CONFIG_FILE, IDENTITY_DIR, InTheWay, KEY_FILE, NewDataDir};
-use crate::setup::machine::{advertised, host_name, local_url, run_command, write_config, write_node_files};
+use crate::setup::SetupError;
+use crate::setup::data_dir::{self, CA_FILE, IDENTITY_DIR, InTheWay, KEY_FILE, NewDataDir};
+use crate::setup::machine::{advertised, host_name, local_url, node_name, run_command, write_config, write_node_files};
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -67,43 +66,12 @@ pub struct Report {
     pub notes: Vec<String>,
 }
 
-/// Why the node did not join.
-#[derive(Debug, thiserror::Error)]
-pub enum JoinError {
-    #[error("{} already contains a cluster", data.display())]
-    Done { data: PathBuf },
-    /// A name that is not allowed.
-    #[error("{0}")]
-    Name(String),
-    #[error("there is no address to listen on")]
-    NoAddress,
-    #[error(transparent)]
-    InTheWay(#[from] InTheWay),
-    #[error(transparent)]
-    File(#[from] files::FileError),
-    /// Another process uses the data directory.
-    #[error(transparent)]
-    Lock(#[from] dir_lock::LockError),
-    #[error("cannot create the node's identity")]
-    Identity(#[from] IdentityError),
-    /// The cluster refused the join, or could not be reached.
-    #[error("the cluster did not accept this node")]
-    Request(#[from] ClientError),
-    #[error("cannot prepare the data directory")]
-    Core(#[from] Error),
-}
-
 /// Joins the cluster and writes the data directory.
-pub async fn join(options: &Options) -> Result<Report, JoinError> {
-    let invalid_name = |error: &dyn std::fmt::Display| JoinError::Name(error.to_string());
-    identity::check_node_name(&options.node).map_err(|error| invalid_name(&error))?;
-    let node: NodeName = options.node.parse().map_err(|error| invalid_name(&error))?;
+pub async fn join(options: &Options) -> Result<Report, SetupError> {
+    let node = node_name(&options.node).map_err(SetupError::Name)?;
     let data = &options.data;
-    let mut new = NewDataDir::open::<JoinError>(data, &options.node)?;
-    if data.join(CONFIG_FILE).exists() {
-        return Err(JoinError::Done { data: data.clone() });
-    }
-    let address = advertised(&options.listen, options.advertise.as_ref()).ok_or(JoinError::NoAddress)?;
+    let mut new = NewDataDir::open_without_cluster(data, &options.node)?;
+    let address = advertised(&options.listen, options.advertise.as_ref()).ok_or(SetupError::NoAddress)?;
     let key_path = data.join(KEY_FILE);
     if !key_path.exists() {
         data_dir::check_free(data)?;
@@ -123,9 +91,9 @@ pub async fn join(options: &Options) -> Result<Report, JoinError> {
     let identity = key.into_identity(&response.certificate_pem, &response.ca_pem)?;
     let is_of_cluster = Fingerprint::of_pem_bundle(identity.ca_pem()).contains(&options.token.ca_fingerprint());
     if !is_of_cluster || identity.node() != options.node {
-        return Err(JoinError::Name("the response contains the certificate of another cluster or node".into()));
+        return Err(SetupError::Name("the response contains the certificate of another cluster or node".into()));
     }
-    Core::prepare_joined(data, &node, response.raft_id)?;
+    Core::prepare_joined(data, &node, response.raft_id).map_err(SetupError::Prepare)?;
     identity.store(&data.join(IDENTITY_DIR))?;
     files::write_atomic(&data.join(CA_FILE), response.ca_pem.as_bytes(), 0o644)?;
     write_config(data, &options.listen, options.advertise.as_ref())?;
@@ -157,7 +125,7 @@ pub async fn join(options: &Options) -> Result<Report, JoinError> {
 }
 
 /// Refuses to replace the certificate of another CA.
-fn check_ca(data: &Path, token: &JoinToken) -> Result<(), JoinError> {
+fn check_ca(data: &Path, token: &JoinToken) -> Result<(), SetupError> {
     let path = data.join(CA_FILE);
     let Some(present) = files::read_limited(&path, 1 << 20)? else { return Ok(()) };
     if Fingerprint::of_pem_bundle(&String::from_utf8_lossy(&present)).contains(&token.ca_fingerprint()) {

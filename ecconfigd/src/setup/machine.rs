@@ -6,11 +6,18 @@ use std::{fs, io};
 use cluster_api::error::Chain;
 use cluster_daemon::command_line::shell_word;
 use cluster_daemon::enroll::installed_units;
-use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, NodeRole};
+use cluster_daemon::identity::{self, Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, NodeRole};
 use cluster_daemon::os::{files, node_files};
 use cluster_documents::schema::values::{Host, HostPort};
+use ecconfigd_replica::entry::NodeName;
 
 use super::data_dir::{CONFIG_FILE, IDENTITY_DIR};
+
+/// Validates the name of a new server. The error is the reason why it is not allowed.
+pub(crate) fn node_name(text: &str) -> Result<NodeName, String> {
+    identity::check_node_name(text).map_err(|error| error.to_string())?;
+    text.parse::<NodeName>().map_err(|error| error.to_string())
+}
 
 /// The host's name, if a certificate can contain it. Where it cannot, the certificate is issued without it.
 pub(crate) fn host_name() -> Option<String> {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_daemon::backup::{About, BackupError, BackupReader, Decryption, Part};
-use cluster_daemon::identity::{self, Ca, IdentityError};
+use cluster_daemon::identity::{Ca, IdentityError};
 use cluster_daemon::os::files::{self, FileError};
 use cluster_documents::schema::values::HostPort;
 use ecconfigd_replica::ca_keys;
@@ -30,7 +30,9 @@ use repos::{PackLimits, Store};
 use serde::Serialize;
 
 use crate::setup::data_dir::{self, CA_FILE, CONFIG_FILE, IDENTITY_DIR, InTheWay, NewDataDir};
-use crate::setup::machine::{advertised, issue_identity, local_url, run_command, write_config, write_node_files};
+use crate::setup::machine::{
+    advertised, issue_identity, local_url, node_name, run_command, write_config, write_node_files,
+};
 
 /// A certificate or a key has a few kilobytes.
 const PEM_LIMIT_BYTES: u64 = 1 << 20;
@@ -137,9 +139,7 @@ pub async fn restore_with(
     ca: RestoredCa,
     input: impl Read + Send + 'static,
 ) -> Result<Report, RestoreError> {
-    let invalid_name = |error: &dyn std::fmt::Display| RestoreError::Name(error.to_string());
-    identity::check_node_name(&options.node).map_err(|error| invalid_name(&error))?;
-    let node: NodeName = options.node.parse().map_err(|error| invalid_name(&error))?;
+    let node = node_name(&options.node).map_err(RestoreError::Name)?;
     let address = advertised(&options.listen, options.advertise.as_ref()).ok_or(RestoreError::NoAddress)?;
     let mut new = NewDataDir::open::<RestoreError>(&options.data, &options.node)?;
     if !data_dir::is_unfinished(&options.data) {
