@@ -131,7 +131,7 @@ impl<'a> Facts<'a> {
 
     /// Whether an edit gives way to a change of the plan. None may block a service for which the update has a revert.
     fn may_replace(self, entry: &InstallEntry, path: &str, there: Option<&FileState>) -> bool {
-        let is_adopted = self.inventory.adopted.get(path).is_some_and(|adopted| adopted.as_ref() == there);
+        let is_adopted = self.inventory.is_adopted(path, there);
         self.discarded.contains(path) || self.undone.concerns(&entry.service) || (is_adopted && !self.precedes_adoption)
     }
 }

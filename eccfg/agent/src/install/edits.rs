@@ -37,7 +37,14 @@ impl Installer {
         for changed in self.current().into_iter().flat_map(|plan| plan.services.values()) {
             paths.retain(|path| !changed.contains(*path));
         }
-        paths.retain(|path| !self.is_edit_committed(path) && !is_lost(path));
+        for path in self.inventory.adopted.keys() {
+            if paths.contains(path)
+                && access::state(path).is_ok_and(|there| self.inventory.is_adopted(path, there.as_ref()))
+            {
+                paths.remove(path);
+            }
+        }
+        paths.retain(|path| !is_lost(path));
         paths.retain(|path| self.inventory.is_of(path, entries));
         let mut edited = edited_among(paths, &self.inventory, &mut self.seen, SystemTime::now());
         edited.extend(self.edited_since_written(entries));
@@ -50,11 +57,6 @@ impl Installer {
         let changed = plan.services.values().flatten();
         let own = changed.filter(|path| plan.inventory.is_of(path, entries)).take(CHECKED_IN_UPDATE);
         own.filter(|path| !is_lost(path) && is_edited(path, &plan.inventory)).cloned().collect()
-    }
-
-    /// Whether `eccfg adopt` has committed a file as it is now.
-    fn is_edit_committed(&self, path: &str) -> bool {
-        self.inventory.adopted.get(path).is_some_and(|adopted| access::state(path).is_ok_and(|there| there == *adopted))
     }
 
     /// The installed files that a reboot has removed.

@@ -106,6 +106,11 @@ impl Inventory {
         self.files.contains_key(path) || self.edits.contains_key(path)
     }
 
+    /// Whether `eccfg adopt` has committed a file as it is now. `there` is `None` for a missing file.
+    pub(super) fn is_adopted(&self, path: &str, there: Option<&FileState>) -> bool {
+        self.adopted.get(path).is_some_and(|adopted| adopted.as_ref() == there)
+    }
+
     /// Whether one of these entries has the file at a path. Several services can install below one directory.
     pub(super) fn is_of(&self, path: &str, entries: &[InstallEntry]) -> bool {
         let has_file = |entry: &InstallEntry| match self.files.get(path) {

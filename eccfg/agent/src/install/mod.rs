@@ -94,11 +94,16 @@ pub fn is_interrupted(data: &Path) -> bool {
 pub(crate) fn remove_outdated_spare(data: &Path) -> Result<(), FileError> {
     let journal = data.join(BEGUN);
     if is_interrupted(data) && !journal.exists() {
-        // It may be missing.
-        let _ = std::fs::remove_file(data.join(BEGUN_MARK));
+        remove_mark(data);
         with_spare::remove(&journal)?;
     }
     Ok(())
+}
+
+/// The mark goes before the journal, whose removal syncs the directory.
+fn remove_mark(data: &Path) {
+    // There may be none.
+    let _ = std::fs::remove_file(data.join(BEGUN_MARK));
 }
 
 /// The installed files of this machine. Its calls read and write files.
@@ -536,7 +541,7 @@ impl Installer {
             return self.forget_part(entries);
         }
         self.unrecorded = None;
-        self.remove_mark();
+        remove_mark(&self.data);
         let Some(journal) = &self.begun else { return Ok(()) };
         sync(journal)?;
         // An agent that was killed when the update ended may have recorded the new ones already.
@@ -555,7 +560,7 @@ impl Installer {
 
     /// Ends an installation that the services have accepted.
     pub(crate) fn finish(&mut self) -> Result<(), InstallError> {
-        self.remove_mark();
+        remove_mark(&self.data);
         let Some(plan) = self.begun.as_ref().map(|journal| &journal.plan).or(self.unrecorded.as_ref()) else {
             return self.store();
         };
@@ -578,12 +583,6 @@ impl Installer {
         }
         self.end();
         self.store()
-    }
-
-    /// The mark goes before the journal, whose removal syncs the directory.
-    fn remove_mark(&self) {
-        // There may be none.
-        let _ = std::fs::remove_file(self.data.join(BEGUN_MARK));
     }
 
     /// Forgets the installation, and what is known about its files.
