@@ -1,7 +1,7 @@
 //! The control socket: answers the commands, with the leader's help where only the leader knows the answer.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,13 +17,12 @@ use cluster_daemon::control::{Failure, Router};
 use cluster_daemon::delegation::programs::{METRICS, duravip as declared};
 use cluster_daemon::subscription::Reporter;
 use cluster_daemon::telemetry::Exposition;
-use duravip_core::{AdminCommand, AdminReply, Member, MemberId};
+use duravip_core::{AdminCommand, AdminReply, MemberId};
 use nix::sys::socket::SockProtocol;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{oneshot, watch};
 
 use super::claimants::{claimants, name_claimant};
 use super::history::History;
@@ -36,9 +35,8 @@ use super::troubles::{Troubles, Warning};
 use super::uptake::{self, Uptake};
 use crate::daemon::addresses::lease::Lease;
 use crate::daemon::addresses::watcher::mac_text;
-use crate::daemon::engine::{self, StableSince};
+use crate::daemon::engine::StableSince;
 use crate::daemon::health::checks::Checks;
-use crate::daemon::health::connect;
 use crate::daemon::inbox::{Inbox, Input, Snapshot};
 use crate::daemon::node_config::NodeConfig;
 use crate::daemon::peers::roster::Roster;
@@ -49,15 +47,10 @@ use crate::effects::{interfaces, neighbours, netlink};
 use crate::sys;
 
 /// Timeout for the leader's reply: a few leases, and acceptable for a person.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limit of a reply after decompression: one about 10,240 addresses with long names has a tenth of this.
-const MAX_REPLY_BYTES: usize = 64 << 20;
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Number of addresses in conflict for which `show` finds out the other host.
 const MAX_CLAIMANTS: usize = 64;
-
-/// Queries for which this member connects concurrently, each with dozens of sockets. Further ones get no result.
-const MAX_CONNECTING: usize = 4;
 
 /// The state that the commands use.
 #[derive(Debug, Clone)]
@@ -87,7 +80,7 @@ pub(super) fn stopping() -> Failure {
 
 /// Runs work that takes milliseconds, for thousands of addresses or because of a system call, without
 /// blocking the two threads that serve this process's sockets and timers.
-fn blocking<T>(run: impl FnOnce() -> T) -> T {
+pub(super) fn blocking<T>(run: impl FnOnce() -> T) -> T {
     tokio::task::block_in_place(run)
 }
 
@@ -147,52 +140,6 @@ async fn answer_symptoms(readiness: Readiness) -> Result<Value, Failure> {
 }
 
 impl ControlService {
-    /// Answers the queries of other daemons until the event loop ends.
-    pub async fn answer_queries(self, mut queries: mpsc::Receiver<engine::PeerQuery>) {
-        let mut connecting = JoinSet::new();
-        while let Some((from, number, query)) = queries.recv().await {
-            while connecting.try_join_next().is_some() {}
-            let Ok(query) = postcard::from_bytes::<StatusQuery>(&query) else { continue };
-            let reply = match query {
-                StatusQuery::Endpoints => self.config.borrow().endpoints(),
-                StatusQuery::Vouchers => json!(locked(&self.checks).vouchers()),
-                StatusQuery::Connect(_) if connecting.len() >= MAX_CONNECTING => Value::Null,
-                StatusQuery::Connect(endpoints) => {
-                    connecting.spawn(self.clone().connect_for(from, number, endpoints));
-                    continue;
-                }
-                StatusQuery::Survivor => {
-                    let Ok(snapshot) = self.snapshot().await else { return };
-                    json!(self.as_survivor(&snapshot))
-                }
-                query => {
-                    let Ok(Snapshot { member, .. }) = self.snapshot().await else { return };
-                    let evaluate = || status::evaluate(&member, sys::now(), &query);
-                    if status::leads(&member) { blocking(evaluate) } else { Value::Null }
-                }
-            };
-            self.reply(from, number, &reply);
-        }
-    }
-
-    async fn connect_for(self, owner: MemberId, number: u64, endpoints: Vec<SocketAddr>) {
-        let config = self.config.borrow().clone();
-        let mut connections = connect::try_all(endpoints, &config).await;
-        // The failure of a member that is cut off says nothing about the owner.
-        if connections.values().any(|result| *result != connect::Connection::Accepted) {
-            let Ok(snapshot) = self.snapshot().await else { return };
-            let report = snapshot.member.report();
-            connections.retain(|to, result| *result == connect::Connection::Accepted || !report.is_cut_off(to.ip()));
-        }
-        self.reply(owner, number, &json!(connections));
-    }
-
-    /// Compresses here: a reply about 10,240 addresses has megabytes, which would delay the event loop's heartbeats.
-    fn reply(&self, to: MemberId, number: u64, reply: &Value) {
-        let compressed = blocking(|| lz4_flex::block::compress_prepend_size(reply.to_string().as_bytes()));
-        self.inbox.send(Input::Reply(to, number, compressed));
-    }
-
     async fn owned(&self, _: Value) -> Result<Value, Failure> {
         Ok(json!(self.snapshot().await?.member.held().count()))
     }
@@ -201,41 +148,6 @@ impl ControlService {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Snapshot(sender));
         receiver.await.map_err(|_| stopping())
-    }
-
-    /// The leader that this member knows.
-    pub(in crate::daemon) async fn leader(&self) -> Option<MemberId> {
-        let Snapshot { member, .. } = self.snapshot().await.ok()?;
-        Some(member.leadership()?.leader)
-    }
-
-    /// The leader's reply; `None` if there is no leader or no reply.
-    pub(super) async fn query_leader<T: DeserializeOwned>(&self, member: &Member, query: &StatusQuery) -> Option<T> {
-        if status::leads(member) {
-            return blocking(|| Option::deserialize(status::evaluate(member, sys::now(), query)).ok()?);
-        }
-        self.query(member.leadership()?.leader, query).await
-    }
-
-    /// The reply of another member; `None` if it has none.
-    pub(in crate::daemon) async fn query<T: DeserializeOwned>(
-        &self,
-        member: MemberId,
-        query: &StatusQuery,
-    ) -> Option<T> {
-        let query = postcard::to_allocvec(query).ok()?;
-        let (sender, receiver) = oneshot::channel();
-        self.inbox.send(Input::Query(member, query, sender));
-        let reply = tokio::time::timeout(REPLY_TIMEOUT, receiver).await.ok()?.ok()?;
-        let size = reply.first_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize);
-        if size > MAX_REPLY_BYTES {
-            return None;
-        }
-        let read = || {
-            let reply = lz4_flex::block::decompress_size_prepended(&reply).ok()?;
-            serde_json::from_slice::<Option<T>>(&reply).ok()?
-        };
-        blocking(read)
     }
 
     async fn show(&self, _: Value) -> Result<Value, Failure> {

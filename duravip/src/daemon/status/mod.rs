@@ -4,6 +4,7 @@
 pub mod claimants;
 pub mod control;
 mod drain_mark;
+mod exchange;
 pub mod history;
 pub mod local;
 pub mod metrics;
