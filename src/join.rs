@@ -11,7 +11,7 @@ use cluster_daemon::client::ApiClient;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::identity::JoinToken;
 use cluster_daemon::invitation::{Invitation, candidates};
-use cluster_daemon::own_address;
+use cluster_daemon::{own_address, user_invitation};
 use eccfg::Enrolment;
 use eccfg::client::ConfigClient;
 use eccfg::error::CommandError;
@@ -107,7 +107,7 @@ impl Options {
         };
         // A file may have the whole command.
         let text = line.expose().trim_start_matches("eccluster join ");
-        if text.contains("ecinvite_") {
+        if text.contains(user_invitation::PREFIX) {
             let failure = Failure::new("this is an invitation of a person, and no token for a machine");
             return Err(failure.hint("pass it to `eccfg connect`").usage());
         }

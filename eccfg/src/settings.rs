@@ -17,6 +17,15 @@ use cluster_documents::{LocalError, load_local};
 use crate::environment::Environment;
 use crate::options::CommonOptions;
 
+const USERNAME_VARIABLE: &str = "ECCFG_USERNAME";
+const PASSWORD_VARIABLE: &str = "ECCFG_PASSWORD";
+const PASSWORD_FILE_VARIABLE: &str = "ECCFG_PASSWORD_FILE";
+const TOKEN_VARIABLE: &str = "ECCFG_TOKEN";
+const TOKEN_FILE_VARIABLE: &str = "ECCFG_TOKEN_FILE";
+/// The environment variables that override a stored login.
+pub(crate) const LOGIN_VARIABLES: [&str; 5] =
+    [USERNAME_VARIABLE, PASSWORD_VARIABLE, PASSWORD_FILE_VARIABLE, TOKEN_VARIABLE, TOKEN_FILE_VARIABLE];
+
 /// A password or token. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
@@ -228,12 +237,12 @@ impl Source {
             servers: servers.filter(|url| !url.is_empty()).map(str::to_owned).collect(),
             proxy: environment.text(proxy::VARIABLE).map(|url| ProxySetting { url: url.into(), password_file: None }),
             ca: path("ECCFG_CA"),
-            username: environment.text("ECCFG_USERNAME").map(str::to_owned),
+            username: environment.text(USERNAME_VARIABLE).map(str::to_owned),
             secret: SecretSource::first(
-                environment.text("ECCFG_TOKEN"),
-                path("ECCFG_TOKEN_FILE").as_deref(),
-                environment.text("ECCFG_PASSWORD"),
-                path("ECCFG_PASSWORD_FILE").as_deref(),
+                environment.text(TOKEN_VARIABLE),
+                path(TOKEN_FILE_VARIABLE).as_deref(),
+                environment.text(PASSWORD_VARIABLE),
+                path(PASSWORD_FILE_VARIABLE).as_deref(),
             ),
             wc: path("ECCFG_WC"),
         }

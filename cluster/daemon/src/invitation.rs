@@ -18,6 +18,8 @@ use zeroize::Zeroizing;
 use crate::identity::{IdentityError, JoinToken};
 use crate::own_address;
 
+/// Begins the text of every join token.
+pub const PREFIX: &str = crate::identity::TOKEN_PREFIX;
 /// No name of a node has a colon.
 const POOL_MARK: &str = "pool:";
 

@@ -21,7 +21,8 @@ use zeroize::Zeroizing;
 use crate::identity::Fingerprint;
 use crate::invitation::line_of;
 
-const PREFIX: &str = "ecinvite_";
+/// Begins the text of every invitation.
+pub const PREFIX: &str = "ecinvite_";
 const VERSION: &str = "1";
 const CHECK_BYTES: usize = 4;
 

@@ -43,6 +43,7 @@ pub use peer::{Fingerprint, Peer};
 pub use peer::{are_later_cas_of_cluster, are_other_cas_of_cluster};
 pub use reload::ReloadingIdentity;
 pub use store::{Identity, KeyRequest};
+pub(crate) use token::PREFIX as TOKEN_PREFIX;
 pub use token::{JoinToken, TokenScope, TokenSecret};
 #[doc(hidden)]
 pub use trusted::Trusted;

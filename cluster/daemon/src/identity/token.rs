@@ -29,7 +29,7 @@ use zeroize::Zeroizing;
 use super::ca::random;
 use super::{Fingerprint, IdentityError};
 
-const PREFIX: &str = "ecjoin_";
+pub(crate) const PREFIX: &str = "ecjoin_";
 const VERSION: u8 = 1;
 const VERSION_WITH_APPENDIX: u8 = 2;
 const BODY_BYTES: usize = 61;

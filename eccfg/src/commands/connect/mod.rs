@@ -26,12 +26,10 @@ use crate::client::ConfigClient;
 use crate::context::Context;
 use crate::environment::Environment;
 use crate::error::{CommandError, diagnose};
-use crate::settings::{Secret, Settings, read_secret};
+use crate::settings::{LOGIN_VARIABLES, Secret, Settings, read_secret};
 
 /// The working copy's name in the current directory, unless the user names one.
 const DEFAULT_DIRECTORY: &str = "conf";
-const LOGIN_VARIABLES: [&str; 5] =
-    ["ECCFG_USERNAME", "ECCFG_PASSWORD", "ECCFG_PASSWORD_FILE", "ECCFG_TOKEN", "ECCFG_TOKEN_FILE"];
 const NEW_INVITATION_HINT: &str = "copy the whole line that `eccfg user invite NAME` has printed for an administrator";
 const OTHER_SETTINGS_HINT: &str =
     "the invitation was not used; move that file away, or set XDG_CONFIG_HOME to another directory";
@@ -164,7 +162,7 @@ fn read_invitation(args: &Args, cx: &Context<'_>) -> Result<UserInvitation, Comm
     };
     // A file may have the whole command.
     let text = line.expose().split_whitespace().last().unwrap_or_default();
-    if text.starts_with("ecjoin_") {
+    if text.starts_with(cluster_daemon::invitation::PREFIX) {
         return Err(CommandError::usage(
             "this is a token for a machine, and no invitation",
             "pass it to `eccluster join`",
