@@ -236,6 +236,7 @@ fn check_with_history(
     if collector.is_empty() {
         // A change that exceeds a limit is not read at all.
         costly::check(proposal, was_accepted, &mut collector)?;
+        services::check_templates(proposal, context, &mut collector)?;
         keys::check(proposal, unlimited, was_committed, &mut collector)?;
     }
     if collector.is_empty() {

@@ -102,7 +102,7 @@ pub(super) fn former_of<'a>(repo: &'a ProposedRepo<'a>, nothing: &'a MemoryFiles
     Overlay::new(repo.files, repo.before.unwrap_or(nothing), changed)
 }
 
-fn with_former_tree<'a>(repo: &ProposedRepo<'a>, tree: Option<&'a dyn Files>) -> ProposedRepo<'a> {
+pub(super) fn with_former_tree<'a>(repo: &ProposedRepo<'a>, tree: Option<&'a dyn Files>) -> ProposedRepo<'a> {
     ProposedRepo { files: repo.files, before: tree.or(repo.before), changes: repo.changes.clone() }
 }
 

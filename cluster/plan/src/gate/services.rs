@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 
 use super::nodes::in_repo;
-use super::plans::{changed_paths, former_of};
-use super::{Collector, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRepo};
+use super::plans::{changed_paths, former_of, with_former_tree};
+use super::{Collector, Context, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRepo};
 use crate::CLUSTER_FILE;
 use crate::services::Catalog;
 use crate::tree::name_in_layer;
@@ -35,9 +35,6 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
         let mut checker = Checker { proposal, subcluster, files: &files, former: &former, collector: &mut *collector };
         let mut layers = BTreeSet::new();
         for path in &changed {
-            if name_in_layer(path).and_then(rendered_name) == Some(FILE) {
-                checker.template(path, &changed)?;
-            }
             if let Some((layer, _)) = path.split_once('/').filter(|(_, name)| is_source(name)) {
                 checker.file(path)?;
                 layers.insert(layer);
@@ -46,6 +43,40 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
         let is_affected = !layers.is_empty() || changed.contains(CLUSTER_FILE);
         if is_affected && checker.is_supported() && checker.collector.is_empty() {
             checker.nodes(layers)?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a new `services.toml.j2`. No node reads it, so renaming the document to that would remove all its services.
+pub(super) fn check_templates(
+    proposal: &Proposal<'_>,
+    context: Context<'_>,
+    collector: &mut Collector,
+) -> Result<(), FilesError> {
+    if proposal.version.version < Feature::Plans.version() {
+        return Ok(());
+    }
+    let nothing = MemoryFiles::default();
+    let no_global = ProposedRepo { files: &nothing, before: None, changes: Vec::new() };
+    let global = proposal.repos.get(GLOBAL).unwrap_or(&no_global);
+    for (subcluster, own) in proposal.repos.iter().filter(|(repo, _)| *repo != GLOBAL) {
+        let mut templates = changed_paths(own, Some(global));
+        templates.retain(|path| name_in_layer(path).and_then(rendered_name) == Some(FILE));
+        if templates.is_empty() {
+            continue;
+        }
+        let files = Mounted { subcluster: own.files, global: global.files };
+        let former_own = with_former_tree(own, context.former_trees.get(subcluster).copied());
+        let former_global = with_former_tree(global, context.former_trees.get(GLOBAL).copied());
+        let former =
+            Mounted { subcluster: former_of(&former_own, &nothing), global: former_of(&former_global, &nothing) };
+        for path in &templates {
+            if former.kind(path)?.is_none() && files.kind(path)?.is_some() {
+                let message = format!("{FILE} cannot be a template, and no node would read this file");
+                let hint = format!("call it {FILE}, and write `variables = true` in its first line");
+                collector.add(in_repo(subcluster, Finding::whole(path, message).with_hint(hint)));
+            }
         }
     }
     Ok(())
@@ -62,22 +93,6 @@ struct Checker<'a> {
 impl Checker<'_> {
     fn is_supported(&self) -> bool {
         self.proposal.version.version >= Feature::Plans.version()
-    }
-
-    /// No node reads `services.toml.j2`, so renaming the document to that would remove all its services.
-    fn template(&mut self, path: &str, changed: &BTreeSet<String>) -> Result<(), FilesError> {
-        // `former` has a moved file at its new path.
-        let mut is_new = self.former.kind(path)?.is_none();
-        for document in changed.iter().filter(|other| name_in_layer(other) == Some(FILE)) {
-            is_new |= self.files.kind(document)?.is_none();
-        }
-        if self.is_supported() && is_new && self.files.kind(path)?.is_some() {
-            let finding =
-                Finding::whole(path, format!("{FILE} cannot be a template, and no node would read this file"));
-            let hint = format!("call it {FILE}, and write `variables = true` in its first line");
-            self.collector.add(in_repo(self.subcluster, finding.with_hint(hint)));
-        }
-        Ok(())
     }
 
     fn file(&mut self, path: &str) -> Result<(), FilesError> {
