@@ -37,7 +37,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     Ok(0)
 }
 
-/// Such a node also tries again by itself, but only after a minute.
+/// Such a node also tries again by itself, but only after `poll` of its `boot.toml`, a minute by default.
 async fn may_lack_a_secret(client: &ConfigClient, node: &str) -> bool {
     let failure = client.node(node).await.ok().and_then(|node| node.failure);
     failure.is_some_and(|failure| failure.cause == FailureCause::Other)
