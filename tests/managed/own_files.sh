@@ -121,7 +121,9 @@ edits_are_adopted_from_another_machine() {
 
   by_hand web/main.conf 'edited\nb\nc\nd\ne'
   fails put default/web/main.conf 'a\nb\nc\nd\ncommitted' --wait
-  eccfg adopt web --node old --wait 2>&1 | has 'w2 would also get default/web/main.conf'
+  eccfg adopt web --node old --wait > shown 2>&1
+  has 'w2 would also get default/web/main.conf' < shown
+  fails grep 'until you run `eccfg adopt`' shown
   xargs < m/web/main.conf | has 'edited b c d committed'
 
   by_hand web/main.conf 'only here'

@@ -18,12 +18,20 @@ pub fn collisions(comparison: Comparison<'_>, hand_edits: &BTreeMap<String, Vec<
         let Ok(preview) = change.diff_or_whole(node).and_then(|diff| Preview::of(&diff, comparison)) else { continue };
         for path in hand_edits.get(&node.name).into_iter().flatten() {
             let Some(source) = preview.written.get(path) else { continue };
-            let message = format!(
-                "{path} was edited by hand, so this change may be refused until you run `eccfg adopt` or \
-                 `eccfg node discard`"
-            );
-            found.entry(Finding::whole(source, message)).or_default().insert(&node.name);
+            found.entry(note(source, path)).or_default().insert(&node.name);
         }
     }
     found.into_iter().map(|(finding, nodes)| finding.on_nodes(nodes)).collect()
+}
+
+/// Returns the message of the note about a file that was edited on this node alone, as the API has it.
+pub fn message_about(node: &str, path: &str) -> String {
+    cluster_api::Finding::from(note("", path).on_nodes([node])).message
+}
+
+fn note(source: &str, path: &str) -> Finding {
+    let message = format!(
+        "{path} was edited by hand, so this change may be refused until you run `eccfg adopt` or `eccfg node discard`"
+    );
+    Finding::whole(source, message)
 }

@@ -56,6 +56,9 @@ pub struct Args {
     /// Other edits are left out; `None`: all are committed.
     #[arg(skip)]
     only: Option<BTreeSet<repos::RepoPath>>,
+    /// See [`Request::settled_notes`].
+    #[arg(skip)]
+    pub(super) settled_notes: BTreeSet<String>,
 }
 
 impl Args {
@@ -63,7 +66,14 @@ impl Args {
     pub(super) fn of_files(paths: BTreeSet<repos::RepoPath>, message: String, wait: bool) -> Args {
         let delivery = Delivery::plain(wait);
         let choice = Choice::ALL;
-        Args { choice, message: Some(message), emergency: None, delivery, only: Some(paths) }
+        Args {
+            choice,
+            message: Some(message),
+            emergency: None,
+            delivery,
+            only: Some(paths),
+            settled_notes: BTreeSet::new(),
+        }
     }
 }
 
@@ -115,6 +125,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy()?;
     let mut request = local_edits(args.choice, args.only.as_ref(), &wc, cx).await?;
     request.emergency.clone_from(&args.emergency);
+    request.settled_notes.clone_from(&args.settled_notes);
     if request.is_empty() {
         if let Some(advice) = request.missing_option {
             cx.ui.warning(format!("nothing was committed; {advice}"));
@@ -169,6 +180,7 @@ pub(super) async fn deliver(
         if delivery.wait { Daemons::before(&request.changed_paths(), client).await } else { Daemons::default() };
     let edited = request.edited_paths();
     let is_of_edits = request.is_of_edits;
+    let settled_notes = std::mem::take(&mut request.settled_notes);
     let changed: Vec<(String, String)> =
         request.changed_paths().into_iter().map(|(repo, path)| (repo.to_owned(), path.to_owned())).collect();
     let mut uploads = Uploads::default();
@@ -187,10 +199,13 @@ pub(super) async fn deliver(
         Err(error) => Err(error),
     };
     uploads.remove(client).await;
-    let answer = match (answer, wc.filter(|_| is_of_edits)) {
+    let mut answer = match (answer, wc.filter(|_| is_of_edits)) {
         (Err(error), Some(wc)) => return Err(own_reverts::explain(error, client, wc, cx).await),
         (answer, _) => answer?,
     };
+    for committed in answer.repos.values_mut() {
+        committed.notes.retain(|note| !settled_notes.contains(&note.message));
+    }
     show_notes(wc, &answer, cx);
     // The repositories have the same changes already. Only the working copy has to move to them.
     if answer.repos.values().all(|repo| repo.unchanged) {
@@ -372,6 +387,8 @@ pub(super) struct Request {
     is_of_edits: bool,
     /// Names the option with which it would also have the new and the deleted files.
     pub(super) missing_option: Option<&'static str>,
+    /// The messages of the servers' notes whose advice this command has followed already. They are not shown.
+    pub(super) settled_notes: BTreeSet<String>,
 }
 
 /// The changes of one repository.

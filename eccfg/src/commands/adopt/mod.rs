@@ -6,9 +6,11 @@ mod local;
 mod receivers;
 pub(super) mod remote;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use cluster_api::text::printable;
+use cluster_plan::hand_edits;
 use serde_json::json;
 
 use self::receivers::Receivers;
@@ -111,6 +113,11 @@ fn preview(proposals: &[Proposal], receivers: &Receivers, cx: &mut Context<'_>) 
         cx.ui.line(printable(&line))?;
     }
     if proposals.is_empty() { commit::nothing_to_commit(cx) } else { Ok(0) }
+}
+
+/// The servers advise to adopt each edited file that a commit writes. Returns that advice for the files that are adopted.
+fn notes_about<'a>(node: &str, paths: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
+    paths.into_iter().map(|path| hand_edits::message_about(node, path)).collect()
 }
 
 fn nothing_adopted(hint: &str) -> CommandError {

@@ -134,6 +134,7 @@ fn request_of(work: &HandWork, node: &NodeInfo, args: &Args) -> Result<Request, 
         part.changes.push(change);
         part.lines.push((verb, printable(&file.to)));
     }
+    request.settled_notes = super::notes_about(&node.name, work.files.iter().map(|file| &file.path));
     Ok(request)
 }
 
