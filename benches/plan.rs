@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use cluster_api::ReportState;
-use lab::{Agent, Server, ok};
+use lab::{Agent, Server, eventually, ok};
 
 const ROUNDS: u32 = 10;
 /// The unit of the times in `/proc/PID/stat`.
@@ -100,7 +100,9 @@ impl Node {
         let mut agent = Agent::new(&server, &declared);
         std::fs::write(agent.config.join("boot.toml"), format!("managed = {}", services.is_empty())).unwrap();
         agent.spawn();
-        server.report("n1", server.head("default").revision, &[ReportState::Healthy]);
+        // The revision is not known, because the server commits the facts of a managed node.
+        let is_healthy = || server.node("n1").reports.iter().any(|report| report.state == ReportState::Healthy);
+        eventually("the agent is healthy", || is_healthy().then_some(()));
         ok(server.eccfg(&server.dir.path().join("operator")).args(["bootstrap", "--clustername", "default"]));
         Self { agent, server }
     }
