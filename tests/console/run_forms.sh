@@ -53,6 +53,8 @@ shows "$run" '<b>Done:</b> a, b'
 test "$(grep -o '&lt;b&gt;Hello&lt;/b&gt; Ada' page | wc -l)" = 1
 log_in dev > /dev/null
 browse dev "$run" | has 'does not have that run'
+limited=$(ECCFG_USERNAME=olga ECCFG_PASSWORD='a long password' eccfg token create limited --role reader)
+browse limited "$run" --header "authorization: Bearer $limited" | has 'does not have that run'
 
 # The second node begins only when the page is read again, and not after a stop.
 browse olga '/commands/run?service=shop&command=restart' > /dev/null

@@ -8,13 +8,15 @@
 //! * Only the account that began a run sees it. It is kept in this server's memory, and nowhere else.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster_api::runs::{NO_SERVICE, RESTART, RunRequest, RunStarted};
+use cluster_api::sync::locked;
 use cluster_api::{CommandInfo, CommandState};
 use cluster_daemon::client::escape;
+use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;
 use maud::{Markup, html};
@@ -92,25 +94,25 @@ async fn start(visit: &Visit, request: &RunRequest, nodes: Vec<String>) -> Resul
 
 pub(crate) async fn page(visit: Visit, Path(id): Path<String>) -> Result<Response, ApiError> {
     let run = visit.console.runs.find(&visit, &id)?;
-    if let Some(task) = lock(&run.waiting).take() {
+    if let Some(task) = locked(&run.waiting).take() {
         // The task may just have timed out.
         drop(task.send(visit.clone()));
     }
-    let progress = lock(&run.progress).clone();
+    let progress = locked(&run.progress).clone();
     Ok(visit.show(&RunPage { run, progress }))
 }
 
 pub(crate) async fn stop(Path(id): Path<String>, Submission { visit, .. }: Submission) -> Result<Response, ApiError> {
     let run = visit.console.runs.find(&visit, &id)?;
-    lock(&run.progress).is_stopped = true;
+    locked(&run.progress).is_stopped = true;
     Ok(Redirect::to(&run_address(&id)).into_response())
 }
 
 impl RecentRuns {
     /// The user's runs, newest first.
     pub(crate) fn list(&self, visit: &Visit) -> Markup {
-        let mut runs: Vec<Arc<Run>> = lock(&self.0).iter().rev().cloned().collect();
-        runs.retain(|run| run.user == visit.caller.name());
+        let mut runs: Vec<Arc<Run>> = locked(&self.0).iter().rev().cloned().collect();
+        runs.retain(|run| run.is_visible_to(visit));
         html! {
             @if !runs.is_empty() {
                 table.rows {
@@ -129,16 +131,16 @@ impl RecentRuns {
     }
 
     fn insert(&self, run: Arc<Run>) {
-        let mut runs = lock(&self.0);
+        let mut runs = locked(&self.0);
         if runs.len() >= KEPT_RUNS {
-            let ended = runs.iter().position(|run| lock(&run.progress).has_ended);
+            let ended = runs.iter().position(|run| locked(&run.progress).has_ended);
             runs.remove(ended.unwrap_or(0));
         }
         runs.push_back(run);
     }
 
     fn find(&self, visit: &Visit, id: &str) -> Result<Arc<Run>, ApiError> {
-        let found = lock(&self.0).iter().find(|run| run.id == id && run.user == visit.caller.name()).cloned();
+        let found = locked(&self.0).iter().find(|run| run.id == id && run.is_visible_to(visit)).cloned();
         found.ok_or_else(|| {
             ApiError::not_found("this server does not have that run, and begins it on no further node")
                 .hint("the audit log lists the nodes that a run has reached")
@@ -147,9 +149,14 @@ impl RecentRuns {
 }
 
 impl Run {
+    /// A limited token of the same account sees no run.
+    fn is_visible_to(&self, visit: &Visit) -> bool {
+        self.user == visit.caller.name() && authorize(&visit.caller, Action::RunDeclared).is_ok()
+    }
+
     async fn drive(self: Arc<Self>, visit: Visit, rest: Vec<String>) {
         let result = self.take_turns(visit, rest).await;
-        let mut progress = lock(&self.progress);
+        let mut progress = locked(&self.progress);
         progress.problem = result.err();
         progress.has_ended = true;
     }
@@ -160,7 +167,7 @@ impl Run {
         for (turn, node) in (1..).zip(rest) {
             let Some(visit) = self.next_visit().await else { break };
             let id = start(&visit, &self.request, vec![node.clone()]).await?;
-            lock(&self.progress).begin(node);
+            locked(&self.progress).begin(node);
             self.follow(&visit, &id, turn).await?;
         }
         Ok(())
@@ -188,7 +195,7 @@ impl Run {
             output.push((shortened, nodes.into_iter().map(str::to_owned).collect()));
         }
 
-        let mut progress = lock(&self.progress);
+        let mut progress = locked(&self.progress);
         progress.output.truncate(turn);
         progress.output.push(output);
         // These lists still have the nodes of earlier turns.
@@ -206,18 +213,18 @@ impl Run {
 
     /// Waits for the next request of the page. Returns `None` if no further node may begin.
     async fn next_visit(&self) -> Option<Visit> {
-        if !lock(&self.progress).may_go_on() {
+        if !locked(&self.progress).may_go_on() {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
-        *lock(&self.waiting) = Some(sender);
+        *locked(&self.waiting) = Some(sender);
         let visit = tokio::time::timeout(PAGE_TIMEOUT, receiver).await.ok()?.ok()?;
-        lock(&self.progress).may_go_on().then_some(visit)
+        locked(&self.progress).may_go_on().then_some(visit)
     }
 
     fn state(&self) -> Markup {
-        let is_waiting = lock(&self.waiting).is_some();
-        let progress = lock(&self.progress);
+        let is_waiting = locked(&self.waiting).is_some();
+        let progress = locked(&self.progress);
         if is_waiting && !progress.has_ended { badge(Tone::Warn, "waits for its page") } else { progress.state() }
     }
 }
@@ -297,9 +304,4 @@ impl Page for RunPage {
             p.actions { a.button href=(form_address(&run.request.service, &run.request.command)) { "Run again" } }
         }
     }
-}
-
-/// No holder of these locks leaves their data half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
