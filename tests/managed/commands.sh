@@ -73,6 +73,35 @@ quick.run = ['echo', 'meanwhile']"
   echo "<$(cat seen)>" | has '<one>'
 }
 
+update_ends_a_command_that_takes_too_long() {
+  web_and_mail
+  declare_commands "slow = { run = ['sh', '-c', 'echo begun; sleep 3600'], timeout = '1h' }\nlate.run = ['touch', '$D/ran']"
+  eccfg run web slow --node a > ended 2>&1 &
+  local caller=$!
+  eventually 'has begun < ended'
+  put default/web/conf two
+  eventually "has 'waiting for a command of the service' < a/log"
+  fails eccfg run web late --node a | has 'the node is busy'
+  eccfg wait
+  if wait $caller; then false; fi
+  has 'an update of the service had waited for 30s' < ended
+  has two < a/web/conf
+  test ! -e ran
+  eccfg run web late --node a
+  test -e ran
+}
+
+service_of_agent_toml_has_no_commands() {
+  server
+  put default/app/conf one
+  enroll a
+  printf '[[service]]\nname = "app"\nunits = ["app"]\n%s\n' "$(keys app a app)" > a/etc/agent.toml
+  agent a
+  eventually 'has one < a/app/conf'
+  order app status '' | has no-service
+  fails eccfg run app restart --node a | has 'no selected node has the service app'
+}
+
 output_of_commands_is_masked_and_bounded() {
   web_and_mail
   printf a-telling-value | eccfg secret set pw --service web --node a

@@ -37,6 +37,9 @@ stories! {
     node_checks_each_order_itself,
     node_runs_only_accepted_commands,
     command_outlives_its_caller_and_delays_its_update,
+    service_of_agent_toml_has_no_commands,
+    #[ignore = "release tier"]
+    update_ends_a_command_that_takes_too_long,
     #[ignore = "release tier"]
     output_of_commands_is_masked_and_bounded,
     #[ignore = "system tier"]

@@ -1,7 +1,7 @@
 //! The agent's side of `eccfg run`: takes a server's order, and passes the command's output on.
 //!
-//! Invariants: a command begins only between two attempts of the agent's loop, and only while its caller waits. Once it has
-//! begun, it ends without the caller. The delegation sees to it that no order arrives twice.
+//! Invariants: a command begins only between two attempts of the agent's loop, and only within seconds of its order. Once it
+//! has begun, it ends without the caller. The delegation sees to it that no order arrives twice.
 
 use std::time::Duration;
 
@@ -13,16 +13,21 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::stopping;
 use crate::effects::driver::Driver;
-use crate::effects::runs::Admitted;
+use crate::effects::runs::{Admitted, busy};
 use crate::transcript::Transcript;
 
 /// The pause after each part grows by this. The servers charge every part, so a long trickle must not make too many.
 const PAUSE_STEP: Duration = Duration::from_millis(2);
 
+/// How long an order waits for the agent's loop. Its caller may have gone, and must not be surprised much later.
+const BEGIN_WITHIN: Duration = Duration::from_secs(10);
+
 /// A request that waits for the agent's loop.
 pub(crate) struct RunRequest {
     order: RunOrder,
     transcript: Transcript,
+    /// Closed once it is too late to begin.
+    begun: oneshot::Sender<()>,
     answer: oneshot::Sender<Outcome>,
 }
 
@@ -39,7 +44,9 @@ pub(crate) fn add_command(router: Router) -> (Router, RunRequests) {
             let order = serde_json::from_str(order).map_err(|error| Failure::of(&error).code("usage"))?;
             let transcript = Transcript::default();
             let (answer, answered) = oneshot::channel();
-            sender.send(RunRequest { order, transcript: transcript.clone(), answer }).await.map_err(|_| stopping())?;
+            let (begun, has_begun) = oneshot::channel();
+            let request = RunRequest { order, transcript: transcript.clone(), begun, answer };
+            hand_to_loop(&sender, request, has_begun).await?;
             pass_on(&transcript, answered, &parts).await.map(|()| Value::Null)
         }
     });
@@ -49,9 +56,9 @@ pub(crate) fn add_command(router: Router) -> (Router, RunRequests) {
 impl RunRequest {
     /// Returns when a program has been started, or when a restart has ended.
     pub(crate) async fn begin(self, driver: &mut Driver) {
-        let RunRequest { order, transcript, answer } = self;
+        let RunRequest { order, transcript, begun, answer } = self;
         let admitted = driver.admit(&order).await;
-        if answer.is_closed() {
+        if begun.send(()).is_err() {
             return;
         }
         // Sending fails if the caller has gone meanwhile.
@@ -69,6 +76,24 @@ impl RunRequest {
             }
         }
     }
+}
+
+/// After an error, the command never begins.
+async fn hand_to_loop(
+    sender: &mpsc::Sender<RunRequest>,
+    request: RunRequest,
+    mut has_begun: oneshot::Receiver<()>,
+) -> Outcome {
+    let taken = async {
+        sender.send(request).await.map_err(|_| stopping())?;
+        (&mut has_begun).await.map_err(|_| stopping())
+    };
+    if let Ok(outcome) = tokio::time::timeout(BEGIN_WITHIN, taken).await {
+        return outcome;
+    }
+    // The loop may have taken it just now.
+    has_begun.close();
+    has_begun.try_recv().map_err(|_| busy("the node is busy with an update or a restart"))
 }
 
 /// Sends the output until the command has ended.

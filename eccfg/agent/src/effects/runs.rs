@@ -1,11 +1,12 @@
 //! Decides whether an order of `eccfg run` may run on this node, and runs its program.
 //!
 //! Invariants: the command, its patterns and its `allow` come from the revisions that the service has accepted, whatever the
-//! servers have checked. An update of a service waits for its running commands.
+//! servers have checked. An update of a service waits for its running commands, and ends those that take too long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_api::NOT_FOUND_STATUS;
 use cluster_api::error::Failure;
@@ -29,10 +30,19 @@ use crate::transcript::Transcript;
 const MAX_RUNNING: u32 = 16;
 /// Some minutes of a busy service.
 const JOURNAL_LINES: &str = "--lines=200";
+/// How long an update waits for the commands of a service. No revert reaches the node meanwhile.
+const UPDATE_PATIENCE: Duration = Duration::from_secs(30);
 
-/// By service: a permit for each command that may begin.
+/// The commands of each service.
 #[derive(Default)]
-pub(super) struct Runs(BTreeMap<String, Arc<Semaphore>>);
+pub(super) struct Runs(BTreeMap<String, ServiceRuns>);
+
+struct ServiceRuns {
+    /// A permit for each command that may begin.
+    permits: Arc<Semaphore>,
+    /// Ends the running ones.
+    stop: Stop,
+}
 
 /// An order that has passed all checks.
 pub(crate) enum Admitted {
@@ -43,6 +53,8 @@ pub(crate) enum Admitted {
 /// A program that is ready to run. Updates of its service wait until it is dropped.
 pub(crate) struct Program {
     line: CommandLine,
+    agent_stop: Stop,
+    /// An update can also trigger this one.
     stop: Stop,
     _permit: OwnedSemaphorePermit,
 }
@@ -55,9 +67,6 @@ struct Declared {
 
 impl Driver {
     pub(crate) async fn admit(&mut self, order: &RunOrder) -> Result<Admitted, Failure> {
-        if !self.ledger().is_between_updates() {
-            return Err(Failure::new("an update of this node has not ended").hint("try again later").code("busy"));
-        }
         let service = self.agent().plan().get(&order.service).filter(|service| service.is_managed()).cloned();
         let service = service.ok_or_else(|| no_service(&order.service))?;
 
@@ -73,7 +82,12 @@ impl Driver {
             let hint = "it needs `control` over the command's declaration, or a group that its `allow` names";
             return Err(Failure::new(message).hint(hint).code("forbidden"));
         }
-        let argv = match command.invocation(values).map_err(|error| Failure::of(&error).code("usage"))? {
+        let action = command.invocation(values).map_err(|error| Failure::of(&error).code("usage"))?;
+        // These two change nothing, and show why an update is stuck.
+        if !self.ledger().is_between_updates() && !matches!(action, Action::Status | Action::Journal) {
+            return Err(busy("an update of this node has not ended"));
+        }
+        let argv = match action {
             Action::Run(argv) => argv,
             Action::Status => status_argv(&service.units),
             Action::Journal => journal_argv(&service.units),
@@ -101,7 +115,10 @@ impl Effects {
             let user = find_user(name).await.map_err(|error| Failure::of(&error))?;
             run_as(&mut line, &user, "/");
         }
-        Ok(Program { line, stop: self.stop.clone(), _permit: self.runs.begin(service)? })
+        let runs = self.runs.0.entry(service.to_owned()).or_insert_with(|| ServiceRuns::new(&self.stop));
+        let permit = Arc::clone(&runs.permits).try_acquire_owned();
+        let permit = permit.map_err(|_| busy(&format!("{MAX_RUNNING} commands of {service} run already")))?;
+        Ok(Program { line, agent_stop: self.stop.clone(), stop: runs.stop.clone(), _permit: permit })
     }
 }
 
@@ -111,6 +128,9 @@ impl Program {
         tracing::info!(service = report.service, ok = report.ok, duration_ms = report.duration_ms, "ran a command");
         match report.exit {
             Some(0) => Ok(()),
+            None if self.stop.has_expired() && !self.agent_stop.is_requested() => {
+                Err(Failure::new(format!("ended, because an update of the service had waited for {UPDATE_PATIENCE:?}")))
+            }
             Some(status) if status != NOT_FOUND_STATUS || report.output.is_empty() => {
                 Err(Failure::new(format!("exit status {status}")))
             }
@@ -121,22 +141,30 @@ impl Program {
 }
 
 impl Runs {
-    /// Waits until no command of these services runs.
-    pub(super) async fn until_ended(&self, services: BTreeSet<String>) {
-        for (service, permits) in self.0.iter().filter(|(service, _)| services.contains(*service)) {
-            if permits.try_acquire_many(MAX_RUNNING).is_err() {
-                tracing::info!(service, "waiting for a command of the service");
+    /// Returns when no command of these services runs.
+    pub(super) async fn until_ended(&mut self, services: BTreeSet<String>) {
+        for service in services {
+            let Some(ServiceRuns { permits, stop }) = self.0.remove(&service) else { continue };
+            if permits.try_acquire_many(MAX_RUNNING).is_ok() {
+                continue;
+            }
+            tracing::info!(service, "waiting for a command of the service");
+            if tokio::time::timeout(UPDATE_PATIENCE, permits.acquire_many(MAX_RUNNING)).await.is_err() {
+                stop.end();
                 drop(permits.acquire_many(MAX_RUNNING).await);
             }
         }
     }
+}
 
-    fn begin(&mut self, service: &str) -> Result<OwnedSemaphorePermit, Failure> {
-        let permits =
-            self.0.entry(service.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(MAX_RUNNING as usize)));
-        let permit = Arc::clone(permits).try_acquire_owned();
-        permit.map_err(|_| Failure::new(format!("{MAX_RUNNING} commands of {service} run already")).code("busy"))
+impl ServiceRuns {
+    fn new(agent_stop: &Stop) -> Self {
+        Self { permits: Arc::new(Semaphore::new(MAX_RUNNING as usize)), stop: agent_stop.child() }
     }
+}
+
+pub(crate) fn busy(why: &str) -> Failure {
+    Failure::new(why).hint("try again later").code("busy")
 }
 
 /// Blocks.

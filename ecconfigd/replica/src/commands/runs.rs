@@ -33,8 +33,8 @@ const BEGIN_WITHIN: Duration = Duration::from_secs(10);
 /// A node reports at least every ten seconds while it runs a command. After this time it counts as lost.
 const QUIET_LIMIT: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Nodes enforce the timeout of a command themselves. Before it begins, they may wait for an update.
-const EXTRA_TIME: Duration = Duration::from_secs(3600);
+/// Nodes enforce the timeout of a command themselves. This is for its beginning and its last output.
+const EXTRA_TIME: Duration = Duration::from_secs(60);
 /// The time after the end in which a caller can reconnect and read the rest of the output.
 const KEPT: Duration = Duration::from_secs(60);
 
