@@ -3,6 +3,7 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -110,6 +111,15 @@ impl Drop for Cluster {
         let _ = self.child.wait();
         if std::thread::panicking() {
             eprintln!("--- eccluster up\n{}", self.output());
+            print_logs(&self.home.path().join(".local/state/eccluster/up"));
         }
+    }
+}
+
+/// Prints the end of each log in this directory, and in those of the nodes.
+fn print_logs(dir: &Path) {
+    let tail = Command::new("sh").args(["-c", "tail -n 25 *.log n*/*.log"]).current_dir(dir).output();
+    if let Ok(tail) = tail {
+        eprintln!("{}", String::from_utf8_lossy(&tail.stdout));
     }
 }
