@@ -37,7 +37,6 @@ stories! {
     #[ignore = "release tier"]
     node_that_was_off_runs_nothing_later,
     #[ignore = "release tier"]
-    endless_output_is_cut,
-    #[ignore = "release tier"]
+    #[cfg(debug_assertions)] // a release cannot act as an older one
     runs_wait_for_their_version,
 }

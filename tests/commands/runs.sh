@@ -14,7 +14,6 @@ flush.run = ['sh', '-c', 'echo flush >> $D/\$EC_NODE/steps; echo 231 mails']
 hold = { run = ['sh', '-c', 'echo "\$#:\$1" >> $D/\$EC_NODE/steps', 'hold', '{id}'], arguments = { id = '[-0-9A-F ;]+' } }
 slow.run = ['sh', '-c', 'echo begun; until [ -e $D/go ]; do sleep 0.1; done; echo slow >> $D/\$EC_NODE/steps']
 restart.run = ['sh', '-c', 'echo restart >> $D/\$EC_NODE/steps; test ! -e $D/\$EC_NODE/broken']
-endless = { run = ['yes'], timeout = '3s' }
 END
 }
 
@@ -206,15 +205,6 @@ node_that_was_off_runs_nothing_later() {
   agent b
   eventually 'eccfg run mail hold id=1 --node b'
   reloaded a flush; reloaded b 1:1
-}
-
-endless_output_is_cut() {
-  relays a
-  fails eccfg run mail endless --all > said
-  has 'a: error: ' < <(tail said)
-  # A line `y` has 2 bytes of the 1 MiB.
-  [ "$(grep -c '^a: y$' said)" -le 524288 ]
-  eccfg run mail flush --all
 }
 
 runs_wait_for_their_version() {

@@ -301,6 +301,12 @@ fn restart_refuses_what_is_unsafe() {
 
 #[test]
 #[ignore = "release tier"]
+fn restart_leaves_out_a_service_without_files() {
+    play("restart_leaves_out_a_service_without_files", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn exim_holds_and_deletes_a_mail() {
     play("exim_holds_and_deletes_a_mail", &["exim4-daemon-light", "openssl"]);
 }
@@ -337,10 +343,12 @@ fn restart_hands_the_address_over() {
     for node in ["n1", "n2"] {
         machines.run(node, ": > /root/at-stop");
     }
-    machines.run("n1", "eccfg run shop restart --all");
+    let said = machines.run("n1", "eccfg run shop restart --all");
+    assert_eq!(said.matches("other nodes have the addresses").count(), 2, "{said}");
     for node in ["n1", "n2"] {
         let addresses = machines.run(node, "cat /root/at-stop");
         assert!(addresses.contains("10.78.0.") && !addresses.contains("10.78.0.100"), "{node}: {addresses}");
     }
     play_on(&machines, "both_can_serve_the_address");
+    play_on(&machines, "failing_shop_needs_no_handover");
 }

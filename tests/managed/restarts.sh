@@ -43,6 +43,15 @@ health = ['test', '!', '-e', '/run/ill']\nsettle = '0s'\ntimeout = '5s'"
   eventually 'eccfg service list --node n1 | grep ^shop | has healthy'
 }
 
+restart_leaves_out_a_service_without_files() {
+  unit /etc/systemd/system shop.service
+  start
+  file services.toml "[service.shop]\ninstall = [{ from = 'shop', to = '/etc/shop' }]\nunits = ['shop']"
+  commit
+  fails on_n1 shop restart --force | has 'no selected node has the service shop'
+  state shop | has '<inactive'
+}
+
 declare_shop_with_an_address() {
   eccfg bootstrap --clustername default --wc ~/conf
   file shop/conf one
@@ -54,6 +63,15 @@ declare_shop_with_an_address() {
 }
 
 both_can_serve_the_address() { duravip show --json | tr -d ' \n' | has '"candidates":["n1","n2"]'; }
+
+failing_shop_needs_no_handover() {
+  systemctl kill --signal KILL shop
+  eventually 'eccfg service list --node n1 | grep ^shop | has failing'
+  on_n1 shop restart > said
+  has 'restarted shop' < said
+  fails grep 'other nodes' said
+  eventually both_can_serve_the_address
+}
 
 exim_holds_and_deletes_a_mail() {
   with_recipe exim

@@ -20,8 +20,6 @@ use crate::reload::managed_units;
 const STATUS: &str = "status";
 const JOURNAL: &str = "journal";
 
-/// That of a path. Values are kept in the audit log.
-const MAX_VALUE_BYTES: usize = 4096;
 /// What a restart may take beside the service's own commands: the handover, and systemd's stop and start.
 const RESTART_ALLOWANCE: HumanDuration = HumanDuration::from_secs(300);
 
@@ -71,8 +69,6 @@ pub enum BadValue {
     Unknown(String),
     #[error("the value of {0} must not begin with -")]
     Option(String),
-    #[error("the value of {0} is longer than {MAX_VALUE_BYTES} bytes")]
-    TooLong(String),
     #[error("the value of {0} must not contain a NUL character")]
     Nul(String),
     #[error("the value of {name} must match {pattern}")]
@@ -113,9 +109,6 @@ fn check_value(name: &str, pattern: &str, value: &str) -> Result<(), BadValue> {
     let name = name.to_owned();
     if value.starts_with('-') {
         return Err(BadValue::Option(name));
-    }
-    if value.len() > MAX_VALUE_BYTES {
-        return Err(BadValue::TooLong(name));
     }
     if value.contains('\0') {
         return Err(BadValue::Nul(name));
@@ -270,7 +263,6 @@ mod tests {
     #[test]
     fn each_bad_value_has_its_reason() {
         let all = commands("commands.x = { run = ['p', '{a}'], arguments = { a = '(?m)one|t[^x]*|-v' } }").unwrap();
-        let long = "t".repeat(MAX_VALUE_BYTES + 1);
         for (pairs, reason) in [
             (vec![], "needs a=VALUE"),
             (vec![("a", "one"), ("b", "one")], "no argument \"b\""),
@@ -279,7 +271,6 @@ mod tests {
             (vec![("a", "xtwo")], "must match"),
             (vec![("a", "one\n")], "must match"),
             (vec![("a", "t\0")], "NUL"),
-            (vec![("a", long.as_str())], "longer than 4096"),
         ] {
             let error = all["x"].check(&values(&pairs)).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::error::Failure;
+use cluster_api::runs::NO_SERVICE;
 use cluster_api::{ServiceHealth, Target};
 use eccfg_agent_core::work::commands::{Command, CommandKind, Past};
 use eccfg_agent_core::{Event, MachinePath, Service};
@@ -57,7 +58,7 @@ impl Restart<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
         let name = self.service.name.clone();
         if self.service.is_idle {
-            return Err(refusal(format!("{name} has no files on this node")));
+            return Err(Failure::new(format!("{name} has no files on this node")).code(NO_SERVICE));
         }
         let units = self.choose_units().await?;
         let edits = self.effects.edits_of(&self.service).await.map_err(|error| Failure::new(error.explain()))?;
