@@ -2,7 +2,7 @@
 
 write_unit() {
   printf '[Service]\nExecStart=sleep infinity\n[Install]\nWantedBy=multi-user.target\n' > /etc/systemd/system/shop.service
-  systemctl daemon-reload
+  systemctl enable --now shop
 }
 
 # Olga may read one directory, and run what `allow` gives her.
