@@ -91,7 +91,9 @@ pub(crate) async fn hold(verify: &CommandLine, settle: Duration, mut units: Unit
             let last = failure.unwrap_or(report);
             return with_duration(not_held(last, settle, verify.timeout), begun);
         }
-        tokio::time::sleep(pause).await;
+        // The last run begins as soon as it counts.
+        let unsettled = holding.map(|holding| settle.saturating_sub(holding.time(Instant::now(), units.waited())));
+        tokio::time::sleep(unsettled.map_or(pause, |unsettled| unsettled.clamp(PAUSE.0, pause))).await;
     }
 }
 
