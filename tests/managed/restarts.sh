@@ -57,7 +57,8 @@ declare_shop_with_an_address() {
   file shop/conf one
   file services.toml "[service.shop]\ninstall = [{ from = 'shop', to = '/etc/shop' }]\nreload = ['systemctl', 'restart', 'shop']"
   commit
-  file duravip.toml "[topology.'10.78.0.0/24']\ninterface = 'eth0'\n[vip.'10.78.0.100']\nchecks = ['shop']\n[check.shop]\ntcp = '127.0.0.1:8080'"
+  sed -i '/^duravip = false/d' ~/conf/global/cluster.toml
+  file duravip.toml "no_quorum = 'stop'\ndead_after = '5s'\n[topology.'10.78.0.0/24']\ninterface = 'eth0'\n[vip.'10.78.0.100']\nchecks = ['shop']\n[check.shop]\ntcp = '127.0.0.1:8080'"
   commit
   eventually both_can_serve_the_address
 }
@@ -73,10 +74,12 @@ failing_shop_needs_no_handover() {
   eventually both_can_serve_the_address
 }
 
+queued_id() { exim -bp | awk 'NR == 1 { print $3 }'; }
+
 exim_holds_and_deletes_a_mail() {
   with_recipe exim
   echo one | exim -odq root
-  local id=$(exiqgrep -i)
+  local id=$(queued_id)
   on_n1 exim list | has "$id"
   on_n1 exim hold id="$id"
   on_n1 exim flush
@@ -86,7 +89,7 @@ exim_holds_and_deletes_a_mail() {
   test "$(exim -bpc)" = 0
   echo two | exim -odq root
   fails on_n1 exim delete id=ALL | has 'must match'
-  on_n1 exim delete id="$(exiqgrep -i)" | has removed
+  on_n1 exim delete id="$(queued_id)" | has removed
   test "$(exim -bpc)" = 0
 }
 
