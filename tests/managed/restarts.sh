@@ -68,6 +68,8 @@ both_can_serve_the_address() { duravip show --json | tr -d ' \n' | has '"candida
 failing_shop_needs_no_handover() {
   systemctl kill --signal KILL shop
   eventually 'eccfg service list --node n1 | grep ^shop | has failing'
+  eventually "duravip show --json | tr -d ' \n' | has '\"candidates\":[\"n2\"]'"
+  eccfg run shop restart --node n2 | has 'warning: no other node can take 10.78.0.100'
   on_n1 shop restart > said
   has 'restarted shop' < said
   fails grep 'other nodes' said

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::error::Failure;
+use cluster_api::name_lists::with_commas;
 use cluster_api::runs::NO_SERVICE;
 use cluster_api::{ServiceHealth, Target};
 use eccfg_agent_core::work::commands::{Command, CommandKind, Past};
@@ -120,7 +121,10 @@ impl Restart<'_> {
 
     async fn hand_over(&mut self) -> Result<(), Failure> {
         if self.effects.hand_over(&format!("the agent restarts {}", self.service.name)).await {
-            self.transcript.say("other nodes have the addresses that they can serve");
+            match self.effects.own_addresses().await.as_slice() {
+                [] => self.transcript.say("other nodes have the addresses"),
+                kept => self.transcript.say(&format!("warning: no other node can take {}", with_commas(kept))),
+            }
         } else if !self.is_forced {
             self.effects.end_giving_way();
             let message = "the virtual addresses have not moved, so nothing was restarted".to_owned();
