@@ -148,6 +148,7 @@ mails_are_held_and_deleted() {
   eccfg run postfix hold id="$(queue_id "$(cat held)")" --node mx2
   eccfg run postfix delete id="$(queue_id "$(cat deleted)")" --node mx2
   fails eccfg run postfix delete id=ALL --node mx2
+  fails eccfg run postfix hold id="$(queue_id "$(cat held)")" --node mx1
   eccfg run postfix list --node mx2 > listed
   grep -F "$(queue_id "$(cat held)")!" listed
   grep "$(queue_id "$(sed -n 2p waiting)")" listed
