@@ -113,7 +113,7 @@ control_counts_for_each_declaration() {
   reloaded a; reloaded b
 
   as local eccfg run mail flush --node b
-  as shared eccfg run mail hold id=1 --all
+  as shared eccfg run mail hold --node a,b id=1
   reloaded a 1:1; reloaded b 1:1
 }
 
@@ -130,6 +130,7 @@ on_call_account_runs_only_its_commands() {
   reloaded a flush
 
   as other ask flush | has 'status 403'
+  fails as other eccfg run mail flush --all | has 'groups in its `allow`: oncall'
   as eve ask hold '"values":{"id":"1"}' | has 'status 403'
   fails as eve eccfg broadcast version | has 'may not'
   as eve api nodes/a/files | has 'status 403'
@@ -165,7 +166,9 @@ output_goes_only_to_the_caller() {
 restart_stops_at_the_first_failure() {
   relays a b c
   touch b/broken
-  fails eccfg run mail restart --all | has 'restart failed on b; done: a; not begun: c'
+  fails eccfg run mail restart --all > said
+  has 'restart failed on b; done: a; not begun: c' < said
+  has 'eccfg run mail restart --node c`' < said
   reloaded a restart; reloaded b restart; reloaded c
   fails eccfg run mail restart --all --at-a-time 2 | has 'one node at a time'
   rm b/broken

@@ -195,7 +195,8 @@ fn check_placeholders(run: &[String], arguments: &BTreeMap<String, String>, path
     // Braces inside a longer word may belong to a script.
     for name in run.iter().filter_map(|word| word.strip_prefix('{')?.strip_suffix('}')) {
         if is_argument_name(name) && !arguments.contains_key(name) {
-            let hint = format!("give it a pattern: arguments = {{ {name} = \"[a-z]+\" }}");
+            let hint =
+                format!("give it a pattern: arguments = {{ {name} = \"[a-z]+\" }}; in a script, write {{ {name} }}");
             check.refuse_with_hint(&path.key("run"), format!("{name} is not declared in `arguments`"), hint);
         }
     }

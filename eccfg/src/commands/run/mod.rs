@@ -25,6 +25,7 @@ use crate::error::CommandError;
 /// node, and stops at the first failure. The exit status is 1 if a node fails or does not answer, or if none has the
 /// service. If you interrupt it, a running command finishes, and no further node begins.
 #[derive(clap::Args, Debug)]
+#[command(override_usage = "eccfg run <SERVICE> [COMMAND] [NAME=VALUE]... [OPTIONS]")]
 #[command(after_help = "Examples:
   eccfg run postfix
   eccfg run postfix flush --group relays
@@ -41,7 +42,7 @@ pub struct Args {
     #[arg(value_name = "NAME=VALUE")]
     values: Vec<String>,
     /// These nodes
-    #[arg(long = "node", value_name = "NODE", num_args = 1.., value_delimiter = ',', conflicts_with_all = ["group", "all"])]
+    #[arg(long = "node", value_name = "NODE", num_args = 1.., conflicts_with_all = ["group", "all"])]
     nodes: Vec<String>,
     /// The nodes of this group
     #[arg(long, value_name = "GROUP", conflicts_with = "all")]
@@ -52,7 +53,7 @@ pub struct Args {
     /// Only the nodes of this subcluster
     #[arg(long, value_name = "NAME")]
     subcluster: Option<String>,
-    /// Run it on so many nodes at a time [default: all, or 1 for restart]
+    /// Run it on so many nodes at a time [default: all]; restart always takes one
     #[arg(long, value_name = "NUMBER", requires = "command")]
     at_a_time: Option<NonZeroUsize>,
     /// Let restart start a service that was stopped, and load edits by hand
@@ -81,14 +82,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 fn request(args: &Args) -> Result<RunRequest, CommandError> {
-    if args.command.is_some() && args.nodes.is_empty() && args.group.is_none() && !args.all {
+    // --node takes all words that follow it, and no node has a `=` in its name.
+    let (late_values, nodes): (Vec<_>, Vec<_>) = args.nodes.iter().cloned().partition(|word| word.contains('='));
+    if args.command.is_some() && nodes.is_empty() && args.group.is_none() && !args.all {
         return Err(CommandError::usage("no node is selected", "add --node NODE, --group GROUP or --all"));
     }
     if args.command.as_deref() == Some(runs::RESTART) && args.at_a_time.is_some_and(|number| number.get() > 1) {
         return Err(CommandError::usage("restart runs on one node at a time", "leave out --at-a-time"));
     }
     let mut values = BTreeMap::new();
-    for word in &args.values {
+    for word in args.values.iter().chain(&late_values) {
         let hint = format!("`eccfg run {}` shows the values of each command", args.service);
         let Some((name, value)) = word.split_once('=') else {
             return Err(CommandError::usage(format!("{word:?} is not NAME=VALUE"), hint));
@@ -101,7 +104,7 @@ fn request(args: &Args) -> Result<RunRequest, CommandError> {
         service: args.service.clone(),
         command: args.command.clone().unwrap_or_default(),
         values,
-        nodes: args.nodes.clone(),
+        nodes: nodes.iter().flat_map(|names| names.split(',')).map(str::to_owned).collect(),
         group: args.group.clone(),
         subcluster: args.subcluster.clone(),
         all: args.all,
@@ -186,7 +189,13 @@ fn finish(
         return Ok(0);
     }
     if request.command == runs::RESTART {
-        return Err(CommandError::failed(format!("restart {}", results.summary())));
+        let error = CommandError::failed(format!("restart {}", results.summary()));
+        if results.not_begun.is_empty() {
+            return Err(error);
+        }
+        let others = Vec::from_iter(results.not_begun.iter().map(String::as_str)).join(" ");
+        let command = format!("eccfg run {} restart --node {others}", request.service);
+        return Err(error.or_hint(&format!("if the failure concerns no other node, go on with `{command}`")));
     }
     let asked = done.len() + failed.len();
     Err(CommandError::failed(format!("{} of {asked} nodes failed: {}", failed.len(), output::all_names(failed))))

@@ -216,7 +216,11 @@ fn check(caller: &Caller, runner: &RunCaller, request: &RunRequest, offers: &[Of
         let declared = offer.commands.get(&request.command).ok_or_else(|| unknown_command(caller, request, offer))?;
         if !may_run(runner, offer, declared) {
             let message = format!("{} may not run {service} {} on {}", runner.name, request.command, nodes_of(offer));
-            let hint = "that needs `control` over the command's declaration, or a group that its `allow` names";
+            let groups = match declared.command.allow.as_slice() {
+                [] => "a group that its `allow` names".to_owned(),
+                allowed => format!("one of the groups in its `allow`: {}", allowed.join(", ")),
+            };
+            let hint = format!("that needs `control` over the command's declaration, or {groups}");
             return Err(ApiError::new(Code::Forbidden, message).hint(hint));
         }
         if let Err(bad) = declared.command.check(&request.values) {
