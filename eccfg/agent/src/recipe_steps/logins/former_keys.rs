@@ -44,8 +44,12 @@ fn unlisted(present: &str, listed: &[String]) -> Vec<String> {
             other_start == Some(start.trim())
         };
         if key.base64.starts_with("AAAA") && !listed.iter().any(is_same) {
-            let remark = if line.starts_with(key.kind) { "" } else { " (with options)" };
-            lost.push(format!("\"{} {}{comment}\"{remark}", key.kind, key.base64));
+            if line.starts_with(key.kind) {
+                lost.push(format!("\"{} {}{comment}\"", key.kind, key.base64));
+            } else {
+                // Not ready for pasting, which would drop the key's restrictions.
+                lost.push(format!("the whole line with the options for {}{comment}", key.base64));
+            }
         }
     }
     lost
@@ -61,7 +65,7 @@ mod tests {
             "# ssh-rsa AAAA0\r\nssh-rsa AAAA1 old\r\n\ncommand=\"x secret\" ssh-ed25519 AAAA2 backup\nno key here\n";
         assert_eq!(
             unlisted(present, &["ssh-rsa AAAA1 new".into(), "ssh-ed25519 AAAA2".into()]),
-            ["\"ssh-ed25519 AAAA2 backup\" (with options)"]
+            ["the whole line with the options for AAAA2 backup"]
         );
     }
 }

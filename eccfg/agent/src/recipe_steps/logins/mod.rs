@@ -66,6 +66,7 @@ pub(super) fn check(step: &Step) -> Result {
         return Ok(());
     }
     warn_of_unknown(&people);
+    warn_of_lost_sudo(&people)?;
     fail_on(proof::new_refusals(&people))
 }
 
@@ -77,6 +78,23 @@ fn warn_of_unknown(people: &People) {
             print(&format!("warning: {name} is not locked out, because this machine has no such account"));
         }
     }
+}
+
+/// The check does this, so that `eccfg try` warns before the commit.
+fn warn_of_lost_sudo(people: &People) -> Result {
+    let record = read_record()?;
+    for (name, person) in people {
+        let is_listed = record.get(name).is_some_and(|given| !given.has_left);
+        if is_listed || person.sudo || person.absent {
+            continue;
+        }
+        let Some(account) = Account::find(name)? else { continue };
+        let groups = account.access(&account.shadow()?)?.admin_groups;
+        if !groups.is_empty() {
+            print(&format!("warning: {name} leaves {}, because the list lacks `sudo = true`", groups.join(" and ")));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn reload(step: &Step) -> Result {
@@ -153,12 +171,6 @@ fn follow_list(name: &str, person: &Person, record: &mut Record, step: &Step) ->
             Some(account) => account.access(&account.shadow()?)?,
             None => Access::none(),
         };
-        if !person.sudo && !person.absent && !former.admin_groups.is_empty() {
-            print(&format!(
-                "warning: {name} leaves {}, because the list gives no sudo",
-                former.admin_groups.join(" and ")
-            ));
-        }
         record
             .insert(name.to_owned(), Given { former, since: step.revision, has_left: false, groups: BTreeMap::new() });
     }
