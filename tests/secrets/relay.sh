@@ -10,10 +10,14 @@ eccfg bootstrap --clustername default --wc copy
 for name in mail new; do
     openssl req -x509 -newkey ed25519 -nodes -subj /CN=mail -days 90 -keyout $name.key -out $name.pem
 done
+openssl x509 -in new.pem -signkey new.key -days -1 -out old.pem
 printf '\5\2\0\377' >smtp.keytab
 echo 'Cz6 guide Wo28' >password.txt
 
 cd copy
+says 'a certificate in old has expired' eccfg secret set old=$HOME/old.pem --service postfix --group relays
+eccfg secret delete old
+eccfg secret destroy old
 eccfg secret set tls-key=$HOME/mail.key tls-cert=$HOME/mail.pem --service postfix --group relays
 eccfg secret set smarthost --service postfix --group relays < $HOME/password.txt
 eccfg secret set srs-key --generate --service postfix --group relays

@@ -26,7 +26,7 @@ refuses "control" as dev put later/app/pw.j2 '{{ secret("pw") }}'
 refuses "eccfg node approve web" as lead put front/app/pw.j2 '{{ user ~ secret("pw") }}' --wait
 refuses "may not" as lead eccfg node approve web
 says "web tries its update again" eccfg node approve web
-eventually has web/app/pw a$VALUE
+has web/app/pw a$VALUE
 eventually says "did you mean app?" eccfg secret set typo --generate --service apq --group all
 
 as dev put default/app/plain changed

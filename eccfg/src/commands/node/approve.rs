@@ -1,12 +1,20 @@
 //! `eccfg node approve`.
 
-use cluster_api::FailureCause;
-use cluster_daemon::client::{Call, escape};
+use std::time::Duration;
 
-use crate::client::{ConfigClient, random_key};
+use cluster_api::{FailureCause, NodeInfo};
+use cluster_daemon::client::{Call, escape};
+use tokio::time::Instant;
+
+use super::retry;
+use crate::client::random_key;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::fleet;
+
+/// How long the approved nodes' next attempts are awaited.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Let a node fetch the secrets that are granted to it
 ///
@@ -26,19 +34,27 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     crate::commands::secret::require_secrets(&client).await?;
+    let mut retrying = Vec::new();
     for node in &args.nodes {
         let call = Call::post(&format!("/api/v1/nodes/{}/approve", escape(node)));
         client.api().send(call.idempotency_key(&random_key())).await?;
         cx.ui.progress(format!("{node} may fetch the secrets that are granted to it"))?;
-        if may_lack_a_secret(&client, node).await && client.retry_target(node).await.is_ok() {
-            cx.ui.note(format!("{node} tries its update again; `eccfg wait` shows the result"));
+        let Some(before) = client.node(node).await.ok().filter(may_lack_a_secret) else { continue };
+        if client.retry_target(node).await.is_ok() {
+            cx.ui.note(format!("{node} tries its update again"));
+            retrying.push(before);
         }
+    }
+    // Until the attempts have ended, `eccfg wait` would report the old failure.
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    for before in retrying {
+        let Ok(after) = retry::result(&client, before, deadline, cx.ui).await else { continue };
+        cx.ui.note(format!("{}  {}", after.name, fleet::summary(&after).unwrap_or_default()));
     }
     Ok(0)
 }
 
 /// Such a node also tries again by itself, but only after `poll` of its `boot.toml`, a minute by default.
-async fn may_lack_a_secret(client: &ConfigClient, node: &str) -> bool {
-    let failure = client.node(node).await.ok().and_then(|node| node.failure);
-    failure.is_some_and(|failure| failure.cause == FailureCause::Other)
+fn may_lack_a_secret(node: &NodeInfo) -> bool {
+    node.failure.as_ref().is_some_and(|failure| failure.cause == FailureCause::Other)
 }

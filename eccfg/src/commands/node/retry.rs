@@ -84,7 +84,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 /// The node after its agent has reported the end of another attempt, or as it is at the deadline.
-async fn result(
+pub(super) async fn result(
     client: &ConfigClient,
     mut before: NodeInfo,
     deadline: Instant,

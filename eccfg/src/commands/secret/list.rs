@@ -109,7 +109,7 @@ fn use_row(used: &SecretUse) -> Vec<String> {
     vec![node, service, version, file]
 }
 
-fn shown_time(time_ms: Option<u64>) -> String {
+pub(super) fn shown_time(time_ms: Option<u64>) -> String {
     let time = time_ms.and_then(|ms| OffsetDateTime::from_unix_timestamp(i64::try_from(ms / 1000).ok()?).ok());
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| "-".into())
 }

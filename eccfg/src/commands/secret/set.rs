@@ -8,6 +8,7 @@ use cluster_api::version::Feature;
 use cluster_documents::secrets::Reference;
 
 use super::grant::{EXAMPLE, GrantOptions};
+use super::list::shown_time;
 use super::repository::{CommitOptions, Repository};
 use crate::client::random_key;
 use crate::context::Context;
@@ -67,7 +68,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let mut secrets = Vec::new();
     for (name, grant, value) in values {
-        let version = repo.store(name, &value).await?.id;
+        let stored = repo.store(name, &value).await?;
+        if stored.expires_ms.is_some_and(|expires_ms| expires_ms <= stored.time_ms) {
+            cx.ui.warning(format!("a certificate in {name} has expired at {}", shown_time(stored.expires_ms)));
+        }
+        let version = stored.id;
         secrets.push((name, Some(Reference { name: name.to_owned(), is_global: false, version, grant })));
     }
     let committed = repo.commit("Set", &secrets, &args.commit, cx).await;
