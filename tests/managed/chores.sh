@@ -296,7 +296,9 @@ people_get_groups_and_are_locked_out() {
 
   # A revert keeps a group that the person had before. An ordinary commit takes it away.
   former() { people "'ssh-users'" "former = { keys = ['$key'], groups = [$1] }"; }
-  former ''; commit
+  former ''
+  (cd ~/conf; eccfg try -A 2>&1) | has 'former leaves sudo, because the list lacks `sudo = true`'
+  commit
   former "'adm', 'docker'"
   commit | has 'former has no sudo, but can become root through the group docker'
   undo
