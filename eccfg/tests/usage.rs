@@ -220,7 +220,6 @@ fn wrong_usage() {
         &["user", "set", "alice", "--group", "web", "--no-groups"],
         &["user", "remove"],
         &["group", "set", "web"],
-        &["audit"],
         &["audit", "list", "-n", "0"],
         &["audit", "verify", "missing.jsonl"],
         &["login", "--ttl", "soon"],

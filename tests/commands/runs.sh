@@ -47,7 +47,7 @@ command_runs_once_on_selected_nodes() {
   eccfg run mail | has_lines $'flush a, b\nhold id=[-0-9A-F ;]+ a, b'
   eccfg run mail flush --all | has_lines '… 231 mails'
   reloaded a flush; reloaded b flush
-  eccfg audit list | has 'run mail flush'
+  eccfg audit | has 'run mail flush'
 
   eccfg run mail hold 'id=4A; 11F' --node b
   reloaded a; reloaded b '1:4A; 11F'

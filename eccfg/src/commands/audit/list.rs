@@ -9,6 +9,8 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
+const DEFAULT_LIMIT: u64 = 50;
+
 /// List entries of the audit log, the newest last
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
@@ -25,8 +27,14 @@ pub struct Args {
     #[arg(long)]
     denied: bool,
     /// Number of entries, at most 1000
-    #[arg(long, short = 'n', value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    #[arg(long, short = 'n', value_name = "N", default_value_t = DEFAULT_LIMIT, value_parser = clap::value_parser!(u64).range(1..=1000))]
     limit: u64,
+}
+
+impl Default for Args {
+    fn default() -> Self {
+        Self { user: None, action: None, denied: false, limit: DEFAULT_LIMIT }
+    }
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
