@@ -63,12 +63,14 @@ declare_shop_with_an_address() {
   eventually both_can_serve_the_address
 }
 
-both_can_serve_the_address() { duravip show --json | tr -d ' \n' | has '"candidates":["n1","n2"]'; }
+# can_serve NODES: exactly these can serve the address.
+can_serve() { echo "<$(duravip show --json | tr -d ' \n' | grep -oP '"candidates":\[\K[^]]*' | tr , '\n' | sort | xargs)>" | has "<$1>"; }
+both_can_serve_the_address() { can_serve 'n1 n2'; }
 
 failing_shop_needs_no_handover() {
   systemctl kill --signal KILL shop
   eventually 'eccfg service list --node n1 | grep ^shop | has failing'
-  eventually "duravip show --json | tr -d ' \n' | has '\"candidates\":[\"n2\"]'"
+  eventually 'can_serve n2'
   eccfg run shop restart --node n2 | has 'warning: no other node can take 10.78.0.100'
   on_n1 shop restart > said
   has 'restarted shop' < said
