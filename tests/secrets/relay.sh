@@ -15,7 +15,7 @@ printf '\5\2\0\377' >smtp.keytab
 echo 'Cz6 guide Wo28' >password.txt
 
 cd copy
-says 'a certificate in old has expired' eccfg secret set old=$HOME/old.pem --service postfix --group relays
+says 'a certificate in old expired at' eccfg secret set old=$HOME/old.pem --service postfix --group relays
 eccfg secret delete old
 eccfg secret destroy old
 eccfg secret set tls-key=$HOME/mail.key tls-cert=$HOME/mail.pem --service postfix --group relays

@@ -82,7 +82,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     let new = new_password(args.password_stdin, &username, cx)?;
     let end_tokens = args.tokens.offer(&client, &username, cx).await?;
-    client.change_password_with(new.expose(), end_tokens).await?;
+    client.change_password(new.expose(), end_tokens).await?;
     for path in machine::replace_password(&cx.environment, &old, &new) {
         cx.ui.warning(format!("{} still has the old password", path.display()));
     }
@@ -105,7 +105,7 @@ async fn reset(args: &Args, username: &str, cx: &mut Context<'_>) -> Result<u8, 
     let client = cx.connect(None, Access::Node).await?;
     let new = new_password(args.password_stdin, username, cx)?;
     let end_tokens = args.tokens.offer(&client, username, cx).await?;
-    client.reset_password_with(username, new.expose(), end_tokens).await?;
+    client.reset_password(username, new.expose(), end_tokens).await?;
     machine::store_password(&cx.environment, username, &new);
     cx.ui.progress(format!("Set the password of {username}"))?;
     Ok(0)

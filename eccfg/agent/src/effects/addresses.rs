@@ -77,10 +77,9 @@ impl Effects {
         ownership().await.map(|ownership| servable(&ownership, &self.tree.node)).unwrap_or_default()
     }
 
-    /// Returns the addresses that this node has now.
-    pub(super) async fn own_addresses(&self) -> Vec<String> {
-        let vips = ownership().await.map(|ownership| ownership.vips).unwrap_or_default();
-        vips.into_iter().filter(|vip| vip.here).map(|vip| vip.address).collect()
+    /// Returns the addresses that this node has now. `None` if DuraVIP does not run.
+    pub(super) async fn own_addresses(&self) -> Option<Vec<String>> {
+        Some(ownership().await?.vips.into_iter().filter(|vip| vip.here).map(|vip| vip.address).collect())
     }
 
     /// Stops giving way. Returns false unless the node can soon serve these addresses again.

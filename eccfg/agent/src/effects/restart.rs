@@ -121,9 +121,10 @@ impl Restart<'_> {
 
     async fn hand_over(&mut self) -> Result<(), Failure> {
         if self.effects.hand_over(&format!("the agent restarts {}", self.service.name)).await {
-            match self.effects.own_addresses().await.as_slice() {
-                [] => self.transcript.say("other nodes have the addresses"),
-                kept => self.transcript.say(&format!("warning: no other node can take {}", with_commas(kept))),
+            match self.effects.own_addresses().await.as_deref() {
+                None => {}
+                Some([]) => self.transcript.say("other nodes have the addresses"),
+                Some(kept) => self.transcript.say(&format!("warning: no other node can take {}", with_commas(kept))),
             }
         } else if !self.is_forced {
             self.effects.end_giving_way();

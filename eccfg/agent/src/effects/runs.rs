@@ -17,6 +17,7 @@ use cluster_documents::schema::commands::{self, Action, Command};
 use cluster_plan::services::Catalog;
 use eccfg_agent_core::{Heads, Service};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use super::Effects;
 use super::driver::Driver;
@@ -30,7 +31,7 @@ use crate::transcript::Transcript;
 const MAX_RUNNING: u32 = 16;
 /// Some minutes of a busy service.
 const JOURNAL_LINES: &str = "--lines=200";
-/// How long an update waits for the commands of a service. No revert reaches the node meanwhile.
+/// How long an update waits for the commands of its services. No revert reaches the node meanwhile.
 const UPDATE_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The commands of each service.
@@ -83,7 +84,7 @@ impl Driver {
             return Err(Failure::new(message).hint(hint).code("forbidden"));
         }
         let action = command.invocation(values).map_err(|error| Failure::of(&error).code("usage"))?;
-        // These two change nothing, and show why an update is stuck.
+        // These two change nothing, so they also run between the attempts of a stuck update.
         if !self.ledger().is_between_updates() && !matches!(action, Action::Status | Action::Journal) {
             return Err(busy("an update of this node has not ended"));
         }
@@ -143,13 +144,14 @@ impl Program {
 impl Runs {
     /// Returns when no command of these services runs.
     pub(super) async fn until_ended(&mut self, services: BTreeSet<String>) {
+        let deadline = Instant::now() + UPDATE_PATIENCE;
         for service in services {
             let Some(ServiceRuns { permits, stop }) = self.0.remove(&service) else { continue };
             if permits.try_acquire_many(MAX_RUNNING).is_ok() {
                 continue;
             }
             tracing::info!(service, "waiting for a command of the service");
-            if tokio::time::timeout(UPDATE_PATIENCE, permits.acquire_many(MAX_RUNNING)).await.is_err() {
+            if tokio::time::timeout_at(deadline, permits.acquire_many(MAX_RUNNING)).await.is_err() {
                 stop.end();
                 drop(permits.acquire_many(MAX_RUNNING).await);
             }

@@ -70,7 +70,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     for (name, grant, value) in values {
         let stored = repo.store(name, &value).await?;
         if stored.expires_ms.is_some_and(|expires_ms| expires_ms <= stored.time_ms) {
-            cx.ui.warning(format!("a certificate in {name} has expired at {}", shown_time(stored.expires_ms)));
+            cx.ui.warning(format!("a certificate in {name} expired at {}", shown_time(stored.expires_ms)));
         }
         let version = stored.id;
         secrets.push((name, Some(Reference { name: name.to_owned(), is_global: false, version, grant })));

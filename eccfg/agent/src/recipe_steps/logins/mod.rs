@@ -62,11 +62,11 @@ pub(super) fn check(step: &Step) -> Result {
     if !people.values().any(Person::is_admin) {
         return fail("the lists leave no person with a key and sudo");
     }
+    warn_of_lost_sudo(&people)?;
     if step.undoes.is_some() {
         return Ok(());
     }
     warn_of_unknown(&people);
-    warn_of_lost_sudo(&people)?;
     fail_on(proof::new_refusals(&people))
 }
 
