@@ -329,9 +329,8 @@ fn haproxy_lists_its_servers() {
     play("haproxy_lists_its_servers", &["haproxy", "curl"]);
 }
 
-#[test]
-#[ignore = "release tier"]
-fn restart_hands_the_address_over() {
+/// Two machines with the service `shop` behind a virtual address.
+fn shop_with_an_address() -> Machines {
     let machines = Machines::boot(&["n1", "n2"], PACKAGES);
     // Each stop of the unit notes whether the machine has the address.
     let prepare = "printf '[Service]\\nExecStart=systemd-socket-activate --accept --inetd --listen 8080 cat\\nExecStop=-sh -c \"ip -o address >> /root/at-stop\"\\n' \
@@ -340,6 +339,19 @@ fn restart_hands_the_address_over() {
     let join = created.lines().find(|line| line.contains("eccluster join ecjoin_")).unwrap();
     machines.run("n2", &format!("{prepare}; {join}"));
     play_on(&machines, "declare_shop_with_an_address");
+    machines
+}
+
+#[test]
+#[ignore = "release tier"]
+fn address_waits_for_its_new_service() {
+    play_on(&shop_with_an_address(), "address_waits_for_its_new_service");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn restart_hands_the_address_over() {
+    let machines = shop_with_an_address();
     for node in ["n1", "n2"] {
         machines.run(node, ": > /root/at-stop");
     }

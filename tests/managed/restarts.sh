@@ -63,6 +63,16 @@ declare_shop_with_an_address() {
   eventually both_can_serve_the_address
 }
 
+# One commit brings an address, and the slow service that its check names.
+address_waits_for_its_new_service() {
+  file slow/conf one
+  printf '%s\n' '[service.slow]' "install = [{ from = 'slow', to = '/etc/slow' }]" "reload = ['sleep', '8']" "health = ['true']" \
+    >> ~/conf/default/services.toml
+  printf '%s\n' "[vip.'10.78.0.101']" "checks = ['slow']" '[check.slow]' "service = 'slow'" >> ~/conf/default/duravip.toml
+  commit
+  duravip show | grep 10.78.0.101 | has safe
+}
+
 # can_serve NODES: exactly these can serve the address.
 can_serve() { echo "<$(duravip show --json | tr -d ' \n' | grep -oP '"candidates":\[\K[^]]*' | tr , '\n' | sort | xargs)>" | has "<$1>"; }
 both_can_serve_the_address() { can_serve 'n1 n2'; }

@@ -221,7 +221,7 @@ async fn deliver(
     loop {
         let mut wait = Duration::MAX;
         if let Some(report) = &newest {
-            daemons.ask().await;
+            daemons.ask(report).await;
             let is_known = delivered == Some(daemons.summary());
             match if is_known { Ok(()) } else { post(&client, &path, report, &daemons).await } {
                 Ok(()) => {

@@ -8,16 +8,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_api::daemon_report::{self, DaemonReport, Uptake};
-use cluster_api::version;
+use cluster_api::report::Report;
+use cluster_api::{ReportState, version};
 use cluster_daemon::control::{self, ControlError};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
+const DURAVIP: &str = "duravip";
 /// The daemons that read the working copy.
-const DAEMONS: [&str; 3] = ["duravip", "logd", "cidr"];
+const DAEMONS: [&str; 3] = [DURAVIP, "logd", "cidr"];
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// For so long after a report, a daemon may be about to start.
 const STARTING_FOR: Duration = Duration::from_secs(10);
+/// How long DuraVIP's checks may take to notice that a service works.
+const NOTICING_FOR: Duration = Duration::from_secs(5);
 /// How often daemons are asked that a client may be waiting for.
 const SHORT_PAUSE: Duration = Duration::from_millis(400);
 /// How often a daemon is asked that has failed, or is of an older release. An upgrade restarts it after the agent.
@@ -48,8 +52,10 @@ impl Daemons {
         self.is_outdated = true;
     }
 
-    pub(super) async fn ask(&mut self) {
+    /// `report` is the agent's own.
+    pub(super) async fn ask(&mut self, report: &Report) {
         let is_outdated = std::mem::take(&mut self.is_outdated);
+        let had_failed = self.reports.get(DURAVIP).is_some_and(|report| report.state == Uptake::Failed);
         for daemon in DAEMONS {
             self.ask_version(daemon).await;
             let is_final = self.reports.get(daemon).is_some_and(|report| report.state == Uptake::InForce);
@@ -60,6 +66,24 @@ impl Daemons {
             } else if is_outdated || !is_final {
                 self.reports.insert(daemon, ask_report(daemon).await);
             }
+        }
+        if !had_failed && self.may_await_service(report) {
+            self.defer_failure_of_addresses();
+        }
+    }
+
+    /// Whether a service may be about to work, or DuraVIP about to notice that.
+    fn may_await_service(&self, report: &Report) -> bool {
+        let is_updating =
+            matches!(report.progress.state, ReportState::Fetched | ReportState::Checked | ReportState::Applied);
+        let is_warming_up = report.probations.values().any(|probation| probation.failure.is_none());
+        is_updating || is_warming_up || self.news.is_some_and(|news| news.elapsed() < NOTICING_FOR)
+    }
+
+    /// DuraVIP loads a commit before the services do. An address that waits for one of them has not failed yet.
+    fn defer_failure_of_addresses(&mut self) {
+        if let Some(report) = self.reports.get_mut(DURAVIP).filter(|report| report.state == Uptake::Failed) {
+            report.state = Uptake::Pending;
         }
     }
 
