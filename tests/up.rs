@@ -451,7 +451,8 @@ fn follow_tour(user: &User, summary: &Summary, up: &mut Up) {
     });
     let bad = play(&mistake);
     let (before, after) = bad.split_once("\nstatus 1\n").expect(&bad);
-    assert!(before.contains("  failed: check of web") && before.contains("unknown key \"colour\""), "{bad}");
+    let failed = format!("  failed: {} of web", if summary.unchecked { "reload" } else { "check" });
+    assert!(before.contains(&failed) && before.contains("unknown key \"colour\""), "{bad}");
     assert!(after.starts_with("<p>Hello</p>"), "{bad}");
 
     let undo = commands_after("Step 3 of 3", &up.wait_for("eccfg revert"));
