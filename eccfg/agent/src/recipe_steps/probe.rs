@@ -3,6 +3,7 @@
 //! Many daemons log every connection. Those get one only when a dialogue is [due](Daemon::when_due). In between, a
 //! probe tests that the daemon runs and accepts its clients.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -32,8 +33,7 @@ pub(super) struct Daemon {
     title: &'static str,
     /// The oldest first. Never empty.
     pub(super) processes: Vec<Process>,
-    /// Of TCP.
-    pub(super) listeners: Vec<Listener>,
+    listeners: OnceCell<Vec<Listener>>,
 }
 
 /// The last dialogue with a daemon.
@@ -58,19 +58,24 @@ impl Daemon {
         match processes.first() {
             None => fail(format!("{title} does not run")),
             Some(main) if main.is_stopped => fail(format!("{title} was suspended by a signal")),
-            Some(_) => Ok(Daemon { title, listeners: sockets::tcp(&processes), processes }),
+            Some(_) => Ok(Daemon { title, processes, listeners: OnceCell::new() }),
         }
     }
 
+    /// Those of TCP. They are read on demand, because the kernel takes milliseconds to list them.
+    pub(super) fn listeners(&self) -> &[Listener] {
+        self.listeners.get_or_init(|| sockets::tcp(&self.processes))
+    }
+
     pub(super) fn must_listen(&self) -> Result {
-        if self.listeners.is_empty() && sockets::are_visible() {
+        if self.listeners().is_empty() && sockets::are_visible() {
             return fail(format!("{} does not listen", self.title));
         }
         Ok(())
     }
 
     pub(super) fn must_listen_on(&self, port: u16) -> Result {
-        if sockets::are_visible() && self.listeners.iter().all(|listener| listener.address.port() != port) {
+        if sockets::are_visible() && self.listeners().iter().all(|listener| listener.address.port() != port) {
             return fail(format!("{} does not listen on port {port}", self.title));
         }
         Ok(())
@@ -112,14 +117,14 @@ impl Daemon {
 
     /// An address of the daemon with one of these ports.
     pub(super) fn address(&self, is_wanted: impl Fn(u16) -> bool) -> Option<SocketAddr> {
-        self.listeners.iter().filter(|listener| is_wanted(listener.address.port())).find_map(Listener::reachable)
+        self.listeners().iter().filter(|listener| is_wanted(listener.address.port())).find_map(Listener::reachable)
     }
 
     /// Has a dialogue that the daemon logs, unless the result of the last one still counts.
     pub(super) fn when_due(&self, step: &Step, talk: impl FnOnce() -> Result) -> Result {
         let (note, begun) = (step.note(DIALOGUE), uptime());
         let loaded = self.processes[0].started.max(step.reloaded.unwrap_or_default());
-        let may_hang = self.listeners.iter().any(|listener| listener.has_backlog)
+        let may_hang = self.listeners().iter().any(|listener| listener.has_backlog)
             || self.processes.iter().any(|process| process.is_stopped);
         if let Some(last) = note.read::<Dialogue>().filter(|last| last.begun >= loaded) {
             let is_calm = step.kind == Kind::Health && last.failure.is_none() && !may_hang;
@@ -140,7 +145,7 @@ impl Daemon {
         const REQUEST: [u8; 14] = [0, 12, b'e', b'c', 0x10, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         // Its control channel and statistics have no UDP. With TCP, a client that is denied is not left waiting.
         let udp = sockets::udp(&self.processes);
-        if udp.is_empty() && sockets::are_visible() && self.listeners.iter().all(|tcp| tcp.address.port() == 953) {
+        if udp.is_empty() && sockets::are_visible() && self.listeners().iter().all(|tcp| tcp.address.port() == 953) {
             return fail(format!("{} does not listen", self.title));
         }
         let address = self.address(|port| udp.iter().any(|listener| listener.address.port() == port));

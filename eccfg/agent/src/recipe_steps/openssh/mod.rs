@@ -61,7 +61,7 @@ pub(super) fn restart_command() -> &'static str {
 
 /// sshd ignores `Port` and `ListenAddress` if it gets a socket from systemd.
 fn must_listen_only_on(daemon: &Daemon, configured: &[SocketAddr]) -> Result {
-    let listeners: Vec<SocketAddr> = daemon.listeners.iter().map(|listener| listener.address).collect();
+    let listeners: Vec<SocketAddr> = daemon.listeners().iter().map(|listener| listener.address).collect();
     let Some(stray) = stray_listener(&listeners, configured) else {
         return Ok(());
     };

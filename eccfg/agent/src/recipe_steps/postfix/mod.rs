@@ -47,7 +47,7 @@ pub(super) fn reload(step: &Step) -> Result {
     let config = Config::read()?;
     tables::named_in(&config).iter().try_for_each(|table| table.update(step))?;
     if step.kind != Kind::Build {
-        let can_reload = master(&config).is_ok_and(|master| listeners::can_reload(&config, &master.listeners));
+        let can_reload = master(&config).is_ok_and(|master| listeners::can_reload(&config, master.listeners()));
         if can_reload {
             update_chroot(&config, step)?;
         }
@@ -80,7 +80,8 @@ fn talk(config: &Config, master: &Daemon, step: &Step) -> Result {
         let Some(port) = listeners::port_of(service) else { continue };
         master.must_listen_on(port)?;
         let hosts = listeners::hosts_of(config, service);
-        let its = master.listeners.iter().filter(|one| one.address.port() == port && hosts.contains(&one.address.ip()));
+        let its =
+            master.listeners().iter().filter(|one| one.address.port() == port && hosts.contains(&one.address.ip()));
         let address = its.filter(|_| config.greets(service)).find_map(|listener| listener.reachable());
         let Some(address) = address else { continue };
         let result = smtp::talk(address, config.get("myhostname"), step.kind == Kind::Verify);
