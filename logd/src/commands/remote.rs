@@ -196,6 +196,8 @@ impl Remote {
             by.map(|by| format!("--by={by}")),
             top.map(|top| format!("--top={top}")),
             matcher.is_inverted().then(|| "--invert".into()),
+            // The pattern has that flag already, but the values of its groups are folded too.
+            matcher.ignores_case().then(|| "--ignore-case".into()),
         ];
         let mut words = vec!["count"];
         words.extend(options.iter().flatten().map(String::as_str));
