@@ -72,6 +72,7 @@ wrong_request_runs_on_no_node() {
   fails eccfg run mail flush --node n1 | has 'no selected node has the service mail'
   fails eccfg run mail flush --node c | has 'no node c'
   fails eccfg run mail flush --group none | has 'no node is in the group none'
+  fails eccfg run mail --subcluster none | has 'no node is in the subcluster none'
   fails eccfg run mail hold 11 --all | has 'is not NAME=VALUE'
   fails eccfg run mail hold id=1 id=2 --all | has 'id has two values'
   fails eccfg run mail hold id=4A --all --at-a-time 1 | has 'must match [0-9]+'

@@ -274,18 +274,25 @@ impl App {
         if let Some(unknown) = selection.nodes.iter().find(|name| !known.contains(&name.as_str())) {
             return Err(unknown_node(unknown, known));
         }
+        if let Some(subcluster) = selection.subcluster {
+            nodes.retain(|record| record.subcluster.as_str() == subcluster);
+            if nodes.is_empty() {
+                let error = ApiError::new(Code::Invalid, format!("no node is in the subcluster {subcluster}"));
+                return Err(error.hint("`eccfg node list` shows the subcluster of each node"));
+            }
+        }
         if let Some(group) = selection.group {
             let cluster = self.named_nodes(self.core.repos().head(&RepoName::global())?).await?;
             nodes.retain(|record| cluster.groups_of(record.name.as_str()).iter().any(|own| own == group));
             if nodes.is_empty() {
-                let error = ApiError::new(Code::Invalid, format!("no node is in the group {group}"));
+                let selected = if selection.subcluster.is_some() { "selected " } else { "" };
+                let error = ApiError::new(Code::Invalid, format!("no {selected}node is in the group {group}"));
                 return Err(error.hint("global/cluster.toml has the groups of each node"));
             }
         }
         if !selection.nodes.is_empty() {
             nodes.retain(|record| selection.nodes.iter().any(|name| name == record.name.as_str()));
         }
-        nodes.retain(|record| selection.subcluster.is_none_or(|wanted| wanted == record.subcluster.as_str()));
         Ok(nodes)
     }
 }
