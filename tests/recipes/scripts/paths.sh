@@ -139,7 +139,7 @@ revert_restores_an_ignored_file() {
   test -e /etc/cron.d/old.cron
 
   # An accepted file is installed again.
-  rm /etc/cron.d/old.cron; systemctl restart eccfg-agent
+  rm /etc/cron.d/old.cron; eccfg node discard n1 files
   eventually test -e /etc/cron.d/old.cron
 }
 
