@@ -4,12 +4,13 @@
 //!
 //! The limit is `nginx -t` and a reload, started on all machines at once. The three tools take turns on the same
 //! machines, and each changes a site of its own. The first machine is also the server, and runs both tools' commands.
+//! For 100 ms after a reload, old and new workers both answer. A change counts as served once the old ones have stopped.
 //! eccluster is set up as in the quickstart. Ansible is Debian's, over ssh with pipelining and without facts.
 //!
 //! Needs root, debootstrap and systemd-container. `ECCLUSTER_BIN` names another binary, for a comparison.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-use std::io::{Read as _, Write as _};
+use std::io::{Write as _, read_to_string};
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -18,7 +19,6 @@ use lab::DEADLINE;
 use lab::machines::Machines;
 
 const PACKAGES: &[&str] = &["ansible-core", "ca-certificates", "git", "nginx-light", "openssh-server"];
-/// Constant, unlike the pause of `eventually`, because it is the resolution of the figures.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The sites of the other tools are outside of `/etc/nginx`, so that the agents ignore them.
@@ -170,13 +170,17 @@ fn change(machines: &Machines, names: &[&str], tool: &Tool, text: &str) -> Sampl
         machines.wait(name, "test $(pgrep --count --exact nginx) = $((1 + $(getconf _NPROCESSORS_ONLN)))");
     }
 
+    let addresses: Vec<String> = (1..=names.len()).map(|number| format!("10.78.0.{number}:{}", tool.port)).collect();
+    let mut idle = Vec::new();
+    machines.in_network(|| idle.extend(addresses.iter().filter_map(|address| request(address, "1.1").ok())));
+
     let mut served_s = 0.0;
     let runs: Vec<Run> = thread::scope(|scope| {
         let mut commands = Vec::new();
         for name in operated {
             commands.push(scope.spawn(move || run_timed(machines, name, tool.command)));
         }
-        machines.in_network(|| served_s = wait_until_served(names.len(), tool.port, text));
+        machines.in_network(|| served_s = wait_until_served(idle, &addresses, text));
         commands.into_iter().map(|command| command.join().unwrap()).collect()
     });
     let begun_s = runs.iter().map(|run| run.begun_s).reduce(f64::min).unwrap();
@@ -193,11 +197,15 @@ fn run_timed(machines: &Machines, name: &str, command: &str) -> Run {
 }
 
 /// Returns when the last machine has answered with `text`, in seconds since 1970.
-fn wait_until_served(count: usize, port: u16, text: &str) -> f64 {
+///
+/// The old workers close the `idle` connections when they stop accepting new ones.
+fn wait_until_served(idle: Vec<TcpStream>, addresses: &[String], text: &str) -> f64 {
     let begun = Instant::now();
-    for number in 1..=count {
-        let address = format!("10.78.0.{number}:{port}");
-        while !get(&address).is_ok_and(|answer| answer.ends_with(text)) {
+    for stream in idle {
+        read_to_string(stream).unwrap();
+    }
+    for address in addresses {
+        while !request(address, "1.0").and_then(read_to_string).is_ok_and(|answer| answer.ends_with(text)) {
             assert!(begun.elapsed() < DEADLINE, "{address} does not serve {text}");
             thread::sleep(POLL_INTERVAL);
         }
@@ -205,13 +213,12 @@ fn wait_until_served(count: usize, port: u16, text: &str) -> f64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64()
 }
 
-fn get(address: &str) -> std::io::Result<String> {
+/// With version 1.1, nginx keeps the connection open after its answer.
+fn request(address: &str, http_version: &str) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(DEADLINE))?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    stream.write_all(format!("GET / HTTP/{http_version}\r\nHost: bench\r\n\r\n").as_bytes())?;
+    Ok(stream)
 }
 
 fn median(values: impl Iterator<Item = f64>) -> f64 {
