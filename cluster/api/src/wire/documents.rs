@@ -18,8 +18,8 @@ pub struct EffectiveDocument {
     pub file: String,
     /// The directories of the search path, most specific first.
     pub search_path: Vec<String>,
-    /// The merged document.
-    #[cfg_attr(feature = "schema", schema(value_type = Object))]
+    /// The merged document. For a file that is no document, this is its text.
+    #[cfg_attr(feature = "schema", schema(value_type = Value))]
     pub value: serde_json::Value,
     /// The origin of each value, by dotted key.
     pub origins: BTreeMap<String, Origin>,
