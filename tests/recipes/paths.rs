@@ -43,6 +43,12 @@ on_each_debian!(bad_sudoers_are_refused ignored_cron_files_are_refused unparsabl
 
 #[test]
 #[ignore = "release tier"]
+fn bad_lines_of_hosts_are_refused() {
+    play("bad_lines_of_hosts_are_refused", Debian::Bookworm, &["n1"]);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn guest_file_checks_and_reloads_its_program() {
     play("guest_file_checks_and_reloads_its_program", Debian::Bookworm, &["n1"]);
 }

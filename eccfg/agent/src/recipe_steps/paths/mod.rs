@@ -6,6 +6,7 @@
 mod cron;
 mod flaw;
 mod fstab;
+mod hosts;
 mod links;
 mod scripts;
 mod sshd;
@@ -28,7 +29,7 @@ const MOST_FLAWS_PER_FILE: usize = 3;
 type Check = fn(&Path) -> Vec<Flaw>;
 
 /// A check applies to its path, and to all files below it.
-const CHECKS: [(&str, Check); 14] = [
+const CHECKS: [(&str, Check); 15] = [
     (sudo::MAIN, sudo::check),
     (sudo::DIRECTORY, sudo::check),
     ("/etc/crontab", cron::check_table),
@@ -39,6 +40,7 @@ const CHECKS: [(&str, Check); 14] = [
     ("/etc/cron.monthly", cron::check_script),
     ("/etc/cron.yearly", cron::check_script),
     ("/etc/fstab", fstab::check),
+    ("/etc/hosts", hosts::check),
     (sshd::MAIN, sshd::check),
     ("/etc/ssh/sshd_config.d", sshd::check),
     ("/usr/local/bin", scripts::check),
