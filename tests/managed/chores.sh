@@ -310,6 +310,16 @@ people_get_groups_and_are_locked_out() {
   eventually 'finding not-in-force | grep "former is not in the listed group docker"'
   gpasswd --add former docker
 
+  # A key that was added by hand goes with a warning, and so does a person's last key. A replaced key gets none.
+  ssh-keygen -q -t ed25519 -N '' -C laptop -f ~/other
+  cat ~/other.pub >> ~former/.ssh/authorized_keys
+  former "'docker', 'adm'"
+  commit | has "former loses a key that the list lacks: \"$(cat ~/other.pub)\""
+  people "'ssh-users'" "former = { keys = ['$(cat ~/other.pub)'], groups = ['docker'] }"
+  commit > ~/printed; fails grep 'loses a key' ~/printed
+  people "'ssh-users'" "former = { groups = ['docker'] }"
+  commit | has 'former loses a key that the list lacks'
+
   # The account stays locked when its entry is deleted.
   people "'ssh-users'" 'former.absent = true'; commit
   people "'ssh-users'"; commit

@@ -42,7 +42,8 @@ fn takeover_remedy(failure: &NodeFailure, node: &str, reason: &str) -> Option<St
     // `eccfg adopt` commits no such file.
     if why.contains("/.ssh/authorized_keys") {
         return Some(format!(
-            "add the keys that should stay to the person's list; or save and replace them with {discard}"
+            "add the keys that should stay to the person's list, and `sudo = true` if the person has sudo; or save and \
+             replace the keys with {discard}"
         ));
     }
     let adopt = format!(

@@ -1,11 +1,12 @@
-//! The keys that an account has before a list names it.
+//! The keys that an account has, and that the list lacks.
 
 use std::collections::BTreeMap;
 
 use super::account::Account;
 use super::key::Key;
 use super::list::People;
-use super::read_record;
+use super::{Record, read_record};
+use crate::recipe_steps::machine::program::print;
 
 /// The files that an account's keys replace.
 const KEY_FILES: [&str; 2] = [".ssh/authorized_keys", ".ssh/authorized_keys2"];
@@ -30,6 +31,23 @@ pub(crate) fn displaced_keys(list: &[u8]) -> BTreeMap<String, Vec<String>> {
         }
     }
     displaced
+}
+
+/// Warns of the keys of listed people that were added by hand, and of a person's last keys. The update does not wait for
+/// a decision, because a key would then delay the departure of another person.
+pub(super) fn warn_of_lost_keys(people: &People, former: &People, record: &Record) {
+    for (name, person) in people.iter().filter(|(name, person)| record.contains_key(*name) && !person.absent) {
+        let Ok(Some(account)) = Account::find(name) else { continue };
+        let mut expected = person.keys.clone();
+        if let Some(before) = former.get(name).filter(|_| !person.keys.is_empty()) {
+            expected.extend_from_slice(&before.keys);
+        }
+        for present in KEY_FILES.iter().filter_map(|file| account.read_file(&account.expand(file))) {
+            for key in unlisted(&present, &expected) {
+                print(&format!("warning: {name} loses a key that the list lacks: {key}"));
+            }
+        }
+    }
 }
 
 /// Options stay on the machine: a forced command may have a password.

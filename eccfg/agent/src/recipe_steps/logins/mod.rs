@@ -62,17 +62,19 @@ pub(super) fn check(step: &Step) -> Result {
     if !people.values().any(Person::is_admin) {
         return fail("the lists leave no person with a key and sudo");
     }
-    warn_of_lost_sudo(&people)?;
+    let record = read_record()?;
+    let former = list::read(&before_update(Path::new(list::DIRECTORY))).unwrap_or_default();
+    warn_of_lost_sudo(&people, &record)?;
+    former_keys::warn_of_lost_keys(&people, &former, &record);
     if step.undoes.is_some() {
         return Ok(());
     }
-    warn_of_unknown(&people);
+    warn_of_unknown(&people, &former);
     fail_on(proof::new_refusals(&people))
 }
 
 /// A misspelt name locks no account. Only the update that lists it says so, because most machines may lack the account.
-fn warn_of_unknown(people: &People) {
-    let former = list::read(&before_update(Path::new(list::DIRECTORY))).unwrap_or_default();
+fn warn_of_unknown(people: &People, former: &People) {
     for (name, person) in people {
         if person.absent && !former.contains_key(name) && matches!(Account::find(name), Ok(None)) {
             print(&format!("warning: {name} is not locked out, because this machine has no such account"));
@@ -81,8 +83,7 @@ fn warn_of_unknown(people: &People) {
 }
 
 /// The check does this, so that `eccfg try` warns before the commit.
-fn warn_of_lost_sudo(people: &People) -> Result {
-    let record = read_record()?;
+fn warn_of_lost_sudo(people: &People, record: &Record) -> Result {
     for (name, person) in people {
         let is_listed = record.get(name).is_some_and(|given| !given.has_left);
         if is_listed || person.sudo || person.absent {
