@@ -31,6 +31,7 @@ impl Content {
         let Self::Secret { secret, at } = self else { return refusal };
         let mut finding = Finding::clone(at);
         finding.message = refusal.message;
-        finding.with_hint(format!("run `eccfg secret grant {}`, and name all services that use it", secret.name))
+        let command = format!("eccfg secret grant {} --service SERVICE --group GROUP", secret.name);
+        finding.with_hint(format!("run `{command}`, with all services that use it, and all their groups or nodes"))
     }
 }

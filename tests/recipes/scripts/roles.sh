@@ -25,6 +25,7 @@ password_follows_its_secret() {
   declares "${notes[@]}"; refuse 'services.toml:3:.*there is no secret notes-db'
   secret notes-db "$first" --service other --group all
   declares "${notes[@]}"; refuse 'services.toml:3:.*not granted to the service db'
+  said 'eccfg secret grant notes-db --service SERVICE --group GROUP'
   (cd ~/conf; eccfg secret grant notes-db "${grant[@]}")
 
   # The service needs no other file, and names are quoted.
@@ -101,7 +102,8 @@ existing_role_waits_for_consent() {
 
   # The same holds for a role without a password, and for an owner.
   sql 'create database own'
-  declares 'roles.same = { secret = "same" }' 'roles.postgres = { secret = "same" }' 'databases.own = { owner = "same" }'; accept
+  declares 'roles.same = { secret = "same" }' 'roles.postgres = { secret = "same" }' 'databases.own = { owner = "same" }'
+  warns 'the existing database own goes from postgres to same'
   as postgres same-value; as same same-value own 'create table pages ()'
   undo
   not as postgres same-value; not as same same-value own 'create table tags ()'

@@ -98,7 +98,10 @@ pub(super) fn apply(step: &Step, files: &BTreeSet<PathBuf>) -> Result {
     let mut former: Former = step.note(FORMER).read().unwrap_or_default();
     let mut statements = take_withdrawn(step, &mut former);
     for (path, declared) in read_all(files)? {
-        former.entry(path.to_owned()).or_insert_with(|| catalog.restoring_statement(&declared));
+        if !former.contains_key(path) {
+            catalog.warn_of_new_owner(&declared);
+            former.insert(path.to_owned(), catalog.restoring_statement(&declared));
+        }
         let difference = catalog.difference(&declared)?;
         statements.extend(difference.filter(|one| !one.overwrites || step.changes(path)).map(|one| one.statement));
     }
@@ -196,6 +199,17 @@ impl Catalog {
 
     fn database(&self, name: &str) -> Option<&Database> {
         self.databases.iter().find(|database| database.name == name)
+    }
+
+    /// The former owner keeps its tables, so it may notice the loss only at its next migration.
+    fn warn_of_new_owner(&self, declared: &Declared) {
+        if let Declared::Database { name, owner: Some(owner) } = declared
+            && let Some(former) = self.database(name).map(|database| &database.owner).filter(|former| *former != owner)
+        {
+            print(&format!(
+                "warning: the existing database {name} goes from {former} to {owner}; a revert gives it back"
+            ));
+        }
     }
 
     /// Returns the statement that sets what a declaration overwrites to its present value.
