@@ -269,11 +269,17 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
     let has_steps = raw.check.is_some() || raw.reload.is_some() || raw.verify.is_some();
     // A service that is only watched, or only has commands, needs no files.
     let works_without_files = raw.health.is_some() || raw.commands.is_some();
-    if paths.is_empty() && !has_files && !has_software && (has_steps || !works_without_files) {
-        declared_files::refuse_without_files(path, check);
-    }
-    if !has_steps && !works_without_files && !has_files && !has_software {
-        check.refuse(path, "a service needs at least one of install, check, reload, verify and health");
+    let does_nothing = !has_steps && !works_without_files && !has_files && !has_software;
+    if does_nothing && raw.packages.is_some() {
+        let message = "this service has no package left; delete it, or name the packages to uninstall in `removes`";
+        check.refuse(&path.key("packages"), message);
+    } else {
+        if paths.is_empty() && !has_files && !has_software && (has_steps || !works_without_files) {
+            declared_files::refuse_without_files(path, check);
+        }
+        if does_nothing {
+            check.refuse(path, "a service needs at least one of install, check, reload, verify and health");
+        }
     }
     for (key, argv) in [("check", &raw.check), ("reload", &raw.reload), ("verify", &raw.verify)] {
         check_argv(argv.as_deref(), &path.key(key), check);
