@@ -4,12 +4,13 @@ mod print;
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand, ValueEnum};
+use cluster_api::daemons::duravip::Simulation;
 use cluster_daemon::command_line::{self, Failure};
 use cluster_daemon::control;
 use cluster_daemon::http_server::MetricsOptions;
@@ -286,7 +287,29 @@ fn request(command: &Command) -> (&'static str, Value) {
     }
 }
 
+/// Asks before a drain takes an address down. If the simulation fails, the drain itself reports the reason.
+fn confirm_drain(node: &str) -> Result<(), Failure> {
+    let (name, args) = request(&Command::Simulate { without: node.to_owned() });
+    let Ok(reply) = runtime()?.block_on(control::call(PROGRAM, name, args)) else { return Ok(()) };
+    let Simulation { moves, .. } = read(reply)?;
+    let lost: Vec<&str> = moves.iter().filter(|one| one.to.is_none()).map(|one| one.address.as_str()).collect();
+    let Some(example) = lost.first() else { return Ok(()) };
+    let more = if lost.len() > 1 { format!(" and {} more", lost.len() - 1) } else { String::new() };
+    let _ = write!(std::io::stderr(), "No other node can serve {example}{more}. Drain {node} all the same? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        return Ok(());
+    }
+    Err(Failure::new(format!("{node} is not drained"))
+        .hint(format!("`duravip explain {example}` says why the others cannot serve it; one may still be drained")))
+}
+
 fn call_daemon(command: &Command, as_json: bool) -> Result<(), Failure> {
+    let has_person = !as_json && std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    if has_person && let Command::Drain { node } = command {
+        confirm_drain(node)?;
+    }
     let (name, args) = request(command);
     let reply = runtime()?.block_on(control::call(PROGRAM, name, args))?;
     let text = match command {
