@@ -91,7 +91,9 @@ fn compare_declared_command(count: usize) {
     let put = ["put", services.to_str().unwrap(), "default/services.toml"];
     eventually("the service is declared", || eccfg(&put).output().unwrap().status.success().then_some(()));
     let nodes: Vec<String> = (0..count).map(|number| format!("agent{number}")).collect();
-    let _agents: Vec<Program> = nodes.iter().map(|node| start_agent(&eccfg, node, &dir.path().join(node))).collect();
+    // Each enrolment is a commit, which every running agent would have to follow.
+    let mut agents: Vec<Command> = nodes.iter().map(|node| enroll(&eccfg, node, &dir.path().join(node))).collect();
+    let _running: Vec<Program> = agents.iter_mut().map(Program::start).collect();
 
     let run = ["run", "idle", "true", "--all", "--json"];
     eventually("all agents run the command", || {
@@ -110,8 +112,8 @@ fn compare_declared_command(count: usize) {
     println!("its target                            {:>7.0} ms", 2.0 * broadcast_ms + processes_ms);
 }
 
-/// Enrolls a node that has all its files in `dir`, and starts its agent.
-fn start_agent(eccfg: &impl Fn(&[&str]) -> Command, node: &str, dir: &Path) -> Program {
+/// Enrolls a node that has all its files in `dir`. Returns the command of its agent.
+fn enroll(eccfg: &impl Fn(&[&str]) -> Command, node: &str, dir: &Path) -> Command {
     let on_node = |arguments: &[&str]| {
         let mut command = eccfg(arguments);
         command.env("ECCLUSTER_CONFIG", dir.join("etc")).env("ECCLUSTER_RUN", dir.join("run"));
@@ -120,8 +122,8 @@ fn start_agent(eccfg: &impl Fn(&[&str]) -> Command, node: &str, dir: &Path) -> P
     let token = ok(&mut eccfg(&["node", "token", "--client", "--node", node]));
     ok(&mut on_node(&["node", "enroll", "--managed", "--token", token.trim(), "--node", node]));
     let mut agent = on_node(&["agent"]);
-    agent.stderr(Stdio::null());
-    Program::start(agent.arg("--wc").arg(dir.join("conf")).arg("--data").arg(dir.join("data")))
+    agent.stderr(Stdio::null()).arg("--wc").arg(dir.join("conf")).arg("--data").arg(dir.join("data"));
+    agent
 }
 
 fn run_true(count: usize) {
