@@ -69,21 +69,24 @@ fn move_says_what_has_moved_where() {
     for node in ["n1", "n3"] {
         assert!(!said(&format!("drain {node}")).contains("warning"));
     }
-    let on_terminal = |answer: &str| {
-        let command = format!("{} duravip drain n2", lab::binary());
+    let on_terminal = |option: &str, answer: &str| {
+        let command = format!("{} duravip drain n2 {option}", lab::binary());
         let mut script = Command::new("sh");
         script.args(["-c", r#"echo "$0" | script --quiet --return --command "$1" /dev/null"#, answer, &command]);
         script.env("ECCLUSTER_RUN", lab.file("n3", "run")).output().unwrap()
     };
     lab.wait_settled();
-    let declined = on_terminal("");
+    let declined = on_terminal("", "");
     let screen = String::from_utf8_lossy(&declined.stdout);
     assert!(screen.contains("No other node can serve 10.77.1.1 and 1 more. Drain n2 all the same?"), "{screen}");
     assert_eq!(declined.status.code(), Some(1));
     assert_eq!(lab.json("n3", "show").unwrap()["vips"][0]["owner"], "n2");
-    assert!(String::from_utf8_lossy(&on_terminal("y").stdout).contains("no other member may own 10.77.1.1"));
-    assert!(lab.duravip("n3", "undrain n2").status.success());
-    wait_for_state(&lab, "n2", "safe");
+    for (option, answer) in [("", "y"), ("--yes", "")] {
+        let screen = String::from_utf8(on_terminal(option, answer).stdout).unwrap();
+        assert!(screen.contains("no other member may own 10.77.1.1"), "{screen}");
+        assert!(lab.duravip("n3", "undrain n2").status.success());
+        wait_for_state(&lab, "n2", "safe");
+    }
 
     assert!(said("drain n2").contains("warning: no other member may own 10.77.1.1"));
 }

@@ -314,7 +314,7 @@ people_get_groups_and_are_locked_out() {
   ssh-keygen -q -t ed25519 -N '' -C laptop -f ~/other
   cat ~/other.pub >> ~former/.ssh/authorized_keys
   former "'docker', 'adm'"
-  commit | has "former loses a key that the list lacks: \"$(cat ~/other.pub)\""
+  commit | has "former loses a key that the list lacks: ssh-ed25519 …$(tail -c 20 ~/other.pub)"
   people "'ssh-users'" "former = { keys = ['$(cat ~/other.pub)'], groups = ['docker'] }"
   commit > ~/printed; fails grep 'loses a key' ~/printed
   people "'ssh-users'" "former = { groups = ['docker'] }"

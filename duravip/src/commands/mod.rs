@@ -80,6 +80,9 @@ enum Command {
     Drain {
         /// The node
         node: String,
+        /// Does not ask on a terminal if no other node can serve an address
+        #[arg(long)]
+        yes: bool,
     },
     /// Lets a drained node own addresses again
     Undrain {
@@ -273,7 +276,7 @@ fn request(command: &Command) -> (&'static str, Value) {
         Command::Move { address, node, .. } => admin("move", address, node),
         Command::Unpin { address } => admin("unpin", address, ""),
         Command::Take { address } => admin("take", address, ""),
-        Command::Drain { node } => admin("drain", "", node),
+        Command::Drain { node, .. } => admin("drain", "", node),
         Command::Undrain { node } => admin("undrain", "", node),
         Command::Rebalance => admin("rebalance", "", ""),
         Command::Announce { .. } => admin("announce", "", ""),
@@ -306,8 +309,11 @@ fn confirm_drain(node: &str) -> Result<(), Failure> {
 }
 
 fn call_daemon(command: &Command, as_json: bool) -> Result<(), Failure> {
-    let has_person = !as_json && std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-    if has_person && let Command::Drain { node } = command {
+    let has_person = !as_json
+        && std::io::stdin().is_terminal()
+        && std::io::stdout().is_terminal()
+        && std::io::stderr().is_terminal();
+    if has_person && let Command::Drain { node, yes: false } = command {
         confirm_drain(node)?;
     }
     let (name, args) = request(command);

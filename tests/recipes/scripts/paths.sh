@@ -90,10 +90,10 @@ ignored_cron_files_are_refused() {
 bad_lines_of_hosts_are_refused() {
   printf '192.0.2.80 printer\n192.0.2.81 old\n192.0.2.82 old\n' >> /etc/hosts
   printf '[service.base.edits]\nhosts = { path = "/etc/hosts", block = "hosts" }\n' >> services.toml
-  printf '192.0.2.99 nas # printer\r\n2001:db8::99 nas\nfe80::1%%lo0 link\n' > hosts; accept_quietly
+  printf '192.0.2.99 nas # printer\r\n2001:db8::99 nas\nfe80::1%%lo0 nas\n' > hosts; accept_quietly
   echo 'nas2 192.0.2.97' >> hosts; refuse '/etc/hosts:[0-9]*: this line does not begin with an IP address'
   echo '192.0.2.999 nas3' >> hosts; refuse 'does not begin with an IP address'
-  echo '192.0.2.98 Printer' >> hosts; warns 'an earlier line gives Printer the address 192.0.2.80'
+  echo '192.0.2.98 Printer' >> hosts; warns 'most programs use 192.0.2.80 for Printer'
   not said 192.0.2.81
 }
 

@@ -57,7 +57,7 @@ password_follows_its_secret() {
 
   # A change by hand is a finding, and another update leaves it alone.
   sql "alter role notes password 'by-hand'"; sql 'alter database notes owner to postgres'
-  declares "${notes[@]}" 'databases.more = {}'; accept
+  declares "${notes[@]}" 'databases.more = {}'; accept; not said 'existing database'
   as notes by-hand more
   eventually prints 'the role notes does not have the password of its secret' eccfg doctor
   eventually prints 'the database notes belongs to postgres, and not to notes; .*`eccfg recipe-step postgresql roles db`' eccfg doctor

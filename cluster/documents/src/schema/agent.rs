@@ -271,8 +271,7 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
     let works_without_files = raw.health.is_some() || raw.commands.is_some();
     let does_nothing = !has_steps && !works_without_files && !has_files && !has_software;
     if does_nothing && raw.packages.is_some() {
-        let message = "this service has no package left; delete it, or name the packages to uninstall in `removes`";
-        check.refuse(&path.key("packages"), message);
+        declared_files::refuse_without_packages(path, check);
     } else {
         if paths.is_empty() && !has_files && !has_software && (has_steps || !works_without_files) {
             declared_files::refuse_without_files(path, check);

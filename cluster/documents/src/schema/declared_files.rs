@@ -165,6 +165,15 @@ pub(super) fn refuse_without_files(service: &KeyPath, check: &mut Checker<'_>) {
     check.findings.push(finding);
 }
 
+/// Refuses a service whose last package has left its list.
+pub(super) fn refuse_without_packages(service: &KeyPath, check: &mut Checker<'_>) {
+    let finding = check.effective.finding(&service.key("packages"), "this service has no package left");
+    check.findings.push(finding.with_hint(
+        "name the packages to uninstall in `removes`, or delete the service; to undo its last edit or link, write \
+         edits = {}",
+    ));
+}
+
 fn written_keys(table: &KeyPath, check: &Checker<'_>) -> Vec<String> {
     match check.effective.get(table).map(|item| &item.value) {
         Some(Value::Table(table)) => table.entries.keys().cloned().collect(),

@@ -10,6 +10,7 @@ use crate::recipe_steps::machine::program::print;
 
 /// The files that an account's keys replace.
 const KEY_FILES: [&str; 2] = [".ssh/authorized_keys", ".ssh/authorized_keys2"];
+const SHOWN_KEY_CHARS: usize = 12;
 
 /// Returns the public keys that this list would remove from accounts which no list has named before, by file. The check
 /// refuses a list that cannot be read.
@@ -43,8 +44,10 @@ pub(super) fn warn_of_lost_keys(people: &People, former: &People, record: &Recor
             expected.extend_from_slice(&before.keys);
         }
         for present in KEY_FILES.iter().filter_map(|file| account.read_file(&account.expand(file))) {
-            for key in unlisted(&present, &expected) {
-                print(&format!("warning: {name} loses a key that the list lacks: {key}"));
+            for (_, key, comment) in unlisted_lines(&present, &expected) {
+                // A whole RSA key is too long for a warning.
+                let end = key.base64.get(key.base64.len().saturating_sub(SHOWN_KEY_CHARS)..).unwrap_or_default();
+                print(&format!("warning: {name} loses a key that the list lacks: {} …{end}{comment}", key.kind));
             }
         }
     }
@@ -52,6 +55,19 @@ pub(super) fn warn_of_lost_keys(people: &People, former: &People, record: &Recor
 
 /// Options stay on the machine: a forced command may have a password.
 fn unlisted(present: &str, listed: &[String]) -> Vec<String> {
+    let describe = |(line, key, comment): (&str, Key<'_>, &str)| {
+        if line.starts_with(key.kind) {
+            format!("\"{} {}{comment}\"", key.kind, key.base64)
+        } else {
+            // Not ready for pasting, which would drop the key's restrictions.
+            format!("the whole line with the options for {}{comment}", key.base64)
+        }
+    };
+    unlisted_lines(present, listed).into_iter().map(describe).collect()
+}
+
+/// Returns each line with its key and its comment.
+fn unlisted_lines<'a>(present: &'a str, listed: &[String]) -> Vec<(&'a str, Key<'a>, &'a str)> {
     let mut lost = Vec::new();
     for line in present.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
         let key = Key::parse(line);
@@ -62,12 +78,7 @@ fn unlisted(present: &str, listed: &[String]) -> Vec<String> {
             other_start == Some(start.trim())
         };
         if key.base64.starts_with("AAAA") && !listed.iter().any(is_same) {
-            if line.starts_with(key.kind) {
-                lost.push(format!("\"{} {}{comment}\"", key.kind, key.base64));
-            } else {
-                // Not ready for pasting, which would drop the key's restrictions.
-                lost.push(format!("the whole line with the options for {}{comment}", key.base64));
-            }
+            lost.push((line, key, comment));
         }
     }
     lost

@@ -12,9 +12,8 @@ pub(super) fn check(file: &Path) -> Vec<Flaw> {
     let mut first_addresses = BTreeMap::new();
     for (number, line) in (1..).zip(files::text(file).lines()) {
         let mut fields = line.split('#').next().unwrap_or_default().split_whitespace();
-        let Some(written) = fields.next() else { continue };
-        // Files from other systems have lines such as `fe80::1%lo0 localhost`.
-        let written = written.split('%').next().unwrap_or_default();
+        // Files from other systems have lines such as `fe80::1%lo0 localhost`, which do no harm.
+        let Some(written) = fields.next().filter(|written| !written.contains('%')) else { continue };
         let Ok(address) = written.parse::<IpAddr>() else {
             let message = "this line does not begin with an IP address, so it is ignored";
             flaws.push(Flaw::error(file, message).in_line(number));
@@ -23,7 +22,7 @@ pub(super) fn check(file: &Path) -> Vec<Flaw> {
         for name in fields {
             let first = *first_addresses.entry((name.to_ascii_lowercase(), address.is_ipv4())).or_insert(address);
             if first != address {
-                let message = format!("an earlier line gives {name} the address {first}, which comes first");
+                let message = format!("most programs use {first} for {name}, because an earlier line says so");
                 flaws.push(Flaw::warning(file, message).in_line(number));
             }
         }

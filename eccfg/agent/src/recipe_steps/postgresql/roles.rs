@@ -98,9 +98,9 @@ pub(super) fn apply(step: &Step, files: &BTreeSet<PathBuf>) -> Result {
     let mut former: Former = step.note(FORMER).read().unwrap_or_default();
     let mut statements = take_withdrawn(step, &mut former);
     for (path, declared) in read_all(files)? {
-        if !former.contains_key(path) {
+        former.entry(path.to_owned()).or_insert_with(|| catalog.restoring_statement(&declared));
+        if step.changes(path) && step.undoes.is_none() {
             catalog.warn_of_new_owner(&declared);
-            former.insert(path.to_owned(), catalog.restoring_statement(&declared));
         }
         let difference = catalog.difference(&declared)?;
         statements.extend(difference.filter(|one| !one.overwrites || step.changes(path)).map(|one| one.statement));
@@ -206,9 +206,7 @@ impl Catalog {
         if let Declared::Database { name, owner: Some(owner) } = declared
             && let Some(former) = self.database(name).map(|database| &database.owner).filter(|former| *former != owner)
         {
-            print(&format!(
-                "warning: the existing database {name} goes from {former} to {owner}; a revert gives it back"
-            ));
+            print(&format!("warning: the existing database {name} goes from {former} to {owner}"));
         }
     }
 
