@@ -18,6 +18,7 @@ pub struct FollowedTarget {
     pub received_ms: u64,
     /// The revisions that were confirmed since, by repository. A confirmation changes no serial.
     #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(value_type = BTreeMap<String, Vec<u64>>))]
     pub confirmed: BTreeMap<String, BTreeSet<u64>>,
 }
 
