@@ -95,6 +95,8 @@ impl Agent {
             return self.ledger.conclude(&target, ReportState::Failed, Failure { message, steps, stated });
         };
         let is_transient = pursuit.is_transient();
+        // No held service is tried again by itself.
+        self.memory.retry_pause.take_if(|_| !is_transient);
         self.ledger.record.rejected =
             Some(RejectedTarget { repos: accepted.revisions.clone(), is_transient, left_at: accepted.tree().clone() });
         let (state, failure) = pursuit.account(&accepted, steps);

@@ -46,8 +46,9 @@ impl World {
         require(b.planned().is_none() || machine.role == Some(b.role), Promise::Plan, how)?;
 
         let d = self.part_in(&accepted, "d");
-        self.check_removal("junk", d.is_declared, false)?;
-        self.check_removal("spam", self.part_in(&accepted, "c").removes_spam, self.history.has_forgotten_spam())?;
+        self.check_removal("d", "junk", d.is_declared, false)?;
+        let removes_spam = self.part_in(&accepted, "c").removes_spam;
+        self.check_removal("c", "spam", removes_spam, self.history.has_forgotten_spam())?;
         let old = machine.unit("old");
         require(!machine.unit("extra").is_enabled && machine.is_member == d.is_declared, Promise::Plan, how)?;
         if d.planned().is_some() {
@@ -58,7 +59,7 @@ impl World {
         }
     }
 
-    fn check_removal(&self, package: &str, is_named: bool, may_stay_away: bool) -> Checked {
+    fn check_removal(&self, service: &str, package: &str, is_named: bool, may_stay_away: bool) -> Checked {
         let footprint = &self.agent.ledger.footprint;
         let how = || format!("{package}: {:?}\n{:?}\n{footprint:?}", self.agent.ledger.accepted(), self.machine);
         let is_installed = self.machine.packages.contains(package);
@@ -66,7 +67,9 @@ impl World {
         if is_named {
             // A revert that fails leaves the package that it has brought back.
             let is_restored = footprint.removed.get(package).is_some_and(|known| known.intent == Intent::Restore);
-            return require((!is_installed && !unit.is_running) || is_restored, Promise::Plan, how);
+            // A way back removes no package. The service's next update does.
+            let awaits_update = self.has_ever_gone_back && self.agent.ledger.accepted().held.contains_key(service);
+            return require((!is_installed && !unit.is_running) || is_restored || awaits_update, Promise::Plan, how);
         }
         let is_back = is_installed && unit.is_running && unit.is_enabled;
         require((is_back || may_stay_away) && !self.machine.copies.contains(package), Promise::Revert, how)

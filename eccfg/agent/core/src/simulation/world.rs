@@ -36,6 +36,7 @@ pub(super) struct World {
     pub(super) unhealthy: Vec<Text>,
     /// The node has taken a change back by itself, and has not had a target since.
     pub(super) has_gone_back: bool,
+    pub(super) has_ever_gone_back: bool,
     newest: Option<Followed>,
     now: Now,
     failing: Option<&'static str>,
@@ -63,6 +64,7 @@ impl World {
             costly: Vec::new(),
             unhealthy: Vec::new(),
             has_gone_back: false,
+            has_ever_gone_back: false,
             newest: None,
             now: Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH },
             failing: None,
@@ -164,7 +166,9 @@ impl World {
         }
         let before = self.agent.ledger.accepted();
         let has_crashed = self.attempt(false, crashes);
-        while let Some(pause) = self.agent.pause(self.now.instant).filter(|pause| !pause.is_zero()) {
+        for retries in 0.. {
+            let Some(pause) = self.agent.pause(self.now.instant).filter(|pause| !pause.is_zero()) else { break };
+            require(retries < STEPS, Promise::Completed, || format!("the retries do not end: {:?}", self.report))?;
             self.pass(pause);
             self.agent.retry_blocked();
             self.attempt(false, 0);
@@ -198,6 +202,7 @@ impl World {
             self.attempt(promise == Promise::WayBack, usize::from(promise == Promise::WayBack));
             self.unhealthy.extend(self.failing.take().and(text));
             self.has_gone_back = true;
+            self.has_ever_gone_back = true;
             let loaded = self.machine.unit(service).loaded;
             require(loaded != text, promise, || format!("{service} has {loaded:?} instead of {before:?}"))?;
         }

@@ -78,7 +78,10 @@ fn record_and_save(cx: &mut Context<'_>, service: &str, mut leaving: BTreeSet<St
     for name in &leaving {
         let package = cx.ledger.footprint.removed.entry(name.clone()).or_default();
         service.clone_into(&mut package.service);
-        package.intent = Intent::Remove;
+        // If this update fails too, the next one has to know that the package is back.
+        if package.intent != Intent::Restore {
+            package.intent = Intent::Remove;
+        }
 
         let service = service.to_owned();
         let save = Step::of(&service, PackageWork::SaveCopy(name.clone()));
@@ -118,7 +121,11 @@ pub(super) fn remove(cx: &mut Context<'_>) -> Vec<Step> {
             let step = Step::of(&service, PackageWork::UnitsOf(name.clone()));
             steps.push(step.then(move |cx, units: Vec<UnitState>| stop_units(cx, &name, units)));
         }
-        let removal = packages::within_installation(&service, PackageWork::Remove(names), |_, _| Vec::new());
+        let removal = packages::within_installation(&service, PackageWork::Remove(names.clone()), move |cx, _| {
+            let removed = cx.ledger.footprint.removed.iter_mut().filter(|(name, _)| names.contains(name));
+            removed.for_each(|(_, package)| package.intent = Intent::Remove);
+            Vec::new()
+        });
         steps.extend(packages::installation(&service, removal));
     }
     steps

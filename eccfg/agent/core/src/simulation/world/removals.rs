@@ -74,6 +74,20 @@ fn only_a_passed_check_lets_a_package_go() {
 }
 
 #[test]
+fn package_of_a_failed_revert_leaves_after_another_failure() {
+    let mut world = World::in_use();
+    world.commit_removal(true, None);
+    assert_eq!(world.spam(), (false, false));
+    let file = Some(Text { id: world.history.head() + 1, flaw: Some(Flaw::FailsCheck) });
+    world.record(&[("c", Part { removes_spam: false, file, ..world.newest_part("c") })], Some(1));
+    assert!(world.spam().0);
+    world.commit_removal(true, Some(Flaw::FailsCheck));
+    assert!(world.spam().0);
+    world.commit_removal(true, None);
+    assert_eq!(world.spam(), (false, false));
+}
+
+#[test]
 fn deleted_entry_brings_no_package_back() {
     let mut world = World::in_use();
     for removes_spam in [true, false] {
