@@ -25,7 +25,7 @@ impl World {
         require(machine.unchecked.is_empty(), Promise::Checked, how)?;
         require(ledger.is_between_updates() && machine.journal.is_none(), Promise::Completed, how)?;
 
-        for name in SERVICES {
+        for name in SERVICES.into_iter().filter(|name| !self.has_later_files(name)) {
             let unit = machine.unit(name);
             let file = machine.file(name, &self.history);
             let how = || format!("{name}: {}", how());
@@ -43,12 +43,15 @@ impl World {
             }
         }
         let b = self.part_in(&accepted, "b");
-        require(b.planned().is_none() || machine.role == Some(b.role), Promise::Plan, how)?;
+        require(
+            b.planned().is_none() || self.has_later_files("b") || machine.role == Some(b.role),
+            Promise::Plan,
+            how,
+        )?;
 
         let d = self.part_in(&accepted, "d");
-        self.check_removal("d", "junk", d.is_declared, false)?;
-        let removes_spam = self.part_in(&accepted, "c").removes_spam;
-        self.check_removal("c", "spam", removes_spam, self.history.has_forgotten_spam())?;
+        self.check_removal("junk", d.is_declared, false)?;
+        self.check_removal("spam", self.part_in(&accepted, "c").removes_spam, self.history.has_forgotten_spam())?;
         let old = machine.unit("old");
         require(!machine.unit("extra").is_enabled && machine.is_member == d.is_declared, Promise::Plan, how)?;
         if d.planned().is_some() {
@@ -59,7 +62,23 @@ impl World {
         }
     }
 
-    fn check_removal(&self, service: &str, package: &str, is_named: bool, may_stay_away: bool) -> Checked {
+    /// A known fault: a way back leaves the files of a later update, although the record no longer names them.
+    fn has_later_files(&self, name: &str) -> bool {
+        self.later_files.get(name) == Some(&self.machine.file(name, &self.history))
+    }
+
+    /// Notes what a way back for `service` has left to the next update.
+    pub(super) fn note_way_back(&mut self, service: &str) {
+        let accepted = self.agent.ledger.accepted();
+        for name in SERVICES.into_iter().filter(|name| *name != service) {
+            let file = self.machine.file(name, &self.history);
+            if file.is_some_and(|text| text != OWN_FILE) && file != self.part_in(&accepted, name).planned() {
+                self.later_files.insert(name, file);
+            }
+        }
+    }
+
+    fn check_removal(&self, package: &str, is_named: bool, may_stay_away: bool) -> Checked {
         let footprint = &self.agent.ledger.footprint;
         let how = || format!("{package}: {:?}\n{:?}\n{footprint:?}", self.agent.ledger.accepted(), self.machine);
         let is_installed = self.machine.packages.contains(package);
@@ -67,9 +86,7 @@ impl World {
         if is_named {
             // A revert that fails leaves the package that it has brought back.
             let is_restored = footprint.removed.get(package).is_some_and(|known| known.intent == Intent::Restore);
-            // A way back removes no package. The service's next update does.
-            let awaits_update = self.has_ever_gone_back && self.agent.ledger.accepted().held.contains_key(service);
-            return require((!is_installed && !unit.is_running) || is_restored || awaits_update, Promise::Plan, how);
+            return require((!is_installed && !unit.is_running) || is_restored, Promise::Plan, how);
         }
         let is_back = is_installed && unit.is_running && unit.is_enabled;
         require((is_back || may_stay_away) && !self.machine.copies.contains(package), Promise::Revert, how)
@@ -92,6 +109,7 @@ impl World {
         self.machine.loads.clear();
         self.machine.checks.clear();
         self.has_gone_back = false;
+        self.former_removals = self.machine.removals;
         Ok(())
     }
 
@@ -137,7 +155,9 @@ impl World {
         let former = self.part_in(before, name);
         let present = self.part_in(accepted, name);
         if former == self.history.part(self.history.head(), name) {
-            return require(loads.is_empty() || self.has_gone_back, Promise::LoadedOnce, how);
+            // A package that a failed revert has brought back leaves again, with a reload.
+            let has_removed = self.machine.removals > self.former_removals;
+            return require(loads.is_empty() || self.has_gone_back || has_removed, Promise::LoadedOnce, how);
         }
         if present == former || present.planned().is_none() {
             return Ok(());

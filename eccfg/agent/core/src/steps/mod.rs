@@ -197,6 +197,7 @@ const RETURN: &[Phase] = &[
     sources::place,
     removed::reinstall_leaving,
     packages::install,
+    removed::note_returned,
     prerequisites::provide_accounts,
     plans::compare,
     directories::restore,

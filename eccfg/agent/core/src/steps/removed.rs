@@ -175,6 +175,26 @@ pub(super) fn reinstall_leaving(cx: &mut Context<'_>) -> Vec<Step> {
     packages::installation(&service, Step::of(&service, work).on_any_answer(go_on_without))
 }
 
+/// A return removes no package. It records those that its plan names again, so that the next update removes them.
+pub(super) fn note_returned(cx: &mut Context<'_>) -> Vec<Step> {
+    let named_before = cx.run.from.removed_packages();
+    let mut steps = Vec::new();
+    for service in cx.run.to.managed() {
+        for name in service.prerequisites.removes.iter().filter(|name| !named_before.contains(*name)) {
+            let step = Step::of(&service.name, PackageWork::Lacking(vec![name.clone()]));
+            let (service, name) = (service.name.clone(), name.clone());
+            steps.push(step.found(move |cx, lacking: Vec<LackingPackage>| {
+                if lacking.is_empty() {
+                    let package = cx.ledger.footprint.removed.entry(name).or_default();
+                    package.service = service;
+                    package.intent = Intent::Restore;
+                }
+            }));
+        }
+    }
+    steps
+}
+
 fn intent_of(cx: &Context<'_>, former: &Service, package: &str) -> Intent {
     let is_undone = cx.run.course() == Course::Rollback || packages::is_reverted(cx, &former.name);
     let is_retired = former.retires && cx.run.to.get(&former.name).is_none();
