@@ -25,6 +25,8 @@ const ROUNDS: usize = 7;
 const IDLE: Duration = Duration::from_secs(95);
 /// Each is a process.
 const REAL_AGENTS: usize = 300;
+/// Each new agent commits its facts, and all others follow that commit on the same cores.
+const SETTLING: Duration = Duration::from_secs(900);
 const SERVICES: &str = "[service.idle]\ninstall = []\ncommands.true.run = ['true']\n";
 
 fn main() {
@@ -96,11 +98,15 @@ fn compare_declared_command(count: usize) {
     let _running: Vec<Program> = agents.iter_mut().map(Program::start).collect();
 
     let run = ["run", "idle", "true", "--all", "--json"];
-    eventually("all agents run the command", || {
+    let is_ready = || {
         let output = eccfg(&run).output().unwrap();
-        let answers = String::from_utf8_lossy(&output.stdout).matches("\"ok\"").count();
-        (output.status.success() && answers == count).then_some(())
-    });
+        output.status.success() && String::from_utf8_lossy(&output.stdout).matches("\"ok\"").count() == count
+    };
+    let begun = Instant::now();
+    while !is_ready() {
+        assert!(begun.elapsed() < SETTLING, "not all agents run the command");
+        std::thread::sleep(Duration::from_secs(10));
+    }
 
     let broadcast_ms = median_ms(|| drop(ok(&mut eccfg(&["broadcast", "version"]))));
     let run_ms = median_ms(|| drop(ok(&mut eccfg(&run))));
