@@ -31,7 +31,7 @@ edit_is_applied_rolled_back_and_dropped() {
   eventually "holds conf 'LEVEL=2 other foreign'"
 
   fails base '' | has 'to undo its last edit or link, write edits = {}'
-  fails base 'packages = []' | has 'name the packages to uninstall in `removes`'
+  fails put default/services.toml '[service.tools]\npackages = []\ninstall = []' | has 'name the packages to uninstall in `removes`'
   base 'edits = {}' --wait
   holds conf 'LEVEL=0 other foreign'
 }
