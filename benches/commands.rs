@@ -93,7 +93,7 @@ fn compare_declared_command(count: usize) {
     let put = ["put", services.to_str().unwrap(), "default/services.toml"];
     eventually("the service is declared", || eccfg(&put).output().unwrap().status.success().then_some(()));
     let nodes: Vec<String> = (0..count).map(|number| format!("agent{number}")).collect();
-    // Each enrolment is a commit, which every running agent would have to follow.
+    // Agents that are still settling would slow the enrolments down.
     let mut agents: Vec<Command> = nodes.iter().map(|node| enroll(&eccfg, node, &dir.path().join(node))).collect();
     let _running: Vec<Program> = agents.iter_mut().map(Program::start).collect();
 
