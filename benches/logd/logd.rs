@@ -17,15 +17,10 @@ const WINDOW: u64 = 20_000;
 /// The node and the manager, with their addresses.
 const NODES: [(&str, &str); 2] = [("n1", "127.88.0.1"), ("m1", "127.88.0.2")];
 
-/// The binary under test. `$ECCLUSTER_BIN` names another build for comparisons.
-fn eccluster() -> PathBuf {
-    std::env::var_os("ECCLUSTER_BIN").map_or_else(|| env!("CARGO_BIN_EXE_eccluster").into(), PathBuf::from)
-}
-
 fn start(dir: &Path, node: &str, address: &str) -> Child {
     std::fs::create_dir_all(dir.join(node)).unwrap();
     let log = std::fs::File::create(dir.join(node).join("log")).unwrap();
-    Command::new(eccluster())
+    Command::new(lab::binary())
         .env("ECCLUSTER_RUN", dir.join(node).join("run"))
         .args(["logd", "run", "--identity", "/nonexistent", "--node", node, "--conf"])
         .arg(dir.join("conf"))

@@ -5,7 +5,6 @@ mod ansible;
 mod common;
 mod content;
 mod control;
-mod follow_example;
 mod former_paths;
 mod gate;
 mod hostile;

@@ -84,7 +84,9 @@ fn follower_applies_refuses_and_restarts() {
     daemon.terminate();
 }
 
+/// Only `tests/run` names `eccluster` to the tests of this crate, so a plain `cargo test` has to skip this one.
 #[test]
+#[ignore = "system tier"]
 fn sender_counts_over_socket_and_datagrams() {
     let dir = tempfile::tempdir().unwrap();
     write(&dir.path().join("conf/default/cidr.toml"), "[as_logger]\nseries_include_default = \"all\"\n");

@@ -12,12 +12,7 @@ pub fn memory_dir() -> TempDir {
 
 /// The directory for what tests share, and what the next run finds again.
 pub fn kept_dir() -> PathBuf {
-    let dir = profile_dir().with_file_name("tmp");
+    let dir = tiers::checkout().join("target/tmp");
     std::fs::create_dir_all(&dir).unwrap();
     dir
-}
-
-/// The directory of this build's programs. Cargo puts tests and benchmarks into its `deps`.
-pub(crate) fn profile_dir() -> PathBuf {
-    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
 }

@@ -1,17 +1,18 @@
 //! Starts the program under test and other programs, without the settings of the developer's machine.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::LazyLock;
 
-use crate::dirs::profile_dir;
-
 /// The path of the program under test. `ECCLUSTER_BIN` can name another build, such as an optimised one.
+///
+/// Cargo names the program to the tests and benchmarks of the crate `eccluster`, and `tests/run` names it to all tests.
 pub fn binary() -> &'static str {
     static PATH: LazyLock<String> = LazyLock::new(|| {
-        let path = tiers::setting("ECCLUSTER_BIN").unwrap_or_else(|| profile_dir().join("eccluster"));
+        let path = tiers::setting("ECCLUSTER_BIN").or_else(|| tiers::setting("CARGO_BIN_EXE_eccluster"));
+        let path: PathBuf = path.expect("nothing names the program under test; run this test with `tests/run`");
         let found = path.canonicalize();
-        let found = found.unwrap_or_else(|error| panic!("{}: {error}; `tests/run` builds it", path.display()));
+        let found = found.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         found.into_os_string().into_string().unwrap()
     });
     &PATH

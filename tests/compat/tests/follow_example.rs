@@ -14,11 +14,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-/// Cargo builds examples into a sibling of the test executable's directory.
-fn example() -> std::path::PathBuf {
-    let test = std::env::current_exe().unwrap();
-    test.parent().unwrap().parent().unwrap().join("examples/follow")
-}
+const EXAMPLE: &str = env!("CARGO_BIN_EXE_example-follow");
 
 struct Running(Child);
 
@@ -34,7 +30,7 @@ fn start(dir: &Path) -> Running {
 }
 
 fn start_with_log(dir: &Path, log: Stdio) -> Running {
-    let child = Command::new(example())
+    let child = Command::new(EXAMPLE)
         .args(["--node", "n1", "--conf"])
         .arg(dir.join("conf"))
         .arg("--data")
@@ -115,10 +111,6 @@ async fn daemon_works_while_its_log_is_blocked() {
 
 #[tokio::test]
 async fn example_applies_configurations_and_stops_on_sigterm() {
-    assert!(
-        example().exists(),
-        "no example: `cargo test` without --test builds it, or `cargo build -p cluster --examples`"
-    );
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let document = dir.join("conf/default/greeter.toml");
@@ -138,7 +130,7 @@ async fn example_applies_configurations_and_stops_on_sigterm() {
     assert!(metrics.as_str().unwrap().contains("greeter_greetings_total"));
 
     // A second process with the same data directory fails with the pid of the first.
-    let second = Command::new(example())
+    let second = Command::new(EXAMPLE)
         .args(["--node", "n1", "--conf", "/nonexistent", "--data"])
         .arg(dir.join("data"))
         .arg("--identity")
