@@ -31,7 +31,7 @@ jobs:
       - name: Lints, the quick tier and the system tier
         run: |
           docker run --rm --init --privileged --volume "$PWD:/checkout" --volume /tmp --workdir /checkout \
-            --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" rust:1.95-bookworm \
+            --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" rust:1.100-bookworm \
             sh -ec 'chown -R root: . && rustup component add clippy rustfmt && .ci/run'
 
   dependencies:
