@@ -324,7 +324,9 @@ fn quoted(quote: char, characters: &mut impl Iterator<Item = char>) -> String {
     let mut text = String::new();
     while let Some(c) = characters.next().filter(|c| *c != quote) {
         let escaped = if c == '\\' { characters.next() } else { None };
-        text.extend(Some(c).filter(|_| escaped != Some(quote)));
+        if escaped != Some(quote) {
+            text.push(c);
+        }
         text.extend(escaped);
     }
     text

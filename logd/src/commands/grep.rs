@@ -58,7 +58,7 @@ impl Grep {
         let logs = self.patterns.logs();
         let archive = self.select.archive(&logs, &self.manager, login).await?;
         let mut output = Output::new(self.format.for_archive(&archive, json)?);
-        output.format.highlight = Some(matcher.regex().clone()).filter(|_| !matcher.is_inverted());
+        output.format.highlight = (!matcher.is_inverted()).then(|| matcher.regex().clone());
         output.format.log = logs.len() > 1;
         let has_context = !self.count && !self.only_matching && !self.quiet && self.max_count != Some(0);
         let of = |lines: Option<usize>| if has_context { lines.unwrap_or(self.context) } else { 0 };

@@ -112,7 +112,7 @@ impl Start {
                 "the last entry that was read is not in the systemd journal any more: reading what is there"
             );
         }
-        Ok(Self { cursor: Some(cursor).filter(|_| is_there), read })
+        Ok(Self { cursor: is_there.then_some(cursor), read })
     }
 
     /// True for an old entry that a new log finds in the journal. Its losses are from before the log existed.

@@ -40,25 +40,19 @@ impl Encoding {
             return memchr::memchr(b'\n', bytes).map(|end| (end, end + 1));
         }
         let newline = if self == Self::Utf16Le { [b'\n', 0] } else { [0, b'\n'] };
-        let unit = bytes.chunks_exact(2).position(|unit| unit == newline)?;
+        let unit = bytes.as_chunks().0.iter().position(|unit| *unit == newline)?;
         Some((2 * unit, 2 * unit + 2))
     }
 
     /// The text of a line, without the carriage return of Windows.
     fn decode(self, line: &[u8]) -> Cow<'_, [u8]> {
-        let unit = |pair: &[u8]| match self {
-            Self::Utf16Be => u16::from_be_bytes([pair[0], pair[1]]),
-            _ => u16::from_le_bytes([pair[0], pair[1]]),
+        let whole_units = line.as_chunks::<2>().0.as_flattened();
+        let text = match self {
+            Self::Utf8 => return Cow::Borrowed(line.trim_suffix(b"\r")),
+            Self::Utf16Le => String::from_utf16le_lossy(whole_units),
+            Self::Utf16Be => String::from_utf16be_lossy(whole_units),
         };
-        match self {
-            Self::Utf8 => Cow::Borrowed(line.strip_suffix(b"\r").unwrap_or(line)),
-            _ => {
-                let text: String = char::decode_utf16(line.chunks_exact(2).map(unit))
-                    .map(|char| char.unwrap_or(char::REPLACEMENT_CHARACTER))
-                    .collect();
-                Cow::Owned(text.strip_suffix('\r').unwrap_or(&text).as_bytes().to_vec())
-            }
-        }
+        Cow::Owned(text.trim_suffix('\r').into())
     }
 }
 

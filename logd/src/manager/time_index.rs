@@ -88,10 +88,15 @@ pub(super) fn parse(entry: &[u8]) -> (u64, u64) {
     (number(0), number(8))
 }
 
+/// Parses the whole entries among these bytes.
+pub(super) fn parse_all(bytes: &[u8]) -> impl Iterator<Item = (u64, u64)> {
+    bytes.as_chunks::<{ ENTRY_BYTES as usize }>().0.iter().map(|entry| parse(entry))
+}
+
 /// All entries of a file's index, sorted by offset; empty if it has none.
 pub fn read(path: &Path) -> Vec<(u64, u64)> {
     let bytes = std::fs::read(index_path(path)).unwrap_or_default();
-    bytes.chunks_exact(ENTRY_BYTES as usize).map(parse).collect()
+    parse_all(&bytes).collect()
 }
 
 /// True if the first line of a file has a time. It has none if logd only appended to the file of another program.

@@ -295,7 +295,9 @@ impl Manifest {
             let base = if flags & 1 != 0 { Some(from.leaf()?) } else { None };
             let on_disk = if flags & 2 != 0 {
                 let stat = from.stat()?;
-                let oid = Some(from.oid()?).filter(|_| flags & 4 != 0);
+                // The record has room for an id whether or not it is known.
+                let stored = from.oid()?;
+                let oid = (flags & 4 != 0).then_some(stored);
                 Some(DiskFile { stat, oid, shared: flags & 8 != 0 })
             } else {
                 None

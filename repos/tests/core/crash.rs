@@ -21,7 +21,7 @@ fn child() {
     let (path, tip) = (std::env::var(CHILD).unwrap(), std::env::var(TIP).unwrap());
     let store = Store::open(Path::new(&path)).unwrap();
     let mut tip: Option<Oid> = tip.parse().ok();
-    for n in 0.. {
+    for n in 0..i64::MAX {
         let mut draft = Draft::new(&store).unwrap();
         let base = tip.map_or(Oid::EMPTY_TREE, |tip| draft.tree_of(tip).unwrap());
         let tree = draft.apply(base, &[put(&format!("d{}/f", n % 4), format!("{tip:?} {n}\n").repeat(20))]).unwrap();

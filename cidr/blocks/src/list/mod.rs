@@ -93,7 +93,7 @@ pub fn parse(content: &[u8]) -> Parsed {
 
 fn decode(content: &[u8]) -> Cow<'_, str> {
     let wide = |bytes: &[u8], from: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| from([pair[0], pair[1]])).collect();
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(from).collect();
         Cow::Owned(String::from_utf16_lossy(&units))
     };
     match content {

@@ -98,17 +98,16 @@ fn count(window: &mut impl EventSink, section: &Section<'_>) -> Result<u64, Coun
         let mut events_v4 = [(0, 1); EVENTS_PER_CALL];
         for chunk in section.addresses.chunks(EVENTS_PER_CALL * 4) {
             let number = chunk.len() / 4;
-            for (event, bytes) in events_v4.iter_mut().zip(chunk.chunks_exact(4)) {
-                event.0 = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
+            for (event, bytes) in events_v4.iter_mut().zip(chunk.as_chunks().0) {
+                event.0 = u32::from_be_bytes(*bytes);
             }
             window.add_v4(id, &events_v4[..number]).map_err(|(_, refusal)| refusal)?;
         }
         return Ok(events);
     }
-    let mut amounts = section.amounts.chunks_exact(4);
+    let mut amounts = section.amounts.as_chunks().0.iter();
     for bytes in section.addresses.chunks_exact(width) {
-        let amount =
-            amounts.next().map_or(1, |bytes| i32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]).into());
+        let amount = amounts.next().map_or(1, |bytes| i32::from_le_bytes(*bytes).into());
         window.add(id, address(bytes), amount)?;
     }
     Ok(events)

@@ -390,7 +390,7 @@ impl<'a> Parser<'a> {
         }
         self.require("to")?;
         let span = self.span();
-        let begin = Some(start_of(from)).filter(|_| !matches!(from, Moment::Ago(_)));
+        let begin = if matches!(from, Moment::Ago(_)) { None } else { Some(start_of(from)) };
         let to = match self.calendar_time("", begin) {
             Some(time) => Moment::At(time.end),
             None => self.moment()?,

@@ -209,7 +209,7 @@ impl Printer {
             return Ok(self.print_placeholder(versions, None));
         }
         let mut hash = Sha256::new_with_prefix(expression);
-        for pair in arguments.chunks_exact(2).skip(1) {
+        for pair in arguments.as_chunks::<2>().0.iter().skip(1) {
             let (name, value) = (text(pair, 0), &pair[1]);
             if value.is_undefined() && !name.is_empty() {
                 return Err(error(&format!("{name} is undefined")));

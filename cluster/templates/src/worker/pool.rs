@@ -81,7 +81,9 @@ impl Session {
             match worker.run(files, task, limits) {
                 Ok(result) => {
                     // No later template runs in memory that has held a secret.
-                    loan.0 = Some(worker).filter(|_| !matches!(task.work, Work::Reveal(..)));
+                    if !matches!(task.work, Work::Reveal(..)) {
+                        loan.0 = Some(worker);
+                    }
                     return Ok(result);
                 }
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {

@@ -360,7 +360,7 @@ fn child_that_commits_until_it_is_killed() {
         options.limits.segment_bytes = 64 << 10;
         let core = Core::open(options).await.unwrap();
         core.wait_ready(Duration::from_secs(20)).await.unwrap();
-        for number in 0.. {
+        for number in 0..u64::MAX {
             let mut request = request(1, vec![put(&format!("default/{}/{number}", std::process::id()), "x")]);
             let global = RepoChange { base: RevisionSpec::Number(1), changes: vec![put("n", &number.to_string())] };
             let base = core.repos().head(&name("global")).unwrap().revision;

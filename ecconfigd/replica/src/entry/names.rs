@@ -72,11 +72,13 @@ macro_rules! name {
 
 name!(
     /// The name of a repository: `global`, or that of a subcluster.
-    RepoName, b"-_"
+    RepoName,
+    b"-_"
 );
 name!(
     /// The name of a node, which may be a host name with its domain.
-    NodeName, b"-_."
+    NodeName,
+    b"-_."
 );
 
 impl RepoName {

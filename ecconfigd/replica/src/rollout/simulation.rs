@@ -175,7 +175,7 @@ impl World {
     fn observed(&self) -> Observed {
         let see = |(name, node): (&NodeName, &Node)| {
             let mut reported = testing::Node::of(node.health);
-            reported.unheard_s = if node.is_on { Some(0) } else { Some(31).filter(|_| !self.is_early) };
+            reported.unheard_s = if node.is_on { Some(0) } else { (!self.is_early).then_some(31) };
             reported.report.runs.clear();
             let progress = &mut reported.report.progress;
             progress.serial = node.serial;

@@ -135,7 +135,7 @@ impl Timeline {
             Origin::Index { index, .. } => index.table.blocks.get(start as usize).and_then(|block| index.times(block)),
             Origin::Entries(file) => {
                 let entries = read_at(file, start * ENTRY_BYTES, ((end - start) * ENTRY_BYTES) as usize).ok();
-                entries.map(|entries| entries.chunks_exact(ENTRY_BYTES as usize).map(time_index::parse).collect())
+                entries.map(|entries| time_index::parse_all(&entries).collect())
             }
             Origin::FileTime => None,
         };
@@ -178,7 +178,7 @@ fn spans_of_entries(file: &File) -> Vec<Span> {
     let (mut reader, mut spans, mut number) = (BufReader::with_capacity(64 << 10, file), Vec::<Span>::new(), 0);
     // A file that is being written may end within an entry.
     while let Some(entries) = reader.fill_buf().ok().filter(|entries| !entries.is_empty()) {
-        for (offset, time_us) in entries.chunks_exact(ENTRY_BYTES as usize).map(time_index::parse) {
+        for (offset, time_us) in time_index::parse_all(entries) {
             match spans.last_mut() {
                 Some(span) if offset.saturating_sub(span.text.start) < SPAN_BYTES => {
                     (span.earliest_us, span.latest_us) = (span.earliest_us.min(time_us), span.latest_us.max(time_us));

@@ -86,7 +86,7 @@ pub(super) fn filter_of(tokens: impl Iterator<Item = u64>, buckets: usize, probe
         let start = bucket_of(token, buckets as u64) as usize * BUCKET_BYTES;
         bits_of(token, probes).for_each(|(byte, mask)| filter[start + byte] |= mask);
     }
-    for bucket in filter.chunks_exact_mut(BUCKET_BYTES) {
+    for bucket in filter.as_chunks_mut::<BUCKET_BYTES>().0 {
         let (bits, sum) = bucket.split_at_mut(BITS_BYTES);
         sum.copy_from_slice(&crc32c::crc32c(bits).to_le_bytes());
     }

@@ -193,7 +193,7 @@ impl World {
         self.record(&[(service, Part { file: text, ..self.newest_part(service) })], None);
         let mut timers = Timers::default();
         if promise == Promise::WayBack {
-            let remaining_ms = Some(CONFIRMATION.as_secs() * 1000).filter(|_| self.broken != Some(promise));
+            let remaining_ms = (self.broken != Some(promise)).then_some(CONFIRMATION.as_secs() * 1000);
             timers.unconfirmed.push(Unconfirmed { repo: REPO.into(), revision, remaining_ms });
         } else {
             timers.in_rings = self.broken != Some(promise);
@@ -204,7 +204,7 @@ impl World {
         if self.machine.unit(service).loaded == text {
             self.story.push(format!("the node has to take r{revision} back: {promise:?}"));
             self.pass(CONFIRMATION + GRACE);
-            self.failing = Some(service).filter(|_| promise == Promise::Canary);
+            self.failing = (promise == Promise::Canary).then_some(service);
             self.attempt(promise == Promise::WayBack, usize::from(promise == Promise::WayBack));
             self.unhealthy.extend(self.failing.take().and(text));
             self.has_gone_back = true;

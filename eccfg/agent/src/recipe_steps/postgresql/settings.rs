@@ -220,25 +220,24 @@ impl Settings {
         let running = self.running.get(name);
         let needs_restart = running.is_some_and(|running| running.needs_restart);
         let last = self.last_line(name)?;
-        let cause;
-        let problem;
-        let remedy;
-        if running.is_some_and(|running| running.is_argument && self.differs(line, &running.value, cluster)) {
-            cause = Cause::Overridden;
-            problem = "the server's command line overrides it".to_owned();
-            remedy = format!("remove that option, and run `systemctl restart {}`", cluster.unit);
+        let is_argument =
+            running.is_some_and(|running| running.is_argument && self.differs(line, &running.value, cluster));
+        let (cause, problem, remedy) = if is_argument {
+            let remedy = format!("remove that option, and run `systemctl restart {}`", cluster.unit);
+            (Cause::Overridden, "the server's command line overrides it".to_owned(), remedy)
         } else if self.differs(line, &last.value, cluster) {
             let verb = if needs_restart { "restart" } else { "reload" };
-            cause = Cause::Overridden;
-            problem = format!("{}:{} overrides it", last.file.display(), last.number);
-            remedy = format!("{}, and run `systemctl {verb} {}`", last.removal(), cluster.unit);
+            let problem = format!("{}:{} overrides it", last.file.display(), last.number);
+            let remedy = format!("{}, and run `systemctl {verb} {}`", last.removal(), cluster.unit);
+            (Cause::Overridden, problem, remedy)
+        } else if needs_restart {
+            return None;
         } else {
             // `check` cannot test the settings of extensions, nor those that need the catalog. The latter may be valid in
             // another database than `postgres`.
-            cause = if name.contains('.') { Cause::Refused } else { Cause::NotLoaded };
-            problem = line.error.clone().filter(|_| !needs_restart)?;
-            remedy = "correct that line".to_owned();
-        }
+            let cause = if name.contains('.') { Cause::Refused } else { Cause::NotLoaded };
+            (cause, line.error.clone()?, "correct that line".to_owned())
+        };
         Some(Discrepancy {
             cause,
             subject: format!("{} {name}", cluster.name),
