@@ -1,6 +1,7 @@
 //! Every command, option and abbreviation of a release keeps its meaning.
 //!
-//! `compat/released/COMMIT/options` has a line for each command of that release, with all of its options.
+//! `compat/released/COMMIT/options` has a line for each command of that release, with all of its options. From the
+//! sixth release on, only a program's own line has the options that all of its commands share.
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command};
@@ -32,6 +33,13 @@ fn find<'a>(command: &'a Command, option: &str) -> Option<&'a Arg> {
     })
 }
 
+/// The listed options that all commands of a program share.
+fn common_options<'a>(program: &Command, name: &str, listed: &'a str) -> Vec<&'a str> {
+    let start = format!("{name}: ");
+    let options = listed.lines().find_map(|line| line.strip_prefix(start.as_str())).unwrap();
+    options.split(' ').filter(|option| find(program, option).is_some_and(Arg::is_global_set)).collect()
+}
+
 /// The abbreviations of an option that fit no other one of the same release.
 fn abbreviations<'a>(command: &Command, option: &'a str, options: &[&str]) -> Vec<&'a str> {
     let is_other = |other: &&&str| find(command, other).map(Arg::get_id) != find(command, option).map(Arg::get_id);
@@ -56,8 +64,12 @@ fn check(release: Release) {
     let listed = std::fs::read_to_string(release.recorded().join("options")).unwrap();
     let (mut broken, mut tried) = (Vec::new(), 0);
     for (name, options) in listed.lines().map(|line| line.split_once(": ").unwrap()) {
-        let (path, options): (Vec<&str>, Vec<&str>) = (name.split(' ').collect(), options.split(' ').collect());
+        let path: Vec<&str> = name.split(' ').collect();
         let mut program = program(path[0]);
+        let mut options: Vec<&str> = options.split(' ').collect();
+        options.extend(common_options(&program, path[0], &listed));
+        options.sort_unstable();
+        options.dedup();
         let Some(command) = path[1..].iter().try_fold(&program, |command, name| command.find_subcommand(name)).cloned()
         else {
             broken.push(format!("`{name}` is gone"));
@@ -103,4 +115,9 @@ fn options_of_fourth_release_keep_their_meaning() {
 #[test]
 fn options_of_fifth_release_keep_their_meaning() {
     check(released::FIFTH);
+}
+
+#[test]
+fn options_of_sixth_release_keep_their_meaning() {
+    check(released::SIXTH);
 }

@@ -90,6 +90,23 @@ fn servers_are_upgraded_from_fifth_release_and_back() {
     upgrade(&Former::Program(released::FIFTH.program()), released::FIFTH.cluster_version);
 }
 
+/// This build has the same cluster version as that release, so the way back stays open. With the next version, this test
+/// can call [`upgrade`].
+#[test]
+#[ignore = "release tier"]
+fn servers_are_upgraded_from_sixth_release_and_back() {
+    let former = Former::Program(released::SIXTH.program());
+    let mut lab = Lab::former_cluster(3, &former);
+    lab.eccfg_ok(&["cluster", "version", "--hold"]);
+    let load = Load::start(&lab, 2);
+    for program in [None, Some(&former), None] {
+        for name in ["n1", "n2", "n3"] {
+            lab.install(name, program);
+        }
+    }
+    load.verify(&lab);
+}
+
 /// This build changes one voter in a single step, and the releases do it by a joint consensus.
 #[test]
 #[ignore = "release tier"]

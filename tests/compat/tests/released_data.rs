@@ -157,10 +157,19 @@ fn data_of_fourth_release_give_same_answers() {
 
 /// Also continues a pool, a login through a provider, a paused rollout, and a node that waits with a file of its own.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn data_of_fifth_release_give_same_answers() {
     needs(&[Tool("apt-get"), Tool("useradd")]);
     check_answers(released::FIFTH, &[binary().as_ref()]);
+}
+
+/// Also completes an interrupted installation, starts a restored server, undoes edits, links and a release, and uses an
+/// invitation.
+#[test]
+#[ignore = "system tier"]
+fn data_of_sixth_release_give_same_answers() {
+    needs(&[Tool("apt-get"), Tool("useradd")]);
+    check_answers(released::SIXTH, &[binary().as_ref()]);
 }
 
 /// The scripts mount over `/tmp`, where a checkout with its programs may be.
@@ -204,6 +213,13 @@ fn fourth_release_opens_its_data_again() {
 fn fifth_release_opens_its_data_again() {
     needs(&[Tool("apt-get"), Tool("useradd")]);
     check_answers(released::FIFTH, &[binary().as_ref(), &released::FIFTH.program()]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn sixth_release_opens_its_data_again() {
+    needs(&[Tool("apt-get"), Tool("useradd")]);
+    check_answers(released::SIXTH, &[binary().as_ref(), &released::SIXTH.program()]);
 }
 
 #[test]

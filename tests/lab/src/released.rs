@@ -17,7 +17,8 @@ pub const SECOND: Release = Release { commit: "f418dec9", cluster_version: 2 };
 pub const THIRD: Release = Release { commit: "69845c69", cluster_version: 3 };
 pub const FOURTH: Release = Release { commit: "a4b17069", cluster_version: 4 };
 pub const FIFTH: Release = Release { commit: "6fb209cc", cluster_version: 5 };
-pub const ALL: [Release; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
+pub const SIXTH: Release = Release { commit: "a406114b", cluster_version: 6 };
+pub const ALL: [Release; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
 
 impl Release {
     /// The directory with the data that it wrote, and with its answers and options.
