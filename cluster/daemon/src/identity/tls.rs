@@ -27,6 +27,7 @@ const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 const MAX_NAMED_CAS: usize = 8;
 
 /// The cryptography provider, which is passed explicitly: the process-wide default is not installed.
+#[expect(deprecated, reason = "docs/internals/decisions/dependencies.md says why TLS uses ring")]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
