@@ -281,9 +281,7 @@ impl Reader {
 
     /// True if the object came with the pack of this reader's quarantine, or is in its draft.
     pub fn is_received(&self, id: Oid) -> bool {
-        let exists = |odb: &gix::odb::HandleArc| Ok(gix::objs::Exists::exists(odb, id.as_ref()));
-        self.new_objects.borrow().get(id).is_some()
-            || self.received.as_ref().is_some_and(|odb| self.guarded(id, || exists(odb)).unwrap_or(false))
+        self.new_objects.borrow().get(id).is_some() || self.received.as_ref().is_some_and(|odb| self.exists_in(odb, id))
     }
 
     fn odb(&self) -> &gix::odb::HandleArc {
@@ -294,9 +292,28 @@ impl Reader {
         if self.memtable.header(id).is_some() {
             return true;
         }
-        let exists = |odb: &gix::odb::HandleArc| Ok(gix::objs::Exists::exists(odb, id.as_ref()));
         let odbs = self.received.iter().chain([self.odb()]);
-        odbs.into_iter().any(|odb| self.guarded(id, || exists(odb)).unwrap_or(false))
+        odbs.into_iter().any(|odb| self.exists_in(odb, id))
+    }
+
+    /// An object that cannot be looked up counts as missing.
+    fn exists_in(&self, odb: &gix::odb::HandleArc, id: Oid) -> bool {
+        self.guarded(id, || gix::objs::Exists::exists(odb, id.as_ref()).map_err(odb_error(id))).unwrap_or(false)
+    }
+
+    /// Runs a search for an object. An object that no readable index has is missing, so that callers fetch it again.
+    ///
+    /// gix fails such a search instead, as long as any index is unreadable. A power loss can leave one behind.
+    fn search<T>(
+        &self,
+        odb: &gix::odb::HandleArc,
+        id: Oid,
+        work: impl FnOnce() -> Result<Option<T>>,
+    ) -> Result<Option<T>> {
+        match self.guarded(id, work) {
+            Err(Error::Odb { .. }) if !self.exists_in(odb, id) => Ok(None),
+            found => found,
+        }
     }
 
     /// Calls gix's object database. It maps files that may be corrupt, so a panic in it becomes an error of
@@ -311,7 +328,7 @@ impl Reader {
 
     /// Finds an object in a database and checks it against its id.
     fn find_in(&self, odb: &gix::odb::HandleArc, id: Oid, buffer: &mut Vec<u8>) -> Result<Option<ObjectKind>> {
-        self.guarded(id, || {
+        self.search(odb, id, || {
             let found = Find::try_find(odb, id.as_ref(), buffer).map_err(odb_error(id))?;
             let Some(kind) = found.map(|data| data.kind) else { return Ok(None) };
             let name = gix::objs::compute_hash(gix::hash::Kind::Sha1, kind, buffer).map_err(odb_error(id))?;
@@ -417,7 +434,7 @@ impl Reader {
         }
         for odb in self.received.iter().chain([self.odb()]) {
             let header = || gix::odb::Header::try_header(odb, id.as_ref()).map_err(odb_error(id));
-            if let Some(header) = self.guarded(id, header)? {
+            if let Some(header) = self.search(odb, id, header)? {
                 return Ok(Some((header.kind().into(), header.size())));
             }
         }

@@ -334,7 +334,7 @@ impl Store {
 /// Opens gix's object database over an object directory, for at most `slots` packs.
 pub(crate) fn open_odb(objects: &Path, slots: u16) -> std::io::Result<gix::odb::Store> {
     let options = gix::odb::store::init::Options {
-        slots: gix::odb::store::init::Slots::Given(slots),
+        slots: gix::odb::store::init::Slots::Limit(slots),
         ..gix::odb::store::init::Options::default()
     };
     gix::odb::Store::at_opts(objects.to_owned(), gix::hash::Kind::Sha1, &mut std::iter::empty(), options)

@@ -64,3 +64,21 @@ fn split_at_line<'a>(text: &'a str, marker: &str) -> Option<(&'a str, &'a str)> 
     }
     None
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BASE: &str = "a\nb\nc\n";
+
+    #[test]
+    fn changes_of_adjacent_lines_conflict() {
+        let conflict = Chunk::Conflict { ours: "A\nb\n".into(), theirs: "a\nB\n".into() };
+        assert!(merge(BASE, "A\nb\nc\n", "a\nB\nc\n").contains(&conflict));
+    }
+
+    #[test]
+    fn equal_and_separate_changes_merge() {
+        assert_eq!(merge(BASE, "A\nb\nc\n", "A\nb\nC\n"), [Chunk::Merged("A\nb\nC\n".into())]);
+    }
+}

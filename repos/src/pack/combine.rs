@@ -64,6 +64,18 @@ struct OpenSource {
     data: data::File<gix_pack::MMap>,
 }
 
+impl OpenSource {
+    fn ids(&self) -> impl Iterator<Item = Oid> {
+        (0..self.index.num_objects()).map(|at| self.index.oid_at_index(at).into())
+    }
+
+    fn entries(&self) -> impl Iterator<Item = Result<index::Entry>> {
+        let checked =
+            |(id, entry): (Oid, Result<_, _>)| entry.map_err(|_| damaged(self, id, "the index lacks its offset"));
+        self.ids().zip(self.index.iter()).map(checked)
+    }
+}
+
 /// Writes one pack with all objects of `sources` except `dropped` as `<stem>.pack` and `<stem>.idx`. Older sources
 /// should come first, because bases are looked up among the objects written so far.
 ///
@@ -77,8 +89,7 @@ pub(crate) fn combine(
     let opened = sources.iter().map(open).collect::<Result<Vec<_>>>()?;
     let mut output: HashMap<Oid, u32> = HashMap::new();
     for source in &opened {
-        let ids = source.index.iter().map(|entry| Oid::from(entry.oid));
-        output.extend(ids.filter(|id| !dropped.contains(id)).map(|id| (id, 0)));
+        output.extend(source.ids().filter(|id| !dropped.contains(id)).map(|id| (id, 0)));
     }
     let pack_path = stem.with_extension("pack");
     let objects = output.len() as u32;
@@ -114,7 +125,7 @@ pub(crate) fn combine(
 pub(crate) fn object_ids(sources: &[Source]) -> Result<HashSet<Oid>> {
     let mut ids = HashSet::new();
     for source in sources {
-        ids.extend(open(source)?.index.iter().map(|entry| Oid::from(entry.oid)));
+        ids.extend(open(source)?.ids());
     }
     Ok(ids)
 }
@@ -128,7 +139,8 @@ pub(crate) fn delta_candidates(sources: &[Source]) -> Result<HashSet<Oid>> {
     let mut ids = object_ids(sources)?;
     let Some(first) = sources.first() else { return Ok(ids) };
     let first = open(first)?;
-    for entry in first.index.iter() {
+    for entry in first.entries() {
+        let entry = entry?;
         let raw = first.data.entry_slice(entry.pack_offset..first.data.data_len() as u64);
         let is_whole = raw.and_then(kind_of).is_some();
         if !is_whole {
@@ -163,8 +175,11 @@ struct Combiner<'a, W: Write> {
 
 impl<W: Write> Combiner<'_, W> {
     fn copy_entries(&mut self, source: &OpenSource) -> Result<()> {
-        let mut order: Vec<(u64, Oid, Option<u32>)> =
-            source.index.iter().map(|entry| (entry.pack_offset, Oid::from(entry.oid), entry.crc32)).collect();
+        let mut order = Vec::with_capacity(source.index.num_objects() as usize);
+        for entry in source.entries() {
+            let entry = entry?;
+            order.push((entry.pack_offset, Oid::from(entry.oid), entry.crc32));
+        }
         order.sort_unstable();
         let data_end = source.data.data_len() as u64 - TRAILER_BYTES as u64;
         let mut buffer = Vec::new();

@@ -3,7 +3,6 @@
 //! Most of a response is copied from the packs as it is, deltas included. Opening them takes longer than
 //! answering a small request, so they stay open until they are removed.
 
-use std::cmp::Ordering;
 use std::ffi::OsString;
 use std::ops::Range;
 use std::path::Path;
@@ -59,8 +58,8 @@ impl OpenPacks {
             return None;
         }
         let known = |name: &OsString| self.packs.iter().find(|pack| pack.name == *name).cloned();
-        // A pack that cannot be opened was removed by a concurrent repack. Its objects are read through the
-        // store.
+        // A pack that cannot be opened is corrupt, or was removed by a concurrent repack. Its objects are read
+        // through the store.
         let open = |name: &OsString| known(name).or_else(|| OpenPack::open(directory, name).map(Arc::new));
         let mut packs: Vec<Arc<OpenPack>> = names.iter().filter_map(open).collect();
         packs.sort_by(|a, b| a.modified.cmp(&b.modified).then_with(|| a.name.cmp(&b.name)));
@@ -83,7 +82,7 @@ impl OpenPacks {
     pub(crate) fn find(&self, id: Oid) -> Option<Location> {
         (0u32..).zip(&self.packs).find_map(|(number, pack)| {
             let at = pack.index.lookup(gix::ObjectId::from(id))?;
-            Some((number, pack.index.pack_offset_at_index(at)))
+            Some((number, pack.index.pack_offset_at_index(at).ok()?))
         })
     }
 
@@ -168,7 +167,7 @@ impl Prefix {
     /// The offset of an object among these entries.
     pub(crate) fn find(&self, id: Oid) -> Option<u64> {
         let at = self.pack.index.lookup(gix::ObjectId::from(id))?;
-        Some(self.pack.index.pack_offset_at_index(at)).filter(|offset| *offset < self.end)
+        self.pack.index.pack_offset_at_index(at).ok().filter(|offset| *offset < self.end)
     }
 
     /// The whole file, if it has exactly this many objects.
@@ -191,7 +190,9 @@ impl OpenPack {
         let (index, data) = map_files(&path)?;
         let modified = std::fs::metadata(path.with_extension("pack")).and_then(|meta| meta.modified()).ok()?;
         let mut by_offset: Vec<u32> = (0..index.num_objects()).collect();
-        by_offset.sort_unstable_by_key(|at| index.pack_offset_at_index(*at));
+        let offsets: Vec<u64> =
+            by_offset.iter().map(|at| index.pack_offset_at_index(*at).ok()).collect::<Option<_>>()?;
+        by_offset.sort_unstable_by_key(|at| offsets[*at as usize]);
         Some(OpenPack { name: name.clone(), modified, index, data, by_offset: by_offset.into() })
     }
 
@@ -205,7 +206,7 @@ impl OpenPack {
 
     /// The offset of the entry with this rank.
     fn offset(&self, rank: usize) -> Option<u64> {
-        self.by_offset.get(rank).map(|at| self.index.pack_offset_at_index(*at))
+        self.index.pack_offset_at_index(*self.by_offset.get(rank)?).ok()
     }
 
     /// Whether an entry is a delta on an object that it names by its id.
@@ -224,7 +225,6 @@ impl OpenPack {
 
     /// The number of entries before the one at this offset.
     fn rank(&self, offset: u64) -> Option<usize> {
-        let compare = |at: &u32| -> Ordering { self.index.pack_offset_at_index(*at).cmp(&offset) };
-        self.by_offset.binary_search_by(compare).ok()
+        self.by_offset.binary_search_by_key(&Some(offset), |at| self.index.pack_offset_at_index(*at).ok()).ok()
     }
 }

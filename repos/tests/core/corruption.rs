@@ -1,10 +1,11 @@
 //! Corruption on disk is detected, never yields wrong content, and never ends the process.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use repos::{ObjectKind, Oid, RepackOptions, Store};
+use repos::{Error, ObjectKind, Oid, RepackOptions, Store};
 
 use crate::core::support::{Repo, put};
 
@@ -76,6 +77,42 @@ fn flipped_bits_are_detected() {
         write(path, &intact);
     }
     assert_eq!(Store::open(repo.store.path()).unwrap().check_packs(&mut |_| true).unwrap(), []);
+}
+
+#[test]
+fn index_without_an_offset_fails_the_repack() {
+    let (repo, tip, objects) = repacked();
+    let (_, index) = files(&repo);
+    let tip = repo.commit(&[tip], 4, &[put("c", "4")]);
+    repo.store.sync().unwrap();
+    // The offsets stand before two checksums. A high bit refers to a table of large offsets, which this index lacks.
+    let mut bytes = fs::read(&index).unwrap();
+    let first_offset = bytes.len() - 2 * 20 - 4 * objects.len();
+    bytes[first_offset] |= 0x80;
+    write(&index, &bytes);
+
+    let store = Store::open(repo.store.path()).unwrap();
+    let error = store.repack(&RepackOptions { min_packs: 2, factor: 1000 }, &[tip]).unwrap_err();
+    assert!(error.to_string().contains("the index lacks its offset"), "{error}");
+    assert_eq!(store.packs().unwrap().len(), 2);
+}
+
+#[test]
+fn truncated_index_is_replaced_in_open_store() {
+    let (repo, tip, _) = repacked();
+    let (pack, index) = files(&repo);
+    let intact = fs::read(pack).unwrap();
+    write(&index, &fs::read(&index).unwrap()[..500]);
+
+    let store = Store::open(repo.store.path()).unwrap();
+    let reader = store.reader().unwrap();
+    assert_matches!(reader.object(tip, u64::MAX), Err(Error::Missing { .. }));
+    assert_eq!(reader.header(tip).unwrap(), None);
+    assert!(store.damaged_reads() > 0);
+    assert_eq!(reader.object(Oid::EMPTY_TREE, u64::MAX).unwrap().kind, ObjectKind::Tree);
+    store.install_pack(&intact).unwrap();
+    assert_eq!(store.verify(&[tip]).unwrap(), []);
+    assert_eq!(store.reader().unwrap().header("ab".repeat(20).parse().unwrap()).unwrap(), None);
 }
 
 #[test]
