@@ -16,8 +16,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use notify::event::{AccessKind, AccessMode, ModifyKind};
-use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher as _};
+use notify::event::ModifyKind;
+use notify::{Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -158,7 +158,9 @@ fn arm(dir: &Path, files: &'static [&'static str]) -> Result<Armed, WatchError> 
             let _ = sender.try_send(());
         }
     };
-    let config = notify::Config::default().with_follow_symlinks(false);
+    // Reads are left out. `ACCESS_CLOSE` is the end of a write.
+    let kinds = if files.is_empty() { EventKindMask::CORE } else { EventKindMask::CORE | EventKindMask::ACCESS_CLOSE };
+    let config = notify::Config::default().with_follow_symlinks(false).with_event_kinds(kinds);
     let mut watcher = RecommendedWatcher::new(handler, config).map_err(failed(dir))?;
     watcher.watch(&parent, RecursiveMode::NonRecursive).map_err(failed(&parent))?;
     let mut count = 0;
@@ -180,17 +182,16 @@ fn arm(dir: &Path, files: &'static [&'static str]) -> Result<Armed, WatchError> 
     Ok(Armed { _watcher: watcher, changes })
 }
 
-/// True for relevant changes. Reads are ignored, and in the parent all entries except for the directory
-/// itself.
+/// True for relevant changes. In the parent, all entries except for the directory itself are ignored.
 fn is_relevant(event: &Event, (parent, name): &(PathBuf, Option<PathBuf>), files: &[&str]) -> bool {
     if event.paths.is_empty() {
-        return !matches!(event.kind, EventKind::Access(_));
+        return true;
     }
     event.paths.iter().any(|path| {
         if path.parent() == Some(parent) {
-            path.file_name().map(Path::new) == name.as_deref() && !matches!(event.kind, EventKind::Access(_))
+            path.file_name().map(Path::new) == name.as_deref()
         } else if files.is_empty() {
-            !matches!(event.kind, EventKind::Access(_))
+            true
         } else {
             files.iter().any(|file| path.file_name() == Some(OsStr::new(file))) && is_complete(event.kind, path)
         }
@@ -201,8 +202,7 @@ fn is_relevant(event: &Event, (parent, name): &(PathBuf, Option<PathBuf>), files
 /// is closed; a link is complete when it is created.
 fn is_complete(kind: EventKind, path: &Path) -> bool {
     match kind {
-        EventKind::Access(AccessKind::Close(AccessMode::Write)) => true,
-        EventKind::Access(_) | EventKind::Modify(ModifyKind::Data(_)) => false,
+        EventKind::Modify(ModifyKind::Data(_)) => false,
         EventKind::Create(_) => path.symlink_metadata().is_ok_and(|meta| meta.is_symlink() || meta.nlink() > 1),
         _ => true,
     }
