@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use cluster_api::sync::locked;
-use redb::{Database, StorageBackend};
+use redb::{BackendError, Database, StorageBackend};
 
 use super::mutants::{self, Mutant};
 use super::rng::Rng;
@@ -115,10 +115,10 @@ impl Volume {
 }
 
 impl Handle {
-    fn with<T>(&self, work: impl FnOnce(&mut Image) -> Result<T, io::Error>) -> Result<T, io::Error> {
+    fn with<T>(&self, work: impl FnOnce(&mut Image) -> Result<T, BackendError>) -> Result<T, BackendError> {
         let mut image = locked(&self.volume.image);
         if image.epoch != self.epoch {
-            return Err(io::Error::other("this incarnation of the node is dead"));
+            return Err(io::Error::other("this incarnation of the node is dead").into());
         }
         work(&mut image)
     }
@@ -138,11 +138,11 @@ impl Image {
 }
 
 impl StorageBackend for Handle {
-    fn len(&self) -> Result<u64, io::Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.with(|image| Ok(image.bytes.len() as u64))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.with(|image| {
             let offset = offset as usize;
             let found = image.bytes.get(offset..offset + out.len());
@@ -151,7 +151,7 @@ impl StorageBackend for Handle {
         })
     }
 
-    fn set_len(&self, len: u64) -> Result<(), io::Error> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.with(|image| {
             image.spend_write()?;
             let before = image.bytes.len();
@@ -161,7 +161,7 @@ impl StorageBackend for Handle {
         })
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.with(|image| {
             image.spend_write()?;
             image.unsynced.clear();
@@ -169,7 +169,7 @@ impl StorageBackend for Handle {
         })
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.with(|image| {
             image.spend_write()?;
             let offset = offset as usize;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_api::EntryRange;
 use cluster_api::audit::{self, Chain};
-use redb::{ReadOnlyTable, ReadableDatabase as _};
+use redb::{ReadOnlyTable, ReadableDatabase as _, ReadableTable as _};
 
 use super::apply::AuditState;
 use super::db::{State, StateError, TABLE};

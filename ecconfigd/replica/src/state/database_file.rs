@@ -175,7 +175,7 @@ fn create(path: &Path) -> Result<Database, DatabaseError> {
         Ok(file)
     };
     let file = open().map_err(StorageError::Io)?;
-    Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(LateGrowth::new(FileBackend::new(file)?))
+    Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(LateGrowth::new(FileBackend::new(file)))
 }
 
 /// Opens a database and, if it existed before, verifies the checksum of every page. `path` is for messages

@@ -6,7 +6,6 @@
 //!
 //! Invariants: a new length is durable before any later write begins. After a sync, all earlier writes are durable.
 
-use std::io;
 use std::ops::Bound;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +33,7 @@ impl<B: StorageBackend> LateGrowth<B> {
     }
 
     /// The caller holds the lock.
-    fn grow(&self) -> io::Result<()> {
+    fn grow(&self) -> Result<(), BackendError> {
         if let Some(bytes) = self.owed() {
             self.file.set_len(bytes)?;
             self.file.sync_data()?;
@@ -44,7 +43,7 @@ impl<B: StorageBackend> LateGrowth<B> {
     }
 
     /// Changes the file, once it has its length.
-    fn change(&self, change: impl FnOnce(&B) -> io::Result<()>) -> io::Result<()> {
+    fn change(&self, change: impl FnOnce(&B) -> Result<(), BackendError>) -> Result<(), BackendError> {
         let mut is_dirty = locked(&self.is_dirty);
         self.grow()?;
         *is_dirty = true;
@@ -53,11 +52,11 @@ impl<B: StorageBackend> LateGrowth<B> {
 }
 
 impl<B: StorageBackend> StorageBackend for LateGrowth<B> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.owed().map_or_else(|| self.file.len(), Ok)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if self.owed().is_some() && offset + out.len() as u64 > self.file.len()? {
             let _changing = locked(&self.is_dirty);
             self.grow()?;
@@ -65,7 +64,7 @@ impl<B: StorageBackend> StorageBackend for LateGrowth<B> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, bytes: u64) -> io::Result<()> {
+    fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
         if bytes <= self.len()? {
             // Synced here, or the next growth would have to wait for the disk.
             self.change(|file| file.set_len(bytes))?;
@@ -76,7 +75,7 @@ impl<B: StorageBackend> StorageBackend for LateGrowth<B> {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut is_dirty = locked(&self.is_dirty);
         if *is_dirty {
             self.file.sync_data()?;
@@ -85,11 +84,11 @@ impl<B: StorageBackend> StorageBackend for LateGrowth<B> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.change(|file| file.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 
@@ -122,7 +121,7 @@ impl<B: StorageBackend> StorageBackend for LateGrowth<B> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use redb::backends::FileBackend;
-    use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
+    use redb::{Database, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
     use super::*;
 
@@ -131,7 +130,7 @@ mod tests {
     #[test]
     fn only_a_durable_commit_extends_the_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let backend = LateGrowth::new(FileBackend::new(file.reopen().unwrap()).unwrap());
+        let backend = LateGrowth::new(FileBackend::new(file.reopen().unwrap()));
         let db = Database::builder().create_with_backend(backend).unwrap();
         let before = std::fs::read(file.path()).unwrap();
         let value = vec![7_u8; 2 * before.len()];

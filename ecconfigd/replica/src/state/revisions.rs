@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex};
 
 use cluster_api::sync::locked;
-use redb::{Database, ReadOnlyTable, ReadableDatabase as _};
+use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _};
 use repos::{Oid, Revisions, RevisionsError};
 
 use super::db::{State, StateError, TABLE};

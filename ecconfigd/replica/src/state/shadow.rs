@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use cluster_api::sync::locked;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 /// A file, and the blocks that were written over it.
 #[derive(Debug)]
@@ -63,13 +63,13 @@ fn blocks(offset: u64, bytes: usize) -> impl Iterator<Item = (u64, std::ops::Ran
 }
 
 impl StorageBackend for Shadow {
-    fn len(&self) -> Result<u64, io::Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.length.load(Ordering::SeqCst))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if offset + out.len() as u64 > self.length.load(Ordering::SeqCst) {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(BackendError::Io(io::ErrorKind::UnexpectedEof.into()));
         }
         self.read_file(offset, out)?;
         let written = self.written();
@@ -81,16 +81,16 @@ impl StorageBackend for Shadow {
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> Result<(), io::Error> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         self.length.store(length, Ordering::SeqCst);
         Ok(())
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut written = self.written();
         for (block, in_block, in_buffer) in blocks(offset, data.len()) {
             let bytes = match written.entry(block) {

@@ -1,6 +1,6 @@
 //! Reading the records of sources and deployments.
 
-use redb::ReadableDatabase as _;
+use redb::{ReadableDatabase as _, ReadableTable as _};
 use repos::Oid;
 
 use super::db::{State, StateError, TABLE};
