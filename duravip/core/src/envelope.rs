@@ -151,7 +151,7 @@ impl Envelope {
     /// Seals a message; `None` if the receiver's incarnation is unknown, and it must be greeted first.
     pub fn seal(&mut self, to: MemberId, message: &Message) -> Option<Vec<u8>> {
         let incarnation = self.peers.get(&to)?.incarnation;
-        let body = postcard::to_allocvec(message).ok()?;
+        let body = postcard::to_vec(message).ok()?;
         Some(self.write(MESSAGE, to, incarnation, &body))
     }
 
@@ -167,7 +167,7 @@ impl Envelope {
     pub fn seal_last(&self, to: MemberId, message: &Message) -> Option<Vec<u8>> {
         let mut last = Self { next: u64::MAX, ..self.clone() };
         let incarnation = self.peers.get(&to)?.incarnation;
-        Some(last.write(MESSAGE, to, incarnation, &postcard::to_allocvec(message).ok()?))
+        Some(last.write(MESSAGE, to, incarnation, &postcard::to_vec(message).ok()?))
     }
 
     /// Opens a datagram: rejects whatever is not authentic, new, and addressed to this incarnation.

@@ -33,8 +33,6 @@ pub enum StoreError {
     Damaged { path: PathBuf },
     #[error("{} has version {version}, this build knows 1: it was written by a newer duravip, run that", path.display())]
     Version { path: PathBuf, version: char },
-    #[error("the state cannot be encoded")]
-    Encode(#[from] postcard::Error),
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: io::Error },
 }
@@ -67,7 +65,7 @@ impl Store {
 
     /// Replaces the state; durable when this returns.
     pub fn save(&self, stored: &HardState) -> Result<(), StoreError> {
-        let body = postcard::to_allocvec(stored)?;
+        let body = postcard::to_vec(stored).expect("plain records always encode");
         let mut bytes = MAGIC.to_vec();
         bytes.extend(crc32c::crc32c(&body).to_le_bytes());
         bytes.extend(body);
@@ -125,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_released_state_has_reserved_no_terms() {
-        let mut body = postcard::to_allocvec(&state()).unwrap();
+        let mut body = postcard::to_vec(&state()).unwrap();
         body.pop();
         assert_eq!(postcard::from_bytes(&body), Ok(HardState { reserved_term: 0, ..state() }));
     }

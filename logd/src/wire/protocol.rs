@@ -176,7 +176,7 @@ pub fn version_mismatch(theirs: u16) -> String {
 pub fn encode<T: Serialize>(request: u32, message: &T) -> Result<Vec<u8>, FrameError> {
     let mut frame = vec![0; 8];
     frame[4..8].copy_from_slice(&request.to_le_bytes());
-    let mut frame = postcard::to_extend(message, frame).map_err(|error| FrameError::Malformed(error.to_string()))?;
+    postcard::to_extend(message, &mut frame).map_err(|error| FrameError::Malformed(error.to_string()))?;
     let length = u32::try_from(frame.len() - 4).unwrap_or(u32::MAX);
     frame[..4].copy_from_slice(&length.to_le_bytes());
     Ok(frame)

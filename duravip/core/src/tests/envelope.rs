@@ -99,13 +99,13 @@ fn reports_of_both_releases_are_understood() {
     let first = Report { number: 3, failed_checks: ["web".to_owned()].into(), ..Report::default() };
     let impaired = [("10.0.0.1".parse::<std::net::IpAddr>().unwrap(), Impairment::Silent)].into();
     let now = Report { impaired, ..first.clone() };
-    let bytes = [&first, &now].map(|report| postcard::to_allocvec(report).unwrap());
+    let bytes = [&first, &now].map(|report| postcard::to_vec(report).unwrap());
     assert!(bytes[1].starts_with(&bytes[0]));
     assert_eq!(postcard::from_bytes::<Report>(&bytes[0]).unwrap(), first);
     assert_eq!(postcard::from_bytes::<Report>(&bytes[1]).unwrap(), now);
     for (earlier, prefix) in [first, now].into_iter().zip(bytes) {
         let newest = Report { ranking_checks: [("disk".to_owned(), CheckRank::Soft(2))].into(), ..earlier };
-        let bytes = postcard::to_allocvec(&newest).unwrap();
+        let bytes = postcard::to_vec(&newest).unwrap();
         assert!(bytes.starts_with(&prefix));
         assert_eq!(postcard::from_bytes::<Report>(&bytes).unwrap(), newest);
     }
@@ -117,7 +117,7 @@ fn votes_of_both_releases_are_understood() {
     let vote =
         |free_for| GroupMessage::Vote { term: 3, table_version: Version::ZERO, outstanding_leases: true, free_for };
     let (first, now) = (vote(Duration::ZERO), vote(Duration::from_millis(2)));
-    let bytes = [&first, &now].map(|vote| postcard::to_allocvec(vote).unwrap());
+    let bytes = [&first, &now].map(|vote| postcard::to_vec(vote).unwrap());
     assert!(bytes[1].starts_with(&bytes[0]) && bytes[0].len() == 6, "{bytes:?}");
     assert_eq!(postcard::from_bytes::<GroupMessage>(&bytes[0]).unwrap(), first);
     assert_eq!(postcard::from_bytes::<GroupMessage>(&bytes[1]).unwrap(), now);
@@ -216,7 +216,7 @@ fn scopes_follow_the_fourth_releases_report() {
     let fourth = Report { failed_checks: ["web".to_owned()].into(), has_other_config: true, ..Report::default() };
     let scope = std::collections::BTreeSet::from([std::net::IpAddr::from([10, 0, 0, 1])]);
     let fifth = Report { check_scopes: [("web".to_owned(), scope.into())].into(), ..fourth.clone() };
-    let bytes = [&fourth, &fifth].map(|report| postcard::to_allocvec(report).unwrap());
+    let bytes = [&fourth, &fifth].map(|report| postcard::to_vec(report).unwrap());
     assert!(bytes[1].starts_with(&bytes[0]));
     assert_eq!(bytes.map(|bytes| postcard::from_bytes::<Report>(&bytes).unwrap()), [fourth, fifth]);
 }

@@ -34,7 +34,7 @@ impl Lines {
     /// Queues a message on a link, and returns when it arrives.
     pub(super) fn transmit(&mut self, now_us: u64, link: (usize, usize), message: &Message) -> u64 {
         let Some(bits_per_s) = self.bits_per_s else { return now_us };
-        let bytes = postcard::to_allocvec(message).unwrap().len() as u64 + OVERHEAD_BYTES;
+        let bytes = postcard::to_vec(message).unwrap().len() as u64 + OVERHEAD_BYTES;
         let busy_until = self.busy_until.entry(link).or_default();
         *busy_until = now_us.max(*busy_until) + bytes * 8_000_000 / bits_per_s;
         *busy_until + self.round_trip_us / 2

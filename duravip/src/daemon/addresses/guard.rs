@@ -170,7 +170,7 @@ impl Guard {
     }
 
     fn send(&mut self, message: &GuardMessage) -> io::Result<()> {
-        let body = postcard::to_allocvec(message).map_err(io::Error::other)?;
+        let body = postcard::to_vec(message).map_err(io::Error::other)?;
         let mut bytes = (body.len() as u32).to_le_bytes().to_vec();
         bytes.extend(body);
         self.socket.write_all(&bytes).inspect_err(|_| {

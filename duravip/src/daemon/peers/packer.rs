@@ -69,7 +69,7 @@ pub fn is_bulky(message: &Message) -> bool {
 }
 
 pub(super) fn pack(message: &LongMessage) -> Option<Arc<[u8]>> {
-    Some(lz4_flex::block::compress_prepend_size(&postcard::to_allocvec(message).ok()?).into())
+    Some(lz4_flex::block::compress_prepend_size(&postcard::to_vec(message).ok()?).into())
 }
 
 /// Returns `None` beyond the limit.

@@ -343,7 +343,7 @@ fn prepare(socket: &UdpSocket) -> io::Result<()> {
 }
 
 fn encode(message: &Message) -> Arc<[u8]> {
-    postcard::to_allocvec(message).unwrap_or_default().into()
+    postcard::to_vec(message).unwrap_or_default().into()
 }
 
 impl AsFd for Transport {

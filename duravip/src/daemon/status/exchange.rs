@@ -89,7 +89,7 @@ impl ControlService {
         member: MemberId,
         query: &StatusQuery,
     ) -> Option<T> {
-        let query = postcard::to_allocvec(query).ok()?;
+        let query = postcard::to_vec(query).ok()?;
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Query(member, query, sender));
         let reply = tokio::time::timeout(REPLY_TIMEOUT, receiver).await.ok()?.ok()?;

@@ -236,7 +236,7 @@ impl Write {
     }
 
     fn encode(&self) -> Result<Bytes> {
-        postcard::to_allocvec(self).map(Bytes::from).map_err(Error::internal)
+        postcard::to_vec(self).map(Bytes::from).map_err(Error::internal)
     }
 
     fn decode(body: &[u8]) -> Result<Write, Refusal> {
@@ -782,7 +782,7 @@ mod tests {
     /// Other builds send and expect these bytes: they are version 1 of the protocol.
     #[test]
     fn version_1_bytes_are_unchanged() {
-        let bytes = |write: &Write| hex::encode(postcard::to_allocvec(write).unwrap());
+        let bytes = |write: &Write| hex::encode(postcard::to_vec(write).unwrap());
         assert_eq!(
             bytes(&Write::Ops { ops: vec![Op::Tick], attachments: vec![Bytes::from_static(b"a")] }),
             "03010e010161"

@@ -338,9 +338,7 @@ impl PeerService {
             self.leader_contact.record();
             self.core()?.inner.keeping_up.mark(applied, self.election.timing.now());
         }
-        postcard::to_allocvec(&self.election.answer_pulse(caller.raft_id, pulse))
-            .map(Bytes::from)
-            .map_err(Refusal::failed)
+        postcard::to_vec(&self.election.answer_pulse(caller.raft_id, pulse)).map(Bytes::from).map_err(Refusal::failed)
     }
 
     fn ensure_raft_runs(&self) -> Result<(), Refusal> {

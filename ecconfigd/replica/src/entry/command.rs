@@ -492,7 +492,7 @@ impl Proposal {
             ops: self.ops.clone(),
             attachment_bytes: self.attachments.iter().map(|bytes| bytes.len() as u64).collect(),
         };
-        let header = postcard::to_allocvec(&header).expect("plain records always encode");
+        let header = postcard::to_vec(&header).expect("plain records always encode");
         let attached: usize = self.attachments.iter().map(Bytes::len).sum();
         let mut out = Vec::with_capacity(5 + header.len() + attached);
         let version = self.ops.iter().map(Op::needs_version).max().unwrap_or(version::FIRST);

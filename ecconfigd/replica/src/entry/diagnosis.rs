@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn timed_silence_keeps_its_bytes() {
         let lifetime = SilenceLifetime { set_time_ms: 5, until_clock_ms: 6 };
-        let bytes = postcard::to_allocvec(&DiagnosisChange::TimedSilence { silence: silence(7), lifetime }).unwrap();
+        let bytes = postcard::to_vec(&DiagnosisChange::TimedSilence { silence: silence(7), lifetime }).unwrap();
         assert_eq!(hex::encode(bytes), "05010163000007017201620506");
     }
 }

@@ -28,7 +28,7 @@ mod tests {
     fn changes_keep_their_bytes() {
         let terms = JoinTokenTerms { expires_time_ms: 5, node: Some("n".into()), client_only: true };
         let changes = [JoinTokenChange::Describe { id: "a".into(), terms }, JoinTokenChange::Revoke { id: "a".into() }];
-        let bytes = changes.map(|change| hex::encode(postcard::to_allocvec(&change).unwrap()));
+        let bytes = changes.map(|change| hex::encode(postcard::to_vec(&change).unwrap()));
         assert_eq!(bytes, ["0001610501016e01", "010161"]);
     }
 }

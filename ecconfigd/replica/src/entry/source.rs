@@ -83,7 +83,7 @@ mod tests {
     fn changes_of_sources_keep_their_bytes() {
         let repo = || "a".parse::<RepoName>().unwrap();
         let id = |byte| Oid::from_bytes([byte; 20]);
-        let bytes_of = |byte| hex::encode(postcard::to_allocvec(&id(byte)).unwrap());
+        let bytes_of = |byte| hex::encode(postcard::to_vec(&id(byte)).unwrap());
         let record = Box::new(DeploymentRecord {
             number: 2,
             commit: id(1),
@@ -113,7 +113,7 @@ mod tests {
             ),
         ] {
             let golden: String = golden;
-            assert_eq!(hex::encode(postcard::to_allocvec(&change).unwrap()), golden);
+            assert_eq!(hex::encode(postcard::to_vec(&change).unwrap()), golden);
             let entry = Proposal { ops: vec![Op::Source(change)], ..Proposal::default() }.encode();
             assert_eq!(entry.0[0], 4, "older servers refuse the entry");
         }

@@ -75,7 +75,7 @@ impl Calls<TypeConfig> for Network {
     fn pulse(&self, to: u64, node: &RaftNode, pulse: Pulse) -> BoxFuture<'static, Option<Pulse>> {
         let (client, target) = (self.client.clone(), target(to, node));
         Box::pin(async move {
-            let (client, body) = (client?, postcard::to_allocvec(&pulse).ok()?);
+            let (client, body) = (client?, postcard::to_vec(&pulse).ok()?);
             let answer =
                 client.call_on(Lane::Urgent, &target, Method::PULSE, body.into(), ANSWER_TIMEOUT).await.ok()?;
             if pulse.leads_at.is_none() {

@@ -18,7 +18,7 @@ use crate::entry::{
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("plain records always encode")
+    postcard::to_vec(value).expect("plain records always encode")
 }
 
 pub(super) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T, StateError> {

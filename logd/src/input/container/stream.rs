@@ -170,7 +170,7 @@ impl Stream {
         if self.is_empty() {
             return Vec::new();
         }
-        postcard::to_extend(self, Vec::new()).expect("numbers and texts can be written to memory")
+        postcard::to_vec(self).expect("numbers and texts can be written to memory")
     }
 
     /// Emits the entry, or else the unfinished line. The rest of a line that is cut already is skipped.

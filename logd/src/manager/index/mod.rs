@@ -123,7 +123,7 @@ impl Index {
 
 /// What ends an index.
 fn ending(table: &Table, first_us: u64) -> io::Result<Vec<u8>> {
-    let table = postcard::to_stdvec(table).map_err(io::Error::other)?;
+    let table = postcard::to_vec(table).map_err(io::Error::other)?;
     let bytes = u32::try_from(table.len()).map_err(io::Error::other)?;
     let sum = crc32c::crc32c_append(crc32c::crc32c(&table), &first_us.to_le_bytes());
     Ok([&table[..], &first_us.to_le_bytes(), &bytes.to_le_bytes(), &sum.to_le_bytes(), MAGIC].concat())
