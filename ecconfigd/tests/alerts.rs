@@ -10,7 +10,7 @@ use cluster_documents::schema::ecconfigd::Limits as Settings;
 use cluster_documents::schema::outbound::Outbound as OutboundSettings;
 use ecconfigd::init;
 use ecconfigd::outbound::{Answer, Outbound, OutboundError};
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::HeaderMap;
 use lab::receiver::{Received, Receiver};
 use serde_json::{Value, json};

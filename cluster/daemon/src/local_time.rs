@@ -106,7 +106,7 @@ fn rfc3339_in(zone: &TimeZone, time_us: u64) -> String {
 }
 
 fn conversion_in(zone: &TimeZone, letter: char, seconds: u64) -> String {
-    let time = timestamp(seconds).to_zoned(zone.clone());
+    let time = timestamp(seconds).to_zoned_datetime(zone.clone());
     let c_locale = Config::new().custom(PosixCustom::new());
     BrokenDownTime::from(&time).to_string_with_config(&c_locale, format!("%{letter}")).unwrap_or_default()
 }

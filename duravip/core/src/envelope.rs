@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use thiserror::Error;
 
@@ -220,7 +220,7 @@ impl Envelope {
 
     fn mac(&self, other: MemberId, bytes: &[u8]) -> Hmac<Sha256> {
         let key = self.pairwise_keys.get(&other).unwrap_or(&self.key);
-        let mut mac: Hmac<Sha256> = Mac::new_from_slice(&key.0).expect("HMAC takes keys of any length");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&key.0).expect("HMAC takes keys of any length");
         mac.update(bytes);
         mac
     }

@@ -168,7 +168,7 @@ impl Known {
             (Some(month), ..) => (date(month, 1)?, 1.month()),
             _ => (date(1, 1)?, 1.year()),
         };
-        let seconds = |date: Date| Some(date.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second());
+        let seconds = |date: Date| Some(date.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp().as_second());
         let (start_s, end_s) = (seconds(start)?, seconds(start.checked_add(length).ok()?)?);
         Some(match self.hour.filter(|_| length.get_days() == 1).map(i64::from) {
             Some(hour) => (start_s + hour * 3600, start_s + (hour + 1) * 3600),
