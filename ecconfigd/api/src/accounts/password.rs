@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use argon2::password_hash::{Output, ParamsString, PasswordHash, Salt, SaltString};
+use argon2::password_hash::phc::{Output, ParamsString, PasswordHash, Salt};
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 use cluster_api::sync::{blocking, locked};
 use subtle::ConstantTimeEq as _;
@@ -89,14 +89,14 @@ fn hash_with(password: &Secret, memory: &mut Memory) -> Result<String, PasswordE
     let failed = |error: &dyn fmt::Display| PasswordError::Hash(error.to_string());
     let mut salt = [0u8; 16];
     getrandom::fill(&mut salt).map_err(PasswordError::Random)?;
-    let salt = SaltString::encode_b64(&salt).map_err(|error| failed(&error))?;
+    let salt = Salt::new(&salt).map_err(|error| failed(&error))?;
     let params = params();
-    let output = run(password, salt.as_salt(), &params, Version::V0x13, memory).map_err(|error| failed(&error))?;
+    let output = run(password, &salt, &params, Version::V0x13, memory).map_err(|error| failed(&error))?;
     let hash = PasswordHash {
         algorithm: Algorithm::Argon2id.ident(),
         version: Some(Version::V0x13.into()),
         params: ParamsString::try_from(&params).map_err(|error| failed(&error))?,
-        salt: Some(salt.as_salt()),
+        salt: Some(salt),
         hash: Some(Output::new(&output).map_err(|error| failed(&error))?),
     };
     Ok(hash.to_string())
@@ -104,27 +104,24 @@ fn hash_with(password: &Secret, memory: &mut Memory) -> Result<String, PasswordE
 
 /// Compares a password with a stored hash. Takes some 20 ms: call it on a blocking thread.
 fn verify(password: &Secret, stored: &str, memory: &mut Memory) -> Result<bool, PasswordError> {
-    let corrupt = |_| PasswordError::Corrupt;
-    let stored = PasswordHash::new(stored).map_err(corrupt)?;
-    let params = Params::try_from(&stored).map_err(corrupt)?;
+    let stored = PasswordHash::new(stored).map_err(|_| PasswordError::Corrupt)?;
+    let params = Params::try_from(&stored).map_err(|_| PasswordError::Corrupt)?;
     let version = stored.version.map_or(Ok(Version::V0x13), Version::try_from).map_err(|_| PasswordError::Corrupt)?;
     let (Some(salt), Some(expected)) = (stored.salt, stored.hash) else { return Err(PasswordError::Corrupt) };
     if stored.algorithm != Algorithm::Argon2id.ident() {
         return Err(PasswordError::Corrupt);
     }
-    let output = run(password, salt, &params, version, memory).map_err(corrupt)?;
+    let output = run(password, &salt, &params, version, memory).map_err(|_| PasswordError::Corrupt)?;
     Ok(expected.as_bytes().ct_eq(&output).into())
 }
 
 fn run(
     password: &Secret,
-    salt: Salt<'_>,
+    salt: &[u8],
     params: &Params,
     version: Version,
     memory: &mut Memory,
-) -> Result<[u8; HASH_BYTES], argon2::password_hash::Error> {
-    let mut bytes = [0u8; Salt::MAX_LENGTH];
-    let salt = salt.decode_b64(&mut bytes)?;
+) -> Result<[u8; HASH_BYTES], argon2::Error> {
     memory.resize(params.block_count(), Block::default());
     let mut output = [0u8; HASH_BYTES];
     let argon2 = Argon2::new(Algorithm::Argon2id, version, params.clone());
