@@ -1,10 +1,12 @@
 //! What a backup is encrypted to, and what opens it: keys of age, or a passphrase.
+#![expect(deprecated, reason = "users have X25519 keys, and release 0.6.0 restores with no others")]
 
 use std::path::Path;
 
 use age::scrypt;
 use age::secrecy::{ExposeSecret as _, SecretString};
 use age::x25519::{Identity, Recipient};
+use cluster_documents::schema::ecconfigd::backup_recipient;
 use zeroize::Zeroizing;
 
 use crate::os::files::{self, FileError};
@@ -63,9 +65,9 @@ impl Encryption {
             (_, Some(_)) => Err(BadKey::Both),
             (recipients, None) => {
                 let is_private = |text: &str| text.to_ascii_uppercase().contains("AGE-SECRET-KEY");
-                let parse = |text: &String| match text.trim().parse::<Recipient>() {
-                    Err(_) if is_private(text) => Err(BadKey::PrivateKey),
-                    parsed => parsed.map_err(|_| BadKey::Recipient(text.clone())),
+                let parse = |text: &String| match backup_recipient(text) {
+                    None if is_private(text) => Err(BadKey::PrivateKey),
+                    parsed => parsed.ok_or_else(|| BadKey::Recipient(text.clone())),
                 };
                 recipients.iter().map(parse).collect::<Result<_, _>>().map(Self::Recipients)
             }
@@ -96,7 +98,9 @@ impl Decryption {
         let file = path.display().to_string();
         let text = files::read_limited(path, KEY_FILE_LIMIT_BYTES)?.map(Zeroizing::new);
         let text = text.ok_or_else(|| BadKey::NoKey(file.clone()))?;
-        let text = Zeroizing::new(String::from_utf8_lossy(&text).into_owned());
+        let mut text = Zeroizing::new(String::from_utf8_lossy(&text).into_owned());
+        // A key is Bech32, so it may be written in small letters.
+        text.make_ascii_uppercase();
         let mut keys = Vec::new();
         for (at, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             let line = line.trim();

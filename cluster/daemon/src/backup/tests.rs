@@ -102,6 +102,16 @@ fn wrong_keys_are_named() {
 }
 
 #[test]
+fn keys_work_in_either_case() {
+    let (file, public) = new_key();
+    let path = tempfile::NamedTempFile::new().unwrap();
+    path.as_file().write_all(file.to_lowercase().as_bytes()).unwrap();
+    let backup = written(b"content", &Encryption::new(&[public.to_uppercase()], None).unwrap());
+    let parts = read_all(&backup, &Decryption::from_key_file(path.path()).unwrap()).unwrap();
+    assert_eq!(parts[1].1, b"content");
+}
+
+#[test]
 fn bad_keys_are_refused_without_showing_them() {
     let path = tempfile::NamedTempFile::new().unwrap();
     path.as_file().write_all(b"# a comment\r\n\r\nAGE-SECRET-KEY-1TYPO\r\n").unwrap();

@@ -117,10 +117,17 @@ impl BackupSchedule {
     }
 }
 
+/// Parses a public key to which backups are encrypted. It is Bech32, so it may be written in capitals.
+#[cfg(feature = "backup")]
+#[expect(deprecated, reason = "users have X25519 keys, and release 0.6.0 restores with no others")]
+pub fn backup_recipient(text: &str) -> Option<age::x25519::Recipient> {
+    text.trim().to_ascii_lowercase().parse().ok()
+}
+
 /// Only a program that can write backups can check their keys.
 #[cfg(feature = "backup")]
 fn check_encryption(recipients: &[String], has_passphrase: bool, check: &mut Checker<'_>) {
-    let invalid = recipients.iter().find(|text| text.trim().parse::<age::x25519::Recipient>().is_err());
+    let invalid = recipients.iter().find(|text| backup_recipient(text).is_none());
     let mistake = match (invalid, recipients.is_empty(), has_passphrase) {
         (_, true, false) => Some("a backup is always encrypted: it needs a public key or a passphrase".to_owned()),
         (_, false, true) => Some("a backup is encrypted to public keys or to a passphrase, not to both".to_owned()),
