@@ -32,7 +32,7 @@ fn late_lines_go_beside_the_compressed_file() {
     assert!(!lab.path("out/mainlog").exists(), "the compressed file must not get an uncompressed sibling");
     eventually("the lines are committed", || (lab.lag("n1", "m1") == 0).then_some(()));
     // The first 40 are counted again if the crash rolled them back.
-    let late = lab.metric("m1", "logd_manager_late_lines_total{}").unwrap();
+    let late = lab.metric("m1", "logd_manager_late_lines_total").unwrap();
     assert!([40, 80].contains(&late), "{late}");
     let cat = text(&lab.run("m1", &["cat", "mainlog"]));
     let lines: Vec<String> = cat.lines().map(str::to_owned).collect();

@@ -186,7 +186,7 @@ fn emptied_older_segment_is_a_finding_counted_once() {
     fs::create_dir(lab.path("moved")).unwrap();
     wait_until_delivered(&lab);
     assert_eq!(lab.lines("mail/n1"), ["one 21"]);
-    assert_eq!(lab.metric("m1", "logd_manager_missing_records_total{}"), Some(10));
+    assert_eq!(lab.metric("m1", "logd_manager_missing_records_total"), Some(10));
 }
 
 #[test]

@@ -84,7 +84,7 @@ fn play_commands(inspect_metrics: fn(&str)) {
     assert_eq!(subscribers, ["m1", "master"]);
     assert_eq!(n1["logs"][0]["subscribers"][1]["records"], 4, "no manager reads as master: {n1}");
     let metrics = text(&lab.run("m1", &["metrics"]));
-    assert!(metrics.contains("logd_manager_lines_total{} 4\n"), "{metrics}");
+    assert!(metrics.contains("logd_manager_lines_total 4\n"), "{metrics}");
     inspect_metrics(&metrics);
 
     let drained = lab.run("m1", &["subscriber", "drain", "m1", "--timeout", "50s"]);

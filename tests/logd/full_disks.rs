@@ -54,7 +54,7 @@ fn full_disks_lose_and_repeat_no_line() {
     let mut client = Client::resume(lab.socket("n1", "mainlog"), "one", 20_000);
     client.send_until(40_000);
     let says = |command: &str, what: &str| text(&lab.run("m1", &[command])).contains(what);
-    let is_full = || says("metrics", "logd_manager_disk_full{} 1") && says("logs", "m1: the disk is full: nodes keep");
+    let is_full = || says("metrics", "logd_manager_disk_full 1") && says("logs", "m1: the disk is full: nodes keep");
     eventually("the manager reports its full disk", || is_full().then_some(()));
     lab.wait_for_symptoms("m1", &[("log-disk-full", "")]);
     fs::remove_file(filler).unwrap();

@@ -86,7 +86,7 @@ fn only_managers_can_page_and_follow_logs() {
     assert_eq!(response(curl_as(Some("m1"), "/logs").arg("--no-alpn")).0, "200");
     assert_eq!(response(curl_as(None, "/logs").arg("--no-alpn")).0, "401");
     let metrics = curl_as(None, "/metrics").output().unwrap();
-    assert!(String::from_utf8_lossy(&metrics.stdout).contains("logd_manager_lines_total{} 80"), "{metrics:?}");
+    assert!(String::from_utf8_lossy(&metrics.stdout).contains("logd_manager_lines_total 80"), "{metrics:?}");
 
     // An event stream begins with the newest lines, and continues with new ones.
     let mut follow =

@@ -18,7 +18,7 @@ use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use self::grant::{role_choice, summary};
@@ -142,7 +142,7 @@ impl Page for Accounts {
         Section::Accounts
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Accounts" }
             @if let Some(created) = &self.created {
@@ -164,7 +164,7 @@ impl Page for Accounts {
     }
 }
 
-fn users(visit: &Visit, users: &[UserInfo]) -> Markup {
+fn users(visit: &Visit, users: &[UserInfo]) -> Html {
     let (users, pager) = visit.paged("users", users);
     html! {
         section {
@@ -191,7 +191,7 @@ fn users(visit: &Visit, users: &[UserInfo]) -> Markup {
     }
 }
 
-fn groups(visit: &Visit, groups: &[GroupInfo]) -> Markup {
+fn groups(visit: &Visit, groups: &[GroupInfo]) -> Html {
     html! {
         section {
             h2 { "Groups" }
@@ -215,7 +215,7 @@ fn groups(visit: &Visit, groups: &[GroupInfo]) -> Markup {
     }
 }
 
-fn mappings(mappings: &[MappingInfo]) -> Markup {
+fn mappings(mappings: &[MappingInfo]) -> Html {
     html! {
         @if !mappings.is_empty() {
             section {
@@ -249,7 +249,7 @@ impl Accounts {
         self.tokens.iter().find(|other| other.id == *parent)
     }
 
-    fn tokens(&self, visit: &Visit) -> Markup {
+    fn tokens(&self, visit: &Visit) -> Html {
         let (tokens, pager) = visit.paged("tokens", &self.tokens);
         html! {
             section {
@@ -288,7 +288,7 @@ impl Accounts {
     }
 }
 
-fn new_token(visit: &Visit) -> Markup {
+fn new_token(visit: &Visit) -> Html {
     html! {
         details.form {
             summary { "New token for a program" }
@@ -310,7 +310,7 @@ fn new_token(visit: &Visit) -> Markup {
     }
 }
 
-fn new_password(visit: &Visit) -> Markup {
+fn new_password(visit: &Visit) -> Html {
     html! {
         details.form {
             summary { "Change your password" }

@@ -14,7 +14,7 @@ use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::ask::{NodeReply, heard_groups_with};
@@ -162,7 +162,7 @@ impl Page for Addresses {
         Section::Addresses
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Addresses" }
             @if self.assignments.vips.len() > FORMS || !self.filter.find.is_empty() { (self.form()) }
@@ -182,7 +182,7 @@ impl Page for Addresses {
 }
 
 impl Addresses {
-    fn form(&self) -> Markup {
+    fn form(&self) -> Html {
         html! {
             form.filter role="search" {
                 (search_field("Address, name or node", &self.filter.find))
@@ -191,7 +191,7 @@ impl Addresses {
         }
     }
 
-    fn all(&self, visit: &Visit) -> Markup {
+    fn all(&self, visit: &Visit) -> Html {
         let assignments = &self.assignments;
         html! {
             @if !assignments.complete { p.note { "The members have no leader at the moment. This page shows the owners that " (assignments.node) " knows." } }
@@ -202,7 +202,7 @@ impl Addresses {
         }
     }
 
-    fn addresses(&self, visit: &Visit, assignments: &Assignments) -> Markup {
+    fn addresses(&self, visit: &Visit, assignments: &Assignments) -> Html {
         let mut vips: Vec<&Vip> = assignments.vips.iter().filter(|vip| self.filter.matches(vip)).collect();
         vips.sort_by_key(|vip| vip.tone());
         let has_forms = self.may_change && vips.len() <= FORMS;
@@ -239,7 +239,7 @@ impl Addresses {
         }
     }
 
-    fn members(&self, visit: &Visit, assignments: &Assignments) -> Markup {
+    fn members(&self, visit: &Visit, assignments: &Assignments) -> Html {
         let mut owned: BTreeMap<&str, Vec<&Vip>> = BTreeMap::new();
         for vip in &assignments.vips {
             owned.entry(vip.owner.as_deref().unwrap_or_default()).or_default().push(vip);
@@ -293,7 +293,7 @@ impl Addresses {
 }
 
 /// The first addresses of a member.
-fn first_of(owned: Option<&Vec<&Vip>>) -> Markup {
+fn first_of(owned: Option<&Vec<&Vip>>) -> Html {
     let owned = owned.map(Vec::as_slice).unwrap_or_default();
     html! {
         @for vip in owned.iter().take(OF_MEMBER) { " " a.reason href={ "/addresses/" (vip.address) } { (vip.address) } }
@@ -301,7 +301,7 @@ fn first_of(owned: Option<&Vec<&Vip>>) -> Markup {
     }
 }
 
-fn hidden(visit: &Visit, via: &str) -> Markup {
+fn hidden(visit: &Visit, via: &str) -> Html {
     html! {
         input type="hidden" name="csrf" value=(visit.csrf());
         input type="hidden" name="via" value=(via);
@@ -309,7 +309,7 @@ fn hidden(visit: &Visit, via: &str) -> Markup {
 }
 
 /// Moves an address to one of the nodes that may have it.
-fn move_form(visit: &Visit, vip: &Vip) -> Markup {
+fn move_form(visit: &Visit, vip: &Vip) -> Html {
     let others: Vec<&String> = vip.candidates.iter().filter(|node| vip.owner.as_ref() != Some(*node)).collect();
     html! {
         form.inline method="post" action="/addresses" {

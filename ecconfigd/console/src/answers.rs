@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use cluster_api::NodeAnswer;
 use cluster_daemon::delegation::text::lines;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::parts::{Tone, badge, names};
 
 /// The text that these nodes have answered.
-pub(super) fn answer(is_good: bool, text: &str, nodes: &[&str]) -> Markup {
+pub(super) fn answer(is_good: bool, text: &str, nodes: &[&str]) -> Html {
     html! {
         section {
             h2 { (badge(if is_good { Tone::Good } else { Tone::Bad }, &nodes.len().to_string())) " " (nodes.join(", ")) }

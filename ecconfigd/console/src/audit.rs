@@ -5,7 +5,7 @@ use cluster_api::{AuditEntry, AuditResult};
 use cluster_daemon::client::escape;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Page, Section};
@@ -58,7 +58,7 @@ impl Page for Audit {
         Section::Audit
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, _: &Visit) -> Html {
         let filter = &self.filter;
         html! {
             h1 { "Audit" }
@@ -86,7 +86,7 @@ impl Page for Audit {
 }
 
 impl Audit {
-    fn table(&self) -> Markup {
+    fn table(&self) -> Html {
         html! {
             table.rows {
                 thead { tr { th { "When" } th { "Who" } th { "Action" } th { "Result" } } }
@@ -96,7 +96,7 @@ impl Audit {
     }
 }
 
-fn row(entry: &AuditEntry) -> Markup {
+fn row(entry: &AuditEntry) -> Html {
     let tone = match entry.result {
         AuditResult::Done => Tone::Plain,
         AuditResult::Denied => Tone::Bad,

@@ -14,7 +14,7 @@ use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::orders::order;
@@ -136,7 +136,7 @@ impl Page for Blocks {
         Section::Blocks
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Blocks" }
             @if self.subclusters.len() > 1 {
@@ -164,7 +164,7 @@ impl Page for Blocks {
 }
 
 impl Blocks {
-    fn form(&self, visit: &Visit) -> Markup {
+    fn form(&self, visit: &Visit) -> Html {
         let Wanted { address, duration, reason, .. } = &self.wanted;
         html! {
             details.form open[!address.is_empty()] {
@@ -187,7 +187,7 @@ impl Blocks {
         format!("/blocks?subcluster={}", escape(&self.subcluster))
     }
 
-    fn hidden(&self, visit: &Visit, step: &str) -> Markup {
+    fn hidden(&self, visit: &Visit, step: &str) -> Html {
         html! {
             input type="hidden" name="csrf" value=(visit.csrf());
             input type="hidden" name="subcluster" value=(self.subcluster);
@@ -195,7 +195,7 @@ impl Blocks {
         }
     }
 
-    fn list(&self, visit: &Visit) -> Markup {
+    fn list(&self, visit: &Visit) -> Html {
         let (blocks, pager) = visit.paged("page", &self.blocks);
         html! {
             @if let Some(problem) = &self.problem { (notice(problem)) }
@@ -217,7 +217,7 @@ impl Blocks {
         }
     }
 
-    fn row(&self, info: &BlockInfo) -> Markup {
+    fn row(&self, info: &BlockInfo) -> Html {
         let address = name(info);
         let nodes: Vec<&str> = info.nodes.iter().map(String::as_str).collect();
         html! {

@@ -10,7 +10,7 @@ use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::{Path, Query, work_on};
 use ecconfigd_api::problem::{ApiError, Code};
 use http::{Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::answers::{answer, outcomes, shown};
@@ -47,7 +47,7 @@ pub(super) struct Wanted {
 struct Commands {
     commands: Vec<CommandInfo>,
     #[serde(skip)]
-    offered: Markup,
+    offered: Html,
     #[serde(skip)]
     programs: Vec<ProgramInfo>,
     #[serde(skip)]
@@ -146,7 +146,7 @@ impl Page for Commands {
         Section::Commands
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Commands" }
             @if let Some(problem) = &self.problem { (notice(problem)) }
@@ -163,7 +163,7 @@ fn reaches_programs(visit: &Visit) -> bool {
 }
 
 impl Commands {
-    fn to_programs(&self, visit: &Visit) -> Markup {
+    fn to_programs(&self, visit: &Visit) -> Html {
         html! {
             h2 { "To the agents and daemons" }
             @if visit.session.is_some() {
@@ -199,7 +199,7 @@ impl Commands {
         }
     }
 
-    fn table(&self, visit: &Visit) -> Markup {
+    fn table(&self, visit: &Visit) -> Html {
         let (commands, pager) = visit.paged("page", &self.commands);
         html! {
             table.rows {
@@ -219,7 +219,7 @@ impl Commands {
         }
     }
 
-    fn known(&self, visit: &Visit) -> Markup {
+    fn known(&self, visit: &Visit) -> Html {
         html! {
             details.form {
                 summary { "All commands" }
@@ -248,7 +248,7 @@ fn nodes(nodes: &[String]) -> String {
     }
 }
 
-fn state(command: &CommandInfo) -> Markup {
+fn state(command: &CommandInfo) -> Html {
     match command.state {
         CommandState::Running => badge(Tone::Busy, &format!("{} to answer", command.waiting.len())),
         CommandState::Done if command.failed.is_empty() => badge(Tone::Good, "done"),
@@ -299,7 +299,7 @@ impl Page for Command {
         Section::Commands
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let info = &self.info;
         let is_running = info.state == CommandState::Running;
         let outcomes = outcomes(&info.answers);

@@ -29,7 +29,7 @@ use ecconfigd_api::accounts::Action;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::Console;
@@ -124,7 +124,7 @@ impl Page for Repositories {
         Section::Configuration
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, _: &Visit) -> Html {
         html! {
             h1 { "Configuration" }
             p.quiet { "Each subcluster has a repository of its own. The files of " b { "global" } " apply to all nodes." }
@@ -152,7 +152,7 @@ impl Page for Repositories {
 }
 
 /// The pages about one repository.
-fn tabs(visit: &Visit, repo: &RepoName, current: &str) -> Markup {
+fn tabs(visit: &Visit, repo: &RepoName, current: &str) -> Html {
     let mut all = vec![("Files", ""), ("History", "/history"), ("Compare", "/compare")];
     if visit.may(Action::Read(repo)) {
         all.push(("Clone", "/clone"));
@@ -171,12 +171,12 @@ fn tabs(visit: &Visit, repo: &RepoName, current: &str) -> Markup {
 }
 
 /// Names the account and the repository whose drafts the script may use. The script says here how many there are.
-fn drafts_notice(visit: &Visit, repo: &RepoName) -> Markup {
+fn drafts_notice(visit: &Visit, repo: &RepoName) -> Html {
     html! { p #drafts data-account=(visit.caller.name()) data-repo=(repo.as_str()) hidden {} }
 }
 
 /// Links to the previews of renaming and deleting a file or directory.
-fn rename_and_delete(repo: &str, path: &str) -> Markup {
+fn rename_and_delete(repo: &str, path: &str) -> Html {
     html! {
         a.button href=(file_address(repo, "rename", path)) { "Rename…" }
         a.button href=(file_address(repo, "delete", path)) { "Delete…" }

@@ -13,7 +13,7 @@ use cluster_daemon::client::escape;
 use cluster_daemon::command_line::shell_word;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize as _, Serialize, Serializer};
 use serde_json::json;
 use time::OffsetDateTime;
@@ -182,7 +182,7 @@ impl Page for Counters {
         Section::Counters
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Counters" }
             @if self.stores.is_empty() {
@@ -209,7 +209,7 @@ impl Page for Counters {
 }
 
 impl Counters {
-    fn form(&self) -> Markup {
+    fn form(&self) -> Html {
         let Wanted { on, series, block, since, least, per, .. } = &self.wanted;
         html! {
             form.filter role="search" {
@@ -252,7 +252,7 @@ impl Counters {
         }
     }
 
-    fn path(&self, block: Block) -> Markup {
+    fn path(&self, block: Block) -> Html {
         html! {
             nav.path aria-label="Blocks" {
                 a href=(self.wanted.at("")) { "all" }
@@ -263,7 +263,7 @@ impl Counters {
     }
 
     /// The lists and the series that have a single address.
-    fn address(&self, known: &Known) -> Markup {
+    fn address(&self, known: &Known) -> Html {
         html! {
             dl.facts {
                 @let address = escape(&self.wanted.block);
@@ -289,7 +289,7 @@ impl Counters {
         }
     }
 
-    fn counts(&self, visit: &Visit) -> Markup {
+    fn counts(&self, visit: &Visit) -> Html {
         let is_daily = self.wanted.is_daily();
         html! {
             @if self.series.is_empty() {
@@ -318,7 +318,7 @@ impl Counters {
     }
 
     /// The sum of each hour, or of each day. Rows of both families have the same times.
-    fn pictured(&self) -> Markup {
+    fn pictured(&self) -> Html {
         let now = OffsetDateTime::now_utc().unix_timestamp();
         let rows: Vec<(i64, i64)> =
             self.trend.iter().filter_map(|row| Some((second(row.start.as_ref()?)?, row.count()))).collect();
@@ -335,7 +335,7 @@ impl Counters {
         bars(&format!("Events of {} per {step}", self.wanted.series), &sums, step_s, (begin, now))
     }
 
-    fn table(&self, visit: &Visit) -> Markup {
+    fn table(&self, visit: &Visit) -> Html {
         let (rows, pager) = visit.paged("page", &self.blocks);
         let more = self.wanted.with_more_rows().filter(|_| self.blocks.len() >= self.wanted.rows() as usize);
         let most = self.blocks.iter().map(Row::count).max().unwrap_or(1).max(1);
@@ -361,7 +361,7 @@ impl Counters {
     }
 
     /// The page with what is in a block, or about an address. Of the address on the page there is none.
-    fn link(&self, block: &str) -> Markup {
+    fn link(&self, block: &str) -> Html {
         let Ok(block) = block.parse::<Block>() else { return html! { (block) } };
         html! {
             @if self.block == Some(block) { (block_name(block)) } @else { a href=(self.wanted.at(&block_name(block))) { (block_name(block)) } }

@@ -15,7 +15,7 @@ use ecconfigd_api::extract::{Path, work_on};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::routes::patch_of;
 use ecconfigd_api::terms::{NodeName, adoption};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 pub(super) use self::discard::submit as discard;
@@ -104,7 +104,7 @@ impl Shown {
         Ok(Self { work, patch, left_alone })
     }
 
-    fn section(&self, visit: &Visit, page: &Edits) -> Markup {
+    fn section(&self, visit: &Visit, page: &Edits) -> Html {
         let Self { work, patch, left_alone } = self;
         let node = &page.node;
         let failure = node.failure.as_ref().filter(|failure| failure.cause == FailureCause::Edits);
@@ -144,7 +144,7 @@ impl Shown {
     }
 }
 
-fn listed(paths: &[String]) -> Markup {
+fn listed(paths: &[String]) -> Html {
     revealed(&names(&paths.iter().map(String::as_str).collect::<Vec<_>>()))
 }
 
@@ -157,7 +157,7 @@ impl Page for Edits {
         Section::Nodes
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let node = &self.node;
         let in_working_copy = edits_of_working_copy(node);
         html! {

@@ -15,7 +15,7 @@ use ecconfigd_api::diagnosis;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::coarse;
 use futures::StreamExt as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::frame::{Page, Section};
@@ -94,7 +94,7 @@ impl Page for Examination {
         Section::Nodes
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         // The nodes with problems first.
         let mut nodes: BTreeMap<&str, Vec<&Finding>> = BTreeMap::new();
         for finding in self.findings.iter().flat_map(|findings| findings.iter()) {
@@ -130,7 +130,7 @@ impl Page for Examination {
 }
 
 /// The findings about one node.
-pub(super) fn summary(findings: &[Finding]) -> Markup {
+pub(super) fn summary(findings: &[Finding]) -> Html {
     let findings: Vec<&Finding> = findings.iter().collect();
     html! { (problems(&findings)) @if !good(&findings).is_empty() { (badge(Tone::Good, "passed")) " " (good(&findings)) } }
 }
@@ -147,7 +147,7 @@ fn good(findings: &[&Finding]) -> String {
     words.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ")
 }
 
-fn problems(findings: &[&Finding]) -> Markup {
+fn problems(findings: &[&Finding]) -> Html {
     let mut problems = findings.iter().filter(|finding| finding.level != Level::Ok).peekable();
     html! {
         @if problems.peek().is_some() {

@@ -10,7 +10,7 @@ use ecconfigd_api::extract::accepts;
 use ecconfigd_api::problem::{ApiError, ProblemBody};
 use http::request::Parts;
 use http::{Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Console;
 use super::frame::{Section, document, html_response};
@@ -43,7 +43,7 @@ pub(crate) async fn problem_as_page(console: &Arc<Console>, mut parts: Parts, re
 }
 
 /// A problem within a page that has its own heading.
-pub(super) fn notice(error: &ApiError) -> Markup {
+pub(super) fn notice(error: &ApiError) -> Html {
     let problem = error.problem();
     html! {
         div.problem role="alert" {
@@ -54,7 +54,7 @@ pub(super) fn notice(error: &ApiError) -> Markup {
 }
 
 /// What went wrong, where, and the way out.
-pub(super) fn message(problem: &Problem) -> Markup {
+pub(super) fn message(problem: &Problem) -> Html {
     html! {
         div.problem role="alert" {
             h1 { (problem.title) }

@@ -6,7 +6,7 @@ use cluster_api::remedies::offered_revert;
 use cluster_daemon::client::escape;
 use ecconfigd_api::findings::codes::DAEMON_DOWN;
 use ecconfigd_api::problem::{ApiError, Code};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{Concern, Tone, names};
 use super::visit::Visit;
@@ -106,7 +106,7 @@ impl Notices {
         self.findings.iter().any(|finding| finding.code == DAEMON_DOWN.code && finding.subject == program)
     }
 
-    pub(super) fn show(&self) -> Markup {
+    pub(super) fn show(&self) -> Html {
         html! { @for concern in concerns(&self.findings) { (concern.notice()) } }
     }
 }

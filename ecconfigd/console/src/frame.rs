@@ -5,7 +5,7 @@ use axum::response::{IntoResponse as _, Response};
 use cluster_api::AccountRole;
 use ecconfigd_api::accounts::{Action, authorize};
 use http::{HeaderValue, header};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use serde::Serialize;
 
 use super::visit::Visit;
@@ -19,7 +19,7 @@ pub(super) trait Page {
     /// The entry of the navigation that the page belongs to.
     fn section(&self) -> Section;
 
-    fn main(&self, visit: &Visit) -> Markup;
+    fn main(&self, visit: &Visit) -> Html;
 }
 
 /// An entry of the navigation.
@@ -120,7 +120,7 @@ fn respond(visit: &Visit, page: &impl Page) -> Response {
 }
 
 /// The whole document. Without a user it has no navigation.
-pub(super) fn document(console: &Console, user: Option<(&Visit, Section)>, title: &str, main: Markup) -> Markup {
+pub(super) fn document(console: &Console, user: Option<(&Visit, Section)>, title: &str, main: Html) -> Html {
     let node = console.app.node_name();
     let csrf = user.map(|(visit, _)| visit.csrf());
     html! {
@@ -157,7 +157,7 @@ pub(super) fn document(console: &Console, user: Option<(&Visit, Section)>, title
     }
 }
 
-fn navigation(visit: &Visit, current: Section) -> Markup {
+fn navigation(visit: &Visit, current: Section) -> Html {
     html! {
         nav aria-label="Pages" {
             (link(Section::Overview, current))
@@ -167,7 +167,7 @@ fn navigation(visit: &Visit, current: Section) -> Markup {
 }
 
 /// The browser opens and closes a popover without a script. On a wide screen, the style sheet shows it all the time.
-fn group(visit: &Visit, name: &str, sections: &[Section], current: Section) -> Markup {
+fn group(visit: &Visit, name: &str, sections: &[Section], current: Section) -> Html {
     let allowed: Vec<Section> = sections.iter().copied().filter(|section| section.is_for(visit)).collect();
     let id = format!("menu-{}", name.to_lowercase());
     html! {
@@ -181,11 +181,11 @@ fn group(visit: &Visit, name: &str, sections: &[Section], current: Section) -> M
     }
 }
 
-fn link(section: Section, current: Section) -> Markup {
+fn link(section: Section, current: Section) -> Html {
     html! { a href=(section.address()) aria-current=[(section == current).then_some("page")] { (section.name()) } }
 }
 
-fn account(visit: &Visit) -> Markup {
+fn account(visit: &Visit) -> Html {
     html! {
         @if visit.session.is_some() {
             form.account method="post" action="/logout" {
@@ -198,7 +198,7 @@ fn account(visit: &Visit) -> Markup {
 }
 
 /// Adds the headers that every HTML response has.
-pub(super) fn html_response(console: &Console, document: Markup) -> Response {
+pub(super) fn html_response(console: &Console, document: Html) -> Response {
     let mut response = document.into_string().into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));

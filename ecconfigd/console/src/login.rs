@@ -15,7 +15,7 @@ use ecconfigd_api::extract::{Query, connection, read_body};
 use ecconfigd_api::problem::{ApiError, Code};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::Console;
@@ -178,7 +178,7 @@ fn resume(console: &Console, csrf: &str, next: &str, kept: &Fields) -> Response 
     html_response(console, document(console, None, "Continue", main))
 }
 
-fn hidden(prefix: &str, fields: &Fields) -> Markup {
+fn hidden(prefix: &str, fields: &Fields) -> Html {
     html! { @for (name, value) in fields.iter() { input type="hidden" name={ (prefix) (name) } value=(value); } }
 }
 
@@ -216,7 +216,7 @@ fn show(console: &Console, status: StatusCode, form: &Form<'_>) -> Response {
     uncached(console, status, "Log in", main)
 }
 
-fn problem(error: &ApiError) -> Markup {
+fn problem(error: &ApiError) -> Html {
     html! {
         div.problem role="alert" {
             p { (error.problem().detail) }
@@ -226,7 +226,7 @@ fn problem(error: &ApiError) -> Markup {
 }
 
 /// A page without a user, which no cache keeps.
-fn uncached(console: &Console, status: StatusCode, title: &str, main: Markup) -> Response {
+fn uncached(console: &Console, status: StatusCode, title: &str, main: Html) -> Response {
     let mut response = html_response(console, document(console, None, title, main));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -18,7 +18,7 @@ use cluster_api::{EffectiveDocument, NodeInfo};
 use cluster_daemon::client::escape;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::coarse;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 pub(super) use self::lines::page as lines;
@@ -155,7 +155,7 @@ impl Page for Logs {
         Section::Logs
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Logs" }
             div #live data-live="timed" data-every="5" {
@@ -179,7 +179,7 @@ impl Page for Logs {
 }
 
 impl Logs {
-    fn table(&self) -> Markup {
+    fn table(&self) -> Html {
         html! {
             table.rows {
                 thead { tr { th { "Log" } th { "Read by" } th { "Behind" } th { "Lost" } } }
@@ -211,7 +211,7 @@ impl Logs {
         notes
     }
 
-    fn name(&self, log: &str) -> Markup {
+    fn name(&self, log: &str) -> Html {
         html! {
             th scope="row" {
                 @if self.is_managed { a href={ "/logs/" (escape(log)) } { (log) } } @else { (log) }
@@ -220,7 +220,7 @@ impl Logs {
     }
 }
 
-fn behind(lag: &Lag, unanswered: &[String]) -> Markup {
+fn behind(lag: &Lag, unanswered: &[String]) -> Html {
     const LATE_S: u64 = 60;
     if lag.records == 0 {
         return state_badge(up_to_date_unless(unanswered));

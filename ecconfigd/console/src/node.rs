@@ -13,7 +13,7 @@ use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::{AGENT, NodeName};
 use futures::future::join_all;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::examination::{Finding, latest_findings, summary};
@@ -118,7 +118,7 @@ impl Page for Node {
         Section::Nodes
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let info = &self.info;
         html! {
             nav.path aria-label="Nodes" { a href="/nodes" { "nodes" } " / " b { (info.name) } }
@@ -147,7 +147,7 @@ impl Page for Node {
 }
 
 impl Node {
-    fn actions(&self, visit: &Visit) -> Markup {
+    fn actions(&self, visit: &Visit) -> Html {
         let info = &self.info;
         let is_blocked = info.failure.as_ref().is_some_and(|failure| failure.cause == FailureCause::Edits);
         html! {
@@ -168,7 +168,7 @@ impl Node {
         }
     }
 
-    fn facts(&self) -> Markup {
+    fn facts(&self) -> Html {
         let info = &self.info;
         let runs = revision_ranges(info);
         html! {
@@ -194,7 +194,7 @@ impl Node {
         }
     }
 
-    fn documents(&self, visit: &Visit) -> Markup {
+    fn documents(&self, visit: &Visit) -> Html {
         let (files, pager) = visit.paged("page", &self.files);
         let node = escape(&self.info.name);
         html! {
@@ -223,7 +223,7 @@ impl Node {
     }
 
     /// What a program made of its target, with the output of what failed.
-    fn program(&self, report: &NodeReport) -> Markup {
+    fn program(&self, report: &NodeReport) -> Html {
         let is_unreachable = matches!(self.info.health, Some(NodeHealth::Silent | NodeHealth::Unknown));
         // A server without an agent is unknown, and its daemons report by themselves.
         let has_agent = self.info.reports.iter().any(|other| other.program == AGENT);
@@ -273,7 +273,7 @@ impl Node {
 }
 
 /// Such as `default r5 to r10`, or one revision if both are the same.
-fn revision_range(repo: &str, oldest: u64, newest: u64) -> Markup {
+fn revision_range(repo: &str, oldest: u64, newest: u64) -> Html {
     html! {
         (repo) " "
         @if oldest != newest { a href=(repo_address(repo, &format!("commit/{oldest}"))) { "r" (oldest) } " to " }
@@ -307,7 +307,7 @@ impl Page for Document {
         Section::Nodes
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, _: &Visit) -> Html {
         let document = &self.document;
         html! {
             (path_of_node(&document.node, &document.file))
@@ -322,7 +322,7 @@ impl Page for Document {
 
 impl Document {
     /// A line whose comment leads to the place that the value comes from.
-    fn line(&self, line: &str) -> Markup {
+    fn line(&self, line: &str) -> Html {
         let origin =
             line.rsplit_once(" # ").and_then(|(value, origin)| Some((value, origin, origin.rsplit_once(':')?)));
         let Some((value, origin, (file, number))) = origin else { return highlighted(line) };
@@ -358,7 +358,7 @@ impl Page for InstalledFile {
         Section::Nodes
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, _: &Visit) -> Html {
         html! {
             (path_of_node(&self.node, &self.file))
             h1 { (self.file) }
@@ -367,7 +367,7 @@ impl Page for InstalledFile {
     }
 }
 
-fn path_of_node(node: &str, file: &str) -> Markup {
+fn path_of_node(node: &str, file: &str) -> Html {
     html! {
         nav.path aria-label="Nodes" {
             a href="/nodes" { "nodes" } " / " a href={ "/nodes/" (escape(node)) } { (node) } " / " b { (file) }

@@ -7,7 +7,7 @@ use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Page, Section};
@@ -81,7 +81,7 @@ impl Page for Nodes {
         Section::Nodes
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Nodes" }
             form.filter role="search" {
@@ -101,7 +101,7 @@ impl Page for Nodes {
 }
 
 impl Nodes {
-    fn table(&self, visit: &Visit) -> Markup {
+    fn table(&self, visit: &Visit) -> Html {
         // A filter asks for single nodes.
         let is_filtered = !self.filter.find.is_empty() || !self.filter.show.is_empty();
         let folded = FoldedNodes::of(&self.nodes, |_| is_filtered);
@@ -120,7 +120,7 @@ impl Nodes {
     }
 }
 
-fn pool_row(pool: &str, members: &[&NodeInfo]) -> Markup {
+fn pool_row(pool: &str, members: &[&NodeInfo]) -> Html {
     html! {
         tr {
             th scope="row" { a href={ "/nodes?find=" (escape(pool)) "-" } { (pool) "-*" } }
@@ -132,7 +132,7 @@ fn pool_row(pool: &str, members: &[&NodeInfo]) -> Markup {
     }
 }
 
-fn row(node: &NodeInfo) -> Markup {
+fn row(node: &NodeInfo) -> Html {
     let runs = revision_ranges(node).remove(&node.subcluster).map(|range| range.into_inner());
     let target = node.target.as_ref().and_then(|target| target.repos.get(&node.subcluster)).map(|head| head.revision);
     let reason = node.reason.as_deref().filter(|_| node.health != Some(NodeHealth::Healthy));

@@ -18,7 +18,7 @@ use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::{RepoName, coarse};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use self::arrivals::{Arrival, newest_commits};
@@ -153,7 +153,7 @@ impl Page for Overview {
         Section::Overview
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let every = if self.is_awaited() { "1" } else { "5" };
         html! {
             // Addresses and logs change without an event.
@@ -186,7 +186,7 @@ impl Overview {
         matches!(self.daemons, Coverage::Awaited | Coverage::Outdated)
     }
 
-    fn verdict(&self, visit: &Visit) -> Markup {
+    fn verdict(&self, visit: &Visit) -> Html {
         let may_commit_to = |repo: &str| repo.parse::<RepoName>().is_ok_and(|repo| visit.may(Action::Commit(&repo)));
         let silenced = causes(self.findings.iter().filter(|finding| finding.silenced.is_some()));
         let best = if silenced.is_empty() { Tone::Good } else { Tone::Busy };
@@ -219,7 +219,7 @@ impl Overview {
     }
 
     /// An old answer is no evidence that all is well.
-    fn unless_outdated(&self, (tone, words): (Tone, String)) -> Markup {
+    fn unless_outdated(&self, (tone, words): (Tone, String)) -> Html {
         let is_doubtful = tone == Tone::Good && self.daemons == Coverage::Outdated;
         state_badge((if is_doubtful { Tone::Plain } else { tone }, words))
     }
@@ -235,7 +235,7 @@ impl Overview {
     }
 
     /// One square for each node, so that three hundred fit into one look.
-    fn node_map(&self) -> Markup {
+    fn node_map(&self) -> Html {
         let mut counts = BTreeMap::<_, usize>::new();
         self.nodes.iter().for_each(|node| *counts.entry(&node.shown).or_default() += 1);
         html! {
@@ -253,7 +253,7 @@ impl Overview {
         }
     }
 
-    fn server_list(&self) -> Markup {
+    fn server_list(&self) -> Html {
         let is_learner = |node: &str| {
             self.cluster.members.iter().any(|member| member.node == node && member.role == NodeRole::Learner)
         };
@@ -274,7 +274,7 @@ impl Overview {
         }
     }
 
-    fn address_list(&self) -> Markup {
+    fn address_list(&self) -> Html {
         html! {
             h2 { a href="/addresses" { "Addresses" } }
             ul.plain {
@@ -289,7 +289,7 @@ impl Overview {
         }
     }
 
-    fn log_list(&self) -> Markup {
+    fn log_list(&self) -> Html {
         html! {
             h2 { a href="/logs" { "Logs" } }
             ul.plain { @for lag in self.logs.iter().take(LOGS) { li { (lag.log) " " (self.unless_outdated(lag.state())) } } }

@@ -1,6 +1,6 @@
 //! Long lists in pages. The links keep the other fields of the address, such as filters.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::visit::Visit;
 
@@ -9,7 +9,7 @@ const ROWS: usize = 100;
 impl Visit {
     /// The rows of the wanted page, and the links to its neighbours. `key` is the field of the address that has the
     /// page's number. A number beyond the end gives the last page, since lists shrink.
-    pub(super) fn paged<'a, T>(&self, key: &str, all: &'a [T]) -> (&'a [T], Markup) {
+    pub(super) fn paged<'a, T>(&self, key: &str, all: &'a [T]) -> (&'a [T], Html) {
         let fields = || form_urlencoded::parse(self.query.as_bytes());
         let wanted = fields().find(|(name, _)| name == key).and_then(|(_, number)| number.parse::<usize>().ok());
         let pages = all.len().div_ceil(ROWS).max(1);

@@ -17,7 +17,7 @@ use cluster_api::units::HumanDuration;
 use cluster_api::verdict::{self, NodeOutcome};
 use cluster_api::{Head, LogEntry, NodeHealth, NodeInfo, Rollout, RolloutNode};
 use cluster_daemon::client::{escape, escape_path};
-use maud::{Markup, html};
+use maud::{Html, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -67,7 +67,7 @@ impl From<NodeHealth> for Tone {
     }
 }
 
-pub(super) fn badge(tone: Tone, text: &str) -> Markup {
+pub(super) fn badge(tone: Tone, text: &str) -> Html {
     html! { span class={ "badge " (tone.class()) } { (text) } }
 }
 
@@ -102,18 +102,18 @@ fn decision() -> (Tone, String) {
     (Tone::Warn, verdict::WAITS_FOR_DECISION.to_owned())
 }
 
-pub(super) fn state_badge((tone, word): (Tone, String)) -> Markup {
+pub(super) fn state_badge((tone, word): (Tone, String)) -> Html {
     badge(tone, &word)
 }
 
 /// What a revision has done on its healthy nodes, as the command line says it.
-pub(super) fn results(rollout: &Rollout) -> Markup {
+pub(super) fn results(rollout: &Rollout) -> Html {
     let lines = verdict::node_lines(&verdict::Tally::of(rollout).healthy);
     html! { @if !lines.is_empty() { pre tabindex="0" { (with_code(&lines.join("\n"))) } } }
 }
 
 /// How long ago a time of the API was, with the time itself.
-pub(super) fn ago(time: &str) -> Markup {
+pub(super) fn ago(time: &str) -> Html {
     let Ok(then) = OffsetDateTime::parse(time, &Rfc3339) else { return html! { (time) } };
     let age = OffsetDateTime::now_utc() - then;
     // A time of the future would look new until its date.
@@ -125,7 +125,7 @@ pub(super) fn ago(time: &str) -> Markup {
 }
 
 /// The same with the time of day, to be compared with logs.
-pub(super) fn moment(time: &str) -> Markup {
+pub(super) fn moment(time: &str) -> Html {
     let clock: String = time.chars().skip("2026-12-24T".len()).take("00:00:00".len()).collect();
     html! { (ago(time)) " " span.reason { (clock) @if time.ends_with('Z') { " UTC" } } }
 }
@@ -136,12 +136,12 @@ pub(super) fn second(time: &str) -> Option<i64> {
 }
 
 /// A time of the API with its day and zone.
-pub(super) fn instant(time: &str) -> Markup {
+pub(super) fn instant(time: &str) -> Html {
     html! { time datetime=(time) { (second(time).map_or_else(|| time.to_owned(), utc)) } }
 }
 
 /// The day of a time of the API.
-pub(super) fn day(time: &str) -> Markup {
+pub(super) fn day(time: &str) -> Html {
     html! { time datetime=(time) title=(time) { (time.split('T').next().unwrap_or(time)) } }
 }
 
@@ -166,7 +166,7 @@ pub(super) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
-pub(super) fn node_link(name: &str) -> Markup {
+pub(super) fn node_link(name: &str) -> Html {
     html! { a href={ "/nodes/" (escape(name)) } { (name) } }
 }
 
@@ -231,13 +231,13 @@ pub(super) fn commit_name(commit: &LogEntry) -> String {
     commit.revision.map_or_else(|| commit.commit.chars().take(10).collect(), |revision| format!("r{revision}"))
 }
 
-pub(super) fn commit_link(repo: &str, commit: &LogEntry) -> Markup {
+pub(super) fn commit_link(repo: &str, commit: &LogEntry) -> Html {
     let name = commit_name(commit);
     html! { a href=(repo_address(repo, &format!("commit/{name}"))) { (name) } }
 }
 
 /// A revision with a link to its commit.
-pub(super) fn revision(repo: &str, head: &Head) -> Markup {
+pub(super) fn revision(repo: &str, head: &Head) -> Html {
     html! {
         (repo) " "
         @if head.revision > 0 {
@@ -247,7 +247,7 @@ pub(super) fn revision(repo: &str, head: &Head) -> Markup {
 }
 
 /// The path of a file, each directory with a link.
-pub(super) fn breadcrumbs(repo: &str, path: &str, query: &str) -> Markup {
+pub(super) fn breadcrumbs(repo: &str, path: &str, query: &str) -> Html {
     let parents = path.match_indices('/').map(|(end, _)| &path[..end]).filter(|parent| !parent.is_empty());
     let name = path.rsplit('/').next().unwrap_or_default();
     html! {

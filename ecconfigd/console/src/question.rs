@@ -4,7 +4,7 @@
 //! hash of the question, so the user is asked again if the effect has changed meanwhile.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
@@ -57,7 +57,7 @@ impl Page for Asking<'_> {
         Section::of(self.back)
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let Question { action, effects, nodes, difference } = &self.question;
         let fields = self.fields.without_secrets();
         html! {

@@ -17,7 +17,7 @@ use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::{AGENT, RepoName};
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 pub(super) use self::history::page as history;
@@ -159,7 +159,7 @@ impl Page for Rollouts {
         Section::Rollouts
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Rollouts" }
             div #live data-live data-every="2" {
@@ -173,7 +173,7 @@ impl Page for Rollouts {
 }
 
 impl Progress {
-    fn section(&self, visit: &Visit) -> Markup {
+    fn section(&self, visit: &Visit) -> Html {
         let Rollout { repo, revision, nodes, subclusters, .. } = &self.rollout;
         let may_read = repo.parse::<RepoName>().is_ok_and(|repo| authorize(&visit.caller, Action::Read(&repo)).is_ok());
         html! {
@@ -196,7 +196,7 @@ impl Progress {
         }
     }
 
-    fn state(&self) -> Markup {
+    fn state(&self) -> Html {
         let Rollout { nodes, subclusters, state, confirm_within, .. } = &self.rollout;
         let states: Vec<_> = nodes.values().map(|node| state_in(&self.rollout, node)).collect();
         if let Some(worst @ (Tone::Bad | Tone::Warn, word)) = states.iter().min() {
@@ -213,7 +213,7 @@ impl Progress {
     }
 
     /// Why nodes failed, each reason with its nodes. Their pages have the whole output.
-    fn failures(&self) -> Markup {
+    fn failures(&self) -> Html {
         let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         self.failures.iter().for_each(|(name, reason)| reasons.entry(reason).or_default().push(name));
         html! {
@@ -230,7 +230,7 @@ impl Progress {
         }
     }
 
-    fn subcluster(&self, visit: &Visit, subcluster: &SubclusterRollout) -> Markup {
+    fn subcluster(&self, visit: &Visit, subcluster: &SubclusterRollout) -> Html {
         let steps = offered_steps(&self.rollout, subcluster);
         html! {
             p {
@@ -251,7 +251,7 @@ impl Progress {
         }
     }
 
-    fn ring(&self, stage: &SubclusterRollout, ring: &RolloutRing) -> Markup {
+    fn ring(&self, stage: &SubclusterRollout, ring: &RolloutRing) -> Html {
         html! {
             li.reached[ring.reached] {
                 b { (ring.name) } " "
@@ -263,7 +263,7 @@ impl Progress {
     }
 
     /// Each node with its state.
-    fn map<'a>(&self, names: impl ExactSizeIterator<Item = &'a String>) -> Markup {
+    fn map<'a>(&self, names: impl ExactSizeIterator<Item = &'a String>) -> Html {
         let has_space = names.len() <= SQUARES;
         let states: Vec<_> = names.map(|name| (name, self.state_of(name))).collect();
         let shown = |tone: Tone| has_space || !matches!(tone, Tone::Good | Tone::Plain);
@@ -285,7 +285,7 @@ impl Progress {
         node.map_or_else(|| (Tone::Plain, "not reached yet".to_owned()), |node| state_in(&self.rollout, node))
     }
 
-    fn steps(&self, visit: &Visit, steps: &[(&str, &str)]) -> Markup {
+    fn steps(&self, visit: &Visit, steps: &[(&str, &str)]) -> Html {
         let may = |(step, _): &&(&str, &str)| self.may_change && (*step != "promote" || self.may_promote);
         let steps: Vec<(&str, &str)> = steps.iter().filter(may).copied().collect();
         html! { @if !steps.is_empty() { (buttons(visit, &self.rollout, &steps)) } }
@@ -309,7 +309,7 @@ fn offered_steps(rollout: &Rollout, stage: &SubclusterRollout) -> &'static [(&'s
     }
 }
 
-pub(super) fn stage_badge(stage: &SubclusterRollout) -> Markup {
+pub(super) fn stage_badge(stage: &SubclusterRollout) -> Html {
     let tone = match stage.state {
         RolloutStage::Waiting if !stage.blocked => Tone::Plain,
         RolloutStage::Running => Tone::Busy,
@@ -322,7 +322,7 @@ pub(super) fn stage_badge(stage: &SubclusterRollout) -> Markup {
 }
 
 /// The hold of a ring, and for the current ring what is left of it.
-fn hold(stage: &SubclusterRollout, ring: &RolloutRing) -> Markup {
+fn hold(stage: &SubclusterRollout, ring: &RolloutRing) -> Html {
     let is_open = matches!(stage.state, RolloutStage::Running | RolloutStage::Paused);
     let is_current = is_open && stage.rings.iter().rfind(|ring| ring.reached) == Some(ring);
     let whole_s = ring.hold.get().as_secs();
@@ -348,7 +348,7 @@ fn countdown(left: HumanDuration) -> String {
     }
 }
 
-fn buttons(visit: &Visit, rollout: &Rollout, steps: &[(&str, &str)]) -> Markup {
+fn buttons(visit: &Visit, rollout: &Rollout, steps: &[(&str, &str)]) -> Html {
     html! {
         form.actions method="post" action={ "/rollouts/" (escape(&rollout.repo)) } {
             input type="hidden" name="csrf" value=(visit.csrf());
@@ -359,7 +359,7 @@ fn buttons(visit: &Visit, rollout: &Rollout, steps: &[(&str, &str)]) -> Markup {
 }
 
 /// What is left of the time for a confirmation, if the commit needs one.
-pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Markup {
+pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Html {
     html! {
         @if rollout.confirm_again {
             p.note { "r" (rollout.revision) " is confirmed for the rings so far. Confirm it again in the next ring, or the cluster reverts it." }

@@ -10,7 +10,7 @@ use cluster_api::runs::{OfferedCommand, RESTART, RunRequest, RunStarted};
 use cluster_daemon::client::escape;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::failure::notice;
@@ -37,7 +37,7 @@ async fn allowed(visit: &Visit, service: Option<&str>) -> Result<Vec<OfferedComm
 }
 
 /// The commands of all services that the user may run, or the reason why there are none.
-pub(super) async fn overview(visit: &Visit) -> Markup {
+pub(super) async fn overview(visit: &Visit) -> Html {
     match allowed(visit, None).await {
         Ok(offered) if offered.is_empty() => html! { p.empty { "No service has a command that you may run." } },
         Ok(offered) => table(&offered),
@@ -47,7 +47,7 @@ pub(super) async fn overview(visit: &Visit) -> Markup {
 }
 
 /// A row for each service, with links to the forms of its commands.
-fn table(offered: &[OfferedCommand]) -> Markup {
+fn table(offered: &[OfferedCommand]) -> Html {
     let mut services: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for offer in offered {
         services.entry(&offer.service).or_default().insert(&offer.command);
@@ -211,7 +211,7 @@ impl Page for Form {
         Section::Commands
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             nav.path aria-label="Commands" { a href="/commands" { "commands" } " / " b { (self.name.service) } }
             h1 { (self.title()) }

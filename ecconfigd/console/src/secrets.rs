@@ -7,7 +7,7 @@ use cluster_api::{SecretInfo, SecretUse, SecretVersion};
 use cluster_daemon::client::escape;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
@@ -54,7 +54,7 @@ impl Page for Secrets {
         Section::Secrets
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let (secrets, pager) = visit.paged("page", &self.secrets);
         html! {
             h1 { "Secrets" }
@@ -78,7 +78,7 @@ impl Page for Secrets {
     }
 }
 
-fn row(secret: &SecretInfo) -> Markup {
+fn row(secret: &SecretInfo) -> Html {
     let current = secret.versions.iter().find(|version| Some(&version.id) == secret.version.as_ref());
     let nodes: BTreeSet<&String> = secret.uses.iter().map(|used| &used.node).collect();
     html! {
@@ -104,7 +104,7 @@ fn seconds(time_ms: u64) -> i64 {
 }
 
 /// Only certificates expire.
-fn expiry(version: &SecretVersion) -> Markup {
+fn expiry(version: &SecretVersion) -> Html {
     let Some(end) = version.expires_ms.map(seconds) else { return html! {} };
     let has_expired = end < OffsetDateTime::now_utc().unix_timestamp();
     html! { (utc(end)) @if has_expired { " " (badge(Tone::Bad, "expired")) } }
@@ -119,7 +119,7 @@ impl Page for SecretInfo {
         Section::Secrets
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let (versions, version_pager) = visit.paged("versions", &self.versions);
         let (uses, use_pager) = visit.paged("page", &self.uses);
         html! {
@@ -149,7 +149,7 @@ impl Page for SecretInfo {
     }
 }
 
-fn version_row(secret: &SecretInfo, version: &SecretVersion) -> Markup {
+fn version_row(secret: &SecretInfo, version: &SecretVersion) -> Html {
     html! {
         tr {
             th scope="row" { code { (version.id) } }
@@ -164,7 +164,7 @@ fn version_row(secret: &SecretInfo, version: &SecretVersion) -> Markup {
     }
 }
 
-fn use_row(repo: &str, used: &SecretUse) -> Markup {
+fn use_row(repo: &str, used: &SecretUse) -> Html {
     let template = match used.file.strip_prefix("global/") {
         Some(path) => Some(file_address("global", "file", path)),
         // A secret of `global` may be used in any subcluster, and the answer does not say in which.

@@ -9,7 +9,7 @@ use axum::response::Response;
 use cluster_api::{NodeInfo, ServiceRevisions, ServiceState};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use self::grid::{MarkedNode, grid};
@@ -83,7 +83,7 @@ fn marked(node: &NodeInfo, filter: &Filter) -> Option<MarkedNode> {
 }
 
 /// The services of one node, if it has any.
-pub(super) fn of_node(node: &NodeInfo) -> Markup {
+pub(super) fn of_node(node: &NodeInfo) -> Html {
     let marks = marks(node);
     html! {
         @if !marks.is_empty() {
@@ -121,7 +121,7 @@ impl Page for Services {
         Section::Services
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let Filter { find, show } = &self.filter;
         let mut choices = vec![("", "all states")];
         choices.extend(Mark::ALL.map(|mark| (mark.word(), mark.word())));

@@ -8,7 +8,7 @@ use cluster_daemon::local_time::rfc3339_local;
 use cluster_daemon::typed_time::Moment;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::failure::notice;
@@ -61,7 +61,7 @@ impl Page for Happenings {
         Section::Timeline
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             h1 { "Timeline" }
             form.filter role="search" {
@@ -78,7 +78,7 @@ impl Page for Happenings {
 }
 
 impl Happenings {
-    fn list(&self, visit: &Visit) -> Markup {
+    fn list(&self, visit: &Visit) -> Html {
         let (entries, pager) = visit.paged("page", &self.timeline.entries);
         html! {
             @if let Some(time) = &self.timeline.complete_since {
@@ -98,14 +98,14 @@ impl Happenings {
     }
 }
 
-fn row(entry: &TimelineEntry) -> Markup {
+fn row(entry: &TimelineEntry) -> Html {
     match entry {
         TimelineEntry::Finding(finding) => finding_row(finding),
         TimelineEntry::Commit(commit) => commit_row(commit),
     }
 }
 
-fn finding_row(TimelineFinding { finding, until }: &TimelineFinding) -> Markup {
+fn finding_row(TimelineFinding { finding, until }: &TimelineFinding) -> Html {
     let tone = if finding.level == Level::Bad { Tone::Bad } else { Tone::Warn };
     html! {
         tr {
@@ -120,7 +120,7 @@ fn finding_row(TimelineFinding { finding, until }: &TimelineFinding) -> Markup {
     }
 }
 
-fn commit_row(TimelineCommit { time, repo, revision, pushed_by, title }: &TimelineCommit) -> Markup {
+fn commit_row(TimelineCommit { time, repo, revision, pushed_by, title }: &TimelineCommit) -> Html {
     html! {
         tr {
             td { (instant(time)) }

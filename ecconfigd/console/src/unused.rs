@@ -1,6 +1,6 @@
 //! What the page of a daemon shows while no node uses it: the smallest document that enables it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::visit::Visit;
 
@@ -30,14 +30,14 @@ never = ["private", "192.0.2.0/24"]
 firewall = true
 "#;
 
-pub(super) fn addresses() -> Markup {
+pub(super) fn addresses() -> Html {
     html! {
         p { "These lines make an address that moves when its node fails. Put in your own network, interface and a free address." }
         (document("duravip", ADDRESS))
     }
 }
 
-pub(super) fn logs(visit: &Visit) -> Markup {
+pub(super) fn logs(visit: &Visit) -> Html {
     let manager = visit.console.app.node_name();
     html! {
         p { "These lines collect the system journal of all nodes on " (manager) "." }
@@ -45,14 +45,14 @@ pub(super) fn logs(visit: &Visit) -> Markup {
     }
 }
 
-pub(super) fn counters() -> Markup {
+pub(super) fn counters() -> Html {
     html! {
         p { "These lines count the failed SSH logins of each address. " (needs_log()) }
         (document("cidr", SERIES))
     }
 }
 
-pub(super) fn blocks() -> Markup {
+pub(super) fn blocks() -> Html {
     html! {
         p { "These lines block an address for an hour after five failed SSH logins. " (needs_log()) " Each node needs nftables." }
         p.note { "Put the networks from which you work into " code { "never" } ". Otherwise five typing errors lock you out of all nodes." }
@@ -60,11 +60,11 @@ pub(super) fn blocks() -> Markup {
     }
 }
 
-fn needs_log() -> Markup {
+fn needs_log() -> Html {
     html! { "They read the log " code { "system" } ", so enable " a href="/logs" { "the logs" } " first." }
 }
 
-fn document(program: &str, text: &str) -> Markup {
+fn document(program: &str, text: &str) -> Html {
     html! {
         pre.message { (text) }
         p { "Add them to " code { "default/" (program) ".toml" } " in " a href="/configuration" { "the configuration" } "." }

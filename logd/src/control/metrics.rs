@@ -186,7 +186,7 @@ mod tests {
         let rendered = render(&Metrics::new("logd", "n1"), &sources);
         let gauge = "on disk.\n# TYPE logd_journal_bytes gauge\nlogd_journal_bytes{log=\"a\\\"b\"} 7\n";
         assert!(rendered.contains(gauge), "{rendered}");
-        assert!(rendered.contains("\nlogd_manager_lines_total{} 0\n"), "{rendered}");
+        assert!(rendered.contains("\nlogd_manager_lines_total 0\n"), "{rendered}");
         assert_eq!(rendered.find("# EOF\n"), Some(rendered.len() - "# EOF\n".len()));
     }
 }

@@ -248,7 +248,7 @@ impl Lab {
     /// Waits until a manager has committed so many lines since its start. Its files show them before that.
     #[track_caller]
     pub fn wait_committed(&self, manager: &str, lines: u64) {
-        let committed = || self.metric(manager, "logd_manager_lines_total{}");
+        let committed = || self.metric(manager, "logd_manager_lines_total");
         eventually(&format!("{manager} has committed {lines} lines"), || (committed()? >= lines).then_some(()));
     }
 

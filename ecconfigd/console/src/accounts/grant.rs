@@ -2,7 +2,7 @@
 
 use cluster_api::{AccountRole, Grant};
 use ecconfigd_api::problem::{ApiError, Code};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::submission::Fields;
 
@@ -22,7 +22,7 @@ pub(super) fn role(value: &str) -> Result<Option<AccountRole>, ApiError> {
 }
 
 /// The rights in a few words.
-pub(super) fn summary(grant: &Grant) -> Markup {
+pub(super) fn summary(grant: &Grant) -> Html {
     let words = ROLES.into_iter().find(|(role, ..)| *role == grant.role).map_or("", |(_, _, words)| words);
     html! {
         (words)
@@ -32,7 +32,7 @@ pub(super) fn summary(grant: &Grant) -> Markup {
     }
 }
 
-pub(super) fn role_choice(chosen: Option<AccountRole>) -> Markup {
+pub(super) fn role_choice(chosen: Option<AccountRole>) -> Html {
     html! {
         @for (role, name, words) in ROLES {
             option value=(name) selected[Some(role) == chosen] { (words) }
@@ -41,7 +41,7 @@ pub(super) fn role_choice(chosen: Option<AccountRole>) -> Markup {
 }
 
 /// The fields of a grant. [`from_form`] reads them.
-pub(super) fn fields(grant: &Grant) -> Markup {
+pub(super) fn fields(grant: &Grant) -> Html {
     html! {
         label for="role" { "Permissions" }
         select #role name="role" { (role_choice(Some(grant.role))) }

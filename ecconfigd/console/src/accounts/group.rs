@@ -7,7 +7,7 @@ use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::user::removal;
@@ -65,7 +65,7 @@ impl Page for Group {
         Section::Accounts
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let info = &self.info;
         html! {
             nav.path aria-label="Accounts" { a href="/accounts" { "accounts" } " / " b { (self.title()) } }
@@ -77,7 +77,7 @@ impl Page for Group {
 }
 
 impl Group {
-    fn form(&self, visit: &Visit) -> Markup {
+    fn form(&self, visit: &Visit) -> Html {
         let info = &self.info;
         html! {
             form.fields method="post" action="/accounts/groups" {

@@ -3,7 +3,7 @@
 use cluster_api::AccountRights;
 use cluster_daemon::client::escape;
 use ecconfigd_api::problem::ApiError;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::visit::Visit;
 
@@ -11,7 +11,7 @@ pub(super) async fn read(visit: &Visit, name: &str) -> Result<AccountRights, Api
     visit.get(&format!("/api/v1/users/{}/rights", escape(name))).await
 }
 
-pub(super) fn section(heading: &str, account: &AccountRights) -> Markup {
+pub(super) fn section(heading: &str, account: &AccountRights) -> Html {
     html! {
         section {
             h2 { (heading) }

@@ -8,7 +8,7 @@ use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::{grant, manages, rights};
@@ -108,7 +108,7 @@ impl Page for User {
         Section::Accounts
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let info = &self.info;
         html! {
             nav.path aria-label="Accounts" { a href="/accounts" { "accounts" } " / " b { (self.title()) } }
@@ -126,7 +126,7 @@ impl Page for User {
 }
 
 impl User {
-    fn form(&self, visit: &Visit) -> Markup {
+    fn form(&self, visit: &Visit) -> Html {
         let info = &self.info;
         html! {
             form.fields method="post" action="/accounts/users" {
@@ -161,7 +161,7 @@ impl User {
     }
 }
 
-fn end_of_logins(visit: &Visit, name: &str) -> Markup {
+fn end_of_logins(visit: &Visit, name: &str) -> Html {
     html! {
         form method="post" action="/accounts/users" {
             input type="hidden" name="csrf" value=(visit.csrf());
@@ -174,7 +174,7 @@ fn end_of_logins(visit: &Visit, name: &str) -> Markup {
 
 /// The form that removes an account or a group. It has to be opened first, so that no click does it by
 /// accident.
-pub(super) fn removal(visit: &Visit, action: &str, name: &str, effect: &str) -> Markup {
+pub(super) fn removal(visit: &Visit, action: &str, name: &str, effect: &str) -> Html {
     html! {
         details.form {
             summary { "Remove " (name) }

@@ -13,7 +13,7 @@ use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use futures::future::select_ok;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize as _, Serialize};
 use time::OffsetDateTime;
 
@@ -127,7 +127,7 @@ impl Page for Address {
         Section::Addresses
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let explained = &self.explained;
         html! {
             nav.path aria-label="Addresses" { a href="/addresses" { "addresses" } " / " b { (explained.address) } }
@@ -138,7 +138,7 @@ impl Page for Address {
 }
 
 impl Address {
-    fn state(&self, visit: &Visit) -> Markup {
+    fn state(&self, visit: &Visit) -> Html {
         let explained = &self.explained;
         html! {
             p {
@@ -177,7 +177,7 @@ impl Address {
         }
     }
 
-    fn move_to(&self, visit: &Visit, node: &str) -> Markup {
+    fn move_to(&self, visit: &Visit, node: &str) -> Html {
         html! {
             @if self.explained.is_eligible(node) && self.explained.owner.as_deref() != Some(node) {
                 form.inline method="post" action="/addresses" {
@@ -191,7 +191,7 @@ impl Address {
     }
 
     /// Who had it, since the first event that is known.
-    fn owners(&self) -> Markup {
+    fn owners(&self) -> Html {
         let acquired = self.events.iter().rev().filter(|event| event.what == "acquire");
         let turns = acquired.filter_map(|event| Some((event.node.clone(), second(&event.time)?)));
         owners("Owners", &turns.collect::<Vec<_>>(), OffsetDateTime::now_utc().unix_timestamp())
@@ -213,7 +213,7 @@ impl Page for Simulation {
         Section::Addresses
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let (moves, pager) = visit.paged("page", &self.moves);
         html! {
             nav.path aria-label="Addresses" { a href="/addresses" { "addresses" } " / " b { (self.without) } }

@@ -6,7 +6,7 @@ use cluster_daemon::client::escape_path;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::file::{Content, Start, more_lines};
@@ -58,7 +58,7 @@ impl Page for Blamed {
         Section::Configuration
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, _: &Visit) -> Html {
         let excerpt = Excerpt::new(lines(&self.text).skip(self.from.saturating_sub(1)));
         let syntax = Syntax::of(&self.path, &self.text);
         html! {
@@ -91,7 +91,7 @@ impl Blamed {
         self.blame.lines.get(found)
     }
 
-    fn commit(&self, lines: &BlamedLines) -> Markup {
+    fn commit(&self, lines: &BlamedLines) -> Html {
         let commit = self.blame.commits.iter().find(|commit| commit.commit == lines.commit);
         html! {
             @if let Some(commit) = commit {

@@ -5,7 +5,7 @@ use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, Kind, default_message};
@@ -79,7 +79,7 @@ impl Change {
         self.drafts.first().filter(|_| !self.is_kept && self.drafts.len() == 1)
     }
 
-    fn steps(&self, visit: &Visit) -> Markup {
+    fn steps(&self, visit: &Visit) -> Html {
         let is_deletion = self.proposed().is_some_and(|draft| draft.kind == Kind::Delete);
         let (class, words) = if is_deletion { ("danger", "Delete and commit") } else { ("primary", "Commit") };
         html! {
@@ -106,7 +106,7 @@ impl Page for Change {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let repo = &self.review.repo;
         html! {
             (breadcrumbs(repo.as_str(), self.proposed().map_or("", |draft| draft.path.as_str()), ""))
@@ -130,7 +130,7 @@ impl Page for Change {
     }
 }
 
-fn list_of_drafts(uploads: &Uploads) -> Markup {
+fn list_of_drafts(uploads: &Uploads) -> Html {
     html! {
         p.note.without-script { "Drafts and uploads need JavaScript. Without it, you can edit, rename and delete one file at a time." }
         div.with-script {

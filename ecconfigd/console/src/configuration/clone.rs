@@ -9,7 +9,7 @@ use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::{head_of, tabs};
@@ -52,7 +52,7 @@ impl Page for Instructions {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let url = shell_word(&self.url);
         html! {
             (breadcrumbs(self.repo.as_str(), "", ""))
@@ -84,7 +84,7 @@ impl Page for Instructions {
 }
 
 impl Instructions {
-    fn certificate(&self) -> Markup {
+    fn certificate(&self) -> Html {
         html! {
             p { "Save the certificate of the cluster's CA in your home directory, as " code { "ca.pem" } "." }
             p { a.button href=(CA) download="ca.pem" { "Download ca.pem" } }

@@ -8,7 +8,7 @@ use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::routes::ChangeEffect;
 use ecconfigd_api::terms::{AGENT, RepoName};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::effect::{Tab, tabbed};
@@ -98,7 +98,7 @@ impl Page for Commit {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let commit = &self.detail.commit;
         let body = commit.message.trim().strip_prefix(subject(&commit.message)).unwrap_or_default().trim();
         let mut changes = self.detail.diff.changes.iter();
@@ -137,7 +137,7 @@ impl Page for Commit {
     }
 }
 
-fn show_durations(durations_ms: &[(String, i64)]) -> Markup {
+fn show_durations(durations_ms: &[(String, i64)]) -> Html {
     html! {
         details {
             summary { "Time to check and reload" }
@@ -146,7 +146,7 @@ fn show_durations(durations_ms: &[(String, i64)]) -> Markup {
     }
 }
 
-fn nodes(rollout: &Rollout) -> Markup {
+fn nodes(rollout: &Rollout) -> Html {
     let healthy = rollout.nodes.values().filter(|node| node.state == NodeHealth::Healthy).count();
     let mut others: Vec<_> = rollout
         .nodes

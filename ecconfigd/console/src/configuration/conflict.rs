@@ -5,7 +5,7 @@ use cluster_daemon::client::escape;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
 use ecconfigd_api::terms::text::Chunk;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::draft::{Draft, Overlap, Rebased};
@@ -44,7 +44,7 @@ impl Conflict {
     }
 
     /// `is_open`: the page is the editor of this file.
-    pub(super) fn show(&self, repo: &str, is_open: bool) -> Markup {
+    pub(super) fn show(&self, repo: &str, is_open: bool) -> Html {
         html! {
             div.conflict {
                 h2 {
@@ -70,7 +70,7 @@ impl Conflict {
         }
     }
 
-    fn button(&self, words: &str) -> Markup {
+    fn button(&self, words: &str) -> Html {
         html! {
             input type="hidden" name="onto" value=(self.head);
             p { button name="step" value="rebase" { (words) } }
@@ -108,7 +108,7 @@ fn chosen(chunks: &[Chunk], fields: &Fields) -> String {
     text
 }
 
-fn places(chunks: &[Chunk], head: u64) -> Markup {
+fn places(chunks: &[Chunk], head: u64) -> Html {
     let mut places = Vec::new();
     let mut line = 1;
     for (index, chunk) in chunks.iter().enumerate() {
@@ -123,7 +123,7 @@ fn places(chunks: &[Chunk], head: u64) -> Markup {
     html! { @for place in places { (place) } }
 }
 
-fn place(index: usize, line: usize, ours: &str, theirs: &str, head: u64) -> Markup {
+fn place(index: usize, line: usize, ours: &str, theirs: &str, head: u64) -> Html {
     let (our_marks, their_marks) = differing_words(ours, theirs).unwrap_or_default();
     let sides = [("Mine".to_owned(), ours, our_marks), (format!("Theirs, in r{head}"), theirs, their_marks)];
     html! {

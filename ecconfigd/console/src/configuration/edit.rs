@@ -9,7 +9,7 @@ use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, Kind, default_message};
@@ -116,7 +116,7 @@ impl Editor {
         self.carried.as_deref().unwrap_or_default()
     }
 
-    fn steps(&self, visit: &Visit) -> Markup {
+    fn steps(&self, visit: &Visit) -> Html {
         let files = self.carried().len() + 1;
         html! {
             button.primary name="step" value="commit" { "Commit" @if files > 1 { " " (files) " drafts" } }
@@ -139,7 +139,7 @@ impl Page for Editor {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let (draft, repo) = (&self.draft, &self.review.repo);
         let watch = || api_address(repo, &format!("watch?after={}&path={}", draft.base, escape(&draft.path)));
         let message = default_message(&[std::slice::from_ref(draft), self.carried()].concat());

@@ -6,7 +6,7 @@ use cluster_api::{Diff, NodeInfo};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::routes::{ChangeEffect, EffectGroup};
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::api_address;
@@ -57,7 +57,7 @@ pub(super) fn unknown(nodes: Vec<String>) -> ChangeEffect {
 }
 
 /// A committed difference with both tabs. `query` begins the address of each.
-pub(super) fn tabbed(repo: &RepoName, diff: &Diff, effect: Option<&ChangeEffect>, query: &str) -> Markup {
+pub(super) fn tabbed(repo: &RepoName, diff: &Diff, effect: Option<&ChangeEffect>, query: &str) -> Html {
     let single = repo_address(repo.as_str(), &format!("compare?{}", between(diff)));
     html! {
         nav.tabs #difference aria-label="Difference" {
@@ -90,7 +90,7 @@ pub(super) fn summary(effect: &ChangeEffect) -> String {
     if sentences.is_empty() { "It changes no service on any node.".into() } else { sentences.join(" ") }
 }
 
-pub(super) fn groups(effect: &ChangeEffect) -> Markup {
+pub(super) fn groups(effect: &ChangeEffect) -> Html {
     let (shown, rest) = effect.groups.split_at(effect.groups.len().min(GROUPS));
     let further: Vec<String> = rest.iter().flat_map(|group| group.nodes.clone()).collect();
     html! {
@@ -110,7 +110,7 @@ pub(super) fn groups(effect: &ChangeEffect) -> Markup {
     }
 }
 
-fn group(group: &EffectGroup, count: usize) -> Markup {
+fn group(group: &EffectGroup, count: usize) -> Html {
     html! {
         h2 { (listed(&group.services)) " on " (listed(&group.nodes)) }
         @if let [first, _, ..] = group.nodes.as_slice() {

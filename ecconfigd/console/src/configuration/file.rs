@@ -8,7 +8,7 @@ use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::{At, api_address, drafts_notice, rename_and_delete};
@@ -115,7 +115,7 @@ impl Page for File {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let (repo, path) = (self.repo.as_str(), self.content.path.as_str());
         let raw = api_address(&self.repo, &format!("files/{}{}", escape_path(path.as_bytes()), self.at.query()));
         let obstacle = self.content.obstacle();
@@ -152,7 +152,7 @@ impl Page for File {
 }
 
 impl File {
-    fn text(&self, text: &str) -> Markup {
+    fn text(&self, text: &str) -> Html {
         let path = &self.content.path;
         let excerpt = Excerpt::new(lines(text).skip(self.from.saturating_sub(1)));
         html! {
@@ -164,7 +164,7 @@ impl File {
 }
 
 /// The link to the next page of a long file.
-pub(super) fn more_lines(excerpt: &Excerpt<'_>, at: &At) -> Markup {
+pub(super) fn more_lines(excerpt: &Excerpt<'_>, at: &At) -> Html {
     html! { @if let Some(next) = excerpt.next { p { a href=(at.with(&format!("from={next}"))) { "Continue at line " (next) } } } }
 }
 

@@ -8,7 +8,7 @@ use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::routes::ChangeEffect;
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Tab, tabbed};
@@ -66,7 +66,7 @@ impl Page for History {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let repo = self.repo.as_str();
         html! {
             (breadcrumbs(repo, &self.which.path, ""))
@@ -89,7 +89,7 @@ fn day_of(commit: &LogEntry) -> &str {
 }
 
 impl History {
-    fn commit(&self, commit: &LogEntry) -> Markup {
+    fn commit(&self, commit: &LogEntry) -> Html {
         let repo = self.repo.as_str();
         let is_newest = self.commits.first() == Some(commit) && self.which.skip == 0;
         html! {
@@ -166,7 +166,7 @@ impl Page for Comparison {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         html! {
             (breadcrumbs(self.repo.as_str(), "", ""))
             h1 { (self.title()) }

@@ -14,7 +14,7 @@ use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
 use ecconfigd_api::terms::rollback::{DOCUMENT, Documents, Rollback, document_change, revert_message};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::draft::in_order;
@@ -210,7 +210,7 @@ impl RollbackPage {
         names(&parts.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    fn steps(&self, visit: &Visit) -> Markup {
+    fn steps(&self, visit: &Visit) -> Html {
         html! {
             input type="hidden" name="head" value=(self.head);
             @if self.review.is_acceptable() {
@@ -231,7 +231,7 @@ impl Page for RollbackPage {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let repo = &self.review.repo;
         html! {
             (breadcrumbs(repo.as_str(), self.fields.get("path"), ""))

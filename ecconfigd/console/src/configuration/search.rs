@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use cluster_daemon::client::escape;
 use ecconfigd_api::routes::{FoundFile, FoundLine, SearchResult};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::At;
 use super::effect::listed;
@@ -21,7 +21,7 @@ pub(super) struct Search<'a> {
 }
 
 impl Search<'_> {
-    pub(super) fn show(&self, result: &SearchResult) -> Markup {
+    pub(super) fn show(&self, result: &SearchResult) -> Html {
         html! {
             h2 { "Text in files" }
             @if result.files.is_empty() && result.next.is_none() { p.empty { "No file contains this text." } }
@@ -33,7 +33,7 @@ impl Search<'_> {
         }
     }
 
-    fn file(&self, file: &FoundFile) -> Markup {
+    fn file(&self, file: &FoundFile) -> Html {
         let address = file_address(self.repo, "file", &file.path);
         html! {
             div.found {
@@ -46,7 +46,7 @@ impl Search<'_> {
         }
     }
 
-    fn line(&self, address: &str, line: &FoundLine) -> Markup {
+    fn line(&self, address: &str, line: &FoundLine) -> Html {
         let folded = line.text.to_ascii_lowercase();
         let needle = self.text.to_ascii_lowercase();
         let marks: Vec<Range<usize>> =

@@ -8,7 +8,7 @@ use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::routes::{LastCommits, SearchResult};
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::file::size_words;
@@ -119,7 +119,7 @@ impl Page for Tree {
         Section::Configuration
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let repo = self.repo.as_str();
         let search = Search { repo, at: &self.at, text: &self.find };
         html! {
@@ -174,7 +174,7 @@ impl Tree {
         Ok(())
     }
 
-    fn actions(&self, visit: &Visit) -> Markup {
+    fn actions(&self, visit: &Visit) -> Html {
         let repo = self.repo.as_str();
         let may_write = !self.path.is_empty() && visit.may(Action::WritePath(&self.repo, self.path.as_bytes()));
         let may_add = may_write
@@ -191,7 +191,7 @@ impl Tree {
         }
     }
 
-    fn entry(&self, entry: &TreeEntry) -> Markup {
+    fn entry(&self, entry: &TreeEntry) -> Html {
         let page = if entry.kind == EntryKind::Dir { "tree" } else { "file" };
         let name =
             if self.find.is_empty() { entry.path.rsplit('/').next().unwrap_or(&entry.path) } else { &entry.path };

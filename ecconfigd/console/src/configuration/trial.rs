@@ -7,7 +7,7 @@ use cluster_daemon::client::escape;
 use cluster_daemon::delegation::trial;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::effect::listed;
 use crate::parts::{Tone, badge, counted, end_of};
@@ -44,7 +44,7 @@ pub(super) fn verdict(info: &CommandInfo) -> (Tone, String) {
 }
 
 /// Nodes with the same answer are shown together, the failures first.
-pub(super) fn answers(info: &CommandInfo) -> Markup {
+pub(super) fn answers(info: &CommandInfo) -> Html {
     let mut alike: BTreeMap<(bool, String), Vec<String>> = BTreeMap::new();
     for (node, answer) in info.answers.iter().filter(|(node, _)| !info.waiting.contains(node)) {
         let lines: Vec<String> = answer.events(node).iter().flat_map(trial::lines).collect();

@@ -7,7 +7,7 @@ use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::{NodeName, RepoName, adoption};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::{edits_of_working_copy, page_address, read};
@@ -27,7 +27,7 @@ struct Discarded {
 }
 
 /// Without a service, the button discards all edits of the node.
-pub(super) fn form(visit: &Visit, node: &NodeInfo, service: Option<&str>) -> Markup {
+pub(super) fn form(visit: &Visit, node: &NodeInfo, service: Option<&str>) -> Html {
     let may_control = |repo: RepoName| visit.may(Action::Control(&repo, node.name.as_bytes()));
     let may_discard =
         visit.may(Action::Command(AccountRole::Committer)) && node.subcluster.parse().is_ok_and(may_control);

@@ -14,7 +14,7 @@ use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::adoption::{self, Destination, Layers, Mark};
 use ecconfigd_api::terms::{NodeName, RepoName, RepoPath};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{invalid_file, page_address, read};
 use crate::parts::{repo_address, revealed};
@@ -29,7 +29,7 @@ struct Commit {
 }
 
 /// Empty if the visitor may write the files to no layer. `head` is the newest revision of the node's subcluster.
-pub(super) fn form(visit: &Visit, node: &NodeInfo, work: &HandWork, head: Option<u64>) -> Markup {
+pub(super) fn form(visit: &Visit, node: &NodeInfo, work: &HandWork, head: Option<u64>) -> Html {
     let is_possible = |layer: &&String| in_layer(work, node, layer).is_some_and(|moved| may_write(visit, &moved, node));
     let layers: Vec<&String> = node.search_path.iter().filter(is_possible).collect();
     let mut carried =

@@ -14,7 +14,7 @@ use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::provider::LoginFor;
 use http::request::Parts;
 use http::{StatusCode, header};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Form, Wanted, enter, local, problem, received, show, uncached};
 use crate::Console;
@@ -24,7 +24,7 @@ use crate::submission::Fields;
 const MAX_NEXT_BYTES: usize = 2000;
 
 /// The part of the login form that leads to the provider.
-pub(super) fn offer(host: &str, form: &Form<'_>) -> Markup {
+pub(super) fn offer(host: &str, form: &Form<'_>) -> Html {
     html! {
         @if form.kept.is_empty() {
             a.button href={ "/login/provider?next=" (escape(form.next)) } { "Log in with " (host) }

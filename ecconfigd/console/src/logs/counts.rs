@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use cluster_api::daemons::logd::{CountAnswer, Counts};
 use cluster_api::units::HumanDuration;
 use ecconfigd_api::problem::ApiError;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::search::Search;
@@ -43,7 +43,7 @@ impl Matches {
         Self { histogram: histogram.ok().flatten(), values, uncounted }
     }
 
-    pub(super) fn show(&self, search: &Search) -> Markup {
+    pub(super) fn show(&self, search: &Search) -> Html {
         html! {
             @if let Some(why) = &self.uncounted {
                 p.note { "The matches were not counted (" (why) "). Search a shorter time, or run " code { "logd count" } "." }
@@ -55,7 +55,7 @@ impl Matches {
 }
 
 impl Values {
-    fn show(&self) -> Markup {
+    fn show(&self) -> Html {
         let Counts { rows, other, overflow, .. } = &self.counts;
         html! {
             @if *overflow > 0 { p.note { "There are too many different values. The counts are exact, but a frequent value may be missing." } }
@@ -82,7 +82,7 @@ async fn ask(visit: &Visit, manager: &str, command: Option<String>) -> Result<Op
     Ok(Some(answer.counts))
 }
 
-fn bars(counts: &Counts, search: &Search) -> Markup {
+fn bars(counts: &Counts, search: &Search) -> Html {
     let mut heights = BTreeMap::new();
     let mut links = BTreeMap::new();
     for (index, row) in counts.rows.iter().enumerate() {

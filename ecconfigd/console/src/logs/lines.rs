@@ -9,7 +9,7 @@ use cluster_daemon::client::escape;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::OF_PAGE;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::counts::Matches;
@@ -95,7 +95,7 @@ impl Page for Lines {
         Section::Logs
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, _: &Visit) -> Html {
         let follow = self.search.follow_command(&self.log).filter(|_| self.can_count || self.search.find.is_empty());
         let follow = follow.map(|command| format!("{OF_PAGE}{command}"));
         let tracer = self.can_trace.then_some(self.manager.as_str());
@@ -188,7 +188,7 @@ impl Lines {
         Ok(())
     }
 
-    fn form(&self) -> Markup {
+    fn form(&self) -> Html {
         let Search { find, around, node, since, until, .. } = &self.search;
         let modes: Vec<_> = MODES.into_iter().filter(|(mode, _)| self.can_trace || *mode != TRACE).collect();
         html! {

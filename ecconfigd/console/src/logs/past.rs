@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cluster_api::NodeInfo;
 use cluster_api::daemons::logd::{LagHistory, PastLag};
-use maud::{Markup, html};
+use maud::{Html, html};
 use time::OffsetDateTime;
 
 use super::PROGRAM;
@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-pub(super) fn pictures(past: &[PastLag]) -> Markup {
+pub(super) fn pictures(past: &[PastLag]) -> Html {
     let mut logs: BTreeMap<&str, Vec<Reader<'_>>> = BTreeMap::new();
     for reader in past {
         logs.entry(&reader.log).or_default().push(Reader::of(reader));

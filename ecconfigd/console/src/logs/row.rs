@@ -3,7 +3,7 @@
 //! Invariant: a row that leaves out the header of a line has the whole line in its tooltip.
 
 use cluster_api::daemons::logd::Line;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::search::trace_address;
 use crate::parts::second;
@@ -12,7 +12,7 @@ use crate::parts::second;
 const TRADITIONAL_TIME: usize = 15;
 
 /// `tracer` is the manager that traces a mail whose queue id is clicked, if the cluster can do that.
-pub(super) fn row(line: &Line, tracer: Option<&str>) -> Markup {
+pub(super) fn row(line: &Line, tracer: Option<&str>) -> Html {
     let short = without_header(&line.line, &line.node);
     let text = short.as_deref().unwrap_or(&line.line);
     let (day, clock, zone) = time_parts(&line.time);

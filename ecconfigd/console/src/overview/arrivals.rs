@@ -3,7 +3,7 @@
 use cluster_api::{LogEntry, NodeCounts, RepoInfo, RolloutStage, RolloutSummary};
 use cluster_daemon::client::escape;
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use crate::parts::{Tone, ago, authorship, badge, commit_link, subject};
@@ -90,7 +90,7 @@ pub(crate) fn arrival_words(counts: Option<&NodeCounts>) -> String {
     words
 }
 
-pub(super) fn list(commits: &[Arrival]) -> Markup {
+pub(super) fn list(commits: &[Arrival]) -> Html {
     html! {
         @if commits.is_empty() { p.empty { "The commits are hidden from your account, or cannot be read now." } }
         ul.commits {
@@ -119,7 +119,7 @@ impl Arrival {
         Self { repo, commit, counts: counts.unwrap_or_default(), hidden, reverted, replaced }
     }
 
-    fn progress(&self) -> Markup {
+    fn progress(&self) -> Html {
         if self.reverted {
             let word = if self.replaced { "replaced" } else { "reverted" };
             return html! { span.progress { (badge(Tone::Bad, word)) } };

@@ -6,7 +6,7 @@ use cluster_api::BlamedRevision;
 use cluster_api::diagnosis::{ClusterFinding, grouped};
 use cluster_daemon::client::escape;
 use ecconfigd_api::findings::codes::{self, Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::findings::concerns;
 use crate::parts::{Concern, Tone, ago, counted, node_link, repo_address, with_code, without_backticks};
@@ -105,7 +105,7 @@ impl Cause {
     }
 
     /// `may_commit_to` says whether the visitor may commit to a repository.
-    pub(super) fn show(&self, may_commit_to: &dyn Fn(&str) -> bool) -> Markup {
+    pub(super) fn show(&self, may_commit_to: &dyn Fn(&str) -> bool) -> Html {
         let concern = &self.concern;
         html! {
             details.cause.(self.tone().class()) data-key={ (concern.code) " " (concern.what) } {
@@ -127,7 +127,7 @@ impl Cause {
     }
 }
 
-fn facts(concern: &Concern, may_commit_to: &dyn Fn(&str) -> bool) -> Markup {
+fn facts(concern: &Concern, may_commit_to: &dyn Fn(&str) -> bool) -> Html {
     let revertible = concern.blamed.as_ref().filter(|blamed| may_commit_to(&blamed.repo));
     html! {
         p.why { (with_code(&concern.why)) }

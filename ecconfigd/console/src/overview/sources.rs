@@ -1,15 +1,15 @@
 //! Which commit of its source each repository runs, and what differs from it.
 
 use cluster_api::source::SourceStatus;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::parts::{Tone, badge, repo_address, with_code};
 
-pub(super) fn list(sources: &[SourceStatus]) -> Markup {
+pub(super) fn list(sources: &[SourceStatus]) -> Html {
     html! { ul.plain { @for source in sources { li { (item(source)) } } } }
 }
 
-fn item(source: &SourceStatus) -> Markup {
+fn item(source: &SourceStatus) -> Html {
     let deviations = [source.deviations(), source.edits()].concat();
     let web_address = source.url.as_ref().filter(|url| url.starts_with("https://") || url.starts_with("http://"));
     html! {

@@ -1,6 +1,6 @@
 //! The axes of charts. Positions are percentages, so a chart has any width and its labels keep their size.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use time::OffsetDateTime;
 
 pub(crate) const HOUR: i64 = 3600;
@@ -30,7 +30,7 @@ impl TimeAxis {
         percent((self.at(end) - self.at(begin)).max(0.2))
     }
 
-    pub(super) fn labels(&self) -> Markup {
+    pub(super) fn labels(&self) -> Html {
         let least = (self.end - self.begin) / (LABELS + 1) + 1;
         let step = TIME_STEPS.into_iter().find(|step| *step >= least).unwrap_or((least / DAY + 1) * DAY);
         let ticks = (self.begin / step..=self.end / step).map(|index| index * step).filter(|tick| *tick >= self.begin);
@@ -69,7 +69,7 @@ impl ValueAxis {
         100.0 - value.max(0) as f64 * 100.0 / (self.step as f64 * self.steps as f64 * self.unit as f64)
     }
 
-    pub(super) fn labels(&self, unit: &str) -> Markup {
+    pub(super) fn labels(&self, unit: &str) -> Html {
         html! {
             text x="0" y="-10" { (unit) }
             @for index in 0..=self.steps {

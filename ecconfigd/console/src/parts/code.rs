@@ -1,11 +1,11 @@
 //! Commands and names within a text. `commands.js` gives each command a button that copies it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::invisible::{is_invisible, revealed};
 
 /// A text with commands and names between backticks. A line with an odd number of them stays as it is.
-pub(crate) fn with_code(text: &str) -> Markup {
+pub(crate) fn with_code(text: &str) -> Html {
     html! {
         @for line in text.split_inclusive('\n') {
             @if line.matches('`').count().is_multiple_of(2) {
@@ -21,13 +21,13 @@ pub(crate) fn without_backticks(text: &str) -> String {
 }
 
 /// A command line for a shell.
-pub(crate) fn command(line: &str) -> Markup {
+pub(crate) fn command(line: &str) -> Html {
     // The text may be from a node, and the clipboard must get nothing that the reader cannot see.
     let is_visible = !line.contains(is_invisible) && !line.contains(['\n', '\t']);
     html! { code.command[is_visible] { (revealed(line)) } }
 }
 
-fn quoted(text: &str) -> Markup {
+fn quoted(text: &str) -> Html {
     if is_command(text) {
         command(text)
     } else {

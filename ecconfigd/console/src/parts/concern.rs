@@ -1,7 +1,7 @@
 //! Something that needs a person, with its cause and its remedy.
 
 use cluster_api::BlamedRevision;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::{Tone, with_code};
@@ -29,7 +29,7 @@ pub(crate) struct Concern {
 
 impl Concern {
     /// On the page that it is about.
-    pub(crate) fn notice(&self) -> Markup {
+    pub(crate) fn notice(&self) -> Html {
         html! {
             div class=(if self.tone == Tone::Bad { "problem" } else { "note" }) {
                 b { (self.what) }

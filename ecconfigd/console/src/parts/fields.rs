@@ -1,9 +1,9 @@
 //! Fields of the forms that filter a list.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The field `find`.
-pub(crate) fn search_field(label: &str, value: &str) -> Markup {
+pub(crate) fn search_field(label: &str, value: &str) -> Html {
     html! {
         span.field {
             label for="find" { (label) }
@@ -13,7 +13,7 @@ pub(crate) fn search_field(label: &str, value: &str) -> Markup {
 }
 
 /// A choice among values, each with its text.
-pub(crate) fn choice(name: &str, label: &str, choices: &[(&str, &str)], chosen: &str) -> Markup {
+pub(crate) fn choice(name: &str, label: &str, choices: &[(&str, &str)], chosen: &str) -> Html {
     html! {
         span.field {
             label for=(name) { (label) }

@@ -2,10 +2,10 @@
 //!
 //! Each is replaced by its code point, so that a reviewer reads what a program will read.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A text with marks in place of its invisible characters.
-pub(crate) fn revealed(text: &str) -> Markup {
+pub(crate) fn revealed(text: &str) -> Html {
     html! {
         @for piece in text.split_inclusive(is_invisible) {
             (piece.strip_suffix(is_invisible).unwrap_or(piece))

@@ -6,7 +6,7 @@ mod files;
 mod rows;
 
 use cluster_daemon::client::escape;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::counted;
 use super::invisible::{is_invisible, revealed};
@@ -25,7 +25,7 @@ const FILES: usize = 300;
 const OPEN_LIST: usize = 12;
 
 /// A patch with the list of its files. `single` is an address that shows one file if `&path=` is appended.
-pub(crate) fn patch(text: &str, truncated: bool, single: Option<&str>) -> Markup {
+pub(crate) fn patch(text: &str, truncated: bool, single: Option<&str>) -> Html {
     let files = files(text);
     html! {
         @if text.is_empty() && !truncated { p.empty { "No difference." } }
@@ -38,7 +38,7 @@ pub(crate) fn patch(text: &str, truncated: bool, single: Option<&str>) -> Markup
 }
 
 /// One of `count` patches that share a page.
-pub(crate) fn patch_among(text: &str, truncated: bool, count: usize) -> Markup {
+pub(crate) fn patch_among(text: &str, truncated: bool, count: usize) -> Html {
     let files = files(text);
     html! {
         @for shown in sections(&files, PAGE_BYTES / count.max(1), None) { (shown) }
@@ -54,11 +54,11 @@ pub(crate) fn is_shown_whole(text: &str, count: usize) -> bool {
         && files.iter().zip(shown).all(|(file, shown)| !file.is_uncompared && shown == file.lines.len())
 }
 
-fn incomplete() -> Markup {
+fn incomplete() -> Html {
     html! { p.note { "The difference is too large for a page, so files are missing here. " code { "git diff" } " shows all of it." } }
 }
 
-fn list(files: &[File<'_>]) -> Markup {
+fn list(files: &[File<'_>]) -> Html {
     let total = |sign: char| files.iter().map(|file| file.count(sign)).sum::<usize>();
     html! {
         details.changed-files open[files.len() <= OPEN_LIST] {
@@ -72,7 +72,7 @@ fn list(files: &[File<'_>]) -> Markup {
     }
 }
 
-fn sections(files: &[File<'_>], free_bytes: usize, single: Option<&str>) -> Vec<Markup> {
+fn sections(files: &[File<'_>], free_bytes: usize, single: Option<&str>) -> Vec<Html> {
     let single = single.filter(|_| files.len() > 1);
     files.iter().zip(shown_lines(files, free_bytes)).map(|(file, shown)| section(file, shown, single)).collect()
 }
@@ -95,7 +95,7 @@ fn shown_lines(files: &[File<'_>], mut free_bytes: usize) -> Vec<usize> {
     counts
 }
 
-fn section(file: &File<'_>, shown: usize, single: Option<&str>) -> Markup {
+fn section(file: &File<'_>, shown: usize, single: Option<&str>) -> Html {
     html! {
         details.diff open {
             summary { code { (revealed(&file.path)) } (facts(file)) }
@@ -114,7 +114,7 @@ fn section(file: &File<'_>, shown: usize, single: Option<&str>) -> Markup {
     }
 }
 
-fn facts(file: &File<'_>) -> Markup {
+fn facts(file: &File<'_>) -> Html {
     let adds_invisible = |line: &&str| line.starts_with('+') && line.trim_end_matches('\r').contains(is_invisible);
     html! {
         @if !file.status.is_empty() { " " span.badge.plain { (file.status) } }
@@ -123,7 +123,7 @@ fn facts(file: &File<'_>) -> Markup {
     }
 }
 
-fn counts(added: usize, removed: usize) -> Markup {
+fn counts(added: usize, removed: usize) -> Html {
     html! {
         @if added > 0 { " " span.added { "+" (added) } }
         @if removed > 0 { " " span.removed { "−" (removed) } }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ecconfigd_api::terms::coarse;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::axes::{HOUR, TimeAxis, ValueAxis, percent, utc};
 
@@ -31,7 +31,7 @@ struct Chart<'a> {
 }
 
 impl Chart<'_> {
-    fn show(&self, kind: &str, marks: &Markup) -> Markup {
+    fn show(&self, kind: &str, marks: &Html) -> Html {
         html! {
             figure.chart.(kind) {
                 figcaption { (self.title) }
@@ -56,7 +56,7 @@ impl Chart<'_> {
         }
     }
 
-    fn slot(&self, slot: &Slot) -> Markup {
+    fn slot(&self, slot: &Slot) -> Html {
         html! {
             rect.slot x=(percent(self.time.at(slot.begin))) width=(self.time.width(slot.begin, slot.end)) height="100%" {
                 title {
@@ -67,7 +67,7 @@ impl Chart<'_> {
         }
     }
 
-    fn table(&self) -> Markup {
+    fn table(&self) -> Html {
         html! {
             table {
                 thead { tr { th { "From" } @for name in &self.columns { th { (name) } } } }
@@ -92,7 +92,7 @@ fn color(index: usize) -> String {
 }
 
 /// A bar for the events of each step, by the second at which it begins. The axis covers at least `span`.
-pub(crate) fn bars(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, span: (i64, i64)) -> Markup {
+pub(crate) fn bars(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, span: (i64, i64)) -> Html {
     let begin = counts.keys().copied().fold(span.0, i64::min);
     let end = counts.keys().copied().fold(span.1, i64::max);
     let time = TimeAxis::new(begin - begin % step_s, end - end % step_s + step_s);
@@ -100,7 +100,7 @@ pub(crate) fn bars(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, span: 
 }
 
 /// The same for the lines of a log. Each bar may lead to an address.
-pub(crate) fn histogram(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, links: BTreeMap<i64, String>) -> Markup {
+pub(crate) fn histogram(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, links: BTreeMap<i64, String>) -> Html {
     let (Some(first), Some(last)) = (counts.keys().next(), counts.keys().next_back()) else { return html! {} };
     bar_chart(title, "Lines", TimeAxis::new(*first, last + step_s), counts, step_s, links)
 }
@@ -112,7 +112,7 @@ fn bar_chart(
     counts: &BTreeMap<i64, i64>,
     step_s: i64,
     links: BTreeMap<i64, String>,
-) -> Markup {
+) -> Html {
     let axis = ValueAxis::new(counts.values().copied().max().unwrap_or(0), 1);
     let gap = step_s / 10;
     let marks = html! {
@@ -130,7 +130,7 @@ fn bar_chart(
 }
 
 /// The owners of something, each with the second at which its turn began. The last turn lasts until `end`.
-pub(crate) fn owners(title: &str, turns: &[(String, i64)], end: i64) -> Markup {
+pub(crate) fn owners(title: &str, turns: &[(String, i64)], end: i64) -> Html {
     let Some((_, begin)) = turns.first() else { return html! {} };
     let time = TimeAxis::new(*begin, end);
     let legend = Vec::from_iter(turns.iter().map(|(name, _)| name.as_str()).collect::<BTreeSet<_>>());
@@ -157,7 +157,7 @@ pub(crate) struct TimeSeries<'a> {
 
 /// A line for each course until `end`. A line ends where no step follows within `step_s`: the value is not known
 /// there. The axis reaches at least `height_s`, so that small values look small.
-pub(crate) fn courses(title: &str, courses: &[TimeSeries<'_>], step_s: i64, end: i64, height_s: i64) -> Markup {
+pub(crate) fn courses(title: &str, courses: &[TimeSeries<'_>], step_s: i64, end: i64, height_s: i64) -> Html {
     let steps = || courses.iter().flat_map(|course| course.steps);
     let Some(begin) = steps().map(|(begin, _)| *begin).min() else { return html! {} };
     let time = TimeAxis::new(begin, end);

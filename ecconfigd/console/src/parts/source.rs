@@ -1,6 +1,6 @@
 //! Source text with numbered lines, in pages of a bounded size.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::invisible::revealed;
 use super::syntax::Syntax;
@@ -43,7 +43,7 @@ impl<'a> Excerpt<'a> {
     }
 
     /// Each line can be linked to as `#L7`. The style shows its number, so that it is not copied with the text.
-    pub(crate) fn show(&self, label: &str, syntax: Syntax) -> Markup {
+    pub(crate) fn show(&self, label: &str, syntax: Syntax) -> Html {
         html! {
             pre.source tabindex="0" role="region" aria-label=(label) {
                 @for line in &self.lines {
@@ -55,7 +55,7 @@ impl<'a> Excerpt<'a> {
 }
 
 /// The first page of a text, without colors.
-pub(crate) fn source<'a>(label: &str, lines: impl Iterator<Item = Line<'a>>) -> Markup {
+pub(crate) fn source<'a>(label: &str, lines: impl Iterator<Item = Line<'a>>) -> Html {
     let excerpt = Excerpt::new(lines);
     html! {
         (excerpt.show(label, Syntax::PLAIN))
@@ -64,12 +64,12 @@ pub(crate) fn source<'a>(label: &str, lines: impl Iterator<Item = Line<'a>>) -> 
 }
 
 /// One line of a TOML document with its colors.
-pub(crate) fn highlighted(line: &str) -> Markup {
+pub(crate) fn highlighted(line: &str) -> Html {
     colored(line, Syntax::TOML)
 }
 
 /// One line with its colors.
-pub(crate) fn colored(line: &str, syntax: Syntax) -> Markup {
+pub(crate) fn colored(line: &str, syntax: Syntax) -> Html {
     let end = line.char_indices().nth(LINE_CHARS).map_or(line.len(), |(end, _)| end);
     html! {
         @for (class, text) in syntax.tokens(&line[..end]) {

@@ -5,7 +5,7 @@ use cluster_api::{LogEntry, RolloutStage, RolloutSummary};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::stage_badge;
@@ -67,7 +67,7 @@ impl Page for History {
         Section::Rollouts
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, _: &Visit) -> Html {
         let oldest = self.rollouts.last().map_or(0, |entry| entry.summary.revision);
         html! {
             nav.path aria-label="Rollouts" { a href="/rollouts" { "rollouts" } " / " b { (self.repo) } }
@@ -90,7 +90,7 @@ impl Page for History {
 }
 
 impl History {
-    fn row(&self, Entry { summary, commit }: &Entry) -> Markup {
+    fn row(&self, Entry { summary, commit }: &Entry) -> Html {
         // Without rings, "done" says only that the revision was sent.
         let stages = summary.subclusters.iter().filter(|stage| !stage.at_once || stage.state != RolloutStage::Done);
         html! {

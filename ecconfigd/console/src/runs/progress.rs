@@ -19,7 +19,7 @@ use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 use tokio::sync::oneshot;
 
@@ -110,7 +110,7 @@ pub(crate) async fn stop(Path(id): Path<String>, Submission { visit, .. }: Submi
 
 impl RecentRuns {
     /// The user's runs, newest first.
-    pub(crate) fn list(&self, visit: &Visit) -> Markup {
+    pub(crate) fn list(&self, visit: &Visit) -> Html {
         let mut runs: Vec<Arc<Run>> = locked(&self.0).iter().rev().cloned().collect();
         runs.retain(|run| run.is_visible_to(visit));
         html! {
@@ -222,7 +222,7 @@ impl Run {
         locked(&self.progress).may_go_on().then_some(visit)
     }
 
-    fn state(&self) -> Markup {
+    fn state(&self) -> Html {
         let is_waiting = locked(&self.waiting).is_some();
         let progress = locked(&self.progress);
         if is_waiting && !progress.has_ended { badge(Tone::Warn, "waits for its page") } else { progress.state() }
@@ -239,7 +239,7 @@ impl Progress {
         self.failed.is_empty() && self.running.is_empty() && !self.is_stopped
     }
 
-    fn state(&self) -> Markup {
+    fn state(&self) -> Html {
         if !self.has_ended {
             badge(Tone::Busy, "running")
         } else if !self.failed.is_empty() || self.problem.is_some() {
@@ -275,7 +275,7 @@ impl Page for RunPage {
         Section::Commands
     }
 
-    fn main(&self, visit: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Html {
         let Self { run, progress } = self;
         let is_running = !progress.has_ended;
         let has_further_turns = is_running && run.request.command == RESTART && !progress.not_begun.is_empty();

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use cluster_daemon::client::escape;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::mark::{Mark, Marked};
 use crate::parts::{Tone, counted, node_link, state_badge, without_backticks};
@@ -34,7 +34,7 @@ struct Look<'a> {
     marks: Vec<(&'a str, Mark)>,
 }
 
-pub(super) fn grid(visit: &Visit, nodes: &[MarkedNode]) -> Markup {
+pub(super) fn grid(visit: &Visit, nodes: &[MarkedNode]) -> Html {
     let services = columns(nodes);
     let rows = rows(nodes);
     let (rows, pager) = visit.paged("page", &rows);
@@ -89,7 +89,7 @@ fn rows(nodes: &[MarkedNode]) -> Vec<Vec<&MarkedNode>> {
 }
 
 /// Each mark that occurs, with its meaning and its number.
-fn legend(nodes: &[MarkedNode]) -> Markup {
+fn legend(nodes: &[MarkedNode]) -> Html {
     let mut counts: BTreeMap<Mark, usize> = BTreeMap::new();
     for marked in nodes.iter().flat_map(|node| node.marks.values()) {
         *counts.entry(marked.mark).or_default() += 1;
@@ -106,7 +106,7 @@ fn legend(nodes: &[MarkedNode]) -> Markup {
     }
 }
 
-fn row(nodes: &[&MarkedNode], services: &[&str]) -> Markup {
+fn row(nodes: &[&MarkedNode], services: &[&str]) -> Html {
     let first = nodes[0];
     html! {
         tr {
@@ -124,7 +124,7 @@ fn row(nodes: &[&MarkedNode], services: &[&str]) -> Markup {
     }
 }
 
-fn cell(service: &str, Marked { mark, reason }: &Marked) -> Markup {
+fn cell(service: &str, Marked { mark, reason }: &Marked) -> Html {
     let reason = reason.as_deref().map(|reason| format!(": {}", without_backticks(reason))).unwrap_or_default();
     html! {
         span.mark.(mark.tone().class()) role="img" aria-label=(mark.word()) title={ (service) ", " (mark.word()) (reason) } {
@@ -145,7 +145,7 @@ impl MarkedNode {
     }
 
     /// The worst service with its reason, or else the state of the node. The node's page has the rest.
-    fn trouble(&self) -> Markup {
+    fn trouble(&self) -> Html {
         let worst = self.marks.iter().min_by_key(|(_, marked)| marked.mark);
         html! {
             @if let Some((service, Marked { mark, reason })) = worst.filter(|(_, marked)| marked.mark < Mark::Unknown) {

@@ -5,7 +5,7 @@
 use cluster_api::{AccountRole, ConflictPath, DryRun, Finding, Preview};
 use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Review;
 use crate::configuration::draft::Draft;
@@ -18,7 +18,7 @@ const CONFIRMATIONS: [(&str, &str); 4] =
     [("", "never"), ("2m", "after 2 minutes"), ("10m", "after 10 minutes"), ("1h", "after an hour")];
 
 /// What each form with a review begins with. Enter in a field presses a form's first button.
-pub(in crate::configuration) fn form_start(visit: &Visit, carried: &[Draft]) -> Markup {
+pub(in crate::configuration) fn form_start(visit: &Visit, carried: &[Draft]) -> Html {
     html! {
         button.default-step name="step" value="check" tabindex="-1" aria-hidden="true" formnovalidate {}
         input type="hidden" name="csrf" value=(visit.csrf());
@@ -28,7 +28,7 @@ pub(in crate::configuration) fn form_start(visit: &Visit, carried: &[Draft]) -> 
 
 impl Review {
     /// `open` is the draft in the page's editor.
-    pub(in crate::configuration) fn results(&self, open: Option<&Draft>) -> Markup {
+    pub(in crate::configuration) fn results(&self, open: Option<&Draft>) -> Html {
         let outcome = &self.outcome;
         html! {
             section #check tabindex="-1" aria-label="What the change does" {
@@ -48,7 +48,7 @@ impl Review {
     }
 
     /// The options of the commit, and the bar that stays in sight.
-    pub(in crate::configuration) fn controls(&self, default_message: &str, steps: Markup) -> Markup {
+    pub(in crate::configuration) fn controls(&self, default_message: &str, steps: Html) -> Html {
         let (tone, verdict) = self.verdict();
         let has_details = self.is_acceptable() || self.is_refused() || self.outcome.theirs.is_some();
         html! {
@@ -83,7 +83,7 @@ impl Review {
         }
     }
 
-    pub(in crate::configuration) fn try_button(&self, visit: &Visit) -> Markup {
+    pub(in crate::configuration) fn try_button(&self, visit: &Visit) -> Html {
         let may_try = !self.nodes.is_empty() && visit.may(Action::Command(AccountRole::Reader));
         html! { @if may_try { button name="step" value="try" { "Try on nodes" } } }
     }
@@ -115,7 +115,7 @@ impl Review {
     }
 
     /// The tabs are radio buttons, so that they need neither a script nor a request.
-    fn difference(&self, check: &DryRun) -> Markup {
+    fn difference(&self, check: &DryRun) -> Html {
         let files = patch(&check.patch, check.truncated, None);
         let Some(compared) = &self.outcome.effect else { return files };
         html! {
@@ -132,7 +132,7 @@ impl Review {
     }
 }
 
-fn findings(findings: &[Finding], open: Option<&Draft>) -> Markup {
+fn findings(findings: &[Finding], open: Option<&Draft>) -> Html {
     html! {
         ul {
             @for finding in findings {
@@ -150,7 +150,7 @@ fn findings(findings: &[Finding], open: Option<&Draft>) -> Markup {
     }
 }
 
-fn conflicting_paths(paths: &[ConflictPath]) -> Markup {
+fn conflicting_paths(paths: &[ConflictPath]) -> Html {
     html! {
         div.problem {
             p { b { "Later commits have changed the same lines" } }
@@ -164,7 +164,7 @@ fn conflicting_paths(paths: &[ConflictPath]) -> Markup {
     }
 }
 
-fn show_preview(preview: &Preview) -> Markup {
+fn show_preview(preview: &Preview) -> Html {
     html! {
         h2 { (preview.file.strip_suffix(".j2").unwrap_or(&preview.file)) " on " (preview.node) }
         @match (&preview.text, &preview.problem) {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use ecconfigd_api::terms::text::differences;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::parts::revealed;
 
@@ -21,7 +21,7 @@ struct Row<'a> {
     marks: Marks,
 }
 
-pub(super) fn rows(lines: &[&str]) -> Markup {
+pub(super) fn rows(lines: &[&str]) -> Html {
     let mut rows = numbered(lines);
     for block in rows.split_mut(|row| matches!(row.sign, " " | "@")) {
         mark_block(block);
@@ -43,7 +43,7 @@ pub(super) fn rows(lines: &[&str]) -> Markup {
 }
 
 /// A text with marks on ranges of its bytes, which are in order.
-pub(crate) fn marked(text: &str, marks: &[Range<usize>]) -> Markup {
+pub(crate) fn marked(text: &str, marks: &[Range<usize>]) -> Html {
     let starts = std::iter::once(0).chain(marks.iter().map(|range| range.end));
     let rest = &text[marks.last().map_or(0, |range| range.end)..];
     html! {
@@ -69,7 +69,7 @@ pub(crate) fn differing_words(old: &str, new: &str) -> Option<(Marks, Marks)> {
 }
 
 impl Row<'_> {
-    fn changed_text(&self) -> Markup {
+    fn changed_text(&self) -> Html {
         html! {
             (marked(without_return(self.text), &self.marks))
             @if self.text.ends_with('\r') { span.line-end { "CRLF" } }
