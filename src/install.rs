@@ -87,7 +87,7 @@ fn install(options: &Options) -> Result<Vec<PathBuf>, Failure> {
     let absolute = |path: &Path| std::path::absolute(path).map_err(|cause| (path.to_owned(), cause));
     let prefix = absolute(&options.prefix)?;
     let root = match &options.destdir {
-        Some(dir) => absolute(dir)?.join(prefix.strip_prefix("/").unwrap_or(&prefix)),
+        Some(dir) => absolute(dir)?.join(prefix.trim_prefix("/")),
         None => prefix.clone(),
     };
     let binary = root.join("bin/eccluster");

@@ -66,7 +66,7 @@ impl Fleet {
             let ((_, files), before) = if is_global { (global, &formers[1]) } else { (own, &formers[0]) };
             let of_repo = changes.iter().filter(|(path, _)| path.starts_with("global/") == is_global);
             let change = |(path, text): &(&str, &str)| Change {
-                path: path.strip_prefix("global/").unwrap_or(path).as_bytes().to_vec(),
+                path: path.trim_prefix("global/").as_bytes().to_vec(),
                 kind: if text.is_empty() { ChangeKind::Deleted } else { ChangeKind::File { size: None } },
             };
             ProposedRepo { files: files as &dyn Files, before: Some(before), changes: of_repo.map(change).collect() }

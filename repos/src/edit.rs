@@ -157,7 +157,7 @@ pub(crate) struct Removed(Item);
 
 /// The part of `path` up to `name`, which must be one of its components by address.
 fn prefix_ending_in(path: &RepoPath, name: &[u8]) -> RepoPath {
-    let end = name.as_ptr() as usize + name.len() - path.as_bytes().as_ptr() as usize;
+    let end = path.as_bytes().subslice_range(name).expect("the name is a part of the path").end;
     RepoPath::from_tree(path.as_bytes()[..end].to_vec())
 }
 

@@ -193,7 +193,7 @@ pub(crate) fn quote(path: &[u8]) -> String {
 }
 
 fn unquote(text: &str) -> Option<Vec<u8>> {
-    let mut rest = text.strip_prefix('"')?.strip_suffix('"')?.bytes();
+    let mut rest = text.strip_circumfix('"', '"')?.bytes();
     let mut out = Vec::new();
     while let Some(byte) = rest.next() {
         if byte == b'"' {

@@ -307,9 +307,7 @@ impl Store {
         let mut packs = Vec::new();
         for entry in fs::read_dir(&directory).map_err(Error::io("list", &directory))? {
             let path = entry.map_err(Error::io("list", &directory))?.path();
-            let id = path
-                .file_name()
-                .and_then(|name| name.to_str()?.strip_prefix("pack-")?.strip_suffix(".idx")?.parse().ok());
+            let id = path.file_name().and_then(|name| name.to_str()?.strip_circumfix("pack-", ".idx")?.parse().ok());
             if let Some(id) = id
                 && let Some(info) = pack_info(PackId(id), &path)
             {

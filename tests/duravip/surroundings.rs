@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::mem::DropGuard;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -78,13 +79,9 @@ fn late_names_are_waited_for_and_remembered() {
     // `ip netns exec` puts this file in place of /etc/hosts.
     let hosts: Vec<PathBuf> =
         lab.machines.iter().map(|machine| Path::new("/etc/netns").join(&machine.namespace).join("hosts")).collect();
-    struct Remove(Vec<PathBuf>);
-    impl Drop for Remove {
-        fn drop(&mut self) {
-            self.0.iter().for_each(|hosts| drop(fs::remove_dir_all(hosts.parent().unwrap())));
-        }
-    }
-    let _remove = Remove(hosts.clone());
+    let _remove = DropGuard::new(&hosts, |hosts| {
+        hosts.iter().for_each(|hosts| drop(fs::remove_dir_all(hosts.parent().unwrap())));
+    });
     // n2 has its own name for the loopback interface, as installers of Debian and Ubuntu enter it.
     let resolve = |names: &str| {
         for (number, hosts) in hosts.iter().enumerate() {

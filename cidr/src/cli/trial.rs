@@ -102,7 +102,7 @@ impl Test {
         let mut events = Vec::new();
         for (number, line) in (1..).zip(input.split(b'\n')) {
             let line = line.map_err(unreadable)?;
-            events.extend(trial.line(number, &String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line))));
+            events.extend(trial.line(number, &String::from_utf8_lossy(line.trim_suffix(b"\r"))));
         }
         trial.play(&mut events);
         let mut out = std::io::BufWriter::new(std::io::stdout());

@@ -161,7 +161,7 @@ pub fn usage_message(error: &clap::Error) -> String {
     let rendered = error.render().to_string();
     let first: Vec<&str> = rendered.lines().take_while(|line| !line.trim().is_empty()).map(str::trim).collect();
     let line = first.join(" ");
-    line.strip_prefix("error: ").unwrap_or(&line).to_owned()
+    line.trim_prefix("error: ").to_owned()
 }
 
 #[deprecated(note = "use usage_message")]

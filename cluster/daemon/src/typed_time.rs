@@ -100,7 +100,7 @@ fn ago(text: &str) -> Option<u64> {
             "a" | "an" | "one" => 1,
             number => number.parse::<u64>().ok()?,
         };
-        let seconds = match pair[1].strip_suffix('s').unwrap_or(pair[1]) {
+        let seconds = match pair[1].trim_suffix('s') {
             "sec" | "second" => 1,
             "min" | "minute" => 60,
             "h" | "hr" | "hour" => 3_600,

@@ -116,7 +116,7 @@ pub fn path_of(name: &str) -> String {
 
 /// The secret whose file is at this path of a working copy.
 pub fn name_at(path: &str) -> Option<&str> {
-    path.strip_prefix(IN_GLOBAL).unwrap_or(path).strip_prefix(DIRECTORY)?.strip_prefix('/')?.strip_suffix(ENDING)
+    path.trim_prefix(IN_GLOBAL).strip_prefix(DIRECTORY)?.strip_circumfix('/', ENDING)
 }
 
 /// The files of all secrets in a working copy.

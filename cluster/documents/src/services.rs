@@ -85,7 +85,7 @@ pub fn is_source(name_in_layer: &str) -> bool {
 }
 
 fn recipe_name(name_in_layer: &str) -> Option<&str> {
-    name_in_layer.strip_prefix(RECIPES)?.strip_prefix('/')?.strip_suffix(".toml").filter(|name| !name.contains('/'))
+    name_in_layer.strip_prefix(RECIPES)?.strip_circumfix('/', ".toml").filter(|name| !name.contains('/'))
 }
 
 /// The paths of the files that declare services in one layer.

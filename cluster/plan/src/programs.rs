@@ -82,7 +82,7 @@ fn is_of_recipe(service: &DeclaredService, directory: Directory<'_>) -> bool {
 /// Whether a string of a recipe becomes this text in the service with this name.
 fn fits(pattern: &str, service: &str, text: &str) -> bool {
     match pattern.split_once(SERVICE) {
-        Some((start, end)) => text.strip_prefix(start).and_then(|rest| rest.strip_suffix(end)) == Some(service),
+        Some((start, end)) => text.strip_circumfix(start, end) == Some(service),
         None => pattern == text,
     }
 }

@@ -145,10 +145,10 @@ impl Renderer<'_> {
 
 /// Returns what is between the braces of a text that is one `{{ … }}`.
 fn only_expression(text: &str) -> Option<&str> {
-    let inner = text.trim().strip_prefix("{{")?.strip_suffix("}}")?;
+    let inner = text.trim().strip_circumfix("{{", "}}")?;
     let has_second_tag = inner.split_once("}}").is_some_and(|(_, rest)| rest.contains("{{"));
-    let inner = inner.strip_prefix('-').unwrap_or(inner);
-    (!has_second_tag).then(|| inner.strip_suffix('-').unwrap_or(inner))
+    let inner = inner.trim_prefix('-');
+    (!has_second_tag).then(|| inner.trim_suffix('-'))
 }
 
 fn item_text(item: serde_json::Value) -> Option<String> {

@@ -173,7 +173,7 @@ impl Renderer<'_> {
             if !seen.insert(mention.clone()) {
                 continue;
             }
-            let name = mention.strip_prefix("vars.").unwrap_or(&mention);
+            let name = mention.trim_prefix("vars.");
             let mut sources = sources_of(name).to_vec();
             sources.extend((name != mention).then_some(Source::Variables));
             if sources.iter().any(|source| *source != Source::Item && changed.contains(source)) {

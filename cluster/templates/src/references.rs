@@ -61,7 +61,7 @@ fn argument(text: &str) -> Option<&str> {
 
 /// The template that a tag reads: `Some(None)` if it computes the name, `None` if the tag reads none.
 pub(super) fn included(tag: &str) -> Option<Option<&str>> {
-    let tag = tag.strip_prefix(['-', '+']).unwrap_or(tag).trim_start();
+    let tag = tag.trim_prefix(['-', '+']).trim_start();
     let word = tag.find(|character: char| !is_word(character)).unwrap_or(tag.len());
     if !["include", "import", "from", "extends"].contains(&&tag[..word]) {
         return None;

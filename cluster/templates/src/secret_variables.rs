@@ -48,7 +48,7 @@ impl Renderer<'_> {
         let name = template.split_once('/').map_or(template, |(_, name)| name);
         let name = rendered_name(name).unwrap_or(name);
         for rules in file_rules_above(template) {
-            let key = name.strip_prefix(rules.trim_end_matches(FILE_RULES)).unwrap_or(name);
+            let key = name.trim_prefix(rules.trim_end_matches(FILE_RULES));
             let scans = self.scan_valid(&self.shared.layers(&rules, &self.conf)?, Role::FileRules)?;
             if scans.iter().filter_map(|scan| scan.get(key)).any(|rule| steps(rule, &variables).next().is_some()) {
                 variables.insert(ITEM.to_owned());
@@ -106,5 +106,5 @@ fn steps<'m>(value: &'m Mentions, variables: &'m BTreeSet<String>) -> impl Itera
 }
 
 fn names(mentions: &Mentions) -> impl Iterator<Item = &str> {
-    mentions.variables.iter().map(|mention| mention.strip_prefix("vars.").unwrap_or(mention))
+    mentions.variables.iter().map(|mention| mention.trim_prefix("vars."))
 }

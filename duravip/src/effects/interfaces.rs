@@ -103,7 +103,7 @@ fn is_set(setting: &str) -> bool {
 }
 
 fn text_of(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes.strip_suffix(&[0]).unwrap_or(bytes)).into_owned()
+    String::from_utf8_lossy(bytes.trim_suffix(&[0])).into_owned()
 }
 
 /// Whether two addresses have a prefix of this length in common.

@@ -81,7 +81,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     {
         return show_template(&planner, &spec, knows_services, &path, cx);
     }
-    let name = args.file.strip_suffix(EXTENSION).unwrap_or(&args.file);
+    let name = args.file.trim_suffix(EXTENSION);
     match planner.find(&spec, name).map_err(refused_template)? {
         Found::Files(found) => {
             if knows_services {

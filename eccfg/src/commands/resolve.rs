@@ -91,9 +91,7 @@ async fn refuse_markers(wc: &WorkingCopy, paths: &[RepoPath]) -> Result<(), Comm
 /// True if the file contains the lines with which `pull --manual` marks both sides.
 fn has_markers(file: &Path) -> bool {
     let Ok(data) = std::fs::read(file) else { return false };
-    let any = |marker: &[u8]| {
-        data.split(|byte| *byte == b'\n').any(|line| line.strip_suffix(b"\r").unwrap_or(line) == marker)
-    };
+    let any = |marker: &[u8]| data.split(|byte| *byte == b'\n').any(|line| line.trim_suffix(b"\r") == marker);
     any(b"<<<<<<< local") && any(b">>>>>>> upstream")
 }
 

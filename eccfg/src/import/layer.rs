@@ -324,7 +324,7 @@ impl Layer {
 fn address_of(text: &str) -> Option<Address> {
     let plain = text.parse::<IpAddr>().ok();
     let with_port = || text.parse::<std::net::SocketAddr>().ok().map(|address| address.ip());
-    let bracketed = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
+    let bracketed = || text.strip_circumfix('[', ']')?.parse().ok();
     plain.or_else(with_port).or_else(bracketed).map(Address)
 }
 

@@ -205,7 +205,7 @@ impl Read {
         let (sender, numbers) = channel();
         std::thread::spawn(move || {
             for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-                let number = line.strip_prefix("ack ").unwrap_or(&line).trim().parse::<u64>();
+                let number = line.trim_prefix("ack ").trim().parse::<u64>();
                 match number {
                     Ok(number) => drop(sender.send(number)),
                     Err(_) => tracing::warn!("not \"ack NUMBER\": {line:?}"),

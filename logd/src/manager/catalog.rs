@@ -187,7 +187,7 @@ fn parse(regex: &Regex, path: &Path) -> Option<(PathBuf, Names, Option<&'static 
     let text = path.to_str()?;
     let compressed = COMPRESSED_EXTENSIONS.into_iter().find(|extension| text.ends_with(extension));
     let plain = compressed.and_then(|extension| text.strip_suffix(extension)).unwrap_or(text);
-    let plain = plain.strip_suffix(LATE_EXTENSION).unwrap_or(plain);
+    let plain = plain.trim_suffix(LATE_EXTENSION);
     let captures = regex.captures(plain)?;
     let group = |name: &str| captures.name(name).map(|found| found.as_str().to_owned()).unwrap_or_default();
     Some((plain.into(), Names { log: group("l"), node: group("n"), subcluster: group("s") }, compressed))

@@ -28,7 +28,7 @@ fn listed_below(table: &str, root: &Path) -> Vec<PathBuf> {
         let Some(field) = line.split_whitespace().nth(1) else { continue };
         let mount = PathBuf::from(mounts::unescape(field));
         let Ok(relative) = mount.strip_prefix(&real_root) else { continue };
-        if !relative.as_os_str().is_empty() {
+        if !relative.is_empty() {
             found.push(root.join(relative));
         }
     }

@@ -80,7 +80,7 @@ impl Stem {
         });
         let root = root(pattern);
         let above = root.display().to_string().replace('%', "%%");
-        let relative = stem.strip_prefix(&above).unwrap_or(&stem).trim_start_matches('/');
+        let relative = stem.trim_prefix(&above).trim_start_matches('/');
         let mut name = relative.replace(':', "%:").replace('/', ":");
         if name.len() > LONGEST_NAME {
             let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());

@@ -127,11 +127,11 @@ fn is_older(path: &Path, time: SystemTime) -> bool {
 }
 
 fn name_of_file(entry: &OsStr) -> Option<&str> {
-    entry.to_str()?.strip_prefix('.')?.strip_suffix(".own")
+    entry.to_str()?.strip_circumfix('.', ".own")
 }
 
 fn entry_in(root: &Path, path: &Path) -> PathBuf {
-    entry_beside(&root.join(DIRECTORY).join(path.strip_prefix(root).unwrap_or(path)))
+    entry_beside(&root.join(DIRECTORY).join(path.trim_prefix(root)))
 }
 
 fn entry_beside(path: &Path) -> PathBuf {

@@ -42,7 +42,7 @@ impl Mails {
         mut search: impl FnMut(&str, Options) -> Result<Vec<OwnedLine>, E>,
     ) -> Result<Self, E> {
         // `<>` is the sender of notifications, and `@example.org` stands for all addresses of a domain.
-        let within = address.strip_prefix('<').and_then(|rest| rest.strip_suffix('>'));
+        let within = address.strip_circumfix('<', '>');
         let address = within.or(address.strip_prefix('@')).filter(|rest| !rest.is_empty()).unwrap_or(address);
         let mut named = search(address, Options { ignore_case: true, ..WORDS })?;
         let lowercase = address.to_ascii_lowercase();

@@ -92,7 +92,7 @@ fn lines_of(file: &AggregatedFile, mut offset: u64, bytes: &[u8]) -> Vec<OwnedLi
     let (times, path) = (time_index::read(file.plain_name()), Arc::<Path>::from(file.path.as_path()));
     let mut lines = Vec::new();
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-        let text = line.strip_suffix(b"\n").unwrap_or(line).to_vec();
+        let text = line.trim_suffix(b"\n").to_vec();
         let (time_us, node) = (time_at(&times, offset), file.names.node.clone());
         lines.push(OwnedLine { time_us, log: file.names.log.clone(), node, file: Arc::clone(&path), text });
         offset += line.len() as u64;

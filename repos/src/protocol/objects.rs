@@ -205,11 +205,10 @@ fn damaged(id: Oid, kind: &str) -> Error {
 }
 
 fn parse_tree(data: Vec<u8>) -> Option<Tree> {
-    let start = data.as_ptr() as usize;
     let mut entries = Vec::with_capacity(data.len() / 36 + 1);
     for entry in tree::entries(&data) {
         let entry = entry.ok()?;
-        let begin = u32::try_from(entry.name.as_ptr() as usize - start).ok()?;
+        let begin = u32::try_from(data.subslice_range(entry.name)?.start).ok()?;
         let end = begin + u32::try_from(entry.name.len()).ok()?;
         let kind = match Mode::from_git(entry.mode) {
             Some(Mode::Dir) => EntryKind::Tree,

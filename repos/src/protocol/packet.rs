@@ -41,7 +41,7 @@ impl<R: Read> PacketReader<R> {
     pub(crate) fn next(&mut self) -> Result<Option<Packet<'_>>> {
         let Some(payload) = self.next_raw()? else { return Ok(None) };
         Ok(Some(match payload {
-            Packet::Line(line) => Packet::Line(line.strip_suffix(b"\n").unwrap_or(line)),
+            Packet::Line(line) => Packet::Line(line.trim_suffix(b"\n")),
             other => other,
         }))
     }

@@ -218,8 +218,7 @@ pub(crate) fn discover(start: &Path) -> Result<PathBuf> {
         // In a displaced tree: `.<name>.eccfg/spare/…`.
         if name == inner::SPARE.as_bytes()
             && let (Some(state), Some(above)) = (parent.file_name(), parent.parent())
-            && let Some(name) =
-                std::os::unix::ffi::OsStrExt::as_bytes(state).strip_prefix(b".").and_then(|n| n.strip_suffix(b".eccfg"))
+            && let Some(name) = std::os::unix::ffi::OsStrExt::as_bytes(state).strip_circumfix(b".", b".eccfg")
             && gitdir::exists(&parent.join("copy.json"))
         {
             return Ok(path_of(above, name));

@@ -90,7 +90,7 @@ pub(crate) fn with_proxy(config: &str, proxy: Option<&str>) -> String {
 
 /// True if an `[http "URL"]` section is about the remote's URL.
 fn config_section_is_ours(config: &str, header: &str) -> bool {
-    let Some(url) = header.strip_prefix("[http ").and_then(|h| h.strip_suffix(']')) else { return false };
+    let Some(url) = header.strip_circumfix("[http ", ']') else { return false };
     config.lines().any(|line| line.trim().strip_prefix("url = ").is_some_and(|value| value == url))
 }
 

@@ -13,7 +13,7 @@ pub fn binary() -> &'static str {
         let path: PathBuf = path.expect("nothing names the program under test; run this test with `tests/run`");
         let found = path.canonicalize();
         let found = found.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        found.into_os_string().into_string().unwrap()
+        found.into_string().unwrap()
     });
     &PATH
 }

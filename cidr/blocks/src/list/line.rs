@@ -182,7 +182,7 @@ fn without_command(line: &str) -> &str {
         }
         Some("deny" | "Deny") => {
             let rest = line[4..].trim_start();
-            rest.strip_prefix("from ").unwrap_or(rest).trim_start()
+            rest.trim_prefix("from ").trim_start()
         }
         Some("ALL:" | "route:" | "route6:" | "inetnum:" | "inet6num:" | "NetRange:" | "CIDR:") => {
             line.split_once(':').map_or(line, |(_, rest)| rest.trim_start())

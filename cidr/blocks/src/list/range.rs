@@ -127,7 +127,7 @@ fn parse_v4_prefix(text: &str) -> Result<Range, EntryError> {
 /// One to four octets; those that are missing, or `*`, can have any value.
 fn octets(text: &str) -> Option<Range> {
     let (mut first, mut known) = (0_u32, 0);
-    let text = text.strip_suffix('.').unwrap_or(text);
+    let text = text.trim_suffix('.');
     let mut parts = text.split('.');
     for part in parts.by_ref() {
         if part == "*" {
@@ -159,7 +159,7 @@ pub(super) fn masked(address: u32, mask: u32) -> Option<Range> {
 /// Parses the first words of an IPv6 address: `2001:db8:c000/36`, `2001:db8:def7:4242`.
 fn parse_v6_prefix(text: &str) -> Result<Range, EntryError> {
     let (words, length) = text.split_once('/').map_or((text, None), |(words, length)| (words, Some(length)));
-    let words = words.strip_suffix(':').unwrap_or(words);
+    let words = words.trim_suffix(':');
     let number = words.split(':').count();
     // A first word of four digits tells a prefix from a time such as 12:30:45.
     let address: Ipv6Addr = match number {

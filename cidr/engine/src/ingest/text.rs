@@ -66,7 +66,7 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Line<'_>>, LineError> {
         return Err(LineError::Long);
     }
     // Editors of Windows begin files with a byte order mark.
-    let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line);
+    let line = line.trim_prefix(b"\xef\xbb\xbf");
     let mut at = 0;
     let series = word(line, &mut at);
     if series.is_empty() || series[0] == b'#' {

@@ -498,7 +498,7 @@ impl<'a> Parser<'a> {
 
     fn number(&mut self, what: &str, lowest: i64, highest: i64) -> Parsed<i64> {
         let word = self.word();
-        let digits = word.strip_prefix('-').unwrap_or(word);
+        let digits = word.trim_prefix('-');
         if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
             return Err(self.unexpected([what]));
         }

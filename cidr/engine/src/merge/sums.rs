@@ -82,7 +82,7 @@ impl<'a, K: TableKey> SortedSums<'a, K> {
 fn sort<K: TableKey>(rows: &mut Vec<(K, i64)>, scratch: &mut Vec<(K, i64)>) {
     let keys = || rows.iter().map(|row| row.0);
     let (Some(lowest), Some(highest)) = (keys().min(), keys().max()) else { return };
-    let bits = 128 - (highest.to_u128() - lowest.to_u128()).leading_zeros();
+    let bits = (highest.to_u128() - lowest.to_u128()).bit_width();
     if rows.len() < MIN_RADIX_ROWS || bits > 3 * DIGIT_BITS {
         rows.sort_unstable_by_key(|row| row.0);
         return;

@@ -2,6 +2,7 @@
 //! dominates the time of a long result.
 
 use std::fmt;
+use std::fmt::NumBuffer;
 use std::io::Write;
 
 use cidr_blocks::{Block, Family};
@@ -325,8 +326,8 @@ fn push_line_v4(buffer: &mut Vec<u8>, block: Block, count: i64) {
             }
         }
     } else {
-        let mut digits = [0; 20];
-        let digits = decimal(count, &mut digits);
+        let mut digits = NumBuffer::new();
+        let digits = count.format_into(&mut digits).as_bytes();
         let first = COUNT_AT + COUNT_BYTES.saturating_sub(digits.len());
         end = first + digits.len();
         line[first..end].copy_from_slice(digits);
@@ -346,31 +347,13 @@ fn push_block(buffer: &mut Vec<u8>, block: Block) {
 }
 
 fn push_counts(buffer: &mut Vec<u8>, counts: &[i64]) {
-    let mut digits = [0; 20];
+    let mut digits = NumBuffer::new();
     for (index, count) in counts.iter().enumerate() {
         if index > 0 {
             buffer.push(b',');
         }
-        buffer.extend_from_slice(decimal(*count, &mut digits));
+        buffer.extend_from_slice(count.format_into(&mut digits).as_bytes());
     }
-}
-
-/// Formats a number at the end of `digits`.
-fn decimal(number: i64, digits: &mut [u8; 20]) -> &[u8] {
-    let (mut rest, mut at) = (number.unsigned_abs(), digits.len());
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    if number < 0 {
-        at -= 1;
-        digits[at] = b'-';
-    }
-    &digits[at..]
 }
 
 /// The result of `show available`.
@@ -440,12 +423,5 @@ mod tests {
             expected += block;
         }
         assert_eq!(String::from_utf8(text).unwrap(), expected);
-    }
-
-    #[test]
-    fn decimals_match_std_formatting() {
-        for number in [0, 1, -1, 9, 10, 35_217, i64::MAX, i64::MIN] {
-            assert_eq!(decimal(number, &mut [0; 20]), number.to_string().as_bytes());
-        }
     }
 }

@@ -241,7 +241,7 @@ impl<K: TableKey> PreorderWalk<'_, '_, K> {
 
 /// The number of leading bits that two keys of `length` bits share.
 fn common_bits<K: Key>(a: K, b: K, length: u8) -> u8 {
-    let differs = 128 - (a.to_u128() ^ b.to_u128()).leading_zeros() as u8;
+    let differs = (a.to_u128() ^ b.to_u128()).bit_width() as u8;
     length.saturating_sub(differs)
 }
 

@@ -106,7 +106,7 @@ impl<'a, K: TableKey> Sources<'a, K> {
 
     fn level_for_range(&self, first: K, last: K) -> u8 {
         let span = first.to_u128() ^ last.to_u128();
-        let aligned = (128 - span.leading_zeros()) as u8;
+        let aligned = span.bit_width() as u8;
         self.level_for(K::BITS - aligned.min(K::BITS))
     }
 

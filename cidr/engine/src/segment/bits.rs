@@ -120,9 +120,9 @@ pub(crate) fn write_frame(out: &mut Vec<u8>, values: &[u128]) {
 fn best_width(values: &[u128]) -> (u32, usize, u32) {
     let mut lengths = [0_usize; 129];
     for value in values {
-        lengths[(128 - value.leading_zeros()) as usize] += 1;
+        lengths[value.bit_width() as usize] += 1;
     }
-    let longest = (128 - values.iter().fold(0_u128, |all, value| all | value).leading_zeros()) as usize;
+    let longest = values.iter().fold(0_u128, |all, value| all | value).bit_width() as usize;
     let (mut best, mut best_bits) = ((longest as u32, 0, 0), longest * values.len());
     let mut wider = 0;
     for width in (0..longest).rev() {
@@ -188,7 +188,7 @@ pub(crate) fn write_plane_frame(out: &mut Vec<u8>, values: &[u128]) {
 
 /// Finds a nearly minimal width and number of planes. Only widths near that of the median are tried.
 fn best_planes(values: &[u128]) -> (u32, usize) {
-    let mut lengths: Vec<u32> = values.iter().map(|value| 128 - value.leading_zeros()).collect();
+    let mut lengths: Vec<u32> = values.iter().map(|value| value.bit_width()).collect();
     lengths.sort_unstable();
     let middle = lengths.get(lengths.len() / 2).copied().unwrap_or(0);
     let mut best = (u32::MAX as usize, 0, 0);

@@ -96,7 +96,7 @@ fn record_of(dir: &Path, path: &Path, rows: u64, segment: &Arc<Segment>) -> File
         last_end: meta.last_end,
         rows,
         bytes: segment.len() as u64,
-        name: path.strip_prefix(dir).unwrap_or(path).to_string_lossy().into_owned(),
+        name: path.trim_prefix(dir).to_string_lossy().into_owned(),
         nodes: meta.nodes(),
         days: meta.days().map(|(_, part)| DayEnds { first: part.start, last: part.end }).collect(),
     }

@@ -119,7 +119,7 @@ impl<'a> JsonEvents<'a> {
     /// Counts an array of events, or one per line. Returns the numbers of counted and refused ones, and the first
     /// error.
     fn count(mut self, body: &[u8]) -> (u64, u64, Option<String>) {
-        let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+        let body = body.trim_prefix(b"\xef\xbb\xbf");
         if body.trim_ascii_start().starts_with(b"[") {
             if let Err(error) = serde_json::Deserializer::from_slice(body).deserialize_seq(&mut self) {
                 self.add("the array", Err(error.into()));

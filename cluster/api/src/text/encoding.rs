@@ -24,7 +24,7 @@ pub fn decoded(bytes: &[u8]) -> Option<String> {
     } else {
         std::str::from_utf8(bytes).ok()?.to_owned()
     };
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let text = text.trim_prefix('\u{feff}');
     Some(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 

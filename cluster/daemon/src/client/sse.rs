@@ -89,7 +89,7 @@ impl SseParser {
             return;
         }
         let (field, value) = line.split_once(':').unwrap_or((line, ""));
-        let value = value.strip_prefix(' ').unwrap_or(value);
+        let value = value.trim_prefix(' ');
         match field {
             "data" => {
                 if std::mem::replace(&mut self.has_data, true) {

@@ -217,7 +217,7 @@ impl Poison {
 
 pub(crate) fn parent(path: &Path) -> &Path {
     match path.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        Some(parent) if parent.is_empty() => Path::new("."),
         Some(parent) => parent,
         None => path,
     }

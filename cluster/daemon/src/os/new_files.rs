@@ -46,7 +46,7 @@ impl NewFiles {
 
     /// Notes a directory that the command may create with its parents, and that other processes may use.
     pub fn expect_dir(&mut self, dir: &Path) {
-        let missing = |dir: &&Path| !dir.as_os_str().is_empty() && fs::symlink_metadata(dir).is_err();
+        let missing = |dir: &&Path| !dir.is_empty() && fs::symlink_metadata(dir).is_err();
         let mut missing: Vec<_> = dir.ancestors().take_while(missing).map(Path::to_owned).collect();
         missing.reverse();
         self.undo.extend(missing.into_iter().map(|dir| (dir, Undo::RemoveIfEmpty)));

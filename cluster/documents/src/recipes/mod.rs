@@ -205,7 +205,7 @@ fn installed(table: &Table) -> Vec<String> {
 /// Adds the keys of the recipes that the services of an `agent.toml` use.
 pub(crate) fn complete(document: &mut Document) -> Result<(), Findings> {
     // A document without a directory is none of a machine, but that of a test or of a text in memory.
-    let directory = Path::new(&*document.file).parent().filter(|directory| !directory.as_os_str().is_empty());
+    let directory = Path::new(&*document.file).parent().filter(|directory| !directory.is_empty());
     let recipes = directory.map(Recipes::of_machine).unwrap_or_default();
     complete_for(document, &recipes, &system::names())
 }

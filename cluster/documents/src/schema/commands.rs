@@ -193,7 +193,7 @@ fn check_placeholders(run: &[String], arguments: &BTreeMap<String, String>, path
         }
     }
     // Braces inside a longer word may belong to a script.
-    for name in run.iter().filter_map(|word| word.strip_prefix('{')?.strip_suffix('}')) {
+    for name in run.iter().filter_map(|word| word.strip_circumfix('{', '}')) {
         if is_argument_name(name) && !arguments.contains_key(name) {
             let hint =
                 format!("give it a pattern: arguments = {{ {name} = \"[a-z]+\" }}; in a script, write {{ {name} }}");

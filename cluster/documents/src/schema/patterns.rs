@@ -67,7 +67,7 @@ pub(super) fn regex(text: &str) -> Result<Regex, ValueError> {
     RegexBuilder::new(text).size_limit(1 << 20).dfa_size_limit(1 << 20).nest_limit(64).build().map_err(|error| {
         let message = error.to_string();
         let last = message.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default();
-        refused(&shortened(last.strip_prefix("error: ").unwrap_or(last)))
+        refused(&shortened(last.trim_prefix("error: ")))
     })
 }
 

@@ -184,6 +184,6 @@ pub(super) fn duplicate_keys(path: &str, data: &[u8]) -> Vec<Finding> {
 
 /// True for a TOML file of comments and blank lines.
 fn has_no_entries(data: &[u8]) -> bool {
-    let data = data.strip_prefix(b"\xef\xbb\xbf").unwrap_or(data);
+    let data = data.trim_prefix(b"\xef\xbb\xbf");
     data.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).all(|line| line.is_empty() || line[0] == b'#')
 }

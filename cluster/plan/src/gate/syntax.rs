@@ -42,7 +42,7 @@ pub fn check_syntax(path: &str, data: &[u8]) -> Findings {
 }
 
 fn check_json(path: &str, text: &str) -> Result<(), Findings> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.trim_prefix('\u{feff}');
     check_json_depth(path, text)?;
     serde_json::from_str::<serde::de::IgnoredAny>(text).map(|_| ()).map_err(|error| {
         let line = error.line().max(1);

@@ -390,7 +390,7 @@ impl Names {
 
     /// `{{ other }}` keeps the type of a number or of null, if `other` is written as one.
     fn aliased_scalar(&self, text: &str) -> Result<Option<Value>> {
-        let inner = text.strip_suffix('\n').unwrap_or(text).strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}"));
+        let inner = text.trim_suffix('\n').strip_circumfix("{{", "}}");
         let is_name = |name: &&str| words(name).count() == 1 && sources_of(name).contains(&Source::Variables);
         let Some(name) = inner.map(str::trim).filter(is_name) else { return Ok(None) };
         let written = self.prefixed_fact(name)?.or(self.written(name)?);

@@ -128,7 +128,7 @@ async fn run(argv: &[String]) -> Result<(), CheckError> {
 async fn get(url: &str, ca: Option<&Path>, trust: &mut Trust) -> Result<(), CheckError> {
     let (secure, rest) = match url.strip_prefix("https://") {
         Some(rest) => (true, rest),
-        None => (false, url.strip_prefix("http://").unwrap_or(url)),
+        None => (false, url.trim_prefix("http://")),
     };
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let path = if path.is_empty() { "/" } else { path };

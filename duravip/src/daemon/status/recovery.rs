@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use cluster_daemon::control::Failure;
@@ -16,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::control::{ControlService, stopping};
 use super::{StatusQuery, local};
-use crate::daemon::inbox::{Inbox, Input, Snapshot};
+use crate::daemon::inbox::{Input, Snapshot};
 use crate::sys;
 
 /// For a connection to the port at which a lost member derives keys.
@@ -35,15 +36,6 @@ pub(super) struct Survivor {
 pub struct Recovered {
     pub lost: Vec<String>,
     pub warning: String,
-}
-
-/// Ends a recovery whose client is gone, because nothing would notice a lost member that boots.
-struct AbandonOnDrop<'a>(&'a Inbox);
-
-impl Drop for AbandonOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.event(Event::AbandonRecovery);
-    }
 }
 
 impl ControlService {
@@ -66,7 +58,8 @@ impl ControlService {
 
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Recover(sender));
-        let _abandon = AbandonOnDrop(&self.inbox);
+        // A recovery ends when its client is gone, because nothing would notice a lost member that boots.
+        let _abandon = DropGuard::new(&self.inbox, |inbox| _ = inbox.event(Event::AbandonRecovery));
         self.history.record("recover", format!("an operator has declared {names} lost"));
         let result = tokio::select! {
             result = receiver => result.map_err(|_| stopping())?,

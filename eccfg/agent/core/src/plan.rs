@@ -317,5 +317,5 @@ impl Service {
 
 /// A name without a type is that of a service.
 pub(crate) fn is_same_unit(one: &str, other: &str) -> bool {
-    one.strip_suffix(".service").unwrap_or(one) == other.strip_suffix(".service").unwrap_or(other)
+    one.trim_suffix(".service") == other.trim_suffix(".service")
 }

@@ -29,7 +29,7 @@ fn fact(path: &Path) -> Option<(String, Value)> {
 fn ini(text: &str) -> Option<Value> {
     let (mut sections, mut current) = (json!({}), None);
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with(['#', ';'])) {
-        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        if let Some(name) = line.strip_circumfix('[', ']') {
             sections[name] = json!({});
             current = Some(name);
         } else {

@@ -162,7 +162,7 @@ impl Installer {
             return false;
         }
         let Some((_, name)) = source.split_once(format!("/{}/", entry.install.from).as_str()) else { return false };
-        let path = format!("{}/{}", entry.install.to, name.strip_suffix(EXTENSION).unwrap_or(name));
+        let path = format!("{}/{}", entry.install.to, name.trim_suffix(EXTENSION));
         !path.starts_with(recipe_steps::LISTS_OF_PEOPLE)
             && self.inventory.files.get(path.as_str()).is_some_and(|file| file.layer == *source)
     }

@@ -71,7 +71,7 @@ fn enabled_scripts() -> BTreeSet<String> {
 
 /// `None` if systemd ignores the script, because a unit file has its name.
 fn unit_of_script(script: &str) -> Option<String> {
-    let unit = format!("{}.service", script.strip_suffix(".sh").unwrap_or(script));
+    let unit = format!("{}.service", script.trim_suffix(".sh"));
     let has_file = UNIT_ROOTS.iter().any(|root| Path::new(root).join("systemd/system").join(&unit).exists());
     (!has_file).then_some(unit)
 }

@@ -106,7 +106,7 @@ pub(in crate::commands) fn name_leftovers(leftovers: &[RepoPath], root: &Path, c
 fn put_command(path: &Path, root: &Path, current_dir: &Path) -> String {
     let file = root.join(path);
     if current_dir.starts_with(root) {
-        let typed = word_of(file.strip_prefix(current_dir).unwrap_or(&file));
+        let typed = word_of(file.trim_prefix(current_dir));
         format!("eccfg put {typed} {typed}")
     } else {
         format!("eccfg put --wc {} {} {}", word_of(root), word_of(&file), word_of(path))

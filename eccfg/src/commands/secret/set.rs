@@ -132,7 +132,7 @@ fn value_of(name: &str, data: Vec<u8>, is_exact: bool) -> Result<SecretBytes, Co
 
 /// Removes what an editor adds. That would become part of a password, where no command can show it.
 fn as_typed(text: &str) -> &str {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.trim_prefix('\u{feff}');
     match text.trim_end_matches(['\r', '\n']) {
         line if line.trim().is_empty() => "",
         line if line.contains('\n') => text,

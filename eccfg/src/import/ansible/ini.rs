@@ -40,7 +40,7 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         let before_comment = line.split('#').next().unwrap_or_default().trim_end();
-        if let Some(section) = before_comment.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        if let Some(section) = before_comment.strip_circumfix('[', ']') {
             return self.begin(section);
         }
         match self.kind {

@@ -9,7 +9,7 @@ pub(super) fn with_port(pattern: &str) -> (&str, Option<u16>) {
     let Some((host, Ok(port))) = pattern.rsplit_once(':').map(|(host, port)| (host, port.parse())) else {
         return (pattern, None);
     };
-    if let Some(address) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+    if let Some(address) = host.strip_circumfix('[', ']') {
         return (address, Some(port));
     }
     let mut outside_ranges = host.split(['[', ']']).step_by(2);

@@ -228,7 +228,7 @@ fn looks_literal(text: &[u8]) -> bool {
 
 /// Whether a template is only the name of another variable.
 fn is_alias(text: &str) -> bool {
-    let name = text.strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}")).unwrap_or_default().trim();
+    let name = text.strip_circumfix("{{", "}}").unwrap_or_default().trim();
     name.starts_with(char::is_alphabetic) && name.chars().all(|c| c.is_alphanumeric() || c == '_')
 }
 

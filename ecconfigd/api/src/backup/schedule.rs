@@ -225,7 +225,7 @@ fn remove_oldest(directory: &Path, suffix: &str, new: &Path, keep: usize) -> io:
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let digits = name.strip_prefix(PREFIX).and_then(|name| name.strip_suffix(suffix)).unwrap_or_default();
+        let digits = name.strip_circumfix(PREFIX, suffix).unwrap_or_default();
         // Backups that an operator has named are kept.
         if digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'T' | b'Z')) {
             backups.push(path);

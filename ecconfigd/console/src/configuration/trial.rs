@@ -49,7 +49,7 @@ pub(super) fn answers(info: &CommandInfo) -> Html {
     for (node, answer) in info.answers.iter().filter(|(node, _)| !info.waiting.contains(node)) {
         let lines: Vec<String> = answer.events(node).iter().flat_map(trial::lines).collect();
         let prefix = format!("{node}: ");
-        let lines: Vec<&str> = lines.iter().map(|line| line.strip_prefix(prefix.as_str()).unwrap_or(line)).collect();
+        let lines: Vec<&str> = lines.iter().map(|line| line.trim_prefix(prefix.as_str())).collect();
         alike.entry((answer.error.is_none(), lines.join("\n"))).or_default().push(node.clone());
     }
     html! {

@@ -8,7 +8,7 @@ use maud::{Html, html};
 pub(crate) fn revealed(text: &str) -> Html {
     html! {
         @for piece in text.split_inclusive(is_invisible) {
-            (piece.strip_suffix(is_invisible).unwrap_or(piece))
+            (piece.trim_suffix(is_invisible))
             @if let Some(last) = piece.chars().next_back().filter(|last| is_invisible(*last)) {
                 span.invisible { (format!("U+{:04X}", u32::from(last))) }
             }

@@ -54,7 +54,7 @@ impl PathSet {
         for pattern in patterns.into_iter().filter(|pattern| *pattern != NO_FILES) {
             let (repo, glob) = split(pattern)?;
             let (files, others) = globs.entry(repo).or_default();
-            let name = glob.strip_suffix("/**").unwrap_or(glob).trim_end_matches('/');
+            let name = glob.trim_suffix("/**").trim_end_matches('/');
             if matches!(name, "*" | "**" | "**/*") {
                 files.all = true;
             } else if !name.contains(WILDCARDS) {

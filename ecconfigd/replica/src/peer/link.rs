@@ -5,6 +5,7 @@
 //! longer.
 
 use std::collections::HashMap;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -172,15 +173,6 @@ pub(super) struct Connection {
     closed: CancellationToken,
 }
 
-/// Removes a pending call when its future is dropped.
-struct PendingCall<'a>(&'a Connection, u64);
-
-impl Drop for PendingCall<'_> {
-    fn drop(&mut self) {
-        locked(&self.0.pending).remove(&self.1);
-    }
-}
-
 impl Connection {
     fn start(io: BufStream<TlsStream<TcpStream>>, target: Target, timing: Arc<Timing>) -> Arc<Self> {
         let (out, frames) = mpsc::channel(QUEUE);
@@ -211,7 +203,8 @@ impl Connection {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         locked(&self.pending).insert(id, sender);
-        let _pending = PendingCall(self, id);
+        // The caller may drop this future before the answer arrives.
+        let _pending = DropGuard::new(id, |id| drop(locked(&self.pending).remove(&id)));
         let time_left_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
         let request = Frame::Request { id, method, time_left_ms, body };
         let unsent =

@@ -4,6 +4,7 @@
 //! under `cfg(test)`.
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 
 /// One bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,12 +84,6 @@ pub(crate) fn is_on(mutant: Mutant) -> bool {
 
 /// Turns a bug on until the answer is dropped.
 pub(super) fn switch_on(mutant: Option<Mutant>) -> impl Drop {
-    struct Off;
-    impl Drop for Off {
-        fn drop(&mut self) {
-            ON.set(None);
-        }
-    }
     ON.set(mutant);
-    Off
+    DropGuard::new((), |()| ON.set(None))
 }

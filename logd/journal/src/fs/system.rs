@@ -29,7 +29,7 @@ impl Fs for System {
             return Ok(());
         }
         let parent = match dir.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
+            Some(parent) if !parent.is_empty() => parent,
             _ => Path::new("."),
         };
         self.create_dirs(parent)?;

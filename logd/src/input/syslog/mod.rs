@@ -251,7 +251,7 @@ fn tag(rest: &[u8]) -> (&str, &str, &[u8]) {
         _ => ("-", &rest[end..]),
     };
     let Some(text) = after.strip_prefix(b":") else { return ("-", "-", rest) };
-    (app, process, text.strip_prefix(b" ").unwrap_or(text))
+    (app, process, text.trim_prefix(b" "))
 }
 
 /// A valid header field of RFC 5424.

@@ -103,7 +103,7 @@ pub fn find(messages: &str, late: &[String]) -> anyhow::Result<Vec<Test>> {
 /// `usual` is the tier of the tests that name none.
 fn tests_of(program: &Path, dir: &Path, usual: Tier) -> anyhow::Result<Vec<Test>> {
     let reasons = reasons_to_ignore(program)?;
-    let krate = dir.strip_prefix(tiers::checkout()).unwrap_or(dir).to_string_lossy();
+    let krate = dir.trim_prefix(tiers::checkout()).to_string_lossy();
     let mut tests = Vec::new();
     for name in list(program, &[])? {
         let title = format!("{krate} {name}").trim_start().to_owned();

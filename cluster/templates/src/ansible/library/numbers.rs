@@ -48,7 +48,7 @@ fn int(call: &Call<'_>) -> Result {
         _ => return Err(error("the base must be from 2 to 36")),
     };
     let digits = call.value.as_str().unwrap_or_default().trim().to_lowercase().replace('_', "");
-    let whole = match i128::from_str_radix(digits.strip_prefix(prefix).unwrap_or(&digits), base) {
+    let whole = match i128::from_str_radix(digits.trim_prefix(prefix), base) {
         Ok(whole) => Some(whole),
         Err(cause) if *cause.kind() == std::num::IntErrorKind::PosOverflow => {
             return Err(error("the number has more than 127 bits; use fewer of its digits, as in `text[:8]`"));
@@ -74,7 +74,7 @@ fn round(call: &Call<'_>) -> Result {
 }
 
 fn exponent_of(unit: &str) -> Result<usize> {
-    let prefix = unit.strip_suffix('B').unwrap_or(unit).to_uppercase();
+    let prefix = unit.trim_suffix('B').to_uppercase();
     PREFIXES.iter().position(|known| *known == prefix).ok_or_else(|| error("a unit is B, K, KB, M, MB and so on"))
 }
 

@@ -100,7 +100,7 @@ impl<'a> Writer<'a> {
 
     /// Whether a part of the text follows `{% raw %}` and a newline. The engine trims that newline, and Jinja does not.
     fn follows_raw_tag(&self, part: &str) -> bool {
-        let before = self.text.get(..part.as_ptr().addr().wrapping_sub(self.text.as_ptr().addr()));
+        let before = self.text.substr_range(part).map(|range| &self.text[..range.start]);
         let opening = before.and_then(|before| before.strip_suffix("%}\n")?.trim_end().strip_suffix("raw"));
         opening.is_some_and(|opening| opening.trim_end().trim_end_matches(['-', '+']).ends_with("{%"))
     }

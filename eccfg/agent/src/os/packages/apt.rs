@@ -174,7 +174,7 @@ fn first_error(output: &str) -> Option<&str> {
 
 /// If an error says that a source is not signed, returns the warning that names the key.
 fn signature_warning<'o>(output: &'o str, error: &str) -> Option<&'o str> {
-    let source = error.strip_prefix("The repository '")?.strip_suffix("' is not signed.")?;
+    let source = error.strip_circumfix("The repository '", "' is not signed.")?;
     output.lines().filter_map(|line| line.strip_prefix("W: ")).find(|warning| warning.contains(source))
 }
 

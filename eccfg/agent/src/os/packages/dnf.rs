@@ -196,7 +196,7 @@ fn failed_script_of_dnf_5(line: &str) -> Option<String> {
 
 /// Returns the names in a requirement such as `a` or `(a >= 1 or b)`.
 fn alternatives_in(requirement: &str) -> Vec<String> {
-    let bare = requirement.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(requirement);
+    let bare = requirement.strip_circumfix('(', ')').unwrap_or(requirement);
     bare.split(" or ").filter_map(|one| one.split(' ').next()).map(str::to_owned).collect()
 }
 

@@ -255,7 +255,7 @@ fn matches_from_somewhere(pattern: &str, name: &str) -> bool {
 }
 
 fn matches_from_everywhere(pattern: &str, name: &str) -> bool {
-    is_match(pattern.strip_suffix("@*").unwrap_or(pattern), name)
+    is_match(pattern.trim_suffix("@*"), name)
 }
 
 /// In sshd's patterns, only `*` and `?` are special.

@@ -56,7 +56,7 @@ impl<'a> Key<'a> {
 
     fn is_valid_option(&self, name: &str, value: Option<&str>) -> bool {
         let Some(value) = value else {
-            let switch = name.strip_prefix("no-").unwrap_or(name);
+            let switch = name.trim_prefix("no-");
             return name == "restrict" || name == "cert-authority" || SWITCHES.contains(&switch);
         };
         let Some(value) = unquoted(value) else {
@@ -98,7 +98,7 @@ fn split_outside_quotes<'a>(text: &'a str, separators: &[char]) -> Vec<&'a str> 
 }
 
 fn unquoted(value: &str) -> Option<&str> {
-    let inner = value.strip_prefix('"')?.strip_suffix('"')?;
+    let inner = value.strip_circumfix('"', '"')?;
     (!inner.replace("\\\"", "").contains('"')).then_some(inner)
 }
 
@@ -118,7 +118,7 @@ fn is_time(text: &str) -> bool {
 
 /// A network must have no bits of a host. Everything else is a pattern.
 fn is_source(entry: &str) -> bool {
-    let entry = entry.strip_prefix('!').unwrap_or(entry);
+    let entry = entry.trim_prefix('!');
     let Some((address, length)) = entry.split_once('/') else {
         return !entry.is_empty();
     };

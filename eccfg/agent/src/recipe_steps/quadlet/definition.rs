@@ -27,7 +27,7 @@ impl Quadlet {
 
     /// Podman 4 writes no `SourcePath` for networks and volumes. Their units are always named after their sources.
     pub(super) fn with_source_among(mut self, sources: &[PathBuf]) -> Quadlet {
-        if self.source.as_os_str().is_empty() {
+        if self.source.is_empty() {
             let source = sources.iter().find(|source| default_unit(source) == self.unit);
             self.source = source.cloned().unwrap_or_default();
         }

@@ -166,7 +166,7 @@ fn conflicting_paths(paths: &[ConflictPath]) -> Html {
 
 fn show_preview(preview: &Preview) -> Html {
     html! {
-        h2 { (preview.file.strip_suffix(".j2").unwrap_or(&preview.file)) " on " (preview.node) }
+        h2 { (preview.file.trim_suffix(".j2")) " on " (preview.node) }
         @match (&preview.text, &preview.problem) {
             (Some(text), _) => {
                 @if let Some(path) = &preview.path { p.quiet { "from " (path) } }

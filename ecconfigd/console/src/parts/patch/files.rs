@@ -32,7 +32,7 @@ impl File<'_> {
         } else if let Some(to) = line.strip_prefix("rename to ") {
             self.path = unquoted(to);
         } else if let Some(mode) = line.strip_prefix("new mode ") {
-            self.remarks.push(format!("The mode changes to {}.", mode.strip_prefix("100").unwrap_or(mode)));
+            self.remarks.push(format!("The mode changes to {}.", mode.trim_prefix("100")));
         } else if let Some(remark) = line.strip_prefix("# ") {
             self.remarks.push(format!("{remark}."));
         } else if line.starts_with("Binary files ") {

@@ -78,7 +78,7 @@ impl Row<'_> {
 }
 
 fn without_return(line: &str) -> &str {
-    line.strip_suffix('\r').unwrap_or(line)
+    line.trim_suffix('\r')
 }
 
 fn numbered<'a>(lines: &[&'a str]) -> Vec<Row<'a>> {

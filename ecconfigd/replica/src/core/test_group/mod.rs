@@ -193,8 +193,7 @@ impl Group {
     /// Adds a member and waits until it is ready.
     pub(crate) async fn join(&mut self, node: &str, voter: bool) {
         let member = self.prepare(node, voter).await;
-        self.members.push(member);
-        let member = self.members.last_mut().unwrap();
+        let member = self.members.push_mut(member);
         member.start().await;
         member.core().wait_ready(TIMEOUT).await.unwrap();
     }
