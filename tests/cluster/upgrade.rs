@@ -9,6 +9,7 @@ use cluster_daemon::identity::ReloadingIdentity;
 use lab::servers::{Former, Lab};
 use lab::{eventually, ok, released};
 
+use crate::cluster::commits::commit;
 use crate::cluster::load::Load;
 
 /// A document with a key that the former release does not know.
@@ -105,6 +106,44 @@ fn servers_are_upgraded_from_sixth_release_and_back() {
         }
     }
     load.verify(&lab);
+}
+
+/// The way back from an upgrade, with a key that the release has generated and with a passphrase.
+#[test]
+#[ignore = "release tier"]
+fn sixth_release_restores_backups_of_this_build() {
+    let release = Former::Program(released::SIXTH.program());
+    let mut lab = Lab::former_cluster(1, &release);
+    lab.eccfg_ok(&["cluster", "version", "--hold"]);
+    let key = lab.path("key").into_string().unwrap();
+    let recipient = ok(&mut lab.machine("n1").command(&["eccfg", "backup", "--new-key", &key]));
+    let passphrase = lab.path("passphrase").into_string().unwrap();
+    std::fs::write(&passphrase, "a long passphrase\n").unwrap();
+    let kinds = [
+        ("key.age", ["--recipient", recipient.trim()], ["--key", &key]),
+        ("passphrase.age", ["--passphrase-file", &passphrase], ["--passphrase-file", &passphrase]),
+    ];
+
+    for (name, encryption, decryption) in kinds {
+        lab.install("n1", None);
+        let head = commit(&lab, &["n1"], name);
+        let file = lab.path(name);
+        ok(lab.eccfg_command(&["n1"], &["backup"]).args(encryption).arg(&file));
+
+        lab.wipe("n1");
+        lab.machine_mut("n1").former = Some(release.clone());
+        let machine = lab.machine("n1");
+        let mut restore = machine.command(&["ecconfigd", "restore", "--node", "n1", "--listen"]);
+        ok(restore
+            .arg(machine.url().trim_prefix("https://"))
+            .args(decryption)
+            .arg("--data")
+            .arg(machine.data())
+            .arg(&file));
+        lab.start("n1");
+        lab.wait_ready("n1");
+        assert_eq!(lab.head_at("n1", "default").unwrap(), head);
+    }
 }
 
 /// This build changes one voter in a single step, and the releases do it by a joint consensus.
