@@ -151,6 +151,15 @@ fn stored_cas_must_include_the_invitations() {
 }
 
 #[test]
+fn invitation_works_during_a_rotation() {
+    let server = super::rotation::start();
+    assert!(admin(&server, "cluster rotate-ca").contains("All nodes have it."));
+    let invitation = invite(&server, "user add ann --role reader --invite");
+    let printed = ok(&mut Laptop::new().connect(&invitation, "a-long-password"));
+    assert!(printed.starts_with("Logged in as ann until "), "{printed}");
+}
+
+#[test]
 fn mistakes_leave_the_invitation_valid() {
     let server = Server::start();
     let stranger = Server::start();

@@ -20,7 +20,7 @@ fn eccfg(server: &Server, args: &[&str]) -> Command {
 }
 
 /// A server whose cluster records what programs trust.
-fn start() -> Server {
+pub fn start() -> Server {
     let server = Server::start();
     let client = server.client();
     eventually("the newest cluster version", || {

@@ -2,7 +2,7 @@
 
 use cluster_api::invitations::InvitationCreated;
 use cluster_api::version::Feature;
-use cluster_daemon::client::{Credentials, escape};
+use cluster_daemon::client::{ApiClient, Credentials, escape};
 use cluster_daemon::identity::Fingerprint;
 use cluster_daemon::invitation::servers_of;
 use cluster_daemon::user_invitation::{InvitedAccount, UserInvitation};
@@ -93,16 +93,30 @@ async fn for_provider(client: &ConfigClient, cx: &mut Context<'_>) -> Result<Inv
 }
 
 async fn without_account(client: &ConfigClient) -> Result<UserInvitation, CommandError> {
-    // During a rotation, a server shows the first of its two CAs to a client that knows neither.
-    let ca_pem = client.api().get_bytes("/api/v1/ca", 1 << 20).await?;
-    let ca = Fingerprint::of_pem_bundle(&String::from_utf8_lossy(&ca_pem)).into_iter().next();
-    let ca = ca.ok_or_else(|| CommandError::failed("the server sent no CA certificate"))?;
+    let ca = ca_for_new_clients(client.api()).await?;
     let advertised = servers_of(&client.cluster().await?.members).await;
     // People may reach the servers only as this client does: through a load balancer, or the ports of `eccluster up`.
     let mut servers = client.api().servers().to_vec();
     servers.retain(|own| advertised.iter().all(|server| server.authority() != own.authority()));
     servers.extend(advertised);
     Ok(UserInvitation { ca, account: None, servers })
+}
+
+/// Returns the CA whose certificate a client gets that knows none.
+async fn ca_for_new_clients(api: &ApiClient) -> Result<Fingerprint, CommandError> {
+    let ca_pem = api.get_bytes("/api/v1/ca", 1 << 20).await?;
+    let cas = Fingerprint::of_pem_bundle(&String::from_utf8_lossy(&ca_pem));
+    if let [only] = cas[..] {
+        return Ok(only);
+    }
+    // During a rotation that is the old CA, and the order of the two does not say which one is old.
+    for ca in cas {
+        let (pinned, _) = ApiClient::pinned(vec![api.preferred_server()], ca)?;
+        if pinned.get_bytes("/api/v1/ca", 1 << 20).await.is_ok() {
+            return Ok(ca);
+        }
+    }
+    Err(CommandError::failed("the server has no certificate of the CAs that it has sent"))
 }
 
 impl Invited {
