@@ -143,7 +143,7 @@ fn parse_headers(text: &str) -> Result<HeaderMap, SinkError> {
     let mut headers = HeaderMap::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let parsed = line.split_once(':').and_then(|(name, value)| {
-            let mut value = HeaderValue::from_str(value.trim()).ok()?;
+            let mut value = HeaderValue::from_bytes(value.trim().as_bytes()).ok()?;
             value.set_sensitive(true);
             Some((HeaderName::from_bytes(name.trim().as_bytes()).ok()?, value))
         });
@@ -248,6 +248,12 @@ mod tests {
         assert_eq!(record.body, Some(AnyValue { value: Some(any_value::Value::Text(r#"{"a":1}"#.into())) }));
         let expected = [("log.record.uid", "7"), ("log.file.path", "/ä.log"), ("container.name", "web")];
         assert_eq!(record.attributes, expected.map(|(key, value)| KeyValue::text(key, value)));
+    }
+
+    #[test]
+    fn header_values_may_be_utf8() {
+        let headers = parse_headers("X-Scope-OrgID: Büro\n").unwrap();
+        assert_eq!(headers["x-scope-orgid"].as_bytes(), "Büro".as_bytes());
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl Credentials {
                 Zeroizing::new(format!("Basic {encoded}"))
             }
         };
-        let mut value = HeaderValue::from_str(&text)
+        let mut value = HeaderValue::from_bytes(text.as_bytes())
             .map_err(|_| ClientError::Setup { what: "credentials", why: "they contain a line break".into() })?;
         value.set_sensitive(true);
         Ok(Some(value))
