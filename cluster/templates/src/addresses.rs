@@ -25,7 +25,20 @@ fn matching(text: &str, matches: bool) -> Value {
 /// An address with or without a prefix length.
 fn network(text: &str) -> Result<IpNet, Error> {
     let alone = || text.parse::<IpAddr>().ok().map(IpNet::from);
-    text.parse().ok().or_else(alone).ok_or_else(|| refused(format!("\"{text}\" is not an address or network")))
+    with_prefix(text).or_else(alone).ok_or_else(|| refused(format!("\"{text}\" is not an address or network")))
+}
+
+/// Parses an address with a prefix length. An octet may have leading zeros, as in stored templates, and is decimal.
+fn with_prefix(text: &str) -> Option<IpNet> {
+    let octets: Vec<&str> = text.split('.').map(without_leading_zeros).collect();
+    octets.join(".").parse().ok()
+}
+
+fn without_leading_zeros(mut number: &str) -> &str {
+    while let [b'0', b'0'..=b'9', ..] = number.as_bytes() {
+        number = &number[1..];
+    }
+    number
 }
 
 /// A part of an address with its prefix length, the address at an index in its network, or whether it is in
@@ -47,7 +60,7 @@ fn ipaddr(text: String, query: Option<Value>) -> Result<Value, Error> {
         "host" => network.to_string(),
         "prefix" => return Ok(Value::from(network.prefix_len())),
         other => {
-            let outer = other.parse::<IpNet>().map_err(|_| {
+            let outer = with_prefix(other).ok_or_else(|| {
                 let known = "address, network, netmask, broadcast, net, host, prefix, a number or a network";
                 refused(format!("ipaddr(\"{other}\"): it takes {known}"))
             })?;
