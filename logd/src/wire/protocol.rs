@@ -8,6 +8,7 @@
 //! records while other requests are served. The first request is `Hello`.
 
 use bytes::Bytes;
+use cluster_api::error::root_cause;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -203,7 +204,7 @@ pub async fn read<T: for<'a> Deserialize<'a>>(
     if read != length - 4 {
         return Err(FrameError::Io(std::io::ErrorKind::UnexpectedEof.into()));
     }
-    let message = postcard::from_bytes(&body).map_err(|error| FrameError::Malformed(error.to_string()))?;
+    let message = postcard::from_bytes(&body).map_err(|error| FrameError::Malformed(root_cause(&error)))?;
     Ok(Some((number(4), message)))
 }
 

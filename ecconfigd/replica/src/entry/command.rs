@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
+use cluster_api::error::root_cause;
 use cluster_api::version::{self, Feature};
 use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
@@ -519,7 +520,7 @@ impl Command {
         let length = bytes.get(1..5).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes);
         let length = length.ok_or_else(|| damaged("it is truncated in its length"))? as usize;
         let header = bytes.get(5..5 + length).ok_or_else(|| damaged("it is truncated in its header"))?;
-        let header: Header = postcard::from_bytes(header).map_err(|e| CommandError::Damaged(e.to_string()))?;
+        let header: Header = postcard::from_bytes(header).map_err(|e| CommandError::Damaged(root_cause(&e)))?;
         let mut at = 5 + length;
         let mut attachments = Vec::with_capacity(header.attachment_bytes.len().min(1024));
         for length in header.attachment_bytes {
@@ -589,6 +590,12 @@ mod tests {
         for end in 0..bytes.len() {
             assert!(Command(bytes.slice(..end)).decode().is_err(), "truncated at {end}");
         }
+    }
+
+    #[test]
+    fn short_header_names_the_cause() {
+        let error = Command(Bytes::from_static(&[1, 0, 0, 0, 0])).decode().unwrap_err();
+        assert!(error.to_string().ends_with(": UnexpectedEnd"), "{error}");
     }
 
     /// Version 1 wrote these bytes; logs on disk have them, so they must stay readable.

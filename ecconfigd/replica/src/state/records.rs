@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_api::error::root_cause;
 use redb::{ReadableDatabase, ReadableTable};
 use repos::Oid;
 use serde::Serialize;
@@ -22,7 +23,7 @@ pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T, StateError> {
-    postcard::from_bytes(bytes).map_err(|e| damaged(key, e))
+    postcard::from_bytes(bytes).map_err(|e| damaged(key, root_cause(&e)))
 }
 
 pub(super) fn damaged(key: &[u8], reason: impl std::fmt::Display) -> StateError {
