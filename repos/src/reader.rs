@@ -542,6 +542,8 @@ impl Reader {
     }
 
     /// The commit whose id begins with these hexadecimal digits, if exactly one does.
+    ///
+    /// Fails while an index is unreadable, because its pack may have another such commit.
     pub fn commit_by_prefix(&self, hex: &str) -> Result<Option<Oid>> {
         if let Ok(id) = hex.parse::<Oid>() {
             return Ok(self.header(id)?.filter(|(kind, _)| *kind == ObjectKind::Commit).map(|_| id));

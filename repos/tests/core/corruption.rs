@@ -109,6 +109,7 @@ fn truncated_index_is_replaced_in_open_store() {
     assert_matches!(reader.object(tip, u64::MAX), Err(Error::Missing { .. }));
     assert_eq!(reader.header(tip).unwrap(), None);
     assert!(store.damaged_reads() > 0);
+    assert_matches!(reader.commit_by_prefix(&tip.to_string()[..8]), Err(Error::Odb { .. }));
     assert_eq!(reader.object(Oid::EMPTY_TREE, u64::MAX).unwrap().kind, ObjectKind::Tree);
     store.install_pack(&intact).unwrap();
     assert_eq!(store.verify(&[tip]).unwrap(), []);
