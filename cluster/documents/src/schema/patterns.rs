@@ -9,8 +9,6 @@ use crate::location::shortened;
 
 /// More than fits into a compiled pattern.
 const MAX_BYTES: usize = 256 << 10;
-/// Braces of a glob within each other. globset recurses for each level.
-const MAX_BRACES: usize = 100;
 /// Classes such as `\w` in a regular expression. Each takes up to 25 KB before the size of the whole is known.
 const MAX_CLASSES: usize = 2000;
 
@@ -20,39 +18,11 @@ pub(super) fn glob(text: &str) -> Result<(Glob, GlobSet), ValueError> {
     if text.len() > MAX_BYTES {
         return Err(refused(too_long()));
     }
-    if deepest_braces(text) > MAX_BRACES {
-        return Err(refused(format!("it has more than {MAX_BRACES} braces within each other")));
-    }
     let glob = GlobBuilder::new(text).literal_separator(true).backslash_escape(true).build();
     let glob = glob.map_err(|error| refused(error.kind().to_string()))?;
     // Unlike the matcher of one glob, a set does not panic when it is too large.
     let matcher = GlobSet::new([&glob]).map_err(|_| refused("it is too large; split it into several".into()))?;
     Ok((glob, matcher))
-}
-
-/// Braces that are escaped or in a class are plain characters.
-fn deepest_braces(text: &str) -> usize {
-    let (mut depth, mut deepest) = (0_usize, 0);
-    let mut rest = text.chars();
-    while let Some(character) = rest.next() {
-        match character {
-            '\\' => drop(rest.next()),
-            '[' => skip_class(&mut rest),
-            '{' => depth += 1,
-            '}' => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        deepest = deepest.max(depth);
-    }
-    deepest
-}
-
-/// The first member of a class may be `]`.
-fn skip_class(rest: &mut std::str::Chars<'_>) {
-    if matches!(rest.next(), Some('!' | '^')) {
-        rest.next();
-    }
-    rest.find(|character| *character == ']');
 }
 
 pub(super) fn regex(text: &str) -> Result<Regex, ValueError> {
@@ -84,9 +54,9 @@ mod tests {
     fn oversized_patterns_are_refused_with_their_limit() {
         let nested = |open: &str| format!("{}b{}", open.repeat(20_000), "}".repeat(20_000));
         for (text, reason) in [
-            (nested("{a,"), "more than 100 braces"),
-            (nested("{\\},"), "more than 100 braces"),
-            (nested("{[]}],"), "more than 100 braces"),
+            (nested("{a,"), "nested too deeply"),
+            (nested("{\\},"), "nested too deeply"),
+            (nested("{[]}],"), "nested too deeply"),
             ("*a".repeat(100_000), "too large"),
             ("a".repeat(300_000), "longer than 256KiB"),
         ] {
@@ -101,7 +71,7 @@ mod tests {
 
     #[test]
     fn deepest_allowed_glob_matches() {
-        let (glob, matcher) = glob(&format!("{}b{}", "{a,".repeat(MAX_BRACES), "}".repeat(MAX_BRACES))).unwrap();
+        let (glob, matcher) = glob(&format!("{}b{}", "{a,".repeat(100), "}".repeat(100))).unwrap();
         assert!(matcher.is_match("b") && glob.compile_matcher().is_match("b"));
     }
 }

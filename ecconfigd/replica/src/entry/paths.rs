@@ -189,6 +189,8 @@ mod tests {
             ("default:*/nginx", "a/b/nginx/a", false),
             ("default:**/vars.toml", "a/b/vars.toml", true),
             ("default:web/*.toml", "web/x/a.toml", false),
+            ("default:web[[:digit:]]", "web1/a", true),
+            ("default:web[!x]a", "web/a", false),
             ("*:web", "web/a", true),
             ("east:web", "web/a", false),
             ("global:cluster.toml", "cluster.toml", false),
