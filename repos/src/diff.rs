@@ -333,7 +333,7 @@ fn prefixed(prefix: &str, path: &RepoPath) -> String {
     let mut bytes = prefix.as_bytes().to_vec();
     bytes.extend_from_slice(path.as_bytes());
     let plain = bytes.iter().all(|byte| (0x20..0x7f).contains(byte) && !matches!(byte, b'"' | b'\\'));
-    if plain { String::from_utf8_lossy(&bytes).into_owned() } else { crate::path::quote(&bytes) }
+    if plain { String::from_utf8_lossy_owned(bytes) } else { crate::path::quote(&bytes) }
 }
 
 type TreeItem = (Mode, Oid);

@@ -57,7 +57,7 @@ fn script(path: &Path) -> Option<String> {
         return Some(String::new());
     }
     let bytes = files::read_limited(path, SCRIPT_BYTES).ok()??;
-    Some(if bytes.contains(&0) { String::new() } else { String::from_utf8_lossy(&bytes).into_owned() })
+    Some(if bytes.contains(&0) { String::new() } else { String::from_utf8_lossy_owned(bytes) })
 }
 
 /// Whether a text names the program, its unit or its process. Its directory and comments do not count.

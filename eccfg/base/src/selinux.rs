@@ -102,5 +102,5 @@ fn output_of(command: &mut Command) -> io::Result<String> {
         let message = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("{program} failed: {}", message.trim_end())));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(String::from_utf8_lossy_owned(output.stdout))
 }

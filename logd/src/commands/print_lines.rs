@@ -166,7 +166,7 @@ pub(super) fn make_visible(text: &[u8], out: &mut Vec<u8>) {
 pub(super) fn visible(text: &str) -> String {
     let mut out = Vec::new();
     make_visible(text.as_bytes(), &mut out);
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy_owned(out)
 }
 
 /// Says on standard error from when on a manager has all lines of a log.

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_have_escaped_labels_or_empty_braces() {
+    fn samples_have_escaped_labels_or_none() {
         let log = LogStatus { log: "a\"b".into(), bytes: 7, ..LogStatus::default() };
         let manager = Some(Arc::default());
         let sources = Sources { status: Ok(vec![log]), logs: Vec::new(), manager, sinks: AllSinkMetrics::default() };

@@ -44,7 +44,7 @@ impl Process {
 
     /// True if that is unknown.
     fn may_run_as(&self, user: u32) -> bool {
-        let status = String::from_utf8_lossy(&self.read("status")).into_owned();
+        let status = String::from_utf8_lossy_owned(self.read("status"));
         let users = status.lines().find_map(|line| line.strip_prefix("Uid:"));
         users.is_none_or(|users| users.split_whitespace().any(|one| one.parse() == Ok(user)))
     }

@@ -149,7 +149,7 @@ pub(super) async fn run_systemctl(arguments: &[&str]) -> Result<String, ProgramE
     let output = tokio::time::timeout(TIMEOUT, command.output()).await.unwrap_or_else(|late| Err(late.into()));
     let output = output.map_err(ProgramError::Io)?;
     succeeded(&output)?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(String::from_utf8_lossy_owned(output.stdout))
 }
 
 /// Empty where systemd does not answer.

@@ -54,7 +54,7 @@ pub(crate) fn dry_run(
         ..PatchOptions::default()
     };
     let patch = pending.draft.patch_of(&readable, &options).map_err(Error::internal)?;
-    result.patch = String::from_utf8_lossy(&patch.text).into_owned();
+    result.patch = String::from_utf8_lossy_owned(patch.text);
     result.truncated = patch.truncated;
     if !candidate.changes.is_empty()
         && let Err(error) = builder.check_writer(name, &request.author, &request.purpose, &candidate.changes)

@@ -65,9 +65,7 @@ impl State {
                 let count = usize::try_from(part.end.number.min(last) + 1 - next).map_err(io::Error::other)?;
                 // A damaged line is returned, too, for `eccfg audit verify` to find it.
                 let lines = BufReader::new(file).split(b'\n').skip(skipped).take(count);
-                lines
-                    .map(|line| line.map(|line| String::from_utf8_lossy(&line).into_owned()))
-                    .collect::<io::Result<Vec<_>>>()
+                lines.map(|line| line.map(String::from_utf8_lossy_owned)).collect::<io::Result<Vec<_>>>()
             });
             lines.extend(read.map_err(|source| StateError::Io { action: "read", path, source })?);
             next = part.end.number + 1;

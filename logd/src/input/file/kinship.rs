@@ -53,7 +53,7 @@ fn by_name(file: &Path, original: &Path) -> Kinship {
         return Kinship::Rotated;
     }
     // `app-2.log` is a rotated file of log4j, or the log of a second instance.
-    let number = plain.strip_prefix(&stem).and_then(|rest| rest.strip_suffix(&name[stem.len()..]));
+    let number = plain.strip_circumfix(&stem, &name[stem.len()..]);
     match number {
         Some(number) if !number.chars().all(is_numbering) => Kinship::Foreign,
         // No service writes to a compressed file.

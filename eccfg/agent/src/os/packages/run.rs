@@ -59,7 +59,7 @@ pub(super) fn change(directory: &Path, line: &str, timeout: Duration) -> io::Res
     let mut output = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut output)?;
-    Ok(Ran { status: status.code(), output: String::from_utf8_lossy(&output).into_owned() })
+    Ok(Ran { status: status.code(), output: String::from_utf8_lossy_owned(output) })
 }
 
 /// Returns what a query prints. Empty if the machine lacks the program.

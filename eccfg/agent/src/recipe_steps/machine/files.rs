@@ -12,7 +12,7 @@ pub(crate) fn text(path: impl AsRef<Path>) -> String {
     if !path.as_ref().is_file() {
         return String::new();
     }
-    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy_owned(std::fs::read(path).unwrap_or_default())
 }
 
 pub(crate) fn modified(path: &Path) -> Option<SystemTime> {

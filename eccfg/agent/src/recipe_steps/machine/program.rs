@@ -97,8 +97,8 @@ fn collect(argv: &[&str], mut command: Command) -> Result<Output> {
     let output = command.output().map_err(|source| Error::Start { program: argv[0].to_owned(), source })?;
     Ok(Output {
         is_success: output.status.success(),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        stdout: String::from_utf8_lossy_owned(output.stdout),
+        stderr: String::from_utf8_lossy_owned(output.stderr),
     })
 }
 

@@ -268,7 +268,7 @@ fn diff_of((from, to): (Option<Oid>, Oid), changes: &[Change], patch: Patch) -> 
         from: from.map(|from| from.to_string()),
         to: to.to_string(),
         changes: changes.iter().map(changed).collect(),
-        patch: String::from_utf8_lossy(&patch.text).into_owned(),
+        patch: String::from_utf8_lossy_owned(patch.text),
         truncated: patch.truncated,
     }
 }
