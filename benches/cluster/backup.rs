@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
+use aws_lc_rs::rand::SecureRandom as _;
 use cluster_api::BackupRequest;
 use cluster_daemon::client::{ApiClient, Call};
 use lab::voters::{Ecconfigd, commit, head};
-use ring::rand::SecureRandom as _;
 
 use crate::{CLIENTS, commits_in_a_second};
 
@@ -21,7 +21,7 @@ pub async fn measure(ecconfigd: &Ecconfigd) {
     for number in 0..FILES {
         // Nothing that compresses.
         let mut content = vec![0; FILE_BYTES];
-        ring::rand::SystemRandom::new().fill(&mut content).unwrap();
+        aws_lc_rs::rand::SystemRandom::new().fill(&mut content).unwrap();
         base = commit(&client, base, &format!("default/large{number}"), &content).await.unwrap();
     }
     let clients: Vec<ApiClient> = (0..CLIENTS).map(|_| ecconfigd.client(leader)).collect();

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
+use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
 const ID_BYTES: usize = 20;
 /// The nested repository of a working copy.

@@ -11,14 +11,15 @@ use cluster::api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
 use cluster::client::{ApiClient, Credentials};
 use cluster::identity::{
     Ca, DEFAULT_VALIDITY, Identity, IdentityError, JoinToken, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity,
-    Renewer, enroll, renew,
+    Renewer, enroll, renew, tls,
 };
+use rustls::{HandshakeKind, NamedGroup};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use time::OffsetDateTime;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 
 use crate::common;
@@ -99,6 +100,23 @@ async fn token_enrolls_once_and_certificate_renews() {
     // The existing connection was made with the old certificate; new requests must not use it.
     let shown: Option<String> = client.get_json("/certificate").await.unwrap();
     assert_eq!(shown, Some(after.fingerprint.to_string()));
+}
+
+/// The libraries choose the algorithms, and have changed them in minor releases.
+#[tokio::test]
+async fn handshake_is_post_quantum_without_retry() {
+    let trust = Trust::new();
+    let server = tls::server_config(trust.identity("n1"), trust.ca.certificate_pem()).unwrap();
+    let client = tls::client_config(trust.ca.certificate_pem(), Some(trust.identity("n2"))).unwrap();
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let connect = TlsConnector::from(Arc::new(client)).connect("n1".try_into().unwrap(), near);
+    let (connected, _accepted) = tokio::try_join!(connect, TlsAcceptor::from(Arc::new(server)).accept(far)).unwrap();
+
+    let (_, connection) = connected.get_ref();
+    assert_eq!(connection.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519MLKEM768);
+    assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));
+    let ca_key = rcgen::KeyPair::from_pem(&trust.ca.key_pem()).unwrap();
+    assert_eq!(ca_key.algorithm(), &rcgen::PKCS_ECDSA_P384_SHA384);
 }
 
 /// A server with any certificate chain and key. Returns its address, and the result of the handshake with the

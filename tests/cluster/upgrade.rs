@@ -108,6 +108,19 @@ fn servers_are_upgraded_from_sixth_release_and_back() {
     load.verify(&lab);
 }
 
+/// This build generates its keys on another curve, and with another library.
+#[test]
+#[ignore = "release tier"]
+fn sixth_release_uses_keys_of_this_build() {
+    let release = Former::Program(released::SIXTH.program());
+    let mut lab = Lab::cluster(3);
+    let load = Load::start(&lab, 2);
+    for name in ["n1", "n2", "n3"] {
+        lab.install(name, Some(&release));
+    }
+    load.verify(&lab);
+}
+
 /// The way back from an upgrade, with a key that the release has generated and with a passphrase.
 #[test]
 #[ignore = "release tier"]

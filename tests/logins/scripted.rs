@@ -6,11 +6,11 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use cluster_daemon::identity::{ReloadingIdentity, tls};
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use reqwest::Url;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -166,7 +166,7 @@ impl State {
             "/token" => {
                 let (query, answer) = login?;
                 let verifier = fields(body).remove("code_verifier")?;
-                let challenge = encode(ring::digest::digest(&ring::digest::SHA256, verifier.as_bytes()));
+                let challenge = encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, verifier.as_bytes()));
                 let client = BASE64.encode(b"eccluster:a+long%3Asecret%2Bof%2Fthe-client");
                 let is_valid = challenge == query["code_challenge"] && head.contains(&format!("Basic {client}\r\n"));
                 is_valid.then(|| json!({ "access_token": "acce55", "id_token": self.token(&query["nonce"], &answer) }))
@@ -213,8 +213,8 @@ impl State {
             Signer::ListedKey => encode(self.key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap()),
             Signer::OtherKey => encode(new_key().sign(&SystemRandom::new(), signed.as_bytes()).unwrap()),
             Signer::SharedSecret => {
-                let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, CLIENT_SECRET.as_bytes());
-                encode(ring::hmac::sign(&key, signed.as_bytes()))
+                let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, CLIENT_SECRET.as_bytes());
+                encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes()))
             }
             Signer::Unsigned => String::new(),
         };
@@ -227,8 +227,7 @@ pub fn now_s() -> u64 {
 }
 
 fn new_key() -> EcdsaKeyPair {
-    let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new()).unwrap();
-    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref(), &SystemRandom::new()).unwrap()
+    EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap()
 }
 
 fn encode(bytes: impl AsRef<[u8]>) -> String {

@@ -6,10 +6,10 @@
 //! 12..    ChaCha20-Poly1305 of the value, with `REPO:NAME@VERSION` as associated data
 //! ```
 
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use cluster_api::SecretBytes;
 use cluster_daemon::identity::Ca;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, Salt};
 use zeroize::Zeroizing;
 
 use crate::entry::SecretId;

@@ -83,7 +83,7 @@ impl Stem {
         let relative = stem.trim_prefix(&above).trim_start_matches('/');
         let mut name = relative.replace(':', "%:").replace('/', ":");
         if name.len() > LONGEST_NAME {
-            let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
+            let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, name.as_bytes());
             name = hex::encode(hash);
         }
         Self { root, name }

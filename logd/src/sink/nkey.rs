@@ -4,10 +4,10 @@
 //! The server sends a nonce and receives its signature; the key itself never leaves the node. A key is the
 //! base32 form of two bytes for its type, 32 bytes of an Ed25519 seed, and a CRC-16 (XMODEM) of both.
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use data_encoding::BASE32_NOPAD;
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::Value;
 
 use super::SinkError;
@@ -103,7 +103,7 @@ fn crc16(bytes: &[u8]) -> u16 {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use ring::signature::{ED25519, UnparsedPublicKey};
+    use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
     use serde_json::json;
 
     use super::*;

@@ -90,7 +90,7 @@ pub struct CertChain {
 }
 
 impl Ca {
-    /// Creates the CA of a new cluster with a new ECDSA P-256 key and a random cluster id.
+    /// Creates the CA of a new cluster with a new ECDSA P-384 key and a random cluster id.
     pub fn create(cluster_name: &str) -> Result<Self, IdentityError> {
         let key = KeyPair::generate().map_err(IdentityError::crypto("generate a CA key"))?;
         Self::create_for(cluster_name, &key)

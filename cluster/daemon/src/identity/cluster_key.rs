@@ -114,6 +114,13 @@ mod tests {
         assert_eq!((n1.node(), n2.node()), ("n1", "n2"));
     }
 
+    /// The fingerprint is that of release 0.6.0, whose daemons have to talk to ours.
+    #[test]
+    fn derived_ca_never_changes() {
+        let ca = ClusterKey(Zeroizing::new([11; 32])).ca().unwrap();
+        assert_eq!(ca.fingerprint().to_string(), "287c77b7ded30df70bc0a2c3660eb6cbfb50fe5a396b2b3ce0c0b73d069b9adc");
+    }
+
     #[test]
     fn certificates_are_valid_for_any_clock() {
         let dir = tempfile::tempdir().unwrap();

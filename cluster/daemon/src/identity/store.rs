@@ -56,7 +56,7 @@ pub struct KeyRequest {
 }
 
 impl KeyRequest {
-    /// Generates an ECDSA P-256 key for a node.
+    /// Generates an ECDSA P-384 key for a node.
     pub fn generate(node: &str) -> Result<Self, IdentityError> {
         check_node_name(node)?;
         let key = KeyPair::generate().map_err(IdentityError::crypto("generate a key"))?;

@@ -1,4 +1,4 @@
-//! The cluster's TLS configuration: rustls with ring, versions 1.2 and 1.3, and only the cluster's own CA.
+//! The cluster's TLS configuration: rustls with AWS-LC, versions 1.2 and 1.3, and only the cluster's own CA.
 //!
 //! Session resumption is disabled. A resumed session keeps the certificate of its first handshake, so a
 //! renewed certificate would not be seen, and a removed or expired one would remain valid. Connections here
@@ -27,10 +27,9 @@ const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 const MAX_NAMED_CAS: usize = 8;
 
 /// The cryptography provider, which is passed explicitly: the process-wide default is not installed.
-#[expect(deprecated, reason = "docs/internals/decisions/dependencies.md says why TLS uses ring")]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
+    PROVIDER.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider())).clone()
 }
 
 /// Configures a server that presents the current certificate of `identity`, and verifies client certificates

@@ -208,8 +208,8 @@ impl Job {
 
 /// Passes the chunks on, and returns their SHA-256.
 fn hash(mut chunks: mpsc::Receiver<Bytes>, next: &mpsc::Sender<Bytes>) -> String {
-    // Without SHA instructions, `ring` is twice as fast as `sha2`.
-    let mut context = ring::digest::Context::new(&ring::digest::SHA256);
+    // Without SHA instructions, `sha2` has no assembly code, and AWS-LC has.
+    let mut context = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
     while let Some(chunk) = chunks.blocking_recv() {
         context.update(&chunk);
         if next.blocking_send(chunk).is_err() {

@@ -4,10 +4,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use biscuit::Empty;
-use biscuit::jwa::{Algorithm, SignatureAlgorithm};
-use biscuit::jwk::{AlgorithmParameters, JWK, PublicKeyUse};
-use biscuit::jws::Secret;
+use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse, RSAKeyParameters};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -101,48 +99,48 @@ fn signed_claims(token: &str, keys: &KeySet) -> Result<Claims, TokenError> {
     if header.crit.is_some() {
         return Err(TokenError::Critical);
     }
-    let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| TokenError::Malformed)?;
     let fitting = keys.keys.iter().filter_map(|key| public_key(key, header.kid.as_deref(), algorithm));
-    let fitting: Vec<Secret> = fitting.take(MAX_TRIED_KEYS).collect();
+    let fitting: Vec<DecodingKey> = fitting.take(MAX_TRIED_KEYS).collect();
     if fitting.is_empty() {
         return Err(TokenError::UnknownKey);
     }
-    if !fitting.iter().any(|key| algorithm.verify(&signature, signed.as_bytes(), key).is_ok()) {
-        return Err(TokenError::Signature);
+    for key in &fitting {
+        let is_signer = jsonwebtoken::crypto::verify(signature, signed.as_bytes(), key, algorithm);
+        if is_signer.map_err(|_| TokenError::Malformed)? {
+            return decode(claims);
+        }
     }
-    decode(claims)
+    Err(TokenError::Signature)
 }
 
-fn asymmetric(name: &str) -> Option<SignatureAlgorithm> {
-    match name {
-        "RS256" => Some(SignatureAlgorithm::RS256),
-        "RS384" => Some(SignatureAlgorithm::RS384),
-        "RS512" => Some(SignatureAlgorithm::RS512),
-        "PS256" => Some(SignatureAlgorithm::PS256),
-        "PS384" => Some(SignatureAlgorithm::PS384),
-        "PS512" => Some(SignatureAlgorithm::PS512),
-        "ES256" => Some(SignatureAlgorithm::ES256),
-        "ES384" => Some(SignatureAlgorithm::ES384),
-        _ => None,
-    }
+fn asymmetric(name: &str) -> Option<Algorithm> {
+    let algorithm: Algorithm = name.parse().ok()?;
+    matches!(algorithm.family(), AlgorithmFamily::Rsa | AlgorithmFamily::Ec).then_some(algorithm)
 }
 
 /// Returns a listed key if it is meant for a token with this key id and algorithm.
-fn public_key(listed: &Value, id: Option<&str>, algorithm: SignatureAlgorithm) -> Option<Secret> {
-    let key: JWK<Empty> = serde_json::from_value(listed.clone()).ok()?;
+fn public_key(listed: &Value, id: Option<&str>, algorithm: Algorithm) -> Option<DecodingKey> {
+    let key: Jwk = serde_json::from_value(listed.clone()).ok()?;
     let has_id = id.is_none() || key.common.key_id.as_deref() == id;
     let is_for_signatures = matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature));
-    let has_algorithm = key.common.algorithm.is_none_or(|named| named == Algorithm::Signature(algorithm));
+    let has_algorithm = key.common.key_algorithm.is_none_or(|named| named == algorithm.into());
     if !(has_id && is_for_signatures && has_algorithm) {
         return None;
     }
-    // The library panics for an RSA key with an algorithm of elliptic curves.
-    let is_elliptic = matches!(algorithm, SignatureAlgorithm::ES256 | SignatureAlgorithm::ES384);
-    match &key.algorithm {
-        AlgorithmParameters::EllipticCurve(point) if is_elliptic => Some(point.jws_public_key_secret()),
-        AlgorithmParameters::RSA(numbers) if !is_elliptic => Some(numbers.jws_public_key_secret()),
+    match (&key.algorithm, algorithm.family()) {
+        (AlgorithmParameters::EllipticCurve(_), AlgorithmFamily::Ec) => DecodingKey::from_jwk(&key).ok(),
+        (AlgorithmParameters::RSA(numbers), AlgorithmFamily::Rsa) => rsa_key(numbers),
         _ => None,
     }
+}
+
+/// Some providers put a zero byte before the modulus (RFC 7518, 6.3.1.1), with which the library verifies nothing.
+fn rsa_key(numbers: &RSAKeyParameters) -> Option<DecodingKey> {
+    let number = |text: &str| -> Option<Vec<u8>> {
+        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
+    };
+    Some(DecodingKey::from_rsa_raw_components(&number(&numbers.n)?, &number(&numbers.e)?))
 }
 
 /// A token for several clients has to say that it was issued to this one.
@@ -186,4 +184,36 @@ fn seconds(claims: &Claims, name: &'static str) -> Result<f64, TokenError> {
 fn decode<T: DeserializeOwned>(part: &str) -> Result<T, TokenError> {
     let bytes = URL_SAFE_NO_PAD.decode(part).map_err(|_| TokenError::Malformed)?;
     serde_json::from_slice(&bytes).map_err(|_| TokenError::Malformed)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::assert_matches;
+
+    use aws_lc_rs::rand::SystemRandom;
+    use aws_lc_rs::rsa::{KeyPair, KeySize, PublicKeyComponents};
+    use aws_lc_rs::signature::{KeyPair as _, RSA_PKCS1_SHA256};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rsa_modulus_may_begin_with_zero() {
+        let key = KeyPair::generate(KeySize::Rsa2048).unwrap();
+        let signed = [r#"{"alg":"RS256"}"#, r#"{"sub":"ann"}"#].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+        let mut signature = vec![0; key.public_modulus_len()];
+        key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), signed.as_bytes(), &mut signature).unwrap();
+        let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(&signature));
+        signature[9] ^= 1;
+        let forged = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(&signature));
+
+        let public = PublicKeyComponents::<Vec<u8>>::from(key.public_key());
+        for modulus in [public.n.clone(), [&[0], &public.n[..]].concat()] {
+            let keys =
+                KeySet { keys: vec![json!({ "kty": "RSA", "n": URL_SAFE_NO_PAD.encode(modulus), "e": "AQAB" })] };
+            assert_eq!(signed_claims(&token, &keys).unwrap()["sub"], "ann");
+            assert_matches!(signed_claims(&forged, &keys), Err(TokenError::Signature));
+        }
+    }
 }

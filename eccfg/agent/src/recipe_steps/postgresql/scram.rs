@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::num::NonZeroU32;
 
+use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use ring::{digest, hmac, pbkdf2};
 
 use crate::recipe_steps::error::{Error, Result};
 
