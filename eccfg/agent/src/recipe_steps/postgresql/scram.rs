@@ -12,6 +12,8 @@ const PREFIX: &str = "SCRAM-SHA-256$";
 /// The defaults of PostgreSQL.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not zero");
 const SALT_BYTES: usize = 16;
+/// A role may store any hash of its own. This many iterations take seconds, and AWS-LC panics from 2³¹ on.
+const MAX_ITERATIONS: u32 = 10_000_000;
 
 /// Returns a hash with a new salt. It has no character that SQL has to quote.
 pub(super) fn hash(password: &[u8]) -> Result<String> {
@@ -20,7 +22,7 @@ pub(super) fn hash(password: &[u8]) -> Result<String> {
     Ok(hash_with(password, &salt, ITERATIONS))
 }
 
-/// False for a hash of another method, such as MD5.
+/// False for a hash of another method, such as MD5, or with too many iterations.
 pub(super) fn is_hash_of(stored: &str, password: &[u8]) -> bool {
     parameters(stored).is_some_and(|(salt, iterations)| hash_with(password, &salt, iterations) == stored)
 }
@@ -28,7 +30,11 @@ pub(super) fn is_hash_of(stored: &str, password: &[u8]) -> bool {
 fn parameters(stored: &str) -> Option<(Vec<u8>, NonZeroU32)> {
     let (parameters, _) = stored.strip_prefix(PREFIX)?.split_once('$')?;
     let (iterations, salt) = parameters.split_once(':')?;
-    Some((BASE64_STANDARD.decode(salt).ok()?, iterations.parse().ok()?))
+    let iterations: NonZeroU32 = iterations.parse().ok()?;
+    if iterations.get() > MAX_ITERATIONS {
+        return None;
+    }
+    Some((BASE64_STANDARD.decode(salt).ok()?, iterations))
 }
 
 fn hash_with(password: &[u8], salt: &[u8], iterations: NonZeroU32) -> String {
@@ -63,5 +69,10 @@ mod tests {
         assert!(!is_hash_of(PENCIL, b"pencil\n"));
         assert!(!is_hash_of("md50123456789abcdef0123456789abcdef", b"pencil"));
         assert!(is_hash_of(&hash(b"\xff").unwrap(), b"\xff"));
+    }
+
+    #[test]
+    fn hash_with_too_many_iterations_matches_nothing() {
+        assert!(!is_hash_of(&PENCIL.replace("$4096:", "$4294967295:"), b"pencil"));
     }
 }
