@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_api::error::root_cause;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -240,7 +241,7 @@ impl Write {
     }
 
     fn decode(body: &[u8]) -> Result<Write, Refusal> {
-        postcard::from_bytes(body).map_err(Refusal::bad)
+        postcard::from_bytes(body).map_err(|error| Refusal::bad(root_cause(&error)))
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_api::MemberState;
 use cluster_api::clock::lead_ms;
-use cluster_api::error::Chain;
+use cluster_api::error::{Chain, root_cause};
 use cluster_api::released_texts::ServerTrouble;
 use cluster_api::version::Feature;
 use cluster_daemon::identity::{NodeRole, Peer};
@@ -332,7 +332,7 @@ impl PeerService {
 
     /// Answers [`Method::PULSE`].
     fn pulse(&self, caller: &Caller, body: &[u8]) -> Result<Bytes, Refusal> {
-        let pulse: Pulse = postcard::from_bytes(body).map_err(Refusal::bad)?;
+        let pulse: Pulse = postcard::from_bytes(body).map_err(|error| Refusal::bad(root_cause(&error)))?;
         self.ensure_raft_runs()?;
         if let Some(applied) = pulse.leads_at.filter(|_| self.is_member(caller.raft_id, &caller.peer.node)) {
             self.leader_contact.record();
