@@ -208,7 +208,7 @@ impl Job {
 
 /// Passes the chunks on, and returns their SHA-256.
 fn hash(mut chunks: mpsc::Receiver<Bytes>, next: &mpsc::Sender<Bytes>) -> String {
-    // Without SHA instructions, `sha2` has no assembly code, and AWS-LC has.
+    // On processors without SHA instructions, AWS-LC's assembly is faster than `sha2`.
     let mut context = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
     while let Some(chunk) = chunks.blocking_recv() {
         context.update(&chunk);
