@@ -165,8 +165,10 @@ impl<H: Handler> Acceptor<H> {
         match info.peer.as_ref().map(|peer| peer.not_after) {
             None => serving.await,
             Some(not_after) => tokio::select! {
-                () = serving => {}
+                // TLS still accepts a certificate for a second after this time. Such a connection must get no answer.
+                biased;
                 () = until(not_after) => tracing::info!(%remote, "a connection was closed because its certificate has expired"),
+                () = serving => {}
             },
         }
         drop(permit);
