@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cluster_api::changes::{Assignment, ChangesRequest, NodeChanges};
 use cluster_api::report::Report;
-use cluster_api::{Revert, RevisionSpec};
+use cluster_api::{Revert, RevisionSpec, version};
 use cluster_plan::gate::GateLimits;
 use openraft::EntryPayload;
 use repos::{RefName, TreeChange};
@@ -41,8 +41,8 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// A cluster of this version with these repositories, in an empty directory.
-    pub fn new(dir: &Path, version: u32, repos: &[RepoName]) -> Result<Leader> {
+    /// A cluster with these repositories, in an empty directory.
+    pub fn new(dir: &Path, repos: &[RepoName]) -> Result<Leader> {
         let mut leader = Leader {
             state: State::open(dir, 10)?,
             effects: KnownEffects::default(),
@@ -50,11 +50,9 @@ impl Leader {
             clock_ms: 0,
             heard: BTreeSet::new(),
         };
-        let raise = (2..=version).map(|version| Op::RaiseVersion { version, members: BTreeSet::new(), global: 0 });
-        let create = repos.iter().map(|repo| Op::CreateRepo { repo: repo.clone(), head_ref: RefName::main() });
-        for op in [Op::InitCluster { cluster: "c".into() }].into_iter().chain(raise).chain(create) {
-            leader.apply(vec![op], Vec::new())?;
-        }
+        let mut ops = founding_ops(&BTreeSet::new());
+        ops.extend(repos.iter().map(|repo| Op::CreateRepo { repo: repo.clone(), head_ref: RefName::main() }));
+        leader.apply(ops, Vec::new())?;
         Ok(leader)
     }
 
@@ -230,4 +228,14 @@ impl Leader {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the operations with which the first entry of a simulated cluster begins: its name, and the raises to the newest
+/// version. `members` are the ids of the Raft group.
+pub(crate) fn founding_ops(members: &BTreeSet<u64>) -> Vec<Op> {
+    let mut ops = vec![Op::InitCluster { cluster: "c".into() }];
+    for version in version::FIRST + 1..=version::NEWEST {
+        ops.push(Op::RaiseVersion { version, members: members.clone(), global: 0 });
+    }
+    ops
 }

@@ -86,13 +86,6 @@ enum Promise {
     Deadly,
 }
 
-impl Promise {
-    /// Whether the rollouts of cluster version 4 break it.
-    fn needs_service_verdicts(self) -> bool {
-        matches!(self, Self::Stay | Self::Pause | Self::OwnWitness | Self::Bystander)
-    }
-}
-
 /// A promise that was broken, and how.
 type Violation = (Promise, String);
 

@@ -235,11 +235,9 @@ fn set_health(reporter: &Reporter, state: ServiceHealth) {
 }
 
 /// Returns the `services.toml` of a managed machine in this directory.
-pub(super) fn services_toml(dir: &Path, has_edits: bool) -> String {
+pub(super) fn services_toml(dir: &Path) -> String {
     let mut text = SERVICES.map(|service| format!("[service.{service}]\n{}", keys_of(service, dir))).concat();
-    if has_edits {
-        text.push_str(&format!("edits.x = {{ path = \"{}/{EDITED}\", block = \"block\" }}\n", dir.display()));
-    }
+    text.push_str(&format!("edits.x = {{ path = \"{}/{EDITED}\", block = \"block\" }}\n", dir.display()));
     text
 }
 

@@ -122,9 +122,7 @@ impl World {
     pub(super) fn new(seed: u64, first_nodes: usize, broken: Option<Promise>) -> World {
         // In memory a thousand updates need not wait for a disk.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        let reached =
-            if broken.is_some_and(Promise::needs_service_verdicts) { 4 } else { cluster_api::version::NEWEST };
-        let mut leader = Leader::new(&dir.path().join("server"), reached, &[repo(1), repo(0)]).unwrap();
+        let mut leader = Leader::new(&dir.path().join("server"), &[repo(1), repo(0)]).unwrap();
         let policy = format!("partial = {}\n{}", is_partial(seed), if seed % 2 == 1 { POLICY } else { "" });
         let mut first = vec![change(".rollout.toml", Some(&policy)), change(SECRET, Some(&reference(&version(0))))];
         first.extend(SERVICES.map(|service| change(&format!("default/{service}/base"), Some("base"))));
@@ -132,7 +130,7 @@ impl World {
         first.push(change("default/block.j2", Some(BLOCK)));
         first.extend((seed % 4 == 3).then(|| change("w0/a/x", Some("own"))));
         for index in (0..NODES).filter(|index| is_managed(seed, *index, broken)) {
-            let services = services_toml(&dir.path().canonicalize().unwrap().join(format!("w{index}")), reached > 4);
+            let services = services_toml(&dir.path().canonicalize().unwrap().join(format!("w{index}")));
             first.push(change(&format!("w{index}/services.toml"), Some(&services)));
         }
         leader.commit("admin", (&repo(1), 0), vec![change("motd", Some("hello"))], "First", None).unwrap();
@@ -659,7 +657,7 @@ impl World {
     fn receive(&mut self, index: usize) {
         let (received, node) = (self.now().instant, &mut self.nodes[index]);
         let assignment = self.leader.target(&node.name.parse().unwrap()).filter(|_| node.is_connected);
-        let Some(Assignment { mut timed, staying }) = assignment else { return };
+        let Some(Assignment { mut timed, mut staying }) = assignment else { return };
         if self.broken == Some(Promise::Restore) && epoch::of_serial(timed.target.serial) > 0 {
             return;
         }
@@ -675,6 +673,9 @@ impl World {
         }
         if self.broken == Some(Promise::WayBack) {
             timed.timers = Timers { unconfirmed: Vec::new(), ..timed.timers };
+        }
+        if self.broken == Some(Promise::Stay) {
+            staying.clear();
         }
         timed.timers.in_rings &= self.broken != Some(Promise::Hold);
         node.has_had.insert(at(&timed.target.repos));

@@ -1,7 +1,7 @@
 //! For each promise, the shortest story that relies on it.
 
 use cluster_api::report::Probation;
-use cluster_api::{ChangeStatus, DiffEntry, ServiceHealth};
+use cluster_api::{ChangeStatus, DiffEntry, ReportState, ServiceHealth};
 use cluster_plan::rollback::{DOCUMENT, Documents, Rollback};
 use ecconfigd_replica::entry::Phase;
 
@@ -77,8 +77,7 @@ impl World {
                 self.undo(bob, page)?;
             }
             Promise::OwnWitness => {
-                self.put(alice, "a/x", "for two", false);
-                self.put(bob, "a/y", "for all", false);
+                self.put_beside_a_hidden_change();
                 (0..3).try_for_each(|node| self.deliver(node))?;
                 self.pass(70_000);
             }
@@ -87,6 +86,9 @@ impl World {
                 self.deliver(0)?;
                 self.pass(70_000);
                 self.lead()?;
+                if self.broken == Some(Promise::Bystander) {
+                    self.feign_fetch(2);
+                }
                 self.switch(2);
             }
             Promise::Spared => {
@@ -236,6 +238,33 @@ impl World {
         require(matches!(phase, Some(Phase::Paused { .. })), Promise::Bystander, || format!("it is {phase:?}"))?;
         world.finish()?;
         world.expect(1, "b/x", Some("new"), Promise::Bystander)
+    }
+
+    /// Commits two changes of one service. The canary's own file hides the first. The leader gives a witness to each commit,
+    /// so the promise is broken by squashing them.
+    fn put_beside_a_hidden_change(&mut self) {
+        let [alice, bob] = USERS;
+        if self.broken == Some(Promise::OwnWitness) {
+            let names = vec!["a/x".to_owned(), "a/y".to_owned()];
+            let text = Some("for two".to_owned());
+            let changes = vec![change("default/a/x", text.as_deref()), change("default/a/y", Some("for all"))];
+            let commit = Commit { user: alice, repo: 0, revision: 0, names, text, is_revert: false };
+            self.send(commit, self.head(0), changes, "Change a/x and a/y", false);
+        } else {
+            self.put(alice, "a/x", "for two", false);
+            self.put(bob, "a/y", "for all", false);
+        }
+    }
+
+    /// Stores a report that says that a node has fetched its target, which it has never received.
+    fn feign_fetch(&mut self, index: usize) {
+        let node = &self.nodes[index];
+        let target = self.leader.target(&node.name.parse().unwrap()).unwrap().timed.target;
+        let mut report = node.report().unwrap();
+        report.runs = std::mem::replace(&mut report.progress.repos, target.repos);
+        report.progress.serial = target.serial;
+        report.progress.state = ReportState::Fetched;
+        self.store(index, report);
     }
 
     /// The canary of a ring without a hold has accepted a change, and has not probed it yet.

@@ -2,7 +2,7 @@
 
 use super::super::model::{REPOS, at, revisions};
 use super::super::rings::Paused;
-use super::{Checked, USERS, World, repo};
+use super::{Checked, Promise, USERS, World, repo};
 
 /// Three of four seeds with rings have these events.
 pub(super) fn share_rollouts(seed: u64) -> bool {
@@ -42,6 +42,9 @@ impl World {
     pub(super) fn pause(&mut self) {
         let Some(rollout) = self.rollout() else { return };
         assert!(self.leader.pause("admin", &repo(0)).unwrap(), "a running rollout can be paused");
+        if self.broken == Some(Promise::Pause) {
+            self.leader.resume(&repo(0)).unwrap();
+        }
         let target = |name: &str| at(&self.leader.target(&name.parse().unwrap()).unwrap().timed.target.repos);
         let targets = self.nodes.iter().map(|node| target(&node.name)).collect();
         self.paused = Some(Paused { usual: revisions(&rollout)[0], targets });
