@@ -4,22 +4,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use cluster_api::{NodeHealth, RevisionSpec, SubclusterRollout};
+use cluster_api::report::Report;
+use cluster_api::spec::DeclaredService;
+use cluster_api::{FailureCause, NodeHealth, RevisionSpec, SubclusterRollout};
 use cluster_plan::gate::GateLimits;
 use openraft::EntryPayload;
 use proptest::prelude::*;
 use repos::{RefName, RepoPath, TreeChange};
 use tempfile::TempDir;
 
-use super::observation::Sighting;
 use super::step::Observed;
 use super::*;
+use crate::applied::{AGENT, Contacts};
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
 use crate::core::tests::{author, name, put};
 use crate::entry::{
-    Head, NodeKind, NodeName, NodeRecord, Op, Outcome, Phase, Proposal, RepoName, RevertRecord, Rollout, RolloutRecord,
+    Head, NodeKind, NodeName, NodeRecord, Op, Outcome, Phase, Proposal, RepoName, ReportRecord, RevertRecord, Rollout,
+    RolloutRecord,
 };
+use crate::in_process::founding_ops;
 use crate::raft::{Entry, log_id};
 use crate::state::State;
 use crate::verdict::testing;
@@ -28,6 +33,8 @@ use crate::verdict::testing;
 const POLICY: &str = "[[ring]]\nname = \"canary\"\nnodes = [\"default0\", \"east0\"]\nhold = \"1m\"\n\
     [[ring]]\nname = \"few\"\nnodes = [\"default1\", \"default2\", \"east1\", \"east2\"]\n";
 const SUBCLUSTERS: [&str; 2] = ["default", "east"];
+/// The only service of each node. It reads the whole working copy, so every commit changes it.
+const SERVICE: &str = "app";
 /// More steps than any event can cause.
 const MAX_STEPS: usize = 60;
 
@@ -38,15 +45,42 @@ enum Habit {
     Slow(u64),
     /// It reports success in any case.
     Lying,
+    /// Its failures name no service.
+    Vague,
 }
 
 struct Node {
     subcluster: RepoName,
     habit: Habit,
     is_on: bool,
+    was_ever_off: bool,
     serial: u64,
+    /// The revisions that it has tried last.
     at: BTreeMap<RepoName, Head>,
+    /// The revisions that it has accepted last.
+    runs: BTreeMap<RepoName, Head>,
     health: NodeHealth,
+}
+
+impl Node {
+    fn report(&self) -> Report {
+        let mut report = match self.health {
+            NodeHealth::Failed if self.habit != Habit::Vague => {
+                testing::Node::healthy().failing(SERVICE, FailureCause::Change).report
+            }
+            health => testing::Node::of(health).report,
+        };
+        report.progress.serial = self.serial;
+        report.progress.repos = reported(&self.at);
+        report.runs = reported(&self.runs);
+        let service = DeclaredService { name: SERVICE.into(), paths: vec!["**".into()], ..DeclaredService::default() };
+        report.declarations.services.push(service);
+        report
+    }
+}
+
+fn reported(heads: &BTreeMap<RepoName, Head>) -> BTreeMap<String, cluster_api::Head> {
+    heads.iter().map(|(repo, head)| (repo.to_string(), (*head).into())).collect()
 }
 
 struct World {
@@ -86,9 +120,10 @@ impl World {
             entries: 0,
         };
         let create = |repo: &str| Op::CreateRepo { repo: name(repo), head_ref: RefName::main() };
-        let raise = Op::RaiseVersion { version: 2, members: BTreeSet::new(), global: 0 };
-        let ops = [Op::InitCluster { cluster: "c".into() }, raise, create("global")];
-        world.apply(ops.into_iter().chain(SUBCLUSTERS.map(create)).collect(), Vec::new());
+        let mut ops = founding_ops(&BTreeSet::new());
+        ops.push(create("global"));
+        ops.extend(SUBCLUSTERS.map(create));
+        world.apply(ops, Vec::new());
         for subcluster in SUBCLUSTERS {
             (0..5).for_each(|number| world.join(subcluster, number));
             world.commit(&[subcluster], vec![put(".rollout.toml", POLICY)]).unwrap();
@@ -120,11 +155,21 @@ impl World {
             subcluster: name(subcluster),
             habit: Habit::Usual,
             is_on: true,
+            was_ever_off: false,
             serial: 0,
             at: BTreeMap::new(),
+            runs: BTreeMap::new(),
             health: NodeHealth::Pending,
         };
         self.nodes.insert(node(subcluster, number), new);
+        self.report(&node(subcluster, number));
+    }
+
+    /// Stores what a node says about itself now.
+    fn report(&mut self, name: &NodeName) {
+        let json = serde_json::to_vec(&self.nodes[name].report()).unwrap();
+        let record = ReportRecord { node: name.clone(), program: AGENT.into(), json };
+        assert_eq!(self.apply(vec![Op::PutReport(record)], Vec::new()), [Outcome::Done]);
     }
 
     /// Commits through the product's own builder, with its gate.
@@ -173,23 +218,21 @@ impl World {
     }
 
     fn observed(&self) -> Observed {
-        let see = |(name, node): (&NodeName, &Node)| {
-            let mut reported = testing::Node::of(node.health);
-            reported.unheard_s = if node.is_on { Some(0) } else { (!self.is_early).then_some(31) };
-            reported.report.runs.clear();
-            let progress = &mut reported.report.progress;
-            progress.serial = node.serial;
-            progress.repos = node.at.iter().map(|(repo, head)| (repo.to_string(), (*head).into())).collect();
-            progress.detail = "it said no".into();
-            let evidence = Arc::new(reported.evidence());
-            (name.clone(), Sighting { evidence, reports_fetch: false, has_fetched: false, is_cut_off: false })
-        };
-        Observed {
-            clock_ms: self.clock_ms,
-            nodes: self.nodes.iter().map(see).collect(),
-            is_early: self.is_early,
-            ..Observed::default()
+        let observed = observe(&self.state, &self.state.view(), || self.contacts()).unwrap();
+        Observed { clock_ms: self.clock_ms, ..observed }
+    }
+
+    fn contacts(&self) -> Contacts {
+        let uncertain = self.is_early.then(|| "the servers have just started".to_owned());
+        let mut contacts = Contacts { uncertain, ..Contacts::default() };
+        for (name, node) in &self.nodes {
+            if node.is_on {
+                contacts.ago.insert(name.clone(), Duration::ZERO);
+            } else if !self.is_early {
+                contacts.ago.insert(name.clone(), Duration::from_secs(31));
+            }
         }
+        contacts
     }
 
     /// Takes all steps that are due.
@@ -202,7 +245,7 @@ impl World {
                     let outcomes = self.apply(ops, Vec::new());
                     assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
                 }
-                Some(Work::Probe(..)) => panic!("these nodes report no services"),
+                Some(Work::Probe(..)) => panic!("these nodes have no probes"),
                 Some(Work::Commit(request)) => {
                     self.entries += 1;
                     self.request(&request).unwrap();
@@ -276,6 +319,9 @@ impl World {
             _ if is_bad => NodeHealth::Failed,
             _ => NodeHealth::Healthy,
         };
+        if node.health == NodeHealth::Healthy {
+            node.runs = target.repos.clone();
+        }
         if node.health == NodeHealth::Failed
             && let Some(rollout) = self.rollout(subcluster.as_str())
             && rollout.is_running()
@@ -285,10 +331,12 @@ impl World {
             let refused = self.new_bad_files(&rollout);
             self.refused.extend(refused);
         }
+        self.report(name);
         self.lead();
     }
 
     /// No node gets a revision that its ring has not reached: the nodes of earlier rings have said yes, or were off.
+    /// A ring borrows a node only in place of its own, so these count as earlier than the borrowed one.
     fn check_delivery(&self, name: &NodeName, subcluster: &RepoName, repos: &BTreeMap<RepoName, Head>) {
         let ring = |name: &NodeName| match name.as_str().strip_prefix(subcluster.as_str()) {
             Some("0") => 0,
@@ -301,9 +349,16 @@ impl World {
         }
         let again = &self.new_bad_files(&rollout) & &self.refused;
         assert!(again.is_empty(), "{name} gets files that another node has refused: {again:?}");
+        let view = self.state.view();
+        let joined = &view.witnesses[subcluster].joined;
+        let earlier_rings = match joined.iter().rfind(|joined| joined.node == *name) {
+            Some(joined) if joined.ring == "canary" => 1,
+            Some(_) => 2,
+            None => ring(name),
+        };
         for (other, node) in self.nodes.iter().filter(|(_, node)| node.subcluster == *subcluster) {
             let was_away = rollout.rings.iter().any(|ring| ring.absent.contains(other) || ring.failing.contains(other));
-            if !self.has_members && ring(other) < ring(name) && node.is_on && !was_away {
+            if !self.has_members && ring(other) < earlier_rings && node.is_on && !was_away {
                 assert_eq!((&node.at, node.health), (repos, NodeHealth::Healthy), "{name} comes before {other}");
             }
         }
@@ -326,6 +381,7 @@ impl World {
             names.iter().for_each(|name| self.act(name));
             self.clock_ms += 61_000;
             self.is_early = false;
+            self.resume_after_silence();
             self.lead();
             let view = self.state.view();
             let has_ended = |name: &RepoName| {
@@ -337,6 +393,16 @@ impl World {
             }
             // Each rollout may wait for slow nodes in each of its rings, and four may wait for each other.
             assert!(round < 150, "a rollout does not end: {:#?} {:#?}", view.rollouts, view.reverts);
+        }
+    }
+
+    /// The operator ends the pauses that silent nodes have caused.
+    fn resume_after_silence(&mut self) {
+        for (subcluster, pause) in pauses(&self.state.view()) {
+            if !pause.silent.is_empty() {
+                assert!(pause.silent.iter().all(|name| self.nodes[name].was_ever_off), "{:?}", pause.silent);
+                self.apply(resume(&self.state.view(), &subcluster), Vec::new());
+            }
         }
     }
 
@@ -404,6 +470,7 @@ proptest! {
                 Event::Switch(at) => {
                     let node = world.nodes.get_mut(&names[at]).unwrap();
                     node.is_on = !node.is_on;
+                    node.was_ever_off = true;
                 }
                 Event::Habit(at, lies) => {
                     let until = world.clock_ms + 400_000;
@@ -525,6 +592,8 @@ fn equal_commits_are_reverted_apart() {
 #[test]
 fn conflicting_revert_waits_for_an_operator() {
     let mut world = World::new();
+    // If it named the service, the next commit would count as a correction, and no revert would be owed.
+    world.nodes.get_mut(&node("default", 0)).unwrap().habit = Habit::Vague;
     world.commit(&["default"], vec![put("f", "bad\n")]).unwrap();
     // Without the pause, the next commit would join as a correction.
     world.apply(pause(&world.state.view(), &name("default"), "joe"), Vec::new());
@@ -579,11 +648,6 @@ fn operators_pause_promote_and_abort() {
 #[test]
 fn several_silent_nodes_pause_the_rollout_once() {
     let mut world = World::new();
-    for version in 3..=cluster_api::version::NEWEST {
-        let global = world.state.view().head(&name("global")).unwrap().revision;
-        let raise = Op::RaiseVersion { version, members: BTreeSet::new(), global };
-        assert_eq!(world.apply(vec![raise], Vec::new()), [Outcome::Done]);
-    }
     let switch_off = |world: &mut World, number| {
         world.nodes.get_mut(&node("default", number)).unwrap().is_on = false;
         world.lead();
@@ -773,7 +837,9 @@ fn members_of_duravip_get_their_document_together() {
     let documents = vec![put("default/duravip.toml", document), put("edge/duravip.toml", document)];
     world.commit(&["default"], documents).unwrap();
     let first = world.rollout("default").unwrap();
-    assert_eq!((first.rings.len(), &first.rings[0].nodes), (2, &vec![node("default", 2)]));
+    // The canary is a member, so the first ring borrows the only other node of the second.
+    let named: Vec<&[NodeName]> = first.rings.iter().map(|ring| ring.nodes.as_slice()).collect();
+    assert_eq!(named, [&[node("default", 2)][..], &[], &[]]);
     world.finish();
 
     for (entry, is_together) in [("groups = ['web']", false), ("groups = ['edge']", true), ("witness = true", true)] {
