@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cluster_api::RevisionSpec;
+use cluster_api::{RevisionSpec, version};
 use lab::linear;
 use openraft::{AsyncRuntime as _, ReadPolicy};
 use repos::{Content, Oid, RefName, RepoPath, TreeChange};
@@ -25,6 +25,7 @@ use crate::entry::{
     Author, ChangeSet, Head, IdempotencyKey, NewRevision, Op, Outcome, RefUpdate, RepoName, RepoUpdate,
 };
 use crate::error::Error;
+use crate::in_process::founding_ops;
 
 /// How long a client waits for an answer.
 pub(super) const CLIENT_TIMEOUT_MS: u64 = 700;
@@ -363,7 +364,7 @@ impl Client {
     }
 }
 
-/// Creates the repositories through the leader; retries until they exist.
+/// Founds the cluster and creates the repositories through the leader; retries until they exist.
 pub(super) async fn first_state(sim: &Simulation) -> bool {
     let mut client = Client::new(sim.clone(), 0);
     for _ in 0..200 {
@@ -373,9 +374,18 @@ pub(super) async fn first_state(sim: &Simulation) -> bool {
         sleep_us(20_000).await;
         let Some(node) = sim.leader() else { continue };
         if node.state.view().repos.len() == 2 {
+            assert_eq!(node.state.view().version, version::NEWEST, "the first entry raises the version");
             return true;
         }
-        if sim.plan.objects {
+        if node.state.view().cluster.is_empty() {
+            let mut ops = founding_ops(&sim.machines().into_iter().collect());
+            // Repositories with objects are created by the Committer.
+            if !sim.plan.objects {
+                let create = |name| Op::CreateRepo { repo: repo(name), head_ref: RefName::main() };
+                ops.extend([create("default"), create("global")]);
+            }
+            client.propose(node, ops).await;
+        } else {
             for name in ["default", "global"] {
                 let new = NewRepo { repo: repo(name), author: author(), files: Vec::new(), key: None };
                 let queue = node.queue.clone();
@@ -387,10 +397,6 @@ pub(super) async fn first_state(sim: &Simulation) -> bool {
                 };
                 client.call(node.clone(), create).await;
             }
-        } else {
-            let create = |name| Op::CreateRepo { repo: repo(name), head_ref: RefName::main() };
-            let found = Op::InitCluster { cluster: "sim".into() };
-            client.propose(node, vec![found, create("default"), create("global")]).await;
         }
     }
     sim.fail("the repositories could not be created".into());

@@ -20,6 +20,7 @@ use super::oracle::Oracle;
 use super::plan::Plan;
 use super::rng::Rng;
 use super::runtime::{Scope, now};
+use crate::peer::Target;
 use crate::raft::{Entry, LogId};
 
 /// How many lines of the trace a failure's report has.
@@ -37,6 +38,8 @@ pub(super) struct Simulation {
 
 struct Inner {
     machines: BTreeMap<u64, Machine>,
+    /// The names of rebuilt nodes, by their new ids. They outlast the machines.
+    inherited_names: BTreeMap<u64, String>,
     oracle: Oracle,
     history: History,
     failure: Option<String>,
@@ -68,6 +71,7 @@ impl Simulation {
         let rng = Rng::new(plan.seed).fork(11);
         let inner = Inner {
             machines: BTreeMap::new(),
+            inherited_names: BTreeMap::new(),
             oracle: Oracle::default(),
             history: History::default(),
             failure: None,
@@ -271,6 +275,22 @@ impl Simulation {
         self.crash(id);
         let machine = locked(&self.inner).machines.remove(&id);
         drop(machine);
+    }
+
+    /// The name and the address of the member with this id.
+    pub(super) fn target(&self, raft_id: u64) -> Target {
+        let inherited = locked(&self.inner).inherited_names.get(&raft_id).cloned();
+        let node = inherited.unwrap_or_else(|| format!("n{raft_id}"));
+        Target { raft_id, address: format!("{node}:1"), node }
+    }
+
+    /// Gives a rebuilt node the name that it had under its former id. An id that was used before is a violation.
+    pub(super) fn inherit_name(&self, former: u64, successor: u64) {
+        let name = self.target(former).node;
+        let was_inherited = locked(&self.inner).inherited_names.insert(successor, name).is_some();
+        if was_inherited || successor <= self.plan.voters {
+            self.fail(format!("the Raft id {successor} is used again"));
+        }
     }
 
     pub(super) fn disk(&self, id: u64) -> Arc<Disk> {

@@ -28,6 +28,7 @@
 mod channel;
 mod clients;
 mod cluster;
+mod continuity;
 mod damage;
 mod disk;
 mod executor;

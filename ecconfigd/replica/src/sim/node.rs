@@ -12,6 +12,7 @@ use cluster_api::sync::locked;
 use futures::future::BoxFuture;
 
 use super::cluster::Simulation;
+use super::continuity;
 use super::disk::Disk;
 use super::mutants::{self, Mutant};
 use super::net::{LinkFactory, Peer};
@@ -159,13 +160,12 @@ impl Node {
         let calls = links.clone();
         let raft = Raft::<SimConfig>::new(id, config, links, log.clone(), StateMachine::new(state.clone())).await;
         let raft = raft.context("raft does not start")?;
-        // Some runs are of a cluster whose version has no pulses.
-        let knows_pulses = sim.plan.hardware.is_some() || sim.plan.restores || !sim.plan.seed.is_multiple_of(5);
-        scope.spawn(pacemaker::run(raft.clone(), election.clone(), calls, move || knows_pulses));
+        scope.spawn(pacemaker::run(raft.clone(), election.clone(), calls, || true));
         let proposer = Proposer { raft: raft.clone(), state: state.clone(), election };
         let (queue, committer) = CommitQueue::new(proposer.clone(), Default::default(), 64);
         scope.spawn(committer);
         let node = Node { id, scope: scope.clone(), raft, state, log, guard, proposer, queue, environment, disk };
+        scope.spawn(continuity::run(sim.clone(), id, node.peer()));
         if sim.plan.objects || sim.plan.damage.is_some() {
             if !node.state.suspect_repos().is_empty() {
                 // Replaying the log may restore the missing objects; until then nothing of them is served.

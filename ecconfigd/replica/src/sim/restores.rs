@@ -5,27 +5,25 @@
 //!
 //! Non-goals: losing, in that same moment, the only members that remember. No protocol could keep the commits then.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
 use futures::FutureExt as _;
 use openraft::AsyncRuntime as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use super::cluster::Simulation;
-use super::net::{NetworkConditions, Peer};
+use super::continuity::{call_timeout, stretched};
+use super::net::NetworkConditions;
 use super::node::Node;
 use super::plan::Plan;
-use super::progress::{self, Hardware};
+use super::progress;
 use super::rng::Rng;
 use super::run::run;
-use super::runtime::{Scheduler, SimConfig, now, sleep_us};
-use crate::commit::{Propose as _, Proposer};
-use crate::continuity::exchange::{Exchange, Request, Response, Sender, Transport};
-use crate::entry::{MemberRecord, Op, RepoName};
+use super::runtime::{Scheduler, now, sleep_us};
+use crate::commit::Propose as _;
+use crate::entry::{MemberRecord, Op};
 use crate::lifecycle::reconciler::{due_step, take_step};
 use crate::peer::Target;
 
@@ -37,16 +35,8 @@ const REBUILD_TIMERS: Duration = Duration::from_secs(12);
 const REBUILD_STEPS: u32 = 60;
 
 /// The machines of a run. A rebuilt one has a new id, and keeps its name.
-#[derive(Clone)]
 struct Fleet {
     sim: Simulation,
-    names: Arc<Mutex<BTreeMap<u64, String>>>,
-}
-
-struct SimTransport {
-    fleet: Fleet,
-    from: u64,
-    proposer: Proposer<SimConfig>,
 }
 
 /// Gives the members their records, before the load begins.
@@ -60,7 +50,7 @@ pub(super) async fn prepare(sim: &Simulation) {
 pub(super) async fn play(sim: &Simulation, dir: &Path) {
     let fleet = Fleet::new(sim);
     let mut rng = Rng::new(sim.plan.seed).fork(40);
-    sim.running().into_iter().for_each(|node| fleet.spawn_tasks(node));
+    sim.running().into_iter().for_each(|node| fleet.spawn_reconciler(node));
     for _ in 0..ROUNDS {
         if !sim.stopping() {
             fleet.round(&mut rng, dir).await;
@@ -71,8 +61,7 @@ pub(super) async fn play(sim: &Simulation, dir: &Path) {
 
 impl Fleet {
     fn new(sim: &Simulation) -> Self {
-        let names = sim.machines().into_iter().map(|id| (id, format!("n{id}"))).collect();
-        Self { sim: sim.clone(), names: Arc::new(Mutex::new(names)) }
+        Self { sim: sim.clone() }
     }
 
     async fn round(&self, rng: &mut Rng, dir: &Path) {
@@ -145,19 +134,16 @@ impl Fleet {
 
     async fn rebuild(&self, former: u64, successor: u64, dir: &Path) {
         self.sim.trace(|| format!("n{former} is rebuilt as n{successor}"));
-        let name = self.target(former).node;
-        if locked(&self.names).insert(successor, name).is_some() {
-            self.sim.fail(format!("the Raft id {successor} is used again"));
-        }
+        self.sim.inherit_name(former, successor);
         self.sim.remove_machine(former);
         self.add_machine(successor, dir);
         self.start(successor).await;
     }
 
-    /// Gives the members their records, and the cluster the version at which they compare their histories.
+    /// Gives the members the records that a rebuild needs.
     async fn record_members(&self) {
         let record = |raft_id| {
-            let Target { node, address, .. } = self.target(raft_id);
+            let Target { node, address, .. } = self.sim.target(raft_id);
             let node = node.parse().expect("it is a name");
             Op::PutMember(MemberRecord {
                 node,
@@ -171,11 +157,6 @@ impl Fleet {
             })
         };
         self.commit(self.sim.machines().into_iter().map(record).collect()).await;
-        let members: BTreeSet<u64> = self.sim.machines().into_iter().collect();
-        let head = self.sim.leader().and_then(|leader| leader.state.view().head(&RepoName::global()));
-        let global = head.map_or(0, |head| head.revision);
-        let raise = |version| Op::RaiseVersion { version, members: members.clone(), global };
-        self.commit((2..=cluster_api::version::NEWEST).map(raise).collect()).await;
     }
 
     async fn commit(&self, ops: Vec<Op>) {
@@ -201,47 +182,12 @@ impl Fleet {
 
     async fn start(&self, id: u64) {
         self.sim.start(id).await;
-        self.sim.node(id).into_iter().for_each(|node| self.spawn_tasks(node));
+        self.sim.node(id).into_iter().for_each(|node| self.spawn_reconciler(node));
     }
 
-    fn spawn_tasks(&self, node: Node) {
-        let exchange = self.exchange(node.id, node.peer());
-        node.scope.spawn(async move { exchange.run().await });
+    fn spawn_reconciler(&self, node: Node) {
         node.scope.spawn(reconcile(self.sim.clone(), node.clone()));
     }
-
-    fn exchange(&self, id: u64, peer: Peer) -> Exchange<SimConfig, SimTransport> {
-        let transport = SimTransport { fleet: self.clone(), from: id, proposer: peer.proposer };
-        Exchange { guard: peer.guard, raft: peer.raft, transport, own: self.target(id) }
-    }
-
-    fn target(&self, raft_id: u64) -> Target {
-        let node = locked(&self.names)[&raft_id].clone();
-        Target { raft_id, address: format!("{node}:1"), node }
-    }
-
-    /// Answers a call. Boxed, because the answer may take a call of its own.
-    fn serve(
-        self,
-        (from, to): (u64, u64),
-        peer: Peer,
-        request: Request,
-    ) -> futures::future::BoxFuture<'static, Option<Response>> {
-        Box::pin(async move {
-            let node = self.target(from).node;
-            self.exchange(to, peer).serve(Sender { raft_id: from, node: &node, is_certified: true }, request).await.ok()
-        })
-    }
-}
-
-/// A time, and so many syncs and round trips of the run's slowest hardware.
-fn stretched(sim: &Simulation, time: Duration, steps: u32) -> Duration {
-    let usual = Duration::from_micros(sim.plan.sync_us.1 + 2 * sim.plan.network.delay_us.1);
-    time + steps * (usual + sim.plan.hardware.map_or(Duration::ZERO, Hardware::round))
-}
-
-fn call_timeout(sim: &Simulation) -> Duration {
-    stretched(sim, Duration::from_secs(1), 8)
 }
 
 /// The loop of the product's reconciler.
@@ -259,26 +205,6 @@ async fn reconcile(sim: Simulation, node: Node) {
             drop(Scheduler::timeout(call_timeout(&sim), take_step(&node.proposer, step)).await);
         }
     }
-}
-
-impl Transport for SimTransport {
-    async fn call(&self, target: &Target, request: Request) -> Option<Response> {
-        let link = (self.from, target.raft_id);
-        let fleet = self.fleet.clone();
-        self.fleet
-            .sim
-            .net()
-            .call_once(link, call_timeout(&self.fleet.sim), move |peer| fleet.serve(link, peer, request))
-            .await
-            .ok()
-    }
-
-    async fn propose(&self, op: Op) {
-        drop(self.proposer.propose_one(op).await);
-    }
-
-    /// The simulated network delivers by id.
-    fn set_address(&self, _raft_id: u64, _address: &str) {}
 }
 
 fn seeds_pass(seeds: std::ops::Range<u64>, draw: fn(u64) -> Plan) {
