@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use repos::{Oid, RefName};
 
 use super::*;
 use crate::entry::{ChangeSet, NewRevision, Op, Proposal, RefUpdate, RepoUpdate};
+use crate::in_process::founding_ops;
 use crate::raft::{Entry, log_id};
 
 /// A state whose repositories get revisions without objects: watchers read records only.
@@ -34,7 +35,9 @@ impl Source {
         let state = State::open(dir.path(), max_watchers).unwrap();
         let mut source = Source { state, index: 0, mains: BTreeMap::new(), _dir: dir };
         let create = |name: &str| Op::CreateRepo { repo: repo(name), head_ref: RefName::main() };
-        source.apply(vec![create("default"), create("global")]);
+        let mut ops = founding_ops(&BTreeSet::new());
+        ops.extend([create("default"), create("global")]);
+        source.apply(ops);
         source
     }
 
