@@ -15,16 +15,20 @@ use cluster_api::clock::{self, X_CLOCK};
 use cluster_api::diagnosis::Condition;
 use cluster_api::symptoms::Symptom;
 use cluster_api::sync::{blocking, locked};
+use cluster_api::version;
 use cluster_daemon::client::{ApiClient, Call, escape};
-use cluster_daemon::control::probe::Probe;
-use tokio::time::{Instant, sleep};
+use cluster_daemon::control::{self, probe::Probe};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::address::AddressCheck;
 use crate::install::lost_secrets::LostSecrets;
 use eccfg_base::client::random_key;
 
-const PROGRAMS: [&str; 4] = [super::PROGRAM, "duravip", "logd", "cidr"];
+const DAEMONS: [&str; 3] = ["duravip", "logd", "cidr"];
+const PROGRAMS: [&str; 4] = [super::PROGRAM, DAEMONS[0], DAEMONS[1], DAEMONS[2]];
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A daemon that hangs has a symptom of its own, which should not be delayed.
+const VERSION_TIMEOUT: Duration = Duration::from_millis(500);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(8);
 
 /// Runs until it is dropped. The agent writes to its data directory and its working copy.
@@ -50,10 +54,12 @@ pub(super) async fn report(
         symptoms.extend(observed_elsewhere.iter().flat_map(|found| locked(found).clone()));
         symptoms.extend(wrong_clock.clone());
         symptoms.extend(address.symptom().await);
+        for daemon in DAEMONS {
+            symptoms.extend(old_release(daemon).await);
+        }
         let observed = probe.observe(&PROGRAMS, symptoms).await;
         let condition = Condition { instance: instance.clone(), host: host.clone(), ..observed };
         if sent.as_ref().is_none_or(|(last, when)| *last != condition || when.elapsed() >= REPEAT_INTERVAL) {
-            // Below cluster version 3 the servers refuse it.
             let compared = match send(&client, &path, &condition).await {
                 Ok(compared) => compared,
                 Err(error) => {
@@ -72,6 +78,13 @@ pub(super) async fn report(
         }
         sleep(PROBE_INTERVAL).await;
     }
+}
+
+/// Returns a symptom if a daemon still runs an older release than this agent.
+async fn old_release(daemon: &str) -> Option<Symptom> {
+    let answer = timeout(VERSION_TIMEOUT, control::call(daemon, "version", ())).await.ok()?.ok()?;
+    let is_old = answer["cluster_version"].as_u64() < Some(version::NEWEST.into());
+    is_old.then(|| Symptom::new(version::OLD_CODE, daemon, version::describe_old(daemon)))
 }
 
 /// Returns a symptom if the response shows that this machine or the server has a wrong clock.

@@ -21,7 +21,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::epoch::SeenEpoch;
-use super::gatekeeper::Gatekeeper;
+use super::gatekeeper::{Decision, Gatekeeper};
 
 /// When an agent that has just started says that no server has answered yet. A server that is switched off
 /// does not even refuse a connection.
@@ -115,8 +115,10 @@ async fn run(
         let is_deciding = gatekeeper.is_deciding();
         tokio::select! {
             () = stop.cancelled() => return,
-            admitted = gatekeeper.admitted() => if let Some(target) = admitted {
-                targets.publish(target).await;
+            decision = gatekeeper.decide() => match decision {
+                Decision::Follow(target) => targets.publish(*target).await,
+                Decision::Wait => {}
+                Decision::RequestTarget => stream = client.events(&path, Some("0".into())),
             },
             incoming = stream.next(), if !is_deciding => match incoming {
                 Ok(Incoming::Connected) => {

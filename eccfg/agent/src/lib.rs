@@ -25,6 +25,7 @@ mod gatekeeper;
 pub mod install;
 pub mod left;
 mod mask;
+mod older_servers;
 mod os;
 mod output;
 mod pool;
@@ -180,7 +181,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let requests = follow::Requests { retry: Arc::clone(&retries), commands: sender };
     let (reporter, reporting) = Reporter::new(client.clone(), node.clone(), &data);
     let guard = TargetGuard::open(client.clone(), &node, PROGRAM, &data);
-    let gatekeeper = gatekeeper::Gatekeeper::new(guard, reporter.clone(), subcluster.clone());
+    let gatekeeper = gatekeeper::Gatekeeper::new(client.clone(), guard, reporter.clone(), subcluster.clone());
     let (targets, outage, following) =
         follow::follow(client.clone(), &node, seen, gatekeeper, polls, requests, stop.clone());
     reporter.declare(&config::declarations(&config.services, config.boot.managed));
@@ -198,7 +199,6 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     if !config.boot.managed {
         watcher.watch(&config.services);
     }
-    shutdown.spawn(following);
     shutdown.spawn(reporting);
     shutdown.spawn(announce_stop(reporter.clone(), stop.clone()));
     shutdown.spawn(cluster_daemon::program_trust::follow(PROGRAM.into(), Arc::clone(&identity), stop.clone()));
@@ -206,6 +206,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         // The last run may have ended before a server received it.
         reporter.send(report.clone(), ledger.ledger().reported_partial());
     }
+    // After that report, from which the gatekeeper knows what the node runs.
+    shutdown.spawn(following);
     shutdown.spawn(renewal::run(Arc::clone(&identity), client.clone(), targets.clone(), stop.clone()));
     shutdown.spawn(renewal::share_ca(Arc::clone(&identity), options.wc.clone(), stop.clone()));
     relocation::stop_on_move(Arc::clone(&identity), subcluster.clone(), None, &shutdown);

@@ -4,8 +4,8 @@
 //! report matters, because it says how far the node is. So the queue holds one, and a report that could not
 //! be delivered is retried until a newer one replaces it.
 //!
-//! Daemons that read the working copy do not report by themselves. So a report names the oldest cluster version that the
-//! programs on this machine know, and has what the daemons have made of their configuration.
+//! Daemons that read the working copy do not report by themselves. So a report has what they have made of their
+//! configuration.
 
 mod daemons;
 
@@ -21,14 +21,14 @@ use cluster_api::spec::Declarations;
 use cluster_api::sync::locked;
 use cluster_api::uptime::Uptime;
 use cluster_api::version;
-use cluster_api::version::Feature;
 use cluster_api::{ClientError, FailureCause, NodeReport, ReportState};
 use cluster_daemon::client::{ApiClient, Call, escape};
 use cluster_daemon::continuity::Withheld;
-use eccfg_agent_core::{AgentReport, Unverified};
+use eccfg_agent_core::{AgentReport, Heads, Unverified};
 use tokio::sync::watch;
 
 use self::daemons::Daemons;
+use crate::older_servers::OlderServers;
 use crate::states::{FailedWrite, States, StatesFile};
 use eccfg_base::client::random_key;
 
@@ -55,6 +55,8 @@ pub(crate) struct Outbox {
     pub(crate) states: States,
     /// The node follows no target, because the servers went back in time.
     pub(crate) is_held: bool,
+    /// Present while the node waits for an upgrade of its servers. That is a symptom, and changes no report.
+    pub(crate) older_servers: Option<OlderServers>,
 }
 
 impl Outbox {
@@ -149,6 +151,21 @@ impl Reporter {
         self.outbox.send_if_modified(|outbox| std::mem::replace(&mut outbox.is_held, is_held) != is_held)
     }
 
+    /// Returns the previous value.
+    pub(crate) fn set_older_servers(&self, mut older: Option<OlderServers>) -> Option<OlderServers> {
+        self.outbox.send_if_modified(|outbox| {
+            std::mem::swap(&mut outbox.older_servers, &mut older);
+            false
+        });
+        older
+    }
+
+    /// Whether the newest report says that all services have accepted these revisions.
+    pub(crate) fn is_healthy_at(&self, revisions: &Heads) -> bool {
+        let outbox = self.outbox.borrow();
+        outbox.newest.as_ref().is_some_and(|report| report.state == ReportState::Healthy && report.repos == *revisions)
+    }
+
     /// For readers, which must not keep the delivery from ending.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Outbox> {
         self.outbox.subscribe()
@@ -212,7 +229,7 @@ async fn deliver(
     mut reports: watch::Receiver<Outbox>,
     stored: watch::Sender<Option<u64>>,
 ) {
-    let path = format!("/api/v1/nodes/{}", escape(&node));
+    let path = format!("/api/v1/nodes/{}/agent-report", escape(&node));
     let mut backoff = Backoff::default();
     let mut daemons = Daemons::default();
     let mut newest: Option<Report> = None;
@@ -259,33 +276,11 @@ async fn deliver(
     }
 }
 
-/// Sends a report in the newest form that the server takes. `node` is the path of the node's routes.
-async fn post(client: &ApiClient, node: &str, report: &Report, daemons: &Daemons) -> Result<(), ClientError> {
-    let known = daemons.oldest_version();
+async fn post(client: &ApiClient, path: &str, report: &Report, daemons: &Daemons) -> Result<(), ClientError> {
     let mut report = Report { daemons: daemons.reports(), ..report.clone() };
-    report.progress.version = version::text_of(known);
-    let typed = format!("{node}/agent-report");
-    if known >= Feature::Verdicts.version() {
-        match send(client, &typed, &report).await {
-            // A released server refuses fields that it does not know.
-            Err(error) if matches!(error.status(), Some(400 | 404 | 405 | 409 | 422)) => {}
-            sent => return sent,
-        }
-    }
-    let report = report.without_verdicts();
-    if known >= Feature::TypedReports.version() {
-        match send(client, &typed, &report).await {
-            // A released server has no such route, and a newer one refuses it until the cluster has its version.
-            Err(error) if matches!(error.status(), Some(404 | 405 | 409)) => {}
-            sent => return sent,
-        }
-    }
-    send(client, &format!("{node}/report"), &report.to_old_form()).await
-}
-
-async fn send(client: &ApiClient, path: &str, report: &(impl serde::Serialize + Sync)) -> Result<(), ClientError> {
+    report.progress.version = version::of_program();
     // Reports are idempotent, so another server may be tried after a lost answer.
-    client.send(Call::post(path).json(report)?.idempotency_key(&random_key())).await.map(drop)
+    client.send(Call::post(path).json(&report)?.idempotency_key(&random_key())).await.map(drop)
 }
 
 #[cfg(test)]

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
-use cluster_api::version::Feature;
-use cluster_api::{ClientError, HeldSecret, LostSecretsRequest, SecretInfo, epoch};
+use cluster_api::{ClientError, HeldSecret, LostSecretsRequest, epoch};
 use cluster_daemon::client::{Call, Reply, escape};
 use cluster_daemon::os::files::{self, FileError};
 use eccfg_agent_core::Followed;
@@ -154,27 +153,15 @@ impl Question<'_> {
 
     /// Returns the epoch of the server, and its answer.
     async fn send(&self, client: &ConfigClient) -> Result<(u64, Vec<HeldSecret>), ClientError> {
-        if client.supports(Feature::LostSecrets).await? {
-            let path = format!("/api/v1/nodes/{}/lost-secrets", escape(self.node));
-            let request = LostSecretsRequest { held: self.held.to_vec() };
-            let reply = client.api().send(Call::post(&path).json(&request)?.idempotency_key(&random_key())).await?;
-            return Ok((epoch_of(&reply), reply.json().await?));
-        }
-        // This list costs the server a plan of every node, and does not say which secrets were set again.
-        let reply = client.api().send(Call::get("/api/v1/secrets")).await?;
-        let epoch = epoch_of(&reply);
-        let stored: Vec<SecretInfo> = reply.json().await?;
-        Ok((epoch, self.held.iter().filter(|secret| !is_among(secret, &stored)).cloned().collect()))
+        let path = format!("/api/v1/nodes/{}/lost-secrets", escape(self.node));
+        let request = LostSecretsRequest { held: self.held.to_vec() };
+        let reply = client.api().send(Call::post(&path).json(&request)?.idempotency_key(&random_key())).await?;
+        Ok((epoch_of(&reply), reply.json().await?))
     }
 }
 
 fn epoch_of(reply: &Reply) -> u64 {
     reply.header(epoch::X_EPOCH).and_then(|text| text.parse().ok()).unwrap_or(0)
-}
-
-fn is_among(secret: &HeldSecret, stored: &[SecretInfo]) -> bool {
-    let mut versions = stored.iter().filter(|info| info.name == secret.name).flat_map(|info| &info.versions);
-    versions.any(|version| version.id == secret.version)
 }
 
 async fn off_thread<T: Send + 'static>(

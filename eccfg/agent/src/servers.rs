@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use cluster_api::changes::{ChangesRequest, NodeChanges};
 use cluster_api::error::Chain;
 use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
-use cluster_api::version::Feature;
 use cluster_api::{ClientError, Revert, RevisionSpec, SecretBytes, SecretFetch, Target};
 use cluster_daemon::client::escape;
 use eccfg_agent_core::{GRACE, is_owed};
@@ -54,10 +53,7 @@ impl Servers for Cluster {
     }
 
     async fn reverts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<Revert>, UpdateError> {
-        match self.client.supports(Feature::Plans).await? {
-            true => Ok(self.client.reverts(repo, after, upto).await?),
-            false => Ok(Vec::new()),
-        }
+        Ok(self.client.reverts(repo, after, upto).await?)
     }
 
     async fn commit(&self, repo: &str, revision: u64) -> Result<String, UpdateError> {
@@ -90,8 +86,6 @@ impl Servers for Cluster {
         let asked = tokio::time::timeout(CHANGES_TIMEOUT, self.client.api().post_json_idempotent(&path, request, &key));
         match self.unless_urgent(asked).await?.ok()? {
             Ok(changes) => Some(changes),
-            // Below cluster version 4 all services stay together.
-            Err(error) if matches!(error.status(), Some(404 | 405 | 409)) => Some(NodeChanges::default()),
             Err(error) => {
                 tracing::debug!(error = %Chain(&error), "the servers do not say which commit changes which service");
                 None

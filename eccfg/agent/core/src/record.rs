@@ -1,7 +1,6 @@
 //! What the agent has to know after a crash. The driver keeps it in `state.json`.
 //!
-//! Without it, the next update reloads all services. Released agents refuse unknown fields, so the fields of partial updates are
-//! absent unless the node has one.
+//! Without it, the next update reloads all services. An agent of 0.6.0 has to read it, and refuses unknown fields.
 
 use serde::{Deserialize, Serialize};
 
@@ -84,11 +83,6 @@ impl Record {
         } else {
             self.partial = Some(accepted);
         }
-    }
-
-    /// Whether it has a field that released agents do not know.
-    pub fn has_partial_update(&self) -> bool {
-        self.partial.is_some() || self.pending.as_ref().is_some_and(|pending| pending.partial.is_some())
     }
 }
 

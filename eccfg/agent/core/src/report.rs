@@ -1,4 +1,4 @@
-//! What the agent says about its node. The record stores it in the old form, so that a released agent can read it.
+//! What the agent says about its node. The record stores it in the old form, so that an agent of 0.6.0 can read it.
 
 use std::collections::BTreeMap;
 

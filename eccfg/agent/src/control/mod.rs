@@ -45,9 +45,12 @@ impl Commands {
         let Commands { facts, status, outage, outbox, updates, retries, shutdown, wc, subcluster } = self;
         let (started, node) = (Instant::now(), locked(&status).node.clone());
         let root = wc.clone();
+        let reported = outbox.clone();
         let now = move || {
             let mut status = locked(&status).clone();
             status.last_error = status.last_error.or_else(|| outage.borrow().clone());
+            status.last_error =
+                status.last_error.or_else(|| outbox.borrow().older_servers.map(|older| older.to_string()));
             status.working_copy = root.canonicalize().ok();
             if outbox.borrow().is_held {
                 status.last_error = Some(cluster_daemon::continuity::Withheld::WentBack.to_string());
@@ -63,6 +66,7 @@ impl Commands {
             .command(symptoms::COMMAND, symptoms::HELP, move |_, _| {
                 let mut found = symptoms_of(&symptoms());
                 found.extend(locked(&facts.outdated).clone());
+                found.extend(reported.borrow().older_servers.map(|older| older.symptom()));
                 async move { Ok(json!(found)) }
             })
             .declare(&programs::agent::STATUS, move |_, _| {

@@ -35,7 +35,7 @@ pub(crate) async fn begin_unready(
 ) -> Result<(), ClientError> {
     let former: Vec<String> = match client.get_json(&format!("/api/v1/nodes/{}/services", escape(node))).await {
         Err(error) if error.is_temporary() => return Err(error),
-        // Below cluster version 3 the servers do not say.
+        // A refusal does not end by itself, and must not keep the node from its first tree.
         answer => answer.unwrap_or_default(),
     };
     if is_managed || !former.is_empty() {

@@ -1,9 +1,9 @@
 //! The agent's [`Ledger`] on disk, in its data directory. The unverified services are among the
 //! [states](crate::states).
 //!
-//! It is several files because released agents refuse a record with unknown fields. Each is replaced atomically and synced.
-//! What has happened is true even if the disk is full, so the ledger in memory may be ahead of them. A damaged or
-//! missing file is restored from its [spare copy](with_spare). One of a newer agent is refused.
+//! It is several files because an agent of 0.6.0 has to read them, and refuses a record with unknown fields. Each is
+//! replaced atomically and synced. What has happened is true even if the disk is full, so the ledger in memory may be ahead
+//! of them. A damaged or missing file is restored from its [spare copy](with_spare). One of a newer agent is refused.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,10 +21,8 @@ const FOOTPRINT: &str = "managed.json";
 const PROGRESS: &str = "update.json";
 const ACTIVATED: &str = "services.json";
 
-/// The version of `state.json` that released agents know.
-const WHOLE_VERSION: u32 = 1;
-/// Its version while the node has a partial update, which needs cluster version 4.
-const PARTIAL_VERSION: u32 = 2;
+/// The version of `state.json`. Version 1 has the same fields, apart from those of partial updates.
+const VERSION: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 struct Versioned {
@@ -50,7 +48,7 @@ pub(crate) enum RecordError {
     Write(PathBuf, #[source] io::Error),
     #[error("{path} is not the agent's state", path = .0.display())]
     Parse(PathBuf, #[source] serde_json::Error),
-    #[error("{path} has version {version}, and this agent knows up to version {PARTIAL_VERSION}", path = .0.display(), version = .1)]
+    #[error("{path} has version {version}, and this agent knows up to version {VERSION}", path = .0.display(), version = .1)]
     Version(PathBuf, u32),
 }
 
@@ -135,8 +133,7 @@ impl LedgerFiles {
         let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(record) else {
             unreachable!("a struct whose maps have strings as keys becomes an object");
         };
-        let version = if record.has_partial_update() { PARTIAL_VERSION } else { WHOLE_VERSION };
-        write(&self.data.join(RECORD), &Versioned { version, record: fields })?;
+        write(&self.data.join(RECORD), &Versioned { version: VERSION, record: fields })?;
         self.stored.record.clone_from(record);
         Ok(())
     }
@@ -192,7 +189,7 @@ fn parse<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T, RecordErro
 fn parse_record(path: &Path, bytes: &[u8]) -> Result<Record, RecordError> {
     let bad = |cause| RecordError::Parse(path.to_owned(), cause);
     let Versioned { version, record } = serde_json::from_slice(bytes).map_err(bad)?;
-    if ![WHOLE_VERSION, PARTIAL_VERSION].contains(&version) {
+    if !(1..=VERSION).contains(&version) {
         return Err(RecordError::Version(path.to_owned(), version));
     }
     let record: Record = serde_json::from_value(serde_json::Value::Object(record)).map_err(bad)?;
@@ -218,17 +215,17 @@ mod tests {
     use crate::effects::driver::system_clock;
 
     #[test]
-    fn only_partial_record_has_the_new_version() {
+    fn whole_and_partial_records_are_read_back() {
         let dir = tempfile::tempdir().unwrap();
         let mut files = LedgerFiles::open(dir.path(), system_clock(), Vec::new()).unwrap();
-        for (partial, version) in [(Some(NodeRevisions::default()), 2), (None, 1)] {
+        for partial in [Some(NodeRevisions::default()), None] {
             let record = Record { applied_serial: 7, partial, ..Record::default() };
             let mut ledger = Ledger::default();
             ledger.record = record.clone();
             files.store(&ledger).unwrap();
             assert_eq!(*LedgerFiles::open(dir.path(), system_clock(), Vec::new()).unwrap().record(), record);
             let stored: Versioned = serde_json::from_slice(&std::fs::read(dir.path().join(RECORD)).unwrap()).unwrap();
-            assert_eq!(stored.version, version);
+            assert_eq!(stored.version, 2, "the newest that an agent of 0.6.0 reads");
         }
     }
 

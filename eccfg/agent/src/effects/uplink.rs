@@ -127,7 +127,7 @@ impl Uplink {
     /// How many of these servers accept a new connection, and can open one to this node; at most `enough`.
     async fn connected(&self, peers: &[ServerUrl], enough: usize) -> usize {
         let path = format!("/api/v1/nodes/{}/reach", escape(&self.node().unwrap_or_default()));
-        // A server of a former release cannot tell, but it has answered.
+        // A server that refuses the question, as one that waits for an upgrade does, has answered all the same.
         let is_connected = |answer: Result<Reach, ClientError>| {
             answer.map_or_else(|error| error.status().is_some(), |reach| reach.reached)
         };

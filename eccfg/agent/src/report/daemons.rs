@@ -1,5 +1,4 @@
-//! Asks the daemons of this machine what the agent reports for them: their versions, and what they have made of their
-//! configuration.
+//! Asks the daemons of this machine what they have made of their configuration, which the agent reports for them.
 //!
 //! They are asked before each report, so their answers are about its working copy. An answer is asked for again until it
 //! is final. Only another state makes a new report, so that a daemon's changing warnings cause no log entries.
@@ -7,16 +6,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster_api::ReportState;
 use cluster_api::daemon_report::{self, DaemonReport, Uptake};
 use cluster_api::report::Report;
-use cluster_api::{ReportState, version};
 use cluster_daemon::control::{self, ControlError};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 const DURAVIP: &str = "duravip";
-/// The daemons that read the working copy.
-const DAEMONS: [&str; 3] = [DURAVIP, "logd", "cidr"];
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// For so long after a report, a daemon may be about to start.
 const STARTING_FOR: Duration = Duration::from_secs(10);
@@ -24,13 +21,12 @@ const STARTING_FOR: Duration = Duration::from_secs(10);
 const NOTICING_FOR: Duration = Duration::from_secs(5);
 /// How often daemons are asked that a client may be waiting for.
 const SHORT_PAUSE: Duration = Duration::from_millis(400);
-/// How often a daemon is asked that has failed, or is of an older release. An upgrade restarts it after the agent.
+/// How often a daemon is asked that has failed.
 const LONG_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Daemons {
-    /// The cluster version that each running daemon knows.
-    versions: BTreeMap<&'static str, u32>,
+    /// Has each running daemon.
     reports: BTreeMap<&'static str, DaemonReport>,
     /// When the agent's own report last changed.
     news: Option<Instant>,
@@ -39,11 +35,7 @@ pub(super) struct Daemons {
 }
 
 /// What has to change for a report to be sent again.
-#[derive(PartialEq, Eq)]
-pub(super) struct Summary {
-    oldest_version: u32,
-    states: Vec<(&'static str, Uptake)>,
-}
+pub(super) type Summary = Vec<(&'static str, Uptake)>;
 
 impl Daemons {
     /// Call it when the working copy may have changed.
@@ -56,12 +48,9 @@ impl Daemons {
     pub(super) async fn ask(&mut self, report: &Report) {
         let is_outdated = std::mem::take(&mut self.is_outdated);
         let had_failed = self.reports.get(DURAVIP).is_some_and(|report| report.state == Uptake::Failed);
-        for daemon in DAEMONS {
-            self.ask_version(daemon).await;
+        for daemon in daemon_report::DAEMONS {
             let is_final = self.reports.get(daemon).is_some_and(|report| report.state == Uptake::InForce);
-            let knows_command =
-                self.versions.get(daemon).is_some_and(|its| *its >= version::Feature::Verdicts.version());
-            if !knows_command || !daemon_report::DAEMONS.contains(&daemon) {
+            if !self.is_running(daemon).await {
                 self.reports.remove(daemon);
             } else if is_outdated || !is_final {
                 self.reports.insert(daemon, ask_report(daemon).await);
@@ -87,24 +76,13 @@ impl Daemons {
         }
     }
 
-    async fn ask_version(&mut self, daemon: &'static str) {
+    async fn is_running(&self, daemon: &str) -> bool {
         match timeout(ANSWER_TIMEOUT, control::call(daemon, "version", ())).await {
-            Ok(Ok(answer)) => {
-                // The first release does not say it.
-                let its = answer["cluster_version"].as_u64().and_then(|its| u32::try_from(its).ok());
-                self.versions.insert(daemon, its.unwrap_or(version::FIRST));
-            }
-            Ok(Err(ControlError::NotRunning { .. })) => {
-                self.versions.remove(daemon);
-            }
-            // A busy daemon keeps its last known version: the cluster version cannot be lowered again.
-            _ => {}
+            Ok(Ok(_)) => true,
+            Ok(Err(ControlError::NotRunning { .. })) => false,
+            // A busy daemon keeps its last known state.
+            _ => self.reports.contains_key(daemon),
         }
-    }
-
-    /// The oldest cluster version that a program on this machine knows.
-    pub(super) fn oldest_version(&self) -> u32 {
-        self.versions.values().copied().fold(version::known(), u32::min)
     }
 
     pub(super) fn reports(&self) -> BTreeMap<String, DaemonReport> {
@@ -112,8 +90,7 @@ impl Daemons {
     }
 
     pub(super) fn summary(&self) -> Summary {
-        let states = self.reports.iter().map(|(daemon, report)| (*daemon, report.state)).collect();
-        Summary { oldest_version: self.oldest_version(), states }
+        self.reports.iter().map(|(daemon, report)| (*daemon, report.state)).collect()
     }
 
     /// Returns how soon they have to be asked again. `None` if all answers are final.
@@ -122,7 +99,7 @@ impl Daemons {
         if is_any(Uptake::Pending) || self.news.is_some_and(|news| news.elapsed() < STARTING_FOR) {
             return Some(SHORT_PAUSE);
         }
-        (is_any(Uptake::Failed) || self.oldest_version() < version::known()).then_some(LONG_PAUSE)
+        is_any(Uptake::Failed).then_some(LONG_PAUSE)
     }
 }
 

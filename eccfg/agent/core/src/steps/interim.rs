@@ -62,7 +62,6 @@ fn choose(cx: &mut Context<'_>) -> Vec<Step> {
 /// Ends the update in favour of an interim, if the servers allow one.
 fn begin(cx: &mut Context<'_>, answer: &NodeChanges, earlier: &BTreeSet<String>, mut waiting: BTreeSet<String>) {
     let from = &cx.run.transition.from;
-    // Released servers list no commits, and released agents cannot read the record of an interim.
     let is_new = from.is_empty() || !cx.ledger.footprint.is_active;
     if !(answer.partial || ((is_new || from.is_interim()) && answer.commits.is_some())) {
         return;
