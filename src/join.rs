@@ -148,7 +148,7 @@ async fn bound_name(invitation: &Invitation, client: &ApiClient) -> Option<Strin
         return invitation.node.clone();
     }
     let request = JoinNameRequest { token: invitation.token.expose().to_string() };
-    // An older cluster gives no answer. If the token is not valid, the next request reports that.
+    // If the token is not valid, the next request reports that.
     let answer: JoinName = client.post_json("/api/v1/join-name", &request).await.ok()?;
     answer.node
 }

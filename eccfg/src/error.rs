@@ -9,7 +9,6 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
-use cluster_api::released_texts::Unsupported;
 use cluster_api::{ApiError, ClientError};
 use cluster_documents::{Finding, Findings, LocalError};
 use repos::worktree::WorktreeError;
@@ -347,9 +346,6 @@ fn server_hint(error: &ClientError) -> Option<String> {
     };
     if let Some(hint) = &api.problem.hint {
         return Some(hint.clone());
-    }
-    if let Some(Unsupported::Field(_)) = error.unsupported() {
-        return Some("the server has an older release, which does not know this: upgrade it first".to_owned());
     }
     match api.status {
         401 => Some(format!("run `eccfg login`, or pass --token-file or --username; {LOST_PASSWORD}")),

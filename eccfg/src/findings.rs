@@ -20,7 +20,7 @@ pub(crate) fn lines(group: &[&ClusterFinding], ui: &Ui) -> Vec<String> {
         let others: Vec<&str> = others.iter().map(|other| other.node.as_deref().unwrap_or(&other.subject)).collect();
         lines.push(format!("      likewise {}; `eccfg doctor --all` lists them", printable(&many_names(&others))));
     }
-    // Passed checks have no code, and neither have the findings of released servers.
+    // Passed checks have no code.
     if !first.code.is_empty() {
         let advice = match &first.silenced {
             Some(silence) => format!("Silenced by {} until {}: {}", silence.by, silence.until, silence.reason),

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use cluster_api::version::Reached;
 use cluster_documents::{Checkout, FileKind, Files, FilesError, Finding, MemoryFiles, Overlay, services};
 use cluster_plan::gate::{self, Change, ChangeKind, GateLimits, RegisteredNode, Report, Tree, check_tree};
 use cluster_plan::templates::rendered_name;
@@ -61,7 +60,7 @@ pub fn check_whole(
         directory.limit_to_commit(wc)?;
     }
     let mut report = match nodes {
-        Some(reported) => directory.check(&reported.nodes, reported.cluster_version)?,
+        Some(reported) => directory.check(&reported.nodes)?,
         None => directory.check_without_server()?,
     };
     report.findings.extend(violations.into_iter().map(|one| Finding::whole(&one.path, one.reason)));
@@ -133,8 +132,7 @@ impl Directory<'_> {
 
     /// Without a server, the mistakes of templates are notes.
     fn check_without_server(&self) -> Result<Report, CommandError> {
-        let version = cluster_api::version::known();
-        let mut report = self.check(&[], version)?;
+        let mut report = self.check(&[])?;
         if !report.is_pass() {
             return Ok(report);
         }
@@ -142,7 +140,7 @@ impl Directory<'_> {
         let mut notes = Vec::new();
         let assumed = node_specs::assumed(&*files, self.subcluster).unwrap_or_default();
         if assumed.iter().any(|node| !node.declarations.is_empty()) {
-            notes = self.run_gate(&assumed, version, self.changes.clone())?.findings;
+            notes = self.run_gate(&assumed, self.changes.clone())?.findings;
         }
         let unignored: BTreeSet<&[u8]> = self.changes.iter().map(|change| change.path.as_slice()).collect();
         for finding in gate::unparsable_templates(&*files).map_err(unreadable)? {
@@ -155,7 +153,7 @@ impl Directory<'_> {
     }
 
     /// Runs all that a server does for a commit of an administrator, apart from looking up the values of secrets.
-    fn check(&self, nodes: &[NodeSpec], version: u32) -> Result<Report, CommandError> {
+    fn check(&self, nodes: &[NodeSpec]) -> Result<Report, CommandError> {
         let files = self.files();
         let before = self.before()?;
         let mut changes = self.changes.clone();
@@ -169,7 +167,7 @@ impl Directory<'_> {
             }
         }
         let changed = changes.iter().filter_map(|change| String::from_utf8(change.path.clone()).ok()).collect();
-        let mut report = self.run_gate(nodes, version, changes)?;
+        let mut report = self.run_gate(nodes, changes)?;
         if report.is_pass() {
             let comparison =
                 Comparison { subcluster: self.subcluster, nodes, before: &*before, after: &*files, changed: &changed };
@@ -187,7 +185,7 @@ impl Directory<'_> {
         })
     }
 
-    fn run_gate(&self, nodes: &[NodeSpec], version: u32, changes: Vec<Change>) -> Result<Report, CommandError> {
+    fn run_gate(&self, nodes: &[NodeSpec], changes: Vec<Change>) -> Result<Report, CommandError> {
         let files = &*self.files();
         let before = self.before()?;
         let registered = nodes.iter().map(RegisteredNode::of).collect();
@@ -208,6 +206,6 @@ impl Directory<'_> {
             was_accepted: &|_, _| true,
             former_trees,
         };
-        check_tree(&tree, Reached { version, obstacle: None }, context).map_err(unreadable)
+        check_tree(&tree, context).map_err(unreadable)
     }
 }

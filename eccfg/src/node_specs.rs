@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cluster_api::NodeInfo;
 use cluster_api::report::Partial;
 use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
-use cluster_api::{NodeInfo, version};
 use cluster_documents::conf::read_cluster;
 use cluster_documents::{Checkout, ConfError, Files, services};
 use cluster_plan::templates::rendered_name;
@@ -26,9 +26,6 @@ const ASSUMED_SYSTEM: &str = "debian";
 #[derive(Clone)]
 pub struct Reported {
     pub nodes: Vec<NodeSpec>,
-    pub cluster_version: u32,
-    /// Before cluster version 4, servers name only the directories that each node installs at present.
-    pub has_only_directories: bool,
     /// The servers have revisions that the working copy lacks.
     pub is_behind: bool,
     /// The files that were edited by hand, by node. It has only nodes with such files, whose reports the caller may read.
@@ -39,51 +36,16 @@ pub struct Reported {
     pub failed_services: BTreeMap<String, String>,
 }
 
-impl Reported {
-    /// Says what a preview from these nodes cannot show.
-    pub fn limitation(&self) -> Option<&'static str> {
-        let text = "the servers name only the directories that the nodes install, so changes of services are not shown";
-        self.has_only_directories.then_some(text)
-    }
-}
-
 impl Context<'_> {
     /// Asks a server about the nodes of a subcluster. `None` if none answers soon. Asks nothing on a terminal.
     pub async fn nodes_if_reachable(&mut self, wc: &WorkingCopy, subcluster: &str) -> Option<Reported> {
         let client = self.connect(Some(wc), Access::Unprompted).await.ok()?;
         let is_behind = tokio::time::timeout(SERVER_TIMEOUT, is_behind(wc, &client)).await.ok()?;
-        let specs = tokio::time::timeout(SERVER_TIMEOUT, client.node_specs_with_runs(subcluster)).await.ok()?;
+        let specs = tokio::time::timeout(SERVER_TIMEOUT, client.node_specs_with_runs(subcluster)).await.ok()?.ok()?;
         let nodes = tokio::time::timeout(SERVER_TIMEOUT, client.nodes()).await.ok().and_then(Result::ok);
         let hand_edits = hand_edits_of(nodes.as_deref().unwrap_or_default());
         let failed_services = failed_services_of(nodes.as_deref().unwrap_or_default());
-        if let Ok(specs) = specs {
-            let cluster_version = specs.cluster_version;
-            return Some(Reported {
-                nodes: specs.nodes,
-                cluster_version,
-                has_only_directories: false,
-                is_behind,
-                hand_edits,
-                runs: specs.runs,
-                failed_services,
-            });
-        }
-        let mut nodes = nodes?;
-        nodes.retain(|node| node.subcluster == subcluster);
-        // A node may see its own reports only.
-        if nodes.iter().any(|node| node.role.is_some() && node.health.is_none()) {
-            return None;
-        }
-        let nodes = nodes.iter().map(with_directories).collect();
-        Some(Reported {
-            nodes,
-            cluster_version: version::known(),
-            has_only_directories: true,
-            is_behind,
-            hand_edits,
-            runs: BTreeMap::new(),
-            failed_services,
-        })
+        Some(Reported { nodes: specs.nodes, is_behind, hand_edits, runs: specs.runs, failed_services })
     }
 
     /// Asks a server about one node. `None` if none answers soon, or if the node's agent has reported no service.
@@ -133,11 +95,6 @@ fn hand_edits_of(nodes: &[NodeInfo]) -> BTreeMap<String, Vec<String>> {
 
 fn failed_services_of(nodes: &[NodeInfo]) -> BTreeMap<String, String> {
     nodes.iter().filter_map(|node| Some((node.name.clone(), node.failure.as_ref()?.service.clone()?))).collect()
-}
-
-fn with_directories(node: &NodeInfo) -> NodeSpec {
-    let services = node.installs.iter().map(|from| DeclaredService::of_directory(from)).collect();
-    NodeSpec::new(&node.name, &node.subcluster, Declarations { services, systems: None })
 }
 
 /// Returns a node that no server has described. It is assumed to have the services that the tree declares for Debian.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[command(next_help_heading = "Common options")]
 pub struct CommonOptions {
     /// A server of the cluster: HOST, HOST:PORT or a URL; repeat it for more, tried in order [env: ECCFG_SERVER, comma-separated]
-    #[arg(long, aliases = ["s", "se"], value_name = "URL", global = true)]
+    #[arg(long, value_name = "URL", global = true)]
     pub server: Vec<String>,
     /// Reach the servers through this HTTP proxy: http://[USER@]HOST:PORT, or `none` [env: ECCFG_PROXY]
     #[arg(long, value_name = "URL", global = true)]
@@ -16,7 +16,7 @@ pub struct CommonOptions {
     #[arg(long, value_name = "FILE", global = true)]
     pub proxy_password_file: Option<PathBuf>,
     /// The certificate of the cluster's CA [env: ECCFG_CA]
-    #[arg(long, alias = "c", value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", global = true)]
     pub ca: Option<PathBuf>,
     /// The user name [env: ECCFG_USERNAME]
     #[arg(long, value_name = "NAME", global = true)]
@@ -36,13 +36,13 @@ pub struct CommonOptions {
     pub token_file: Option<PathBuf>,
     /// The working copy, or a directory in it, which limits `commit`, `status` and `diff` [env: ECCFG_WC]
     /// [default: the one around the current directory, else /etc/eccluster/conf]
-    #[arg(long, aliases = ["working-copy", "w"], value_name = "DIR", global = true)]
+    #[arg(long, alias = "working-copy", value_name = "DIR", global = true)]
     pub wc: Option<PathBuf>,
     /// Leave out notes and progress
     #[arg(long, short, global = true)]
     pub quiet: bool,
     /// Log what the command does
-    #[arg(long, alias = "d", global = true)]
+    #[arg(long, global = true)]
     pub debug: bool,
     /// Print results as JSON
     #[arg(long, global = true)]

@@ -1,7 +1,7 @@
 //! Reminds users of their own revisions that the cluster has reverted. Without that, a correction easily brings back
 //! only a part of the change.
 //!
-//! All of it is advice, so a server that does not answer, or is of an older release, only costs the notes.
+//! All of it is advice, so a server that does not answer only costs the notes.
 
 use cluster_api::redo::{self, OwnRevert};
 use repos::worktree::WorkingCopy;

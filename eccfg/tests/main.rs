@@ -2,6 +2,5 @@
 #![allow(clippy::unwrap_used)]
 
 mod common;
-mod former_paths;
 mod usage;
 mod validate;

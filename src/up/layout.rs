@@ -205,7 +205,7 @@ pub(crate) fn node_name(number: u8) -> String {
 
 /// Quotes a path for a shell.
 pub(crate) fn quoted(path: &Path) -> String {
-    cluster_daemon::command_line::shell_word(&path.display().to_string())
+    cluster_api::text::shell_word(&path.display().to_string())
 }
 
 fn default_dir() -> anyhow::Result<PathBuf> {

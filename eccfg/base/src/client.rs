@@ -14,7 +14,6 @@ use cluster_api::runs::{OfferedCommand, RunRequest, RunStarted};
 use cluster_api::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
 use cluster_api::timeline::Timeline;
 use cluster_api::units::HumanDuration;
-use cluster_api::version::Feature;
 use cluster_api::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, RolloutSummary, Stop};
 use cluster_api::{
     AccountRights, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
@@ -61,7 +60,7 @@ pub struct ConfigClient {
     ca_pem: String,
 }
 
-/// What the verdict on a revision covers. Servers before 0.6 ignore it.
+/// What the verdict on a revision covers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Extent<'a> {
     /// All services and daemons of each node, and not only those that the revision changes.
@@ -152,20 +151,14 @@ impl ConfigClient {
         self.client.send(call.streaming(PACK_HEAD_TIMEOUT)).await
     }
 
-    /// The findings of this moment. `None` from a released server, which lacks the route.
-    pub async fn findings(&self) -> Result<Option<Vec<ClusterFinding>>, ClientError> {
-        match self.client.send(Call::get("/api/v1/findings").query("fresh", true)).await {
-            Err(ClientError::Api(error)) if error.status == 404 => Ok(None),
-            reply => reply?.json().await.map(Some),
-        }
+    /// The findings of this moment.
+    pub async fn findings(&self) -> Result<Vec<ClusterFinding>, ClientError> {
+        self.client.send(Call::get("/api/v1/findings").query("fresh", true)).await?.json().await
     }
 
-    /// The findings and commits since a time in the form of RFC 3339. `None` from a released server, which lacks the route.
-    pub async fn timeline(&self, since: &str) -> Result<Option<Timeline>, ClientError> {
-        match self.client.send(Call::get("/api/v1/timeline").query("since", since)).await {
-            Err(ClientError::Api(error)) if error.status == 404 => Ok(None),
-            reply => reply?.json().await.map(Some),
-        }
+    /// The findings and commits since a time in the form of RFC 3339.
+    pub async fn timeline(&self, since: &str) -> Result<Timeline, ClientError> {
+        self.client.send(Call::get("/api/v1/timeline").query("since", since)).await?.json().await
     }
 
     pub async fn silences(&self) -> Result<Vec<Silence>, ClientError> {
@@ -190,7 +183,7 @@ impl ConfigClient {
         self.client.send(call.streaming(PACK_HEAD_TIMEOUT)).await
     }
 
-    /// Tells the diagnosis that a backup is stored. Released servers keep no such record, and the backup is valid anyway.
+    /// Tells the diagnosis that a backup is stored. The backup is valid even if that fails.
     pub async fn acknowledge_backup(&self, request: &BackupRequest) {
         if !request.without_quorum
             && let Err(error) = self.client.send(Call::post("/api/v1/backup/receipt")).await
@@ -216,7 +209,7 @@ impl ConfigClient {
         self.client.get_json(&format!("/api/v1/repos/{}/head", escape(repo))).await
     }
 
-    /// The same, or an error if the server cannot confirm with the leader that it is the newest. Released servers answer anyway.
+    /// The same, or an error if the server cannot confirm with the leader that it is the newest.
     pub async fn confirmed_head(&self, repo: &str) -> Result<Head, ClientError> {
         let call = Call::get(&format!("/api/v1/repos/{}/head", escape(repo)))
             .header("cache-control", "no-cache")
@@ -424,12 +417,9 @@ impl ConfigClient {
         self.client.send(call.idempotency_key(&random_key())).await?.json().await
     }
 
-    /// The repositories with a source. A released server lacks the route, and has none.
+    /// The repositories with a source.
     pub async fn sources(&self) -> Result<Vec<SourceStatus>, ClientError> {
-        match found(self.client.send(Call::get("/api/v1/sources")).await)? {
-            Some(reply) => reply.json().await,
-            None => Ok(Vec::new()),
-        }
+        self.client.get_json("/api/v1/sources").await
     }
 
     pub async fn set_source(&self, repo: &str, request: &SourceRequest) -> Result<(), ClientError> {
@@ -461,7 +451,7 @@ impl ConfigClient {
         self.client.get_json(&format!("/api/v1/repos/{}/nodes", escape(repo))).await
     }
 
-    /// The same with the revisions that their services run. Released servers leave those out.
+    /// The same with the revisions that their services run.
     pub async fn node_specs_with_runs(&self, repo: &str) -> Result<cluster_api::node_specs::NodeSpecs, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/nodes?runs=true", escape(repo))).await
     }
@@ -554,11 +544,6 @@ impl ConfigClient {
     /// What the cluster has reverted since a user's commit last reached all nodes.
     pub async fn stops(&self, repo: &str) -> Result<Vec<Stop>, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/stops", escape(repo))).await
-    }
-
-    /// Whether the cluster has reached the version of a feature.
-    pub async fn supports(&self, feature: Feature) -> Result<bool, ClientError> {
-        Ok(self.cluster().await?.cluster_version.is_some_and(|version| version.reached >= feature.version()))
     }
 
     /// Has a node's agent try a failed target again.

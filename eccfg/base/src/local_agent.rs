@@ -45,7 +45,7 @@ pub struct AgentStatus {
     /// The agent's working copy, while the node waits for a new epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_copy: Option<PathBuf>,
-    /// The root of the agent's working copy, with links resolved. Agents before 0.6 do not report it.
+    /// The root of the agent's working copy, with links resolved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_copy: Option<PathBuf>,
 }

@@ -12,8 +12,7 @@ use cluster_daemon::usage;
 use crate::commands::Command;
 use crate::error::{self, CommandError};
 use crate::one_hyphen;
-#[doc(hidden)]
-pub use crate::options::CommonOptions;
+use crate::options::CommonOptions;
 use crate::output::Ui;
 use crate::overview;
 
@@ -22,8 +21,6 @@ use crate::overview;
 /// The configuration lives in git repositories that ecconfigd serves; on a node it is a working copy, by
 /// default /etc/eccluster/conf, with the node's own subcluster at its root and the repository `global` below
 /// global/.
-// An abbreviation keeps the meaning that it had in a release. Where a newer option has made one ambiguous, it is an
-// alias of the older option. `tests/released_options.rs` finds those.
 #[derive(Debug, Parser)]
 #[command(
     name = "eccfg",

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_api::units::HumanDuration;
 use cluster_api::verdict;
-use cluster_api::version::{self, Feature};
 use cluster_api::{
     ChangeRequest, Finding, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout, RolloutStage,
     SubclusterRollout,
@@ -19,7 +18,6 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 pub(super) use self::choice::{Choice, name_leftovers};
-use super::wait::older_clusters::Daemons;
 use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
 use crate::context::Context;
@@ -163,21 +161,10 @@ pub(super) async fn deliver(
     wc: Option<&WorkingCopy>,
     cx: &mut Context<'_>,
 ) -> Result<u8, CommandError> {
-    if delivery.confirm.is_some() {
-        require(client, "--confirm", Feature::Rollouts).await?;
-    }
-    if delivery.skip_holds {
-        require(client, "--skip-holds", Feature::Plans).await?;
-    }
     let emergency = request.emergency.take();
-    if emergency.is_some() {
-        require(client, "--emergency", Feature::Sources).await?;
-    }
     if !cx.ui.json() {
         announce(&request, cx)?;
     }
-    let daemons =
-        if delivery.wait { Daemons::before(&request.changed_paths(), client).await } else { Daemons::default() };
     let edited = request.edited_paths();
     let is_of_edits = request.is_of_edits;
     let settled_notes = std::mem::take(&mut request.settled_notes);
@@ -238,7 +225,6 @@ pub(super) async fn deliver(
     let mut waited = if delivery.skip_holds { skip_holds(client, &answer, deadline, cx).await } else { Ok(()) };
     if delivery.wait && waited.is_ok() {
         waited = wait(until, client, &answer, &mut rollouts, cx).await;
-        daemons.add_to(&mut rollouts, client, until.deadline, cx.ui).await;
     }
     if cx.ui.json() {
         // Also when waiting has failed: the commit is durable.
@@ -271,17 +257,6 @@ async fn advice(
         }
     }
     (warnings, notes)
-}
-
-/// Refuses an option before the commit is made. Servers that do not know confirmations would never revert it.
-pub(super) async fn require(client: &ConfigClient, option: &str, feature: Feature) -> Result<(), CommandError> {
-    let reached = client.cluster().await?.cluster_version.map_or(version::FIRST, |version| version.reached);
-    let needed = feature.version();
-    if reached >= needed {
-        return Ok(());
-    }
-    let message = format!("{option} needs cluster version {needed}, and the cluster is at {reached}");
-    Err(CommandError::failed(message).or_hint("`eccfg cluster version` shows why the version does not rise"))
 }
 
 /// Ends the holds of the commit's rollouts. One that waits behind another has none yet.

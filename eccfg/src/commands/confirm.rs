@@ -1,6 +1,5 @@
 //! `eccfg confirm`.
 
-use cluster_api::version::Feature;
 use cluster_api::{ConfirmResponse, ConfirmedCommit};
 
 use crate::connect::Access;
@@ -37,7 +36,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let repo = cx.repo_or_outer(args.repo.as_deref(), wc.as_ref());
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    let answer = if revision.is_none() && args.repo.is_none() && client.supports(Feature::Plans).await? {
+    let answer = if revision.is_none() && args.repo.is_none() {
         client.confirm_own().await?
     } else {
         let ConfirmResponse { revisions, to_come } = client.confirm(&repo, revision).await?;

@@ -53,7 +53,7 @@ pub struct Args {
     #[arg(long, value_name = "REV", requires = "from")]
     to: Option<String>,
     /// The repository whose revisions are compared [default: the one at the working copy's root]
-    #[arg(long, aliases = ["r", "re"], value_name = "NAME", requires = "compared")]
+    #[arg(long, value_name = "NAME", requires = "compared")]
     repo: Option<String>,
     /// Show what differs on the nodes
     #[arg(long, conflicts_with_all = ["files", "from"])]
@@ -132,7 +132,7 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Some(reported) if reported.nodes.iter().all(|node| node.declarations.is_empty()) => {
             cx.ui.note("no node reports that its services install files");
         }
-        Some(reported) => reported.limitation().into_iter().for_each(|limitation| cx.ui.note(limitation)),
+        Some(_) => {}
     }
     cx.note_blind_spots(&wc, &edited, &subcluster, reported.as_ref());
     if let Some(reported) = &reported {
@@ -143,7 +143,7 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
             cx.ui.note(service.note(&with_commas(&nodes)));
         }
     }
-    let has_services = reported.as_ref().is_some_and(|reported| !reported.has_only_directories);
+    let has_services = reported.is_some();
     let (node, binary) = (args.node.clone(), !cx.ui.coloured());
     let nodes = reported.map(|reported| reported.nodes);
     let Differences { shown, failures, notes, without_destinations, effects } =

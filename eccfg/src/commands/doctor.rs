@@ -87,8 +87,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 async fn show_timeline(since: Moment, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let timeline = cx.connect(wc.as_ref(), Access::Read).await?.timeline(&rfc3339_local(since.us)).await?;
-    let timeline =
-        timeline.ok_or_else(|| CommandError::failed("the server's release is too old to keep ended findings"))?;
     if cx.ui.json() {
         cx.ui.json_document(&timeline)?;
         return Ok(0);
@@ -135,12 +133,9 @@ fn report(results: &[ClusterFinding], all: bool, ui: &Ui) -> Vec<String> {
         let apart = matches!(result.check.as_str(), "disk" | "sync" | "network").then_some(&result.node);
         passed.entry((&result.check, apart)).or_default().push(result);
     }
-    // Without codes, the findings of released servers cannot be grouped.
-    let (uncoded, coded): (Vec<_>, Vec<_>) =
-        results.iter().filter(|result| result.level != Level::Ok).partition(|result| result.code.is_empty());
-    let groups = grouped(coded).into_iter().chain(uncoded.into_iter().map(|finding| vec![finding]));
+    let groups = grouped(results.iter().filter(|result| result.level != Level::Ok).collect::<Vec<_>>());
     let passed = passed.values().filter_map(|passed| findings::passed_line(passed, ui));
-    passed.chain(groups.flat_map(|group| findings::lines(&group, ui))).collect()
+    passed.chain(groups.into_iter().flat_map(|group| findings::lines(&group, ui))).collect()
 }
 
 fn summary((bad, warned): (u32, u32), results: &[ClusterFinding]) -> String {
@@ -153,8 +148,7 @@ fn summary((bad, warned): (u32, u32), results: &[ClusterFinding]) -> String {
 
 async fn read_findings(cx: &mut Context<'_>) -> Result<Vec<ClusterFinding>, CommandError> {
     let wc = cx.working_copy_if_any()?;
-    let findings = cx.connect(wc.as_ref(), Access::Read).await?.findings().await?;
-    findings.ok_or_else(|| CommandError::failed("the server's release is too old to report findings"))
+    Ok(cx.connect(wc.as_ref(), Access::Read).await?.findings().await?)
 }
 
 /// The exit status and the text of a monitoring plugin. There, `|` begins the performance data.

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 
 use cluster_api::RevisionSpec;
 use cluster_api::spec::NodeSpec;
-use cluster_api::version::Feature;
 use cluster_documents::location::quoted_key;
 use cluster_documents::{ConfError, Document, Files, FilesError};
 use cluster_plan::Planner;
@@ -51,7 +50,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     wc.require_main()?;
     let named = named_paths(args, &wc, cx)?;
     let client = cx.connect(Some(&wc), Access::User).await?;
-    commit::require(&client, "eccfg forget", Feature::MachineFiles).await?;
     pulled::follow(&wc, cx).await?;
     let nodes = client.node_specs(&cx.repo_or_outer(None, Some(&wc))).await?.nodes;
     let request = request_for(&named, &nodes, &wc)?;

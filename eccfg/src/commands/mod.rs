@@ -65,14 +65,9 @@ use cluster_daemon::telemetry::{self, TelemetryOptions};
 
 use self::cli::Cli;
 pub use self::node::leave;
-#[doc(hidden)]
-pub use crate::connect::Access;
-#[doc(hidden)]
-pub use crate::context::Context;
+use crate::context::Context;
 use crate::environment::Environment;
 use crate::error::CommandError;
-#[doc(hidden)]
-pub use crate::error::finding_line;
 use crate::output::Ui;
 
 /// The commands of `eccfg`. The variants have no doc comments, because those would replace the help in the

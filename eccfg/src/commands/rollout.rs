@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use cluster_api::units::HumanDuration;
 use cluster_api::verdict;
-use cluster_api::version::Feature;
 use cluster_api::{
     GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState,
     Stop, SubclusterRollout,
@@ -149,7 +148,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let rollouts = read(&client, &repo, revision).await?;
     let is_json = cx.ui.json();
     let mut stops = Vec::new();
-    if wants_stops && client.supports(Feature::Plans).await? {
+    if wants_stops {
         match client.stops(&repo).await {
             Err(error) if error.status() == Some(403) => cx.ui.note("earlier stops are hidden from this account"),
             answer => stops = answer?,
@@ -201,18 +200,14 @@ async fn abort(
     revision: Option<u64>,
     cx: &mut Context<'_>,
 ) -> Result<u8, CommandError> {
-    let mut what = "the change".to_owned();
-    if revision.is_none() && !client.supports(Feature::Plans).await? {
-        client.change_rollout(repo, RolloutAction::Abort).await?;
-    } else {
-        let aborted = client.abort(repo, revision).await?;
-        if cx.ui.json() {
-            cx.ui.json_document(&aborted)?;
-        }
-        let revisions =
-            aborted.revisions.iter().flat_map(|(repo, all)| all.iter().map(move |one| format!("r{one} of {repo}")));
-        what = Some(revisions.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty()).unwrap_or(what);
+    let aborted = client.abort(repo, revision).await?;
+    if cx.ui.json() {
+        cx.ui.json_document(&aborted)?;
     }
+    let revisions =
+        aborted.revisions.iter().flat_map(|(repo, all)| all.iter().map(move |one| format!("r{one} of {repo}")));
+    let names: Vec<String> = revisions.collect();
+    let what = if names.is_empty() { "the change".to_owned() } else { names.join(", ") };
     cx.ui.progress(format!("The rollout of {repo} is aborted: the cluster reverts {what}"))?;
     let stages = read(client, repo, None).await.unwrap_or_default().into_iter().flat_map(|rollout| rollout.subclusters);
     if let Some(why) = stages.filter(|stage| stage.blocked).find_map(|stage| stage.reason) {

@@ -33,7 +33,7 @@ pub struct Args {
     /// The directory's subcluster [default: the working copy's, else `default`]
     #[arg(long, value_name = "NAME")]
     subcluster: Option<String>,
-    /// Treat all files as already committed: problems that cluster version 1 accepted are reported only as notes
+    /// Treat all files as already committed: problems that release 0.1.0 accepted are reported only as notes
     #[arg(long)]
     lenient: bool,
 }
@@ -51,13 +51,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.note_blind_spots(wc, &crate::trees::edited_paths(wc).await?, &subcluster, nodes.as_ref());
     }
     let lacks_nodes = wc.is_none() && dir.join(".git").exists() && !dir.join("global/cluster.toml").exists();
-    let unchecked = match &nodes {
-        Some(reported) => reported.limitation(),
-        None => {
-            Some("no server reports the nodes' services, so templates and grants of secrets were not checked for them")
-        }
-    };
-    let unchecked = unchecked.filter(|_| gate::has_plans(&dir));
+    let unchecked = (nodes.is_none() && gate::has_plans(&dir)).then_some(
+        "no server reports the nodes' services, so templates and grants of secrets were not checked for them",
+    );
     let edit_notes = match (&wc, &nodes) {
         (Some(wc), Some(reported)) => hand_edits::notes(wc, &subcluster, reported, None).await?,
         _ => Vec::new(),

@@ -1,7 +1,6 @@
 //! `eccfg wait`, and what `eccfg commit --wait` does after the commit.
 
 pub(super) mod activity;
-pub(super) mod older_clusters;
 mod underway;
 
 use std::collections::BTreeMap;
@@ -10,7 +9,6 @@ use std::time::Duration;
 use cluster_api::backoff::Backoff;
 use cluster_api::name_lists::with_commas;
 use cluster_api::redo;
-use cluster_api::released_texts::Unsupported;
 use cluster_api::remedies::remedy_for;
 use cluster_api::units::HumanDuration;
 use cluster_api::verdict::{self, Tally};
@@ -22,7 +20,6 @@ use cluster_daemon::client::Incoming;
 use tokio::time::Instant;
 
 use self::activity::Activity;
-use self::older_clusters::Daemons;
 use self::underway::Underway;
 use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
@@ -59,7 +56,7 @@ pub struct Args {
     #[arg(value_name = "REV")]
     revision: Option<String>,
     /// Wait until the revision's rollout has ended, including the hold times of its rings
-    #[arg(long, aliases = ["a", "al", "all"])]
+    #[arg(long)]
     all_rings: bool,
     /// Do not fail for a node that was unreachable before the revision, if other nodes have proven the change
     #[arg(long)]
@@ -150,18 +147,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             (RevisionSpec::Number(newest), underway)
         }
     };
-    // An account may wait for a revision that it cannot read.
-    let changes = client.commit(&repo, &revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
-    let changes: Vec<_> = changes.iter().map(|change| (repo.as_str(), change.path.as_str())).collect();
-    let mut daemons = Daemons::during(&changes, &client).await;
-    // This machine's node may not ask DuraVIP, but the login of its root may.
-    let mut login = None;
-    if !daemons.could_ask()
-        && let Ok(user) = cx.connect(wc.as_ref(), Access::StoredLogin).await
-    {
-        daemons = Daemons::during(&changes, &user).await;
-        login = Some(user);
-    }
     let of_global = Extent { whole: false, subcluster: Some(&repo), ..extent };
     if let Some(newest) = &global
         && !is_on_its_way(&client, newest, of_global).await
@@ -176,7 +161,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         rollout = until_done(&client, &repo, &RevisionSpec::Number(paused), until, cx).await?;
     }
     let mut rollouts = vec![rollout];
-    daemons.add_to(&mut rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await;
     if cx.ui.json() {
         cx.ui.json_document(&rollouts[0])?;
     }
@@ -192,7 +176,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 /// Whether a revision of `global` is pending in the subcluster of this extent.
 async fn is_on_its_way(client: &ConfigClient, revision: &RevisionSpec, extent: Extent<'_>) -> bool {
-    // An account may lack the right to follow it. Servers before 0.6 would answer for all subclusters.
+    // An account may lack the right to follow it.
     let Ok(now) = client.rollout_in(GLOBAL, revision, extent).await else { return false };
     matches!(now.subclusters.as_slice(), [stage] if !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted))
 }
@@ -245,7 +229,7 @@ pub async fn until_done(
         let deadline = if newest.is_none() { first_deadline } else { until.deadline };
         let event = match tokio::time::timeout_at(deadline, next).await {
             Err(_) => break,
-            Ok(Err(error)) => return Err(refusal(error)),
+            Ok(Err(error)) => return Err(error.into()),
             Ok(Ok(Incoming::Connected)) => continue,
             Ok(Ok(Incoming::Lost(error))) => {
                 last_error = Some(error);
@@ -253,11 +237,8 @@ pub async fn until_done(
             }
             Ok(Ok(Incoming::Event(event))) => event,
         };
-        let mut rollout: Rollout = serde_json::from_str(&event.data)
+        let rollout: Rollout = serde_json::from_str(&event.data)
             .map_err(|error| CommandError::caused_by("the server's answer cannot be read", error))?;
-        if until.extent.whole {
-            older_clusters::count_other_failures(&mut rollout);
-        }
         if rollout.state == RolloutState::Done {
             print_ended(&rollout, &mut printed, cx)?;
         }
@@ -266,15 +247,6 @@ pub async fn until_done(
     let newest = newest.ok_or_else(|| unanswered(last_error))?;
     print_ended(&newest, &mut printed, cx)?;
     Ok(newest)
-}
-
-/// A server that does not know the route has a version from before it.
-fn refusal(error: ClientError) -> CommandError {
-    match error.unsupported() {
-        Some(Unsupported::Route) => CommandError::failed("the server's version cannot follow a revision on the nodes")
-            .or_hint("upgrade the servers; `eccfg node list` shows what the nodes have reported"),
-        _ => error.into(),
-    }
 }
 
 /// The error names the other nodes, so that a failure is printed once.

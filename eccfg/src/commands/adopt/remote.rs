@@ -5,7 +5,6 @@ use std::time::Duration;
 use cluster_api::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
 use cluster_api::name_lists::many_names;
 use cluster_api::text::printable;
-use cluster_api::version::Feature;
 use cluster_api::{CommandRequest, NodeInfo, RevisionSpec};
 use cluster_plan::adoption::{self, Destination, Layers, Mark};
 use repos::{Mode, RepoPath};
@@ -72,7 +71,6 @@ pub(crate) async fn fetch(
     node: &str,
     mut query: HandWorkQuery,
 ) -> Result<Vec<HandWork>, CommandError> {
-    commit::require(client, "reading a node's files", Feature::HandWork).await?;
     for path in &mut query.paths {
         *path = std::path::Path::new(path).components().collect::<std::path::PathBuf>().display().to_string();
     }

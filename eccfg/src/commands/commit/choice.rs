@@ -17,7 +17,7 @@ use crate::error::CommandError;
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(in crate::commands) struct Choice {
     /// Add every untracked file, without asking
-    #[arg(long, alias = "a")]
+    #[arg(long)]
     add_all: bool,
     /// Delete every missing file, without asking
     #[arg(long)]

@@ -16,7 +16,7 @@ use cluster_api::units::HumanDuration;
 use cluster_api::{AccountRole, CommandEvent, CommandInfo, CommandRequest};
 use cluster_daemon::client::{EventStream, Incoming};
 use cluster_daemon::control::Declaration;
-use cluster_daemon::control::programs::PROGRAMS;
+use cluster_daemon::control::programs::{self, PROGRAMS};
 use cluster_daemon::delegation::{self, ParsedCommand, text};
 use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -97,7 +97,7 @@ impl Words {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
         let (program, named) = match words.as_slice() {
             ["help"] => (None, PROGRAMS.iter().collect()),
-            [name, "help"] => (Some(*name), vec![delegation::programs::program(name)?]),
+            [name, "help"] => (Some(*name), vec![programs::program(name)?]),
             _ => return None,
         };
         let row = |program: &str, declaration: &Declaration| {
@@ -107,8 +107,7 @@ impl Words {
                 false => format!("{usage:USAGE_CHARS$}  {help}"),
             }
         };
-        let of_node =
-            delegation::programs::NODE.iter().filter(|_| program.is_none()).map(|declaration| row("", declaration));
+        let of_node = programs::NODE.iter().filter(|_| program.is_none()).map(|declaration| row("", declaration));
         let of_programs = named.into_iter().flat_map(|program| {
             program.own().iter().map(move |declaration| row(&format!("{} ", program.name), declaration))
         });

@@ -15,14 +15,12 @@ use std::time::{Duration, Instant};
 use cluster_api::source::{DeployRequest, SourceStatus, UnconfirmedRevision};
 use cluster_api::text::names;
 use cluster_api::units::{HumanDuration, HumanSize};
-use cluster_api::version::Feature;
 use cluster_api::{ClientError, CommitResponse, Finding, NodeHealth, RevisionSpec, Rollout};
 use serde::Serialize;
 
 use self::checkout::{Checkout, SourceCommit};
 use super::commit::{self, PendingChange, RepoPart};
 use super::stored::{self, StoredFile};
-use super::wait::older_clusters::Daemons;
 use super::wait::{self, Origin, Until};
 use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
@@ -63,7 +61,7 @@ pub struct Args {
     #[arg(long, value_name = "SIZE", requires = "markdown")]
     limit: Option<HumanSize>,
     /// Refuse the commit unless it has been healthy in this repository
-    #[arg(long, alias = "a", value_name = "REPO")]
+    #[arg(long, value_name = "REPO")]
     after: Option<String>,
     /// Do not fail for a node that became unreachable before it could get any change made since the last healthy
     /// deployment; also applies to --after
@@ -113,15 +111,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    commit::require(&client, "deploy", Feature::Sources).await?;
-    if args.allow_absent {
-        commit::require(&client, "--allow-absent", Feature::TeamDeployments).await?;
-    }
 
     let part = changes(&client, &args.repo, &checkout, &checkout.files).await?;
     let refusals = filters::refusals(&args.repo, &checkout, &part).await?;
     let result = if args.dry_run {
-        let request = request(args, &checkout, part, &client).await?;
+        let request = request(args, &checkout, part);
         preview::run(args, &checkout, request, refusals, &client, cx).await
     } else if refusals.is_empty() {
         deploy(args, &checkout, part, &client, cx).await
@@ -164,23 +158,16 @@ async fn changes(
     Ok(part)
 }
 
-async fn request(
-    args: &Args,
-    checkout: &Checkout,
-    part: RepoPart,
-    client: &ConfigClient,
-) -> Result<DeployRequest, CommandError> {
+fn request(args: &Args, checkout: &Checkout, part: RepoPart) -> DeployRequest {
     let head = &checkout.head;
-    // Released servers refuse a field that they do not know.
-    let takes_date = client.supports(Feature::TeamDeployments).await?;
-    Ok(DeployRequest {
+    DeployRequest {
         base: part.base,
         changes: part.changes.into_iter().map(PendingChange::into_api).collect(),
         commit: head.id.clone(),
         title: head.title.clone(),
         author_name: head.author_name.clone(),
         author_email: head.author_email.clone(),
-        committed_s: head.committed_s.filter(|_| takes_date),
+        committed_s: head.committed_s,
         directory: checkout.directory.clone(),
         ancestors: checkout.ancestors.clone(),
         reverts: checkout.reverts.clone(),
@@ -190,7 +177,7 @@ async fn request(
         retry: args.retry,
         force: args.force,
         global: None,
-    })
+    }
 }
 
 async fn deploy(
@@ -208,9 +195,6 @@ async fn deploy(
     announce(args, checkout, &answer, cx)?;
 
     let revision = RevisionSpec::Number(answer.revision);
-    let changes = client.commit(repo, &revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
-    let changes: Vec<_> = changes.iter().map(|change| (repo, change.path.as_str())).collect();
-    let daemons = Daemons::during(&changes, client).await;
     let until = Until::new(true, args.timeout, Extent { whole: true, ..Extent::default() });
     let rollout = wait::until_done(client, repo, &revision, until, cx).await;
     let status = settled_status(client, repo).await;
@@ -231,8 +215,7 @@ async fn deploy(
             edited: status.as_ref().map(|status| status.edited.clone()).unwrap_or_default(),
         })?;
     }
-    let mut rollouts = Vec::from_iter(without_absent(args, rollout?, &absent, cx));
-    daemons.add_to(&mut rollouts, client, until.deadline, cx.ui).await;
+    let rollouts = Vec::from_iter(without_absent(args, rollout?, &absent, cx));
     wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
 
     let status = status?;
@@ -292,7 +275,7 @@ async fn send(
     if part.content_bytes() > commit::MAX_REQUEST_BYTES {
         part.upload(&args.repo, client, uploads).await?;
     }
-    let request = request(args, checkout, part, client).await?;
+    let request = request(args, checkout, part);
     let answer = client.deploy(&args.repo, &request, args.confirm).await;
     answer.map_err(|error| refusal(args, checkout, error))
 }

@@ -164,8 +164,7 @@ impl Draft {
         if present.edition == Edition::First {
             text += "edition = 2\n";
             self.layers.notes.push(format!(
-                "{RULES_FILE} gets edition = 2, which needs cluster version 4 and can correct your other templates; see \
-                 `eccfg diff --rendered`"
+                "{RULES_FILE} gets edition = 2, which can correct your other templates; see `eccfg diff --rendered`"
             ));
         }
         text += &self.group_order();

@@ -24,7 +24,7 @@ use crate::settings::read_secret;
   eccfg node enroll --node web4 --server https://n1.example.com:2027 --token-file token.txt")]
 pub struct Args {
     /// The node's name, in lower case: web4 or web4.example.com
-    #[arg(long, alias = "n", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     node: String,
     /// A further host name or IP address for the node's certificate; repeatable
     #[arg(long = "name", value_name = "HOST")]

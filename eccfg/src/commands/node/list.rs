@@ -40,7 +40,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let (states, findings) = tokio::join!(client.member_states(), client.findings());
     let states = states?;
     let findings = findings.inspect_err(|error| cx.ui.warning(format!("the findings are unknown: {}", Chain(error))));
-    let findings = findings.ok().flatten().unwrap_or_default();
+    let findings = findings.unwrap_or_default();
     let of_node =
         |node: &NodeInfo| -> Vec<_> { findings.iter().filter(|one| one.node.as_ref() == Some(&node.name)).collect() };
     let leaving = leaving(&nodes, &states);

@@ -1,7 +1,6 @@
 //! `eccfg node move`.
 
 use cluster_api::moves::{MoveRequest, MovedNode};
-use cluster_api::version::Feature;
 use cluster_daemon::client::escape;
 
 use crate::client::random_key;
@@ -29,12 +28,6 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    if !client.supports(Feature::NodeMoves).await? {
-        let message = format!("moving a node needs cluster version {}", Feature::NodeMoves.version());
-        return Err(
-            CommandError::failed(message).or_hint("`eccfg cluster version` shows why the version does not rise")
-        );
-    }
     let path = format!("/api/v1/nodes/{}/move", escape(&args.node));
     let request = MoveRequest { subcluster: args.to.clone() };
     let moved: MovedNode = client.api().post_json_idempotent(&path, &request, &random_key()).await?;

@@ -1,9 +1,7 @@
 //! `eccfg provider list`.
 
 use cluster_api::columns::columns;
-use cluster_api::version::Feature;
 
-use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -17,7 +15,6 @@ pub struct Args {}
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    require(&client, "a mapping", Feature::ProviderLogins).await?;
     let mappings = super::mappings(&client).await?;
     if cx.ui.json() {
         cx.ui.json_document(&mappings)?;

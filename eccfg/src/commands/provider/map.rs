@@ -1,11 +1,9 @@
 //! `eccfg provider map`.
 
 use cluster_api::logins::{MappingInfo, MappingRequest};
-use cluster_api::version::Feature;
 use cluster_daemon::client::Call;
 
 use super::{People, mappings};
-use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -32,7 +30,6 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    require(&client, "a mapping", Feature::ProviderLogins).await?;
     let request = MappingRequest { groups: args.groups.clone(), admin: args.admin };
     // A caller without rights should get the refusal of the change.
     let before = mappings(&client).await.unwrap_or_default();

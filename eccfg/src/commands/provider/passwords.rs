@@ -1,11 +1,9 @@
 //! `eccfg provider passwords`.
 
 use cluster_api::logins::{PasswordAccounts, PasswordAccountsRequest, is_provider_account};
-use cluster_api::version::Feature;
 use cluster_daemon::client::Call;
 
 use crate::client::ConfigClient;
-use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -31,7 +29,6 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    require(&client, "a limit on passwords", Feature::ProviderLogins).await?;
     // A change is not read back, because it may have ended the caller's own login.
     let accounts = if args.all {
         client.api().send(Call::delete(PATH)).await?;

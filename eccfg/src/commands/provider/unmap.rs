@@ -1,10 +1,8 @@
 //! `eccfg provider unmap`.
 
-use cluster_api::version::Feature;
 use cluster_daemon::client::Call;
 
 use super::People;
-use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -24,7 +22,6 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    require(&client, "a mapping", Feature::ProviderLogins).await?;
     client.api().send(Call::delete(&args.people.path())).await?;
     cx.ui.progress(format!("Unmapped the {}", args.people.describe()))?;
     Ok(0)

@@ -8,10 +8,8 @@ mod repository;
 mod set;
 
 use cluster_api::SecretBytes;
-use cluster_api::version::Feature;
 use cluster_documents::secrets::name_error;
 
-use crate::client::ConfigClient;
 use crate::context::Context;
 use crate::error::CommandError;
 
@@ -47,17 +45,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
 }
 
-pub(super) async fn require_secrets(client: &ConfigClient) -> Result<(), CommandError> {
-    require(client, Feature::Secrets, "secrets").await
-}
-
 /// Stores values that variables are going to stand for, all or none, and commits nothing. Returns their versions.
 pub(super) async fn store_for_variables(
     values: &[(&str, &SecretBytes)],
     cx: &mut Context<'_>,
 ) -> Result<Vec<String>, CommandError> {
     let repo = repository::Repository::open(None, cx).await?;
-    require(&repo.client, Feature::SecretForms, "secrets in variables").await?;
     let mut versions: Vec<String> = Vec::new();
     for (name, value) in values {
         match repo.store(name, value).await {
@@ -72,15 +65,6 @@ pub(super) async fn store_for_variables(
         }
     }
     Ok(versions)
-}
-
-/// `what` is a plural.
-async fn require(client: &ConfigClient, feature: Feature, what: &str) -> Result<(), CommandError> {
-    if client.supports(feature).await? {
-        return Ok(());
-    }
-    let error = CommandError::failed(format!("{what} need cluster version {}", feature.version()));
-    Err(error.or_hint("`eccfg cluster version` shows what holds it back"))
 }
 
 fn check_names<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<(), CommandError> {

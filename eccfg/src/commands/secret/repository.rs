@@ -42,7 +42,6 @@ impl Repository {
         let wc = cx.working_copy_if_any()?;
         let name = cx.repo_or_outer(named, wc.as_ref());
         let client = cx.connect(wc.as_ref(), Access::User).await?;
-        super::require_secrets(&client).await?;
         let base = client.base(&name).await?.revision;
         Ok(Self { name, client, wc, base })
     }

@@ -4,7 +4,6 @@ use std::io::{self, IsTerminal as _, Read};
 use std::path::Path;
 
 use cluster_api::SecretBytes;
-use cluster_api::version::Feature;
 use cluster_documents::secrets::Reference;
 
 use super::grant::{EXAMPLE, GrantOptions};
@@ -61,9 +60,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         } else {
             value_of(name, read(name, file, cx)?, args.exact)?
         };
-        if value.as_text().is_none() {
-            super::require(&repo.client, Feature::SecretForms, "values that are not UTF-8 text").await?;
-        }
         values.push((name, grant, value));
     }
     let mut secrets = Vec::new();

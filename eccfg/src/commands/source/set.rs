@@ -1,9 +1,7 @@
 //! `eccfg source set`.
 
 use cluster_api::source::SourceRequest;
-use cluster_api::version::Feature;
 
-use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -11,8 +9,7 @@ use crate::error::CommandError;
 /// Make one account the only writer of a repository
 ///
 /// The servers then refuse the commits of all other accounts, including administrators. Secrets, facts, `service
-/// accept`, `cluster version`, `confirm` and `rollout abort` are exempt. `eccfg commit --emergency` commits directly,
-/// and is audited.
+/// accept`, `confirm` and `rollout abort` are exempt. `eccfg commit --emergency` commits directly, and is audited.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg source set default --account ci --url https://git.example.com/ops/config")]
@@ -32,7 +29,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let Args { repo, account, url } = args;
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    require(&client, "a source", Feature::Sources).await?;
     client.set_source(repo, &SourceRequest { account: account.clone(), url: url.clone() }).await?;
     if cx.ui.json() {
         cx.ui.json_document(&serde_json::json!({ "repo": repo, "account": account, "url": url }))?;

@@ -1,8 +1,5 @@
 //! `eccfg source unset`.
 
-use cluster_api::version::Feature;
-
-use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -22,7 +19,6 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    require(&client, "a source", Feature::Sources).await?;
     client.unset_source(&args.repo).await?;
     if cx.ui.json() {
         cx.ui.json_document(&serde_json::json!({ "repo": args.repo }))?;

@@ -26,7 +26,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
     /// Limit the token to this role [default: your own permissions]
-    #[arg(long, alias = "r", value_enum)]
+    #[arg(long, value_enum)]
     role: Option<Role>,
     /// Allow it to write only these files, or with --role reader to read only these
     #[arg(long = "path", value_name = "REPO:GLOB")]

@@ -1,13 +1,11 @@
 //! `eccfg user add`.
 
-use cluster_api::version::Feature;
 use cluster_api::{UserInfo, UserRequest};
 
 use super::invite::{self, Invited};
 use super::show::warn_of_groups;
 use super::{Limits, Role, refuse_files_only_for};
 use crate::client::random_key;
-use crate::commands::commit::require;
 use crate::commands::password::new_password;
 use crate::commands::provider::passwords::exclusion_warning;
 use crate::connect::Access;
@@ -46,7 +44,7 @@ pub struct Args {
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// The name in commits [default: NAME]
-    #[arg(long, alias = "f", value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT")]
     full_name: Option<String>,
     /// The mail address in commits
     #[arg(long, value_name = "ADDRESS")]
@@ -74,15 +72,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         if args.invite { Secret::new(random_key()) } else { new_password(args.password_stdin, &args.name, cx)? };
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    if args.invite {
-        require(&client, "--invite", Feature::Invitations).await?;
-    }
-    if args.audit {
-        require(&client, "--audit", Feature::Sources).await?;
-    }
     if args.files_only {
         refuse_files_only_for(args.role)?;
-        require(&client, "--files-only", Feature::TeamDeployments).await?;
     }
     let request = UserRequest {
         role: Some(args.role.into()),

@@ -1,14 +1,12 @@
 //! `eccfg user invite`.
 
 use cluster_api::invitations::InvitationCreated;
-use cluster_api::version::Feature;
 use cluster_daemon::client::{ApiClient, Credentials, escape};
 use cluster_daemon::identity::Fingerprint;
 use cluster_daemon::invitation::servers_of;
 use cluster_daemon::user_invitation::{InvitedAccount, UserInvitation};
 
 use crate::client::ConfigClient;
-use crate::commands::commit::require;
 use crate::commands::provider::mappings;
 use crate::connect::Access;
 use crate::context::Context;
@@ -70,7 +68,6 @@ pub(super) async fn for_account(
     client: &ConfigClient,
     cx: &mut Context<'_>,
 ) -> Result<Invited, CommandError> {
-    require(client, "an invitation", Feature::Invitations).await?;
     let mut invitation = without_account(client).await?;
     let path = format!("/api/v1/users/{}/invitation", escape(name));
     let InvitationCreated { id, secret, expires } = client.api().post_json(&path, &()).await?;
@@ -85,7 +82,6 @@ pub(super) async fn for_account(
 }
 
 async fn for_provider(client: &ConfigClient, cx: &mut Context<'_>) -> Result<Invited, CommandError> {
-    require(client, "a login through the provider", Feature::ProviderLogins).await?;
     if mappings(client).await?.is_empty() {
         cx.ui.warning("no one can log in through the provider until you add a mapping with `eccfg provider map`");
     }

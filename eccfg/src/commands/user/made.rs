@@ -2,10 +2,8 @@
 
 use cluster_api::columns::columns;
 use cluster_api::logins::MadeItem;
-use cluster_api::version::Feature;
 use cluster_daemon::client::escape;
 
-use crate::commands::commit::require;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -26,7 +24,6 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    require(&client, "this list", Feature::ProviderLogins).await?;
     let items: Vec<MadeItem> = client.api().get_json(&format!("/api/v1/users/{}/made", escape(&args.name))).await?;
     if cx.ui.json() {
         cx.ui.json_document(&items)?;

@@ -1,11 +1,9 @@
 //! `eccfg user set`.
 
-use cluster_api::version::Feature;
 use cluster_api::{AccountRole, UserInfo, UserRequest};
 
 use super::show::warn_of_groups;
 use super::{Limits, Role, limits_of, refuse_files_only_for, role_name};
-use crate::commands::commit::require;
 use crate::commands::password::{TokenChoice, new_password};
 use crate::commands::provider::passwords::exclusion_warning;
 use crate::commands::source::warn_of_lost_writers;
@@ -47,10 +45,10 @@ pub struct Args {
     #[arg(long)]
     no_groups: bool,
     /// The name in commits
-    #[arg(long, alias = "f", value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT")]
     full_name: Option<String>,
     /// The mail address in commits
-    #[arg(long, alias = "e", value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS")]
     email: Option<String>,
     /// Read a new password from the first line of standard input
     #[arg(long)]
@@ -63,12 +61,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let password = if args.password_stdin { Some(new_password(true, &args.name, cx)?) } else { None };
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    if args.audit.is_some() {
-        require(&client, "--audit", Feature::Sources).await?;
-    }
-    if let Some(is_files_only) = args.files_only {
-        args.role.filter(|_| is_files_only).map_or(Ok(()), refuse_files_only_for)?;
-        require(&client, "--files-only", Feature::TeamDeployments).await?;
+    if args.files_only == Some(true)
+        && let Some(role) = args.role
+    {
+        refuse_files_only_for(role)?;
     }
     let end_tokens = match password {
         Some(_) => args.tokens.offer(&client, &args.name, cx).await?,

@@ -43,7 +43,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 /// Warns if groups let an account read more than its own limits allow, or if its limits keep it from the audit log. The
-/// change has been made, so it is no failure if the server cannot answer, as one of a former release.
+/// change has been made, so it is no failure if the server cannot answer.
 pub async fn warn_of_groups(client: &ConfigClient, name: &str, cx: &mut Context<'_>) {
     if let Ok(account) = client.user_rights(name).await {
         account.warnings.iter().for_each(|warning| cx.ui.warning(warning));

@@ -24,8 +24,8 @@ impl Underway {
         let mut upto = newest.saturating_sub(1);
         while upto > 0 {
             let page = match client.rollouts(repo, 0, upto).await {
-                // Servers of former releases lack the list, or refuse it to an account with limits.
-                Err(error) if error.unsupported().is_some() || error.status() == Some(403) => break,
+                // An account with limits may not get the list.
+                Err(error) if error.status() == Some(403) => break,
                 answer => answer?,
             };
             revisions.extend(page.iter().filter(|summary| is_underway(summary)).map(|summary| summary.revision));

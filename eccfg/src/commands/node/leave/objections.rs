@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use cluster_api::daemons::duravip::Ownership;
-use cluster_api::version::Feature;
 use cluster_documents::schema::duravip::owners;
 
 use super::super::maintain::ask::within;
@@ -39,7 +38,6 @@ pub(super) async fn find(standing: &Standing, programs: &Programs) -> Result<Vec
     }
     let objections = [
         of_servers(&outage::voting_servers(&standing.client).await?, &standing.node),
-        of_version(standing).await?,
         of_last_owner(standing).await?,
         of_duravip(standing, programs).await,
         of_last_manager(standing),
@@ -56,16 +54,6 @@ fn of_servers(voters: &[Voter], node: &str) -> Option<Objection> {
     }
     let why = outage::lost_majority_for_good("the servers", voters, node)?;
     Some(Objection::firm(why, "start the missing servers, or remove them with `eccfg node remove`"))
-}
-
-async fn of_version(standing: &Standing) -> Result<Option<Objection>, CommandError> {
-    if standing.client.supports(Feature::Leaving).await? {
-        return Ok(None);
-    }
-    Ok(Some(Objection::firm(
-        format!("a node may remove itself only from cluster version {} on", Feature::Leaving.version()),
-        format!("finish the upgrade, or run `eccfg node remove {}` as an administrator first", standing.node),
-    )))
 }
 
 async fn of_last_owner(standing: &Standing) -> Result<Option<Objection>, CommandError> {

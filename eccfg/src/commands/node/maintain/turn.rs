@@ -8,7 +8,6 @@ use cluster_api::maintenance::{
     FailingServices, MachineState, MaintainedNode, Maintenance, MaintenanceRun, MaintenanceStep as Step, RunState,
 };
 use cluster_api::text::printable;
-use cluster_api::version::Feature;
 use serde_json::Value;
 
 use super::ask::{Setback, ask, within};
@@ -173,8 +172,7 @@ impl Turn<'_> {
         }
         if let Some(before) = before.filter(|ownership| self.member(ownership).is_some()) {
             // The mark makes the drain a finding if it outlasts the maintenance.
-            let is_marked = self.node.undrains && self.client.supports(Feature::AddressEvidence).await?;
-            let mark = if is_marked { " --maintenance" } else { "" };
+            let mark = if self.node.undrains { " --maintenance" } else { "" };
             let order = format!("duravip drain {}{mark}", self.node.name);
             within(self.timeout, || self.ask::<Value>(&order)).await?;
             within(self.timeout, || self.is_drained(&before)).await?;

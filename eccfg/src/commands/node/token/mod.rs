@@ -4,9 +4,8 @@ mod list;
 mod pool;
 mod revoke;
 
-use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
-use cluster_api::{ClientError, NodeTokenRequest, NodeTokenResponse};
+use cluster_api::{NodeTokenRequest, NodeTokenResponse};
 use cluster_daemon::identity::JoinToken;
 use cluster_daemon::invitation::Invitation;
 
@@ -44,7 +43,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
     /// The only node that may use the token; needed to enrol a name again [default: any new node]
-    #[arg(long, alias = "n", value_name = "NAME", conflicts_with = "pool")]
+    #[arg(long, value_name = "NAME", conflicts_with = "pool")]
     node: Option<String>,
     /// Only for a node without a server
     #[arg(long)]
@@ -90,7 +89,7 @@ async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let subcluster = subcluster_of(args, &client).await?;
     let ttl = args.ttl.map(|ttl| ttl.to_string());
     let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: args.client };
-    let answer = client.node_token(&request).await.map_err(|error| refused(args, error))?;
+    let answer = client.node_token(&request).await?;
     let token = parse(&answer)?;
     let command = if args.prints_command || cx.ui.out_is_terminal() {
         let invitation = Invitation::new(token.clone(), args.node.clone(), &client.cluster().await?.members).await;
@@ -134,13 +133,4 @@ async fn subcluster_of(args: &Args, client: &ConfigClient) -> Result<String, Com
     let Some(name) = &args.node else { return Ok(DEFAULT_SUBCLUSTER.to_owned()) };
     let known = client.nodes().await?.into_iter().find(|node| node.name == *name);
     Ok(known.map_or_else(|| DEFAULT_SUBCLUSTER.to_owned(), |node| node.subcluster))
-}
-
-/// A server of an earlier version refuses the field instead of ignoring it.
-fn refused(args: &Args, error: ClientError) -> CommandError {
-    if args.node.is_some() && error.unsupported() == Some(Unsupported::Field(Some("node"))) {
-        return CommandError::failed("this server cannot bind a token to a node yet")
-            .or_hint("upgrade the servers, or leave out --node");
-    }
-    error.into()
 }

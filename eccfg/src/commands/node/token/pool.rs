@@ -1,7 +1,6 @@
 //! `eccfg node token --pool`.
 
 use cluster_api::pools::{PoolInfo, PoolTokenRequest, PoolTokenResponse};
-use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
 use cluster_daemon::client::escape;
 use cluster_daemon::identity::JoinToken;
@@ -55,13 +54,7 @@ pub(super) async fn create(pool: &str, args: &Args, cx: &mut Context<'_>) -> Res
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     let members = client.cluster().await?.members;
     let path = format!("/api/v1/pools/{}/tokens", escape(pool));
-    let mut answer: PoolTokenResponse =
-        match client.api().post_json_idempotent(&path, &request(args), &random_key()).await {
-            Err(error) if error.unsupported() == Some(Unsupported::Route) => {
-                return Err(CommandError::failed("this server has no pools yet").or_hint("upgrade the servers"));
-            }
-            answer => answer?,
-        };
+    let mut answer: PoolTokenResponse = client.api().post_json_idempotent(&path, &request(args), &random_key()).await?;
 
     let token = answer.token.parse::<JoinToken>();
     let token = token.map_err(|error| CommandError::caused_by("the server's token cannot be read", error))?;
