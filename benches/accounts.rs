@@ -14,9 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ecconfigd::accounts::rights::Action;
-use ecconfigd::entry::{GrantRecord, Limits, RepoName, Role};
-use ecconfigd::state::Rights;
+use ecconfigd_replica::entry::{GrantRecord, Limits, RepoName, Role};
+use ecconfigd_replica::state::{Action, Rights};
 use reqwest::Client;
 
 const USERS: usize = 1_000;

@@ -48,10 +48,8 @@ class Cluster:
         quiet = subprocess.DEVNULL
         return subprocess.Popen([self.binary, *arguments], cwd=self.root, env=self.env, stdout=quiet, stderr=quiet)
 
-    def await_version(self) -> None:
-        while self.start("eccfg", "cluster", "version").wait() != 0:
-            time.sleep(0.2)
-        while json.loads(self.run("eccfg", "cluster", "version", "--json"))["reached"] < 5:
+    def await_ready(self) -> None:
+        while self.start("eccfg", "node", "list").wait() != 0:
             time.sleep(0.2)
 
     def enroll(self, node: str) -> None:
@@ -88,7 +86,7 @@ class Cluster:
         return json.loads(self.request(node, f"/api/v1/nodes/{node}"))["target"]
 
     def report(self, target: Any) -> None:
-        progress = {"program": "agent", "version": "0.6.0+cluster.6", "state": "healthy"}
+        progress = {"program": "agent", "version": "0.6.0+cluster.7", "state": "healthy"}
         progress |= {"serial": target["serial"], "repos": target["repos"]}
         report = {"progress": progress, "declarations": {"systems": ["debian"]}}
         for node in self.nodes:
@@ -110,7 +108,7 @@ class Cluster:
 
 
 def measure(cluster: Cluster, nodes: int) -> str:
-    cluster.await_version()
+    cluster.await_ready()
     for service in SERVICES:
         cluster.commit(f"default/{service}/conf", "first")
     table = "[service.{0}]\ninstall = [{{ from = '{0}', to = '/etc/{0}' }}]\nreload = ['true']\n"

@@ -32,7 +32,6 @@ mod proxy;
 mod recipes;
 mod reference;
 mod release_checks;
-mod released_options;
 mod schemas;
 mod secrets;
 mod services;

@@ -5,8 +5,7 @@
 //!
 //! The default is 10,000 MB of 30 nodes, in `$TMPDIR`. All days but today are compressed and indexed as a manager does
 //! it. With `old`, the times have microseconds and each file is one frame, as former releases wrote them. Each figure
-//! is the best of three runs from the page cache. `$FORMER_LOGD` names the `eccluster` of a former release, which is
-//! measured, too; use it with `old`.
+//! is the best of three runs from the page cache.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod mails;
@@ -61,19 +60,12 @@ fn main() {
         ("the last hour", &["status=bounced"], &[&last_hour], &last_day),
         ("a regular expression", &[regex], &[], dir.path()),
     ];
-    let grep = |name: &str, binary: &str| {
-        for (what, words, range, _) in searches {
-            // Former releases have no -w.
-            let words = if name == "former logd" { &words[words.len() - 1..] } else { words };
-            measure(what, name, &[&[binary, "logd", "grep", "--logfile", &logfile], range, words, &["mail"]].concat());
-        }
-    };
-    if let Ok(former) = std::env::var("FORMER_LOGD") {
-        grep("former logd", &former);
-    }
     let compressed: Vec<_> = find(&pattern).into_iter().filter(|file| file.compressed.is_some()).collect();
     compressed.iter().filter(|_| is_old).for_each(|file| build::index(file, 0o640, &stop).unwrap());
-    grep("logd", lab::binary());
+    for (what, words, range, _) in searches {
+        let grep = [lab::binary(), "logd", "grep", "--logfile", &logfile];
+        measure(what, "logd", &[&grep[..], range, words, &["mail"]].concat());
+    }
     for (what, words, _, dir) in searches {
         measure(what, "rg -z", &[&["rg", "-z"], words, &[dir.to_str().unwrap()]].concat());
     }

@@ -800,25 +800,3 @@ fn full_disk_is_reported_once() {
     node.wait_idle();
     assert_eq!(node.steps(), checked_update(&["web"], revision, "third"));
 }
-
-/// Daemons that read the working copy do not report by themselves, so the agent speaks for them.
-#[test]
-fn report_names_the_oldest_version_on_the_machine() {
-    let mut node = Node::new(&[]);
-    let run = node.agent.dir().join("run");
-    let mut daemon = lab::eccluster(&node.dir);
-    daemon.args(["cidr", "run", "--node", "n1", "--listen", "127.0.0.1:0", "--data"]).arg(node.dir.join("cidr"));
-    daemon.arg("--conf").arg(&node.dir).env("ECCLUSTER_RUN", &run).env("ECCLUSTER_AS_VERSION", "1");
-    daemon.arg("--identity").arg(node.server.data().join("identity"));
-    let mut daemon = daemon.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null()).spawn().unwrap();
-    eventually("the daemon's control socket", || run.join("cidr.sock").exists().then_some(()));
-    let known = |report: cluster_api::NodeReport| cluster_api::version::known_by(&report.version);
-    assert_eq!(known(node.start()), cluster_api::version::FIRST);
-    daemon.kill().unwrap();
-    daemon.wait().unwrap();
-    // Without a commit: an upgrade restarts the daemons after the agent.
-    let revision = node.server.head("default").revision;
-    eventually("the agent reports that no old daemon is left", || {
-        (known(node.wait_healthy(revision)) == cluster_api::version::NEWEST).then_some(())
-    });
-}

@@ -15,7 +15,7 @@ fn play(story: &str) {
         format!("for file in first_steps/helpers managed/site alerts/stories; do . \"$0/$file.sh\"; done; {story}");
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
-    bash.env("E", lab::binary()).env("NEWEST", cluster_api::version::NEWEST.to_string());
+    bash.env("E", lab::binary());
     for variable in ["LISTEN", "RECEIVER"] {
         bash.env(variable, lab::reserve_port([127, 0, 0, 1]).to_string());
     }
@@ -50,8 +50,7 @@ fn listed_names_get_the_operators_certificate() {
 
 #[test]
 #[ignore = "release tier"]
-fn released_programs_keep_the_clusters_certificate() {
-    for release in lab::released::ALL {
-        play(&format!("RELEASED='{}'; released_program_keeps_the_clusters_certificate", release.program().display()));
-    }
+fn released_program_keeps_the_clusters_certificate() {
+    let program = lab::released::program().display();
+    play(&format!("RELEASED='{program}'; released_program_keeps_the_clusters_certificate"));
 }

@@ -159,7 +159,6 @@ listed_names_get_the_operators_certificate() {
 
 released_program_keeps_the_clusters_certificate() {
   server_with_the_operators_certificate
-  # Without a working copy, the first release needs /etc/eccluster.
   local released=(env "ECCLUSTER_CONFIG=$D/none" "$RELEASED" eccfg --server "https://localhost:$PORT" --ca "$ECCFG_CA"
     --username admin --password-file n1/data/admin-password --wc "$D/released")
   "${released[@]}" bootstrap --clustername default

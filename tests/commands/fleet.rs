@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use cluster_api::NodeInfo;
 use cluster_daemon::control::Router;
-use cluster_daemon::delegation::programs;
+use cluster_daemon::control::programs;
 use lab::agents::{Servers, execute_commands};
 use lab::voters::Ecconfigd;
 use lab::{DEADLINE, assert_success, eventually, fails, ok};

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use cluster_api::ReportState;
 use cluster_daemon::client::Call;
 use cluster_daemon::control::Client;
-use cluster_daemon::delegation::PROGRAMS;
+use cluster_daemon::control::programs::PROGRAMS;
 use lab::Need::Root;
 use lab::{Agent, Server, eccluster, eventually, fails, needs, ok};
 use nix::sys::signal::{Signal, kill};

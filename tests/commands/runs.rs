@@ -10,7 +10,6 @@ fn play(story: &str) {
         format!("for file in first_steps/helpers managed/site commands/runs; do . \"$0/$file.sh\"; done; {story}");
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
-    bash.env("NEWEST", cluster_api::version::NEWEST.to_string());
     lab::ok(bash.env("E", lab::binary()).env("LISTEN", address.to_string()));
 }
 
@@ -36,7 +35,4 @@ stories! {
     permission_is_that_of_the_accepted_plan,
     #[ignore = "release tier"]
     node_that_was_off_runs_nothing_later,
-    #[ignore = "release tier"]
-    #[cfg(debug_assertions)] // a release cannot act as an older one
-    runs_wait_for_their_version,
 }

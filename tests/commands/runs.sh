@@ -210,10 +210,3 @@ node_that_was_off_runs_nothing_later() {
   eventually 'eccfg run mail hold id=1 --node b'
   reloaded a flush; reloaded b 1:1
 }
-
-runs_wait_for_their_version() {
-  export ECCLUSTER_AS_VERSION=5
-  server
-  fails eccfg run mail flush --all | has 'cluster version 6'
-  fails eccfg run mail | has 'cluster version 6'
-}

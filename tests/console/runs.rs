@@ -20,7 +20,7 @@ fn forms_run_commands_and_restart_in_turn() {
     let script = "for file in first_steps/helpers managed/site console/run_forms; do . \"$0/$file.sh\"; done";
     let mut bash = Command::new("bash");
     bash.args(["-ec", script]).arg(tiers::checkout().join("tests")).current_dir(dir.path());
-    bash.env("NEWEST", cluster_api::version::NEWEST.to_string()).env("E", lab::binary());
+    bash.env("E", lab::binary());
     lab::ok(bash.env("LISTEN", lab::reserve_port([127, 0, 0, 1]).to_string()));
 }
 

@@ -67,8 +67,6 @@ impl Fleet {
         };
         fleet.sh("echo whsec_aHVzaCBodXNo > secret");
         (1..=servers).for_each(|number| fleet.add_server(number));
-        let newest = format!(r#""reached":{}"#, cluster_api::version::NEWEST);
-        wait("the newest cluster version", || fleet.get("/api/v1/cluster").contains(&newest).then_some(()));
         fleet.sh("eccfg bootstrap --clustername default --wc me");
         fleet.enroll("web");
         let home = fleet.path("web").display().to_string();

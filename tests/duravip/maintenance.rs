@@ -15,7 +15,7 @@ fn play(story: &str) {
     );
     let mut bash = Command::new("ip");
     bash.args(["netns", "exec", &lab.outside(), "bash", "-ec", &script]).arg(tiers::checkout().join("tests"));
-    bash.env("NEWEST", cluster_api::version::NEWEST.to_string()).env("FIREWALL", FIREWALL);
+    bash.env("FIREWALL", FIREWALL);
     for (node, machine) in ["a", "b", "c"].iter().zip(&lab.machines) {
         bash.env(format!("NAMESPACE_{node}"), &machine.namespace);
     }

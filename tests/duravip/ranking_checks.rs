@@ -68,9 +68,9 @@ fn a_check_that_cannot_run_says_why() {
 fn the_agents_last_verdict_stands() {
     let mut lab = Lab::new(1, &format!("{PATIENT}{CHECKED}service = 'web'\nfall = 1\n"));
     let (runtime, verdict) = (tokio::runtime::Runtime::new().unwrap(), Arc::new(Mutex::new("failing")));
-    let router = Router::new().command("status", "", {
+    let router = Router::new().command("health", "", {
         let verdict = verdict.clone();
-        move |_: Value, _| std::future::ready(Ok(json!({"health": {"web": {"state": *verdict.lock().unwrap()}}})))
+        move |_: Value, _| std::future::ready(Ok(json!({"state": *verdict.lock().unwrap()})))
     });
     let options = ServerOptions::new("agent", "n1").at(lab.file("n1", "run/agent.sock"));
     runtime.spawn(async move { Server::bind(&options).unwrap().serve(router, CancellationToken::new()).await });

@@ -152,7 +152,7 @@ fn stored_cas_must_include_the_invitations() {
 
 #[test]
 fn invitation_works_during_a_rotation() {
-    let server = super::rotation::start();
+    let server = Server::start();
     assert!(admin(&server, "cluster rotate-ca").contains("All nodes have it."));
     let invitation = invite(&server, "user add ann --role reader --invite");
     let printed = ok(&mut Laptop::new().connect(&invitation, "a-long-password"));

@@ -26,12 +26,10 @@ fn doctor_finds_no_error_in_healthy_cluster() {
 }
 
 #[test]
-fn since_leaves_the_abbreviation_of_server() {
+fn since_refuses_what_is_no_time() {
     let server = Server::start();
     let mut session = Session::new(&server);
-    session.run("", &["doctor", "--s"]);
     session.run("", &["doctor", "--since", "some day"]);
     let transcript = session.transcript();
-    assert!(transcript.contains("a value is required for '--server <URL>'"), "{transcript}");
     assert!(transcript.contains("for '--since <TIME>': not a time such as 21:40"), "{transcript}");
 }

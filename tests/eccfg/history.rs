@@ -221,23 +221,6 @@ fn differences_on_nodes_show_before_commits() {
     insta::assert_snapshot!(session.transcript());
 }
 
-#[test]
-fn rollback_keeps_the_hold_of_the_version() {
-    let server = Server::start();
-    let session = Session::new(&server);
-    lab::ok(&mut session.command(&["cluster", "version", "--hold"]));
-    session.checkout("a");
-    std::fs::write(session.dir().join("a/global/motd"), "new\n").unwrap();
-    let eccfg = |args: &[&str]| lab::ok(session.command(args).current_dir(session.dir().join("a")));
-    eccfg(&["commit", "--add-all", "-m", "after the hold"]);
-    let exists = |file: &str| session.dir().join("a/global").join(file).exists();
-
-    eccfg(&["rollback", "r1", "global"]);
-    assert!(exists(".version.toml") && !exists("motd"));
-    eccfg(&["rollback", "r1", "global/.version.toml"]);
-    assert!(!exists(".version.toml"));
-}
-
 /// The revisions that the servers recognise as reverts, each with the revision after which it undoes changes.
 fn reverts(server: &Server, repo: &str) -> Vec<(u64, u64)> {
     let runtime = tokio::runtime::Runtime::new().unwrap();

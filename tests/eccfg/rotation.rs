@@ -4,12 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cluster_api::authority::CaRotation;
-use cluster_api::version::NEWEST;
 use cluster_daemon::identity::ReloadingIdentity;
 use cluster_daemon::program_trust::Record;
 use lab::{Agent, Server, eccluster, eventually, fails, ok, signal};
 use nix::sys::signal::Signal;
-use serde_json::Value;
 
 const ROTATION: &str = "/api/v1/ca/rotation";
 
@@ -17,17 +15,6 @@ fn eccfg(server: &Server, args: &[&str]) -> Command {
     let mut eccfg = server.eccfg(server.dir.path());
     eccfg.env_remove("ECCFG_WC").args(args);
     eccfg
-}
-
-/// A server whose cluster records what programs trust.
-pub fn start() -> Server {
-    let server = Server::start();
-    let client = server.client();
-    eventually("the newest cluster version", || {
-        let cluster: Value = server.runtime.block_on(client.get_json("/api/v1/cluster")).ok()?;
-        cluster.to_string().contains(&format!(r#""reached":{NEWEST}"#)).then_some(())
-    });
-    server
 }
 
 /// Enrols the client `web`, and starts its agent. Returns the node's directory, too.
@@ -58,7 +45,7 @@ fn stuck_program(home: &Path) -> Record {
 
 #[test]
 fn programs_that_hold_a_rotation_back_are_named() {
-    let server = start();
+    let server = Server::start();
     // On n1 only the server is left to report, and on web only the agent.
     let mut frozen = Agent::new(&server, "");
     let mut command = frozen.command();
@@ -90,7 +77,7 @@ fn programs_that_hold_a_rotation_back_are_named() {
 #[test]
 #[ignore = "release tier"]
 fn both_steps_fail_while_a_program_is_behind() {
-    let server = start();
+    let server = Server::start();
     let (_agent, web) = start_client(&server);
     let _shop = stuck_program(&web);
 

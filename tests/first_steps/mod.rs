@@ -35,6 +35,14 @@ fn preamble(machine: &str, password: &str) -> String {
 
 /// Runs the blocks of pages in their order. Returns what the last one printed.
 pub fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
+    run_blocks(machines, names, blocks_of(pages))
+}
+
+fn blocks_of(pages: &[String]) -> Vec<Block> {
+    pages.iter().flat_map(|name| blocks(&page(name))).collect()
+}
+
+fn run_blocks(machines: &Machines, names: &[&str], blocks: Vec<Block>) -> String {
     let preamble = |machine: &str| {
         let password = match machine {
             "laptop" => machines.run("n1", "cat /var/lib/eccluster/ecconfigd/admin-password 2>/dev/null || true"),
@@ -43,7 +51,7 @@ pub fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
         preamble(machine, password.trim())
     };
     let mut printed = String::new();
-    for block in pages.iter().flat_map(|name| blocks(&page(name))) {
+    for block in blocks {
         let join_token = printed.split_whitespace().rfind(|word| word.starts_with("ecjoin_"));
         let token = join_token.or(printed.lines().last()).unwrap_or("TOKEN");
         let invitation = printed.split_whitespace().rfind(|word| word.starts_with("ecinvite_"));

@@ -1,24 +1,18 @@
-//! Machines that live from a package: crashes, reboots, removal, and an upgrade from each release under load.
+//! Machines that live from a package: crashes, reboots, removal, and an upgrade from the previous release under load.
 //!
 //! `EC_PACKAGE` can name a package of `packaging/build`.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use lab::machines::{Machines, PACKAGES};
-use lab::released::{self, Release};
-use lab::{binary, eventually};
+use lab::{binary, eventually, released};
 
-/// The units of the released state, as its documentation has them.
-const FORMER_UNITS: [(&str, &str); 4] = [
-    ("ecconfigd", "ecconfigd run --data /var/lib/eccluster/ecconfigd"),
-    ("eccfg-agent", "eccfg agent"),
-    ("logd", "logd run --conf /etc/eccluster/conf"),
-    ("duravip", "duravip run --conf /etc/eccluster/conf"),
-];
+use super::manual::Block;
 
 /// Documents for all daemons: a log that a program writes, the machine's journal, counts and an address.
 const DOCUMENTS: &str = r#"
@@ -48,8 +42,7 @@ i=0
 while [ ! -e /root/stop ]; do
   i=$((i + 1))
   echo $i > /root/conf/default/number
-  # With env, because bash remembers where a program was, and the upgrade may move it.
-  until env eccfg --wc /root/conf commit --add-all -m "number $i"; do sleep 0.2; done
+  until eccfg --wc /root/conf commit --add-all -m "number $i"; do sleep 0.2; done
   echo "number $i" >> /root/committed
 done
 END
@@ -108,27 +101,25 @@ fn changed(path: &Path) -> Option<SystemTime> {
     std::fs::metadata(path).and_then(|found| found.modified()).ok()
 }
 
-/// The program of a release with units of its documentation, below `prefix` and in the directory `units`.
-fn former_package(release: Release, prefix: &str, units: &str, dir: &Path) -> PathBuf {
+/// Builds a package with the program, the units and the maintainer scripts of the previous release.
+fn previous_package(dir: &Path) -> PathBuf {
     let root = dir.join("root");
-    let bin = format!("{prefix}/bin");
-    for part in ["DEBIAN", &bin, units] {
-        std::fs::create_dir_all(root.join(part)).unwrap();
+    let mut install = Command::new(released::program());
+    lab::clean(&mut install, dir);
+    lab::ok(install.args(["install", "--prefix", "/usr", "--destdir"]).arg(&root));
+
+    std::fs::create_dir(root.join("DEBIAN")).unwrap();
+    for name in ["postinst", "prerm", "postrm"] {
+        let source = format!("{}:packaging/debian/{name}", released::COMMIT);
+        let script = lab::ok(Command::new("git").args(["show", &source]).current_dir(tiers::checkout()));
+        let path = root.join("DEBIAN").join(name);
+        std::fs::write(&path, script).unwrap();
+        std::fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
     }
-    std::fs::copy(release.program(), root.join(&bin).join("eccluster")).unwrap();
-    for link in ["ecconfigd", "eccfg", "duravip", "logd", "jlogctl", "cidr"] {
-        std::os::unix::fs::symlink("eccluster", root.join(&bin).join(link)).unwrap();
-    }
-    for (unit, command) in FORMER_UNITS {
-        let text = format!(
-            "[Unit]\nAfter=network-online.target\n[Service]\nExecStart=/{bin}/{command}\n\
-             Restart=always\nRuntimeDirectory=eccluster\nKillMode=mixed\n[Install]\nWantedBy=multi-user.target\n"
-        );
-        std::fs::write(root.join(format!("{units}/{unit}.service")), text).unwrap();
-    }
-    let control = "Package: eccluster\nVersion: 0.1.0\nArchitecture: all\nMaintainer: x\nDescription: x\n";
+    // Lower than this build's version, which equals the release's until the next release.
+    let control = "Package: eccluster\nVersion: 0.0.1\nArchitecture: all\nMaintainer: x\nDescription: x\n";
     std::fs::write(root.join("DEBIAN/control"), control).unwrap();
-    let package = dir.join("former.deb");
+    let package = dir.join("previous.deb");
     lab::ok(Command::new("dpkg-deb").args(["--root-owner-group", "-Znone", "--build"]).arg(&root).arg(&package));
     package
 }
@@ -214,8 +205,11 @@ fn unit_settings(unit: &str, settings: &str) -> String {
     )
 }
 
-/// Sets up three servers with the released program, as its documentation says.
-fn configure_former(machines: &Machines) {
+/// Sets up three servers with the package of the previous release.
+fn previous_cluster() -> Machines {
+    let dir = tempfile::tempdir().unwrap();
+    let machines = Machines::boot(&SERVERS, PACKAGES);
+    install(&machines, &SERVERS, &previous_package(dir.path()));
     let servers = "[\"https://n1.example:2027\", \"https://n2.example:2027\", \"https://n3.example:2027\"]";
     let start = format!(
         "echo 'servers = {servers}' > /etc/eccluster/boot.toml\nsystemctl enable --now ecconfigd eccfg-agent\n\
@@ -244,86 +238,50 @@ fn configure_former(machines: &Machines) {
         machines.wait(name, "test -e /etc/eccluster/conf/default/duravip.toml");
         machines.run(name, "systemctl enable --now logd duravip");
     }
+    machines
 }
 
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
+/// Where the manual's way back moves the data of a server.
+const UPGRADED: &str = "/var/lib/eccluster/upgraded";
 /// How long the address may be silent while its owner is upgraded: an election takes less than a second.
 const LONGEST_SILENCE: Duration = Duration::from_secs(5);
 
 #[test]
 #[ignore = "release tier"]
-fn upgrade_from_first_release_loses_nothing() {
-    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
-    let files = former_package(released::FIRST, "usr/local", "etc/systemd/system", dir.path());
-    for name in SERVERS {
-        // Only the files: this release had no package.
-        machines.copy(name, &files, "/root/files.deb");
-        machines.run(name, "dpkg-deb --extract files.deb /");
-    }
-    let page = super::manual::page("CHANGELOG.md");
-    let removals: Vec<&str> = page.lines().filter(|line| line.starts_with("    rm -f ")).collect();
-    upgrade_under_load(&machines, &removals.join("\n"));
-}
-
-#[test]
-#[ignore = "release tier"]
-fn upgrade_from_second_release_loses_nothing() {
-    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
-    install(&machines, &SERVERS, &former_package(released::SECOND, "usr", "usr/lib/systemd/system", dir.path()));
-    upgrade_under_load(&machines, "");
-}
-
-#[test]
-#[ignore = "release tier"]
-fn upgrade_from_third_release_loses_nothing() {
-    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
-    install(&machines, &SERVERS, &former_package(released::THIRD, "usr", "usr/lib/systemd/system", dir.path()));
-    upgrade_under_load(&machines, "");
-}
-
-#[test]
-#[ignore = "release tier"]
-fn upgrade_from_fourth_release_loses_nothing() {
-    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
-    install(&machines, &SERVERS, &former_package(released::FOURTH, "usr", "usr/lib/systemd/system", dir.path()));
-    upgrade_under_load(&machines, "");
-}
-
-#[test]
-#[ignore = "release tier"]
-fn upgrade_from_fifth_release_loses_nothing() {
-    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
-    install(&machines, &SERVERS, &former_package(released::FIFTH, "usr", "usr/lib/systemd/system", dir.path()));
-    upgrade_under_load(&machines, "");
-}
-
-#[test]
-#[ignore = "release tier"]
 fn upgrade_guide_leads_forth_and_back() {
-    play_upgrade(released::FIFTH, "upgrade");
+    let machines = previous_cluster();
+    super::place_package(&machines, &SERVERS);
+    let mut blocks = super::blocks_of(&super::manual::list("upgrade"));
+    let restore = blocks.pop().unwrap();
+    super::run_blocks(&machines, &SERVERS, blocks);
+
+    // The page restores on n3. The reader uses the server that has the backup.
+    let number = server_with_backup(&machines);
+    let name = format!("n{number}");
+    let address = format!("10.78.0.{number}");
+    let commands = restore.commands.replace("n3", &name).replace("10.78.0.3", &address);
+    super::run_blocks(&machines, &SERVERS, vec![Block { machine: name, commands }]);
+
+    let eccfg = format!(
+        "eccfg --server https://{address}:2027 --ca {UPGRADED}/ca.pem --password-file {UPGRADED}/admin-password"
+    );
+    machines.wait("n1", &format!("{eccfg} cluster version | grep 'at version {}'", released::CLUSTER_VERSION));
+    machines.run("n1", &format!("{eccfg} log --repo default | grep Daemons"));
 }
 
+/// Returns the number of the server that has saved the backup before the upgrade.
+fn server_with_backup(machines: &Machines) -> usize {
+    let has_backup = |name: &&str| machines.run(name, &format!("ls {UPGRADED}")).contains("before-upgrade");
+    SERVERS.iter().position(has_backup).expect("a server has saved a backup") + 1
+}
+
+/// Commits, log lines and the virtual address survive.
 #[test]
 #[ignore = "release tier"]
-fn upgrade_of_second_release_leads_forth_and_back() {
-    play_upgrade(released::SECOND, "upgrade_from_second_release");
-}
-
-/// Plays a story on three servers that run a release.
-fn play_upgrade(release: Release, story: &str) {
-    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
-    install(&machines, &SERVERS, &former_package(release, "usr", "usr/lib/systemd/system", dir.path()));
-    configure_former(&machines);
-    let reached = format!("eccfg cluster version | grep 'at version {}'", release.cluster_version);
-    machines.wait("n1", &reached);
-    super::place_package(&machines, &SERVERS);
-    super::run(&machines, &SERVERS, &super::manual::list(story));
-}
-
-/// Commits, log lines and the virtual address survive. Each machine runs the script `before` its upgrade.
-fn upgrade_under_load(machines: &Machines, before: &str) {
+fn upgrade_under_load_loses_nothing() {
     let package = package();
-    configure_former(machines);
+    let machines = &previous_cluster();
     eventually("the address answers", || answers(machines).then_some(()));
     machines.run("n1", LOAD);
 
@@ -340,7 +298,6 @@ fn upgrade_under_load(machines: &Machines, before: &str) {
             longest.max(last.elapsed())
         });
         for name in SERVERS {
-            machines.run(name, before);
             install(machines, &[name], &package);
             machines.run(name, "systemctl is-active ecconfigd eccfg-agent logd duravip");
             machines.run(name, "test $(systemctl is-enabled ecconfigd eccfg-agent logd duravip | grep -c enabled) = 4");

@@ -1,12 +1,12 @@
-//! The records of cluster version 5 about people, accounts and tokens: in snapshots, in backups, and before that version.
+//! The records about people, accounts and tokens, in snapshots and in backups.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster_daemon::client::{ApiClient, Call, Credentials};
-use lab::{Program, eccluster, eventually, fails, ok, reserve_port};
+use cluster_daemon::client::Call;
+use lab::{Program, eccluster, eventually, ok, reserve_port};
 use serde_json::json;
 
 use super::scripted::{Answer, Scripted};
@@ -158,64 +158,4 @@ fn records_reach_a_server_by_snapshot() {
     runtime.block_on(servers.wait_ready(2));
     records.check(&servers.url(2));
     records.check_person(&servers.url(2), &provider);
-}
-
-#[test]
-#[ignore = "release tier"]
-fn records_wait_for_cluster_version_5() {
-    let laptop = Laptop::new();
-    let home = laptop.home.path();
-    let address = reserve_port(Ipv4Addr::LOCALHOST);
-    let url = format!("https://{address}");
-    let ca = home.join("data/ca.pem");
-    ok(ecconfigd(home, &format!("init --node n1 --listen {address}")).env("ECCLUSTER_AS_VERSION", "4"));
-    let server = Program::start(ecconfigd(home, "run").env("ECCLUSTER_AS_VERSION", "4"));
-    wait_ready(address, &ca);
-    let provider = Scripted::start();
-    provider.settings().apply(&home.join("data"), server.pid(), &url, "");
-
-    let mut refusals = vec![
-        Visitor::new(&url, &ca).get("/login/provider").text,
-        fails(laptop.eccfg(&format!("login --server {url} --ca")).arg(&ca)),
-    ];
-    let password = fs::read_to_string(home.join("data/admin-password")).unwrap().trim().to_owned();
-    let login = Credentials::Basic { username: "admin".into(), password: password.into() };
-    let client = ApiClient::new(vec![url.parse().unwrap()], &fs::read_to_string(&ca).unwrap(), login).unwrap();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    for call in [
-        Call::put("/api/v1/mappings/claim/ops").json(&json!({ "admin": true })).unwrap(),
-        Call::put("/api/v1/password-accounts").json(&json!({ "only": ["admin"] })).unwrap(),
-        Call::put("/api/v1/users/admin/files-only"),
-    ] {
-        refusals.push(runtime.block_on(client.send(call)).map(drop).unwrap_err().to_string());
-    }
-    for refusal in refusals {
-        assert!(refusal.contains("cluster version 5"), "{refusal}");
-    }
-}
-
-#[test]
-#[ignore = "release tier"]
-fn invitations_wait_for_cluster_version_6() {
-    let laptop = Laptop::new();
-    let home = laptop.home.path();
-    let address = reserve_port(Ipv4Addr::LOCALHOST);
-    let ca = home.join("data/ca.pem");
-    ok(ecconfigd(home, &format!("init --node n1 --listen {address}")).env("ECCLUSTER_AS_VERSION", "5"));
-    let _server = Program::start(ecconfigd(home, "run").env("ECCLUSTER_AS_VERSION", "5"));
-    wait_ready(address, &ca);
-
-    let password = fs::read_to_string(home.join("data/admin-password")).unwrap().trim().to_owned();
-    let login = Credentials::Basic { username: "admin".into(), password: password.into() };
-    let servers = vec![address.to_string().parse().unwrap()];
-    let client = ApiClient::new(servers, &fs::read_to_string(&ca).unwrap(), login).unwrap();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    for call in [
-        Call::post("/api/v1/users/admin/invitation"),
-        Call::post("/api/v1/invitations/accept").json(&json!({ "secret": "", "password": "" })).unwrap(),
-        Call::post("/api/v1/join-name").json(&json!({ "token": "" })).unwrap(),
-    ] {
-        let refusal = runtime.block_on(client.send(call)).map(drop).unwrap_err().to_string();
-        assert!(refusal.contains("cluster version 6"), "{refusal}");
-    }
 }

@@ -121,20 +121,6 @@ new_node_gets_the_services_that_work() {
   eventually 'test ! -e a/etc/orders/a/hold'
 }
 
-existing_repository_keeps_its_services_together() {
-  export ECCLUSTER_AS_VERSION=3
-  web_and_mail
-  fails put .rollout.toml 'partial = true' | has 'cluster version 4'
-  stop a; stop n1
-  unset ECCLUSTER_AS_VERSION
-  agent a; server
-  fails put default/web/conf BAD --wait
-  fails put default/mail/conf two --wait | has 'partial = true'
-  has one < a/mail/conf
-  put .rollout.toml 'partial = true'
-  eventually 'has two < a/mail/conf'
-}
-
 revert_changes_only_its_own_service() {
   web_and_mail "$(service app a)"
   put default/web/conf two --wait
@@ -1208,71 +1194,73 @@ unhealthy_canaries_count_against_max_failed() {
   reloaded c mail
 }
 
-# The following stories begin with all programs at a release. Its program is $RELEASED, and its cluster version is
-# $RELEASED_VERSION.
+# upgraded_agent_ends_a_begun_update POINT TEXT: the old agent dies at that point of the update to that text.
 upgraded_agent_ends_a_begun_update() {
-  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
+  use_previous_release
   web_and_mail
-  for point in begun install-begun exchanged installing installed recorded; do
-    for text in $point BAD; do
-      stop a
-      put default/mail/conf $text
-      ECCFG_FAULT=agent.$point agent a
-      # A failed update is never recorded.
-      if [ $point/$text = recorded/BAD ]; then is a failed; stop a; else wait $! || :; fi
-      E=$new agent a
-      if [ $text = BAD ]; then
-        fails eccfg wait | has 'verify of mail failed'
-        # That report may be the released agent's, from before its rollback.
-        eventually "has $point < a/mail/conf"
-      else
-        eccfg wait
-      fi
-      cat a/{web,mail}/conf | xargs | has "one $point"
-    done
-  done
-}
-
-upgraded_agent_ends_a_begun_rollback() {
-  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
-  web_and_mail
-  for point in failed back-exchanged back-activated; do
-    stop a
-    put default/mail/conf "BAD $point"
-    ECCFG_FAULT=agent.$point agent a
-    wait $! || :
-    E=$new agent a
+  stop a
+  put default/mail/conf "$2"
+  ECCFG_FAULT=agent.$1 agent a
+  # A failed update is never recorded.
+  if [ "$1/$2" = recorded/BAD ]; then is a failed; stop a; else wait $! || :; fi
+  upgrade_server
+  agent a
+  if [ "$2" = BAD ]; then
     fails eccfg wait | has 'verify of mail failed'
-    eventually "cat a/{,conf/default/}mail/conf | xargs | has 'one one'"
-  done
+    # That report may be the old agent's, from before its rollback.
+    eventually "cat a/{web,mail}/conf | xargs | has 'one one'"
+  else
+    eccfg wait
+    cat a/{web,mail}/conf | xargs | has "one $2"
+  fi
 }
 
-upgraded_agent_follows_confirm_and_abort() {
-  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
+# upgraded_agent_ends_a_begun_rollback POINT: the old agent dies at that point.
+upgraded_agent_ends_a_begun_rollback() {
+  use_previous_release
+  web_and_mail
+  stop a
+  put default/mail/conf BAD
+  ECCFG_FAULT=agent.$1 agent a
+  wait $! || :
+  upgrade_server
+  agent a
+  fails eccfg wait | has 'verify of mail failed'
+  eventually "cat a/{,conf/default/}mail/conf | xargs | has 'one one'"
+}
+
+upgraded_agent_follows_a_confirmation() {
+  use_previous_release
   web_and_mail
   put default/web/conf kept --confirm 1h --wait
   has unconfirmed < a/data/way-back.json
   stop a
-  E=$new agent a
+  upgrade_server
+  agent a
   eccfg confirm
   eventually '! grep unconfirmed a/data/way-back.json'
   has kept < a/web/conf
   reloaded a web
+}
 
-  # Only a revert brings back the file that the machine had.
+# Only a revert brings back the file that the machine had.
+upgraded_agent_follows_an_abort() {
+  use_previous_release
+  web_and_mail
   stop a
   echo 'of the machine' > a/web/own
   agent a
   put default/web/own risky --confirm 1h --wait
   has risky < a/web/own
   stop a
-  E=$new agent a
+  upgrade_server
+  agent a
   eccfg rollout abort
   eventually "has 'of the machine' < a/web/own"
 }
 
 upgraded_agent_takes_an_interrupted_commit_back() {
-  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
+  use_previous_release
   web_and_mail
   stop a
   put default/web/conf risky --confirm 30s
@@ -1280,19 +1268,32 @@ upgraded_agent_takes_an_interrupted_commit_back() {
   wait $! || :
   stop n1
   has risky < a/web/conf
-  E=$new agent a
+  E=$NEW agent a
   eventually 'has one < a/web/conf'
   # The first reload ends the update, and the second one takes it back.
   eventually "xargs < a/steps | has 'web web'"
 }
 
 upgraded_agent_takes_an_unconfirmed_commit_back() {
-  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
+  use_previous_release
   web_and_mail
   put default/web/conf risky --confirm 30s --wait
   stop n1; stop a
   : > a/steps
-  E=$new agent a
+  E=$NEW agent a
   eventually 'has one < a/web/conf'
   eventually 'has web < a/steps'
+}
+
+upgraded_repository_keeps_its_services_together() {
+  use_previous_release 3
+  web_and_mail
+  stop a
+  upgrade_server
+  agent a
+  fails put default/web/conf BAD --wait
+  fails put default/mail/conf two --wait | has 'partial = true'
+  has one < a/mail/conf
+  put .rollout.toml 'partial = true'
+  eventually 'has two < a/mail/conf'
 }

@@ -13,10 +13,9 @@ fn play_on(machines: &Machines, story: &str) {
     machines.copy("n1", &tiers::checkout().join("tests/managed/in_use.sh"), "/run/in_use.sh");
     machines.copy("n1", &tiers::checkout().join("tests/managed/chores.sh"), "/run/chores.sh");
     machines.copy("n1", &tiers::checkout().join("tests/managed/restarts.sh"), "/run/restarts.sh");
-    let newest = cluster_api::version::NEWEST;
     machines.run(
         "n1",
-        &format!("NEWEST={newest}; . /run/helpers.sh; . /run/booted.sh; . /run/in_use.sh; . /run/chores.sh; . /run/restarts.sh; {story} < /dev/null"),
+        &format!(". /run/helpers.sh; . /run/booted.sh; . /run/in_use.sh; . /run/chores.sh; . /run/restarts.sh; {story} < /dev/null"),
     );
 }
 

@@ -15,7 +15,7 @@ state() { echo "<$(systemctl is-active "$1" || :) $(systemctl is-enabled "$1" 2>
 start() {
   /opt/eccluster install > /dev/null
   ecconfigd init --managed --data /var/lib/eccluster/ecconfigd --node n1 --listen 127.0.0.1:2027
-  eventually 'eccfg cluster version --json | tr -d " " | grep "reached.:$NEWEST"'
+  eventually 'eccfg node list'
   eccfg bootstrap --clustername default --wc ~/conf
 }
 

@@ -128,8 +128,3 @@ command_runs_as_its_user() {
   fails eccfg run web unknown --node a | has 'there is no user no-such-user'
   test ! -e ran
 }
-
-commands_wait_for_their_version() {
-  ECCLUSTER_AS_VERSION=5 server
-  fails put default/services.toml "[service.web.commands.say]\nrun = ['true']" | has '"commands" needs cluster version 6'
-}

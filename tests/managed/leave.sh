@@ -28,14 +28,6 @@ node_removes_itself_and_no_other() {
   enroll a
 }
 
-own_removal_waits_for_its_version() {
-  export ECCLUSTER_AS_VERSION=4
-  server
-  enroll a
-  as_node a DELETE a | grep -x '4..'
-  as_node a GET a | has 200
-}
-
 replaced_or_cut_off_machine_leaves_alone() {
   server
   enroll a

@@ -122,24 +122,6 @@ sources_and_maintenance_need_control() {
   fails as_dev eccfg node maintain a | has 'dev may not'
 }
 
-prerequisites_wait_for_their_version() {
-  export ECCLUSTER_AS_VERSION=3
-  server
-  for key in "on_removal = 'retire'" "users = [{ name = 'app' }]" "packages = ['app=1']" "use = 'logins'"; do
-    fails put default/services.toml "[service.app]\n$key" | has 'cluster version 4'
-  done
-  fails put default/services.toml "[maintenance]\nrun = ['true']" | has 'cluster version 4'
-}
-
-removals_and_groups_wait_for_their_version() {
-  export ECCLUSTER_AS_VERSION=5
-  server
-  fails put default/services.toml "[service.app]\nremoves = ['atop']" | has '"removes" needs cluster version 6'
-  fails put default/logins/people.toml "[bob]\ngroups = ['adm']" | has 'people.toml:2: "groups" needs cluster version 6'
-  fails put default/logins/people.toml 'bob.absent = true' | has '"absent" needs cluster version 6'
-  put default/logins/other.toml "[bob]\ngroups = ['adm']\ncolour = 'red'"
-}
-
 # Nodes a and b, whose maintenance logs its runs, waits for the file `go`, and fails while the file `broken` exists.
 two_to_maintain() {
   web_and_mail

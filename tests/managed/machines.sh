@@ -87,24 +87,6 @@ node_enrolled_elsewhere_keeps_its_working_copy() {
   is a healthy
 }
 
-# The agent is $RELEASED at first.
-moved_released_agent_gets_a_harmless_remedy() {
-  server
-  enroll a
-  E=$RELEASED agent a
-  is a healthy
-  east
-  eccfg node move a east
-  eventually "fails eccfg doctor | has 'agent has not followed the node from default to east'"
-  fails eccfg doctor > said
-  fails grep new-epoch said
-  stop a
-  agent a
-  eventually 'has east < a/conf/default/web/conf'
-  is a healthy
-  eventually '! { eccfg doctor || :; } | grep node-moved'
-}
-
 several_nodes_are_removed_or_none() {
   server
   for name in a b c; do enroll $name; done

@@ -8,8 +8,6 @@ mod booted;
 
 use std::process::Command;
 
-use lab::released::{self, Release};
-
 fn play(story: &str) {
     let dir = tempfile::tempdir().unwrap();
     let address = lab::reserve_port([127, 0, 0, 1]);
@@ -19,7 +17,6 @@ fn play(story: &str) {
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
-    bash.env("NEWEST", cluster_api::version::NEWEST.to_string());
     lab::ok(bash.env("E", lab::binary()).env("LISTEN", address.to_string()));
 }
 
@@ -44,8 +41,6 @@ stories! {
     output_of_commands_is_masked_and_bounded,
     #[ignore = "system tier"]
     command_runs_as_its_user,
-    #[cfg(debug_assertions)] // a release cannot act as an older one
-    commands_wait_for_their_version,
     half_a_result_waits_for_its_removal,
     #[ignore = "release tier"]
     half_a_result_of_a_crash_is_accepted,
@@ -94,7 +89,6 @@ stories! {
     header_in_a_variable_needs_its_edition,
     secret_names_nodes_without_approval,
     node_removes_itself_and_no_other,
-    own_removal_waits_for_its_version,
     replaced_or_cut_off_machine_leaves_alone,
     only_managed_nodes_follow_the_layers,
     gate_names_mistakes_of_declarations,
@@ -138,8 +132,6 @@ stories! {
     #[ignore = "release tier"]
     only_facts_that_change_a_plan_are_outdated,
     replaced_node_holds_until_it_has_its_services,
-    #[cfg(debug_assertions)] // a release cannot act as an older one
-    declarations_from_older_versions_wait,
     #[cfg(debug_assertions)] // a release has no fault points
     killed_agent_finishes_with_the_new_declaration,
     #[ignore = "release tier"]
@@ -167,8 +159,6 @@ stories! {
     revert_of_a_correction_keeps_a_last_file,
     #[ignore = "release tier"]
     first_files_are_reverted_in_any_order,
-    #[cfg(debug_assertions)] // a release cannot act as an older one
-    existing_repository_keeps_its_services_together,
     revert_changes_only_its_own_service,
     #[cfg(debug_assertions)] // a release has no fault points
     #[ignore = "release tier"]
@@ -393,10 +383,6 @@ stories! {
     #[ignore = "release tier"]
     commit_that_breaks_health_fails,
     sources_and_maintenance_need_control,
-    #[cfg(debug_assertions)] // a release cannot act as an older one
-    prerequisites_wait_for_their_version,
-    #[cfg(debug_assertions)] // a release cannot act as an older one
-    removals_and_groups_wait_for_their_version,
     maintenance_stops_at_a_failure_and_resumes,
     #[ignore = "system tier"]
     maintenance_runs_once_although_its_drivers_die,
@@ -434,56 +420,59 @@ stories! {
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_ends_a_begun_update() {
-    play_from_each_release("upgraded_agent_ends_a_begun_update");
+    for point in ["begun", "install-begun", "exchanged", "installing", "installed", "recorded"] {
+        for text in ["two", "BAD"] {
+            play_upgrade(&format!("upgraded_agent_ends_a_begun_update {point} {text}"));
+        }
+    }
 }
 
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_ends_a_begun_rollback() {
-    play_from_each_release("upgraded_agent_ends_a_begun_rollback");
+    for point in ["failed", "back-exchanged", "back-activated"] {
+        play_upgrade(&format!("upgraded_agent_ends_a_begun_rollback {point}"));
+    }
 }
 
 #[test]
 #[ignore = "release tier"]
-fn upgraded_agent_follows_confirm_and_abort() {
-    play_from_each_release("upgraded_agent_follows_confirm_and_abort");
+fn upgraded_agent_follows_a_confirmation() {
+    play_upgrade("upgraded_agent_follows_a_confirmation");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgraded_agent_follows_an_abort() {
+    play_upgrade("upgraded_agent_follows_an_abort");
 }
 
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_takes_an_interrupted_commit_back() {
-    play_from_each_release("upgraded_agent_takes_an_interrupted_commit_back");
+    play_upgrade("upgraded_agent_takes_an_interrupted_commit_back");
 }
 
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_takes_an_unconfirmed_commit_back() {
-    play_from_each_release("upgraded_agent_takes_an_unconfirmed_commit_back");
+    play_upgrade("upgraded_agent_takes_an_unconfirmed_commit_back");
 }
 
 #[test]
 #[ignore = "release tier"]
-fn moved_released_agent_gets_a_harmless_remedy() {
-    // Later agents follow a move.
-    play_from_release(released::THIRD, "moved_released_agent_gets_a_harmless_remedy");
+fn upgraded_repository_keeps_its_services_together() {
+    play_upgrade("upgraded_repository_keeps_its_services_together");
 }
 
 #[test]
 #[ignore = "release tier"]
-fn released_agents_take_a_stopped_rollout_back_whole() {
-    play_from_release(released::FOURTH, "released_agents_take_a_stopped_rollout_back_whole");
+fn upgraded_declarations_wait_for_control() {
+    play_upgrade("upgraded_declarations_wait_for_control");
 }
 
-/// Earlier releases have no managed nodes.
-fn play_from_each_release(story: &str) {
-    for release in [released::THIRD, released::FOURTH, released::FIFTH] {
-        play_from_release(release, story);
-    }
-}
-
-fn play_from_release(release: Release, story: &str) {
-    let program = release.program();
-    play(&format!("RELEASED='{}' RELEASED_VERSION={}; {story}", program.display(), release.cluster_version));
+fn play_upgrade(story: &str) {
+    play(&format!("RELEASED='{}'; {story}", lab::released::program().display()));
 }
 
 #[test]

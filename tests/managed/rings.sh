@@ -351,19 +351,3 @@ failed_first_installation_reverts_nothing() {
   has two < a/web/conf
   eccfg log --repo default | fails grep Revert
 }
-
-# The server is new. The agents are those of $RELEASED, which know no services that stay.
-released_agents_take_a_stopped_rollout_back_whole() {
-  eval "new_$(declare -f agent)"
-  agent() { E=$RELEASED new_agent "$1"; }
-  shared_rollout
-  eccfg rollout pause
-  eccfg rollout abort "$web"
-  eventually "cat a/{web,mail}/conf | xargs | has 'one one'"
-  is a healthy
-  eccfg rollout resume
-  eventually 'has rotated < a/mail/conf'
-  eccfg rollout promote
-  eccfg wait "$mail" --all-rings
-  cat {a,b}/{web,mail}/conf | xargs | has 'one rotated one rotated'
-}

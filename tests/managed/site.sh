@@ -1,5 +1,4 @@
-# A server n1 at $LISTEN, and nodes that have their files in a directory of their name. $E is the binary,
-# and $NEWEST is its cluster version.
+# A server n1 at $LISTEN, and nodes that have their files in a directory of their name. $E is the binary.
 D=$PWD
 export HOME=$D ECCLUSTER_CONFIG=$D/n1/etc ECCLUSTER_RUN=$D/n1/run
 export ECCFG_SERVER=https://$LISTEN ECCFG_CA=$D/n1/data/ca.pem
@@ -20,8 +19,18 @@ server() {
   [ -d n1/data ] || "$E" ecconfigd init --data n1/data --node n1 --listen "$LISTEN"
   "$E" ecconfigd run --data n1/data >> n1/log 2>&1 &
   echo $! > n1/pid
-  eventually "eccfg cluster version --json | tr -d ' ' | has '\"reached\":${ECCLUSTER_AS_VERSION:-$NEWEST}'"
+  eventually 'eccfg node list'
 }
+
+# use_previous_release [VERSION]: the following commands run $RELEASED. With a version, that release stores its data as
+# the release with that cluster version did.
+use_previous_release() {
+  NEW=$E E=$RELEASED
+  if [ $# = 1 ]; then export ECCLUSTER_AS_VERSION=$1; fi
+}
+
+# Restarts the server with this build, which the following commands run too.
+upgrade_server() { stop n1; E=$NEW; server; }
 
 # enroll NODE [OPTION…]
 enroll() {

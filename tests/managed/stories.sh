@@ -308,14 +308,16 @@ replaced_node_holds_until_it_has_its_services() {
   has two < a/app/conf
 }
 
-declarations_from_older_versions_wait() {
-  ECCLUSTER_AS_VERSION=2 server; add_dev
+# At cluster version 2, `services.toml` was an ordinary file that any committer could write.
+upgraded_declarations_wait_for_control() {
+  use_previous_release 2
+  server; add_dev
   put default/app/conf one
   as_dev put a/services.toml "[service.app]\n$(keys app a app)"
   as_dev put a/.accepted "$(sha256sum < text | cut -c -64)  a/services.toml"
   as_dev put b/services.toml "[service.app]\n$(keys app b app)"
   as_dev put other/services.toml 'of_another_program = 1'
-  stop n1; server
+  upgrade_server
   put other/services.toml 'of_another_program = 2'
   for name in a b; do
     enroll $name --managed; agent $name

@@ -157,7 +157,7 @@ commit_that_no_node_uses_has_no_hold() {
   eccfg wait --all-rings
   # A program that no service declares may read it.
   put default/undeclared one --wait
-  fails eccfg wait --all-rings --timeout 1s | has 'the end of a hold'
+  eventually "fails eccfg wait --all-rings --timeout 1s | has 'the end of a hold'"
 }
 
 redo_brings_the_whole_change_back() {

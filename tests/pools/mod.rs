@@ -12,7 +12,7 @@ fn play(mut bash: Command, story: &str) {
     let script = format!("for file in {SCRIPTS}; do . \"$0/$file.sh\"; done\n{story}");
     lab::clean(&mut bash, dir.path());
     bash.args(["-ec", &script, concat!(env!("CARGO_MANIFEST_DIR"), "/tests")]).current_dir(dir.path());
-    bash.env("E", lab::binary()).env("NEWEST", cluster_api::version::NEWEST.to_string());
+    bash.env("E", lab::binary());
     bash.env("DAEMON", lab::reserve_port([127, 0, 0, 1]).to_string());
     lab::ok(bash.env("LISTEN", lab::reserve_port([127, 0, 0, 1]).to_string()));
 }
@@ -32,8 +32,6 @@ stories! {
     token_admits_only_within_its_terms,
     pool_outlives_the_account_that_made_it,
     commit_passes_the_entries_of_a_pool,
-    #[cfg(debug_assertions)] // a release cannot act as an older one
-    pools_wait_for_their_version,
     #[ignore = "release tier"]
     secrets_need_the_administrators_word,
     #[ignore = "release tier"]

@@ -129,12 +129,6 @@ pool_outlives_the_account_that_made_it() {
   enrol x
 }
 
-pools_wait_for_their_version() {
-  export ECCLUSTER_AS_VERSION=4
-  server
-  fails pool | has 'version 5'
-}
-
 commit_passes_the_entries_of_a_pool() {
   server
   pool

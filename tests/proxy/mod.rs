@@ -13,6 +13,6 @@ fn node_and_user_work_through_tinyproxy() {
     let mut bash = Command::new("unshare");
     lab::clean(&mut bash, dir.path());
     bash.args(["--net", "--mount", "bash", "-ec", script, concat!(env!("CARGO_MANIFEST_DIR"), "/tests")]);
-    bash.current_dir(dir.path()).env("NEWEST", cluster_api::version::NEWEST.to_string());
+    bash.current_dir(dir.path());
     lab::ok(bash.env("E", lab::binary()).env("LISTEN", "127.0.0.1:2027"));
 }

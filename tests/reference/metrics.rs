@@ -19,7 +19,7 @@ fn metrics_are_current() {
     let (server, agent) = of_server_and_agent();
     let (logd, cidr) = of_logd_and_cidr();
     let duravip = scrape(&["duravip/src/daemon/status/metrics.rs"], "duravip_", || {
-        Some(duravip::daemon::metrics::Metrics::new("n1").render())
+        Some(duravip::daemon::status::metrics::Metrics::new("n1").render())
     });
     let sections = [
         section("The server", &server, &["ecconfigd_"]),

@@ -11,7 +11,7 @@ FIRST=https://127.0.0.1:2001
 become() {
   mkdir -p "$W/$1"/{etc,run}
   exec env -i PATH="$PATH" HOME="$W/$1" ECCLUSTER_CONFIG="$W/$1/etc" ECCLUSTER_RUN="$W/$1/run" \
-    ECCLUSTER_PANIC_LOG="${ECCLUSTER_PANIC_LOG:-}" ECCLUSTER_AS_VERSION="${ECCLUSTER_AS_VERSION:-}" "$E" "${@:2}"
+    ECCLUSTER_PANIC_LOG="${ECCLUSTER_PANIC_LOG:-}" "$E" "${@:2}"
 }
 on() { (become "$@"); }
 start() { become "$@" >>"$W/$1/log" 2>&1 & PIDS[$1]=$!; }

@@ -2,17 +2,12 @@
 
 use std::process::Command;
 
-fn play(story: &str) {
-    play_at(story, None);
-}
-
 /// Runs a story in namespaces of its own, so that its ports are free and its processes end with it.
-fn play_at(story: &str, cluster_version: Option<u32>) {
+fn play(story: &str) {
     let (dir, here) = (tempfile::tempdir().unwrap(), tiers::checkout().join("tests/secrets"));
     let mut command = Command::new("unshare");
     lab::clean(&mut command, dir.path());
     command.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash"]).arg(here.join("fleet.sh")).arg(story);
-    command.envs(cluster_version.map(|version| ("ECCLUSTER_AS_VERSION", version.to_string())));
     let output = lab::ok(command.env("E", lab::binary()).current_dir(&dir));
     assert!(output.ends_with("the story has ended\n"), "{output}");
 }
@@ -57,13 +52,6 @@ fn values_leave_with_their_grant() {
 #[ignore = "release tier"]
 fn bytes_and_variables_follow_all_rules() {
     play("forms");
-}
-
-#[test]
-#[ignore = "release tier"]
-#[cfg(debug_assertions)] // a release cannot act as an older one
-fn older_cluster_rescues_and_refuses_new_forms() {
-    play_at("older", Some(3));
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn play(script: &str) {
     let mut bash = Command::new("bash");
     lab::clean(&mut bash, dir.path());
     bash.args(["-ec", &script, concat!(env!("CARGO_MANIFEST_DIR"), "/tests")]).current_dir(dir.path());
-    bash.env("E", lab::binary()).env("NEWEST", cluster_api::version::NEWEST.to_string());
+    bash.env("E", lab::binary());
     bash.env("FOLLOWER", lab::reserve_port([127, 0, 0, 1]).to_string());
     lab::ok(bash.env("LISTEN", lab::reserve_port([127, 0, 0, 1]).to_string()));
 }
@@ -97,12 +97,10 @@ stories! {
     unread_layer_counts_only_after_service,
     used_token_shows_its_day_and_end,
     join_token_follows_its_node,
-    #[ignore = "release tier"]
-    team_features_wait_for_their_version,
 }
 
 #[test]
 #[ignore = "release tier"]
 fn auditor_sees_no_old_login_names() {
-    play(&format!("RELEASED='{}'; auditor_sees_no_old_login_names", lab::released::SECOND.program().display()));
+    play(&format!("RELEASED='{}'; auditor_sees_no_old_login_names", lab::released::program().display()));
 }

@@ -605,18 +605,18 @@ auditor_reads_the_ids_of_deployments() {
   fails as_dev eccfg audit list | has 'may not'
 }
 
+# The first releases recorded any name of a failed login. An account that is removed afterwards leaves the same entry.
 auditor_sees_no_old_login_names() {
-  local new=$E newest=$NEWEST
-  E=$RELEASED NEWEST=2
+  use_previous_release 2
   server
+  eccfg user add hunter2 --role reader --password-stdin <<< 'a long password'
   fails eccfg --username hunter2 --password wrong user list
-  eventually 'eccfg audit list | has hunter2'
-  stop n1
-  E=$new NEWEST=$newest
-  server
+  eventually 'eccfg audit list --action login | has hunter2'
+  eccfg user remove hunter2
+  upgrade_server
   eccfg user add dev --role reader --audit --password-stdin <<< 'a long password'
-  eccfg audit list | has hunter2
-  as_dev eccfg audit list --json > entries
+  eccfg audit list --action login | has hunter2
+  as_dev eccfg audit list --action login --json > entries
   has '(no account)' < entries
   fails grep hunter2 entries
   fails as_dev eccfg audit export | has 'only administrators may read'

@@ -347,18 +347,3 @@ join_token_follows_its_node() {
   eccfg source set global --account admin
   eccfg node remove a 2>&1 | has 'has an entry for a, delete it there'
 }
-
-team_features_wait_for_their_version() {
-  export ECCLUSTER_AS_VERSION=4
-  server
-  put default/a one
-  project
-  deploy
-  save Second
-  deploy
-  git -C project reset --quiet --hard HEAD~1
-  test "$(status_of deploy --force)" = 3
-  fails deploy --allow-absent | has 'needs cluster version 5'
-  fails eccfg user add dev --role reader --files-only --password-stdin <<< 'a long password' | has 'needs cluster version 5'
-  fails put .gate.toml 'private_keys = "refuse"' | has 'needs cluster version 5'
-}

@@ -10,7 +10,6 @@ fn play(story: &str) {
         format!("for file in first_steps/helpers managed/site steps/stories; do . \"$0/$file.sh\"; done; {story}");
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
-    bash.env("NEWEST", cluster_api::version::NEWEST.to_string());
     lab::ok(bash.env("E", lab::binary()).env("LISTEN", address.to_string()));
 }
 
@@ -72,7 +71,5 @@ fn readers_on_a_node_get_every_update() {
 #[test]
 #[ignore = "release tier"]
 fn released_daemon_gets_every_update() {
-    for release in [lab::released::THIRD, lab::released::FOURTH, lab::released::FIFTH] {
-        play(&format!("readers_on_a_node_get_every_update '{}'", release.program().display()));
-    }
+    play(&format!("readers_on_a_node_get_every_update '{}'", lab::released::program().display()));
 }

@@ -13,7 +13,6 @@ fn play(story: &str) {
         format!("for file in first_steps/helpers years/{{site,stories,servers}}; do . \"$0/$file.sh\"; done; {story}");
     let mut bash = Command::new("unshare");
     bash.args(["--net", "--mount", "bash", "-ec", &script, tests]).current_dir(dir.path());
-    bash.env("NEWEST", cluster_api::version::NEWEST.to_string());
     lab::ok(bash.env("E", lab::binary()).env("FAKETIME_LIBRARY", lab::faketime()));
 }
 

@@ -1,6 +1,6 @@
 # Machines with a network namespace and a clock each, in a namespace of the test's own. The servers n1 to n9 have the
 # addresses 192.0.2.11 and up, the nodes a1 to a9 have 192.0.2.21 and up, and `desk` is the operator's machine.
-# $E is the binary, and $NEWEST is its cluster version.
+# $E is the binary.
 D=$PWD
 VIP=192.0.2.100
 set -E
@@ -87,7 +87,7 @@ first_server() {
   cp n1/server/ca.pem desk/ca.pem
   cp n1/server/admin-password desk/password
   start server n1
-  eventually "eccfg cluster version --json | tr -d ' ' | has '\"reached\":$NEWEST'"
+  eventually 'eccfg node list'
 }
 
 # join MACHINE [OPTION…]

@@ -12,7 +12,7 @@ world() {
   local binary dir
   binary=$(realpath "$1") dir=$(realpath "$2")
   mkdir -p "$dir/etc" "$dir/run" "$dir/home" "$dir/logs"
-  env -i PATH="$PATH:/usr/sbin:/sbin" BINARY="$binary" LAST="${LAST:-}" DIR="$dir" CLOCK="${CLOCK:-$((RELEASED + 3600))}" \
+  env -i PATH="$PATH:/usr/sbin:/sbin" BINARY="$binary" DIR="$dir" CLOCK="${CLOCK:-$((RELEASED + 3600))}" \
     CHECKOUT="$here/../../.." \
     ${ECCLUSTER_PANIC_LOG:+ECCLUSTER_PANIC_LOG="$ECCLUSTER_PANIC_LOG"} \
     unshare --mount --propagation private --net --uts --pid --fork --kill-child --mount-proc \
@@ -24,7 +24,6 @@ _enter() {
   # the service manager, which the agent of a managed node would use.
   mount -t tmpfs none /run
   _expose BINARY
-  if [ -n "$LAST" ]; then _expose LAST; fi
   # The test fails if a program appends a panic to this file.
   if [ -n "${ECCLUSTER_PANIC_LOG:-}" ]; then _expose ECCLUSTER_PANIC_LOG; fi
   echo world >/proc/sys/kernel/hostname

@@ -16,7 +16,8 @@ use cluster_api::{
 use cluster_daemon::client::{ApiClient, Call, ServerUrl};
 use cluster_daemon::control::Router;
 use cluster_daemon::delegation::{ApiUplink, Delegate};
-use cluster_daemon::identity::{Identity, ReloadingIdentity, enroll};
+use cluster_daemon::enroll::enroll;
+use cluster_daemon::identity::{Identity, ReloadingIdentity};
 use futures::StreamExt as _;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;

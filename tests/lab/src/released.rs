@@ -1,34 +1,26 @@
-//! The released states, whose programs and data every later state has to work with.
+//! The previous release, 0.6.0, from which tests upgrade, and the recorded data of all releases.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 use crate::ok;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Release {
-    pub commit: &'static str,
-    /// The newest cluster version that it knows.
-    pub cluster_version: u32,
+/// The commit of the previous release.
+pub const COMMIT: &str = "a406114b";
+/// The cluster version of the previous release.
+pub const CLUSTER_VERSION: u32 = 6;
+
+/// Returns the `eccluster` of the previous release. The first build takes minutes, so this is for the release tier.
+pub fn program() -> &'static Path {
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+        let build = tiers::checkout().join("tests/compat/released/build");
+        ok(Command::new(build).arg(COMMIT)).trim_end().into()
+    });
+    &PROGRAM
 }
 
-pub const FIRST: Release = Release { commit: "775c8bc", cluster_version: 1 };
-pub const SECOND: Release = Release { commit: "f418dec9", cluster_version: 2 };
-pub const THIRD: Release = Release { commit: "69845c69", cluster_version: 3 };
-pub const FOURTH: Release = Release { commit: "a4b17069", cluster_version: 4 };
-pub const FIFTH: Release = Release { commit: "6fb209cc", cluster_version: 5 };
-pub const SIXTH: Release = Release { commit: "a406114b", cluster_version: 6 };
-pub const ALL: [Release; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
-
-impl Release {
-    /// The directory with the data that it wrote, and with its answers and options.
-    pub fn recorded(self) -> PathBuf {
-        tiers::checkout().join("tests/compat/released").join(self.commit)
-    }
-
-    /// Its `eccluster`, built from its commit. The first call takes minutes, so this is for the release tier.
-    pub fn program(self) -> PathBuf {
-        let build = tiers::checkout().join("tests/compat/released/build");
-        ok(Command::new(build).arg(self.commit)).trim_end().into()
-    }
+/// Returns the directory with the data that the release of this commit wrote, and with its answers.
+pub fn recorded(commit: &str) -> PathBuf {
+    tiers::checkout().join("tests/compat/released").join(commit)
 }

@@ -15,7 +15,9 @@ use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 use crate::network::{self, Cable, Network, ip};
-use crate::{DEADLINE, SlowDisk, SlowWire, assert_success, binary, clean, eventually, faketime, git, memory_dir};
+use crate::{
+    DEADLINE, SlowDisk, SlowWire, assert_success, binary, clean, eventually, faketime, git, memory_dir, released,
+};
 
 const PORT: u16 = 2027;
 const CLIENTS_MAC: [u8; 6] = [2, 0x77, 0, 0, 0, 1];
@@ -31,8 +33,7 @@ pub struct Machine {
     pub clock_offset: Option<&'static str>,
     /// The size of its own file system, if it has one.
     disk_bytes: Option<u64>,
-    /// It runs a former release.
-    pub former: Option<Former>,
+    pub build: Build,
     hardware: Option<(SlowDisk, SlowWire)>,
 }
 
@@ -43,19 +44,20 @@ pub struct Lab {
     pub machines: Vec<Machine>,
     /// The number of addresses assigned so far. None is reused, so that a replacement has a new address.
     addresses: u8,
-    /// New nodes run a former release.
-    former: Option<Former>,
+    /// What new nodes run.
+    build: Build,
     /// New nodes get a disk and a line that can be slowed down.
     is_adjustable: bool,
 }
 
-/// What stands for a former release.
-#[derive(Debug, Clone)]
-pub enum Former {
-    /// This build, which behaves like one of this cluster version.
-    Simulated(u32),
-    /// The real program.
-    Program(PathBuf),
+/// The program that a node runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Build {
+    This,
+    /// The [previous release](released).
+    Previous,
+    /// The previous release, which keeps its cluster at this lower version.
+    PreviousAt(u32),
 }
 
 impl Lab {
@@ -67,7 +69,7 @@ impl Lab {
             network: Network::new(),
             machines: Vec::new(),
             addresses: 0,
-            former: None,
+            build: Build::This,
             is_adjustable: false,
         };
         lab.plug("cl", "clients", Ipv4Addr::new(10, 77, 0, 1));
@@ -79,10 +81,10 @@ impl Lab {
         Lab::empty().with_voters(voters)
     }
 
-    /// The same with servers of a former release.
-    pub fn former_cluster(voters: usize, former: &Former) -> Lab {
+    /// The same with servers of the given build.
+    pub fn cluster_of(voters: usize, build: Build) -> Lab {
         let mut lab = Lab::empty();
-        lab.former = Some(former.clone());
+        lab.build = build;
         lab.with_voters(voters)
     }
 
@@ -145,7 +147,7 @@ impl Lab {
             child: None,
             clock_offset: None,
             disk_bytes: None,
-            former: self.former.clone(),
+            build: self.build,
             hardware,
         });
     }
@@ -230,12 +232,14 @@ impl Lab {
         self.eccfg_ok(&["node", "replace", name]).trim().to_owned()
     }
 
-    /// Replaces a node's ecconfigd by that of a former release, or by this build.
-    pub fn install(&mut self, name: &str, former: Option<&Former>) {
+    /// Restarts a node's ecconfigd with another build, and waits until it answers. During an upgrade it is not ready.
+    pub fn install(&mut self, name: &str, build: Build) {
         self.terminate(name);
-        self.machine_mut(name).former = former.cloned();
+        self.machine_mut(name).build = build;
         self.start(name);
-        self.wait_ready(name);
+        eventually(&format!("{name} answers"), || {
+            self.with_client(&[name], |client| async move { client.get_bytes("/healthz", 1 << 16).await }).ok()
+        });
     }
 
     /// Runs `ecconfigd run` on a node until it exits.
@@ -578,17 +582,13 @@ impl Machine {
 
     /// `eccluster` on this machine.
     pub fn command(&self, args: &[&str]) -> Command {
-        let program = match &self.former {
-            Some(Former::Program(program)) => program,
-            _ => Path::new(binary()),
+        let program = match self.build {
+            Build::This => Path::new(binary()),
+            Build::Previous | Build::PreviousAt(_) => released::program(),
         };
         let mut command = in_namespace(&self.namespace, program, &self.dir);
-        if matches!((&self.former, args), (Some(Former::Program(_)), ["ecconfigd", "init" | "join", ..])) {
-            // The first release ignores `ECCLUSTER_CONFIG`, and links its identity in /etc. `ip` keeps the mount private.
-            command = in_namespace(&self.namespace, Path::new("sh"), &self.dir);
-            command.args(["-c", r#"mount -t tmpfs tmpfs /etc && exec "$0" "$@""#]).arg(program);
-        }
-        if let Some(Former::Simulated(version)) = self.former {
+        if let Build::PreviousAt(version) = self.build {
+            // Debug builds of that release read this variable.
             command.env("ECCLUSTER_AS_VERSION", version.to_string());
         }
         if let Some(offset) = self.clock_offset {

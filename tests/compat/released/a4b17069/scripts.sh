@@ -202,7 +202,6 @@ is_at_newest_version() {
   test "$(uniq -d <<<"$numbers")"
 }
 
-# The agent of web4 is the last program of the release, so the cluster version can rise only when it has returned.
 ask_rotation() {
   ask "await rotation_has '\"lacking\":[\"web1\",\"web4\"]' && request GET ca/rotation"
   ask "cas_in /mnt/ecconfigd/ca.pem"

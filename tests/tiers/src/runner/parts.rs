@@ -24,13 +24,11 @@ pub enum Part {
     Rest,
 }
 
-/// The tests that run released programs. `tests/run` builds those programs for no other part.
+/// The tests that run the previous release or open recorded data. `tests/run` builds that release for no other part.
 const UPGRADES: &[&str] = &[
     "alerts::released_",
     "cluster::upgrade::",
     "first_steps::packages::",
-    "managed::moved_released_",
-    "managed::released_",
     "managed::upgraded_",
     "source::auditor_sees_no_old_login_names",
     "steps::released_",
