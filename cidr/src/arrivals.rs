@@ -24,7 +24,7 @@ pub enum Arrival {
     Merged(Instant),
     /// With the reason.
     Refused(String),
-    /// It says nothing about later ones. A former release, for example, is silent while it has no windows.
+    /// It says nothing about later ones.
     Irregular,
 }
 

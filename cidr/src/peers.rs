@@ -155,7 +155,7 @@ impl Peers {
         self.client(node)?.send_anew(Method::POST, "/cluster/blocked".into(), body, CONNECT_TIMEOUT).await.map(drop)
     }
 
-    /// The addresses on a node's interfaces. Former releases refuse the request.
+    /// The addresses on a node's interfaces.
     pub async fn interfaces(&self, node: &str) -> Result<Vec<IpAddr>, PeerError> {
         let client = self.client(node)?;
         let response =
@@ -168,7 +168,7 @@ impl Peers {
         Ok(self.client(node)?.send_anew(Method::GET, path, Bytes::new(), timeout).await?.into_body())
     }
 
-    /// What the other nodes know about the alarms' blocks. Former releases know nothing.
+    /// What the other nodes know about the alarms' blocks.
     pub async fn blocked(&self) -> Vec<Vec<BlockedEntry>> {
         let responses = self.query_all(Method::GET, "/cluster/blocked").await;
         let bodies = responses.into_iter().filter_map(|(_, response)| Some(response.ok()?.into_body()));

@@ -19,7 +19,7 @@ pub(super) const MEMORY_S: i64 = 86_400;
 /// Ended blocks that are remembered even if `max_blocks` is lower.
 const MIN_ENDED: usize = 1_000;
 
-/// A block and why it is on the list. Former releases ignore the fields behind `reason`.
+/// A block and why it is on the list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockedEntry {
     /// Such as `192.0.2.7/32`.
@@ -183,7 +183,7 @@ impl BlockList {
             return false;
         }
         self.expire(now);
-        // Former releases know only one entry of a block, and remove it as that of an alarm.
+        // A removal comes as the entry of an alarm, and also ends the block made by hand.
         if entry.is_removal() && !entry.by_hand && self.slots.contains_key(&(block, true)) {
             self.merge(block, &BlockedEntry { by_hand: true, ..entry.clone() }, is_own, now);
         }

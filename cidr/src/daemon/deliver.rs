@@ -7,9 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster_api::backoff::Backoff;
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
-use cluster_daemon::client::Backoff;
 use logd_journal::{JournalError, Space};
 use tokio_util::sync::CancellationToken;
 
@@ -199,7 +199,6 @@ pub fn receive(service: &Service, node: &str, delivery: &Delivery, acknowledged:
     let arrival = match &merged {
         Err(_) if delivery.records.is_empty() => Arrival::Irregular,
         Err(error) => Arrival::Refused(Chain(error).to_string()),
-        // Former releases do not say what was acknowledged.
         Ok(_) if acknowledged == 0 => Arrival::Irregular,
         Ok(_) => Arrival::Merged(Instant::now()),
     };

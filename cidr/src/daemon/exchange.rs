@@ -4,7 +4,7 @@
 //!   others for all blocks, at its start and every few minutes.
 //! * Events are read: a node keeps a request open at each node of its subcluster. The reader holds the cursor, so a
 //!   restart of either side only makes it read from the beginning. No such request is sent unless an alarm counts over
-//!   all nodes, which former releases do not know.
+//!   all nodes.
 
 use std::future::Future;
 use std::sync::Arc;

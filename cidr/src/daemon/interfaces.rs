@@ -1,7 +1,7 @@
 //! Scans the addresses of this machine, and asks the other nodes for theirs.
 //!
 //! Nodes of other subclusters are asked too, because a balancer often is in one. A node that does not answer is no
-//! finding: it may run a former release, or no cidr at all. The status lists it in `unprotected_nodes`.
+//! finding: it may run no cidr at all. The status lists it in `unprotected_nodes`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

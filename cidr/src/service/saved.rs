@@ -8,10 +8,8 @@
 //! recent-counts: "ECM1" · u32 length · positions as JSON · a delivery (see `delivery`) · CRC-32C
 //! ```
 //!
-//! The first release reads and writes only `monitors/SERIES`: a delivery and its CRC-32C, for each series with
-//! `persist`. A node does not know whether an operator will go back to that release, so it keeps these files current.
-//! It marks them as copies in the delivery's journal id, which the first release ignores and sets to zero. A file
-//! without the mark is therefore newer than `recent-counts`.
+//! The first release stored `monitors/SERIES` instead: a delivery and its CRC-32C, for each series with `persist`. Such a
+//! file is newer than `recent-counts`, unless its journal id marks it as a copy. The next save removes the directory.
 //!
 //! Builds between the releases had one such file of all series, and one of the alarms' blocks without their events.
 
@@ -86,13 +84,10 @@ pub fn save_monitors(service: &Service, all: bool) {
         names.sort_unstable();
         names.dedup();
     }
-    let (mut windows, mut positions, mut copies) = (Vec::new(), LogPositions::new(), BTreeMap::new());
+    let mut windows = Vec::new();
+    let mut positions = LogPositions::new();
     for name in names {
-        let of_series = monitor_windows(service, &name, &mut positions);
-        if settings.cidr.series.get(&name).is_some_and(|series| series.persist) {
-            copies.insert(name, with_checksum(delivery(&of_series, COPY_MARK)));
-        }
-        windows.extend(of_series);
+        windows.extend(monitor_windows(service, &name, &mut positions));
     }
     let path = service.data.join(MONITORS);
     // A series that is no longer saved must not return with its old counts.
@@ -104,23 +99,7 @@ pub fn save_monitors(service: &Service, all: bool) {
     }
     *saved = positions;
     let _ = std::fs::remove_file(service.data.join(MONITORS_AT_STOP));
-    if let Err(error) = replace_copies(&service.data.join(OLD_MONITORS), &copies) {
-        report("recent counts", &error);
-    }
-}
-
-/// Writes the files of the first release, by series, and removes those of other series.
-fn replace_copies(dir: &Path, copies: &BTreeMap<String, Vec<u8>>) -> Result<(), FileError> {
-    for (series, bytes) in copies {
-        files::create_dirs(dir, 0o755)?;
-        files::write_atomic(&dir.join(series), bytes, 0o644)?;
-    }
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        if !copies.contains_key(&*entry.file_name().to_string_lossy()) {
-            files::remove(&entry.path())?;
-        }
-    }
-    Ok(())
+    let _ = std::fs::remove_dir_all(service.data.join(OLD_MONITORS));
 }
 
 fn report(what: &str, error: &FileError) {
@@ -263,13 +242,13 @@ fn restore_monitors(service: &Service, Monitors { windows, positions, .. }: Moni
 fn encode(windows: &[SeriesWindow], positions: &LogPositions) -> Vec<u8> {
     let positions = serde_json::to_vec(positions).unwrap_or_default();
     let length = (positions.len() as u32).to_le_bytes();
-    with_checksum([&MAGIC[..], &length, &positions, &delivery(windows, [0; 16])].concat())
+    with_checksum([&MAGIC[..], &length, &positions, &delivery(windows)].concat())
 }
 
-fn delivery(windows: &[SeriesWindow], journal: [u8; 16]) -> Vec<u8> {
+fn delivery(windows: &[SeriesWindow]) -> Vec<u8> {
     let records = windows.iter().flat_map(SeriesWindow::encode);
     let records: Vec<(u64, Vec<u8>)> = records.enumerate().map(|(number, record)| (number as u64, record)).collect();
-    Delivery { journal, next: records.len() as u64, records }.encode()
+    Delivery { journal: [0; 16], next: records.len() as u64, records }.encode()
 }
 
 fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
@@ -308,7 +287,7 @@ mod tests {
 
     /// The file that the first release wrote for a series with `persist`.
     fn released_file(windows: Vec<SeriesWindow>) -> Vec<u8> {
-        let delivery = delivery(&windows, [0; 16]);
+        let delivery = delivery(&windows);
         assert!(delivery.starts_with(b"ECW1"));
         with_checksum(delivery)
     }
@@ -341,11 +320,14 @@ mod tests {
             service.apply(settings.clone(), &|| false).unwrap();
             count(&service).unwrap()
         };
-        assert_eq!(restart(), 5, "the copy does not count again");
+        assert!(!old.exists());
+        assert_eq!(restart(), 5);
 
-        // The way back: the first release finds its file, counts on, and is upgraded again.
-        let copy = std::fs::read(old.join("spam")).unwrap();
-        assert!(copy.starts_with(b"ECW1") && decode(&copy).unwrap().windows[0].counts == window.counts);
+        std::fs::create_dir(&old).unwrap();
+        let copy = Delivery { journal: COPY_MARK, next: 0, records: Vec::new() };
+        std::fs::write(old.join("spam"), with_checksum(copy.encode())).unwrap();
+        assert_eq!(restart(), 5, "a copy does not replace the counts");
+
         let later = SeriesWindow { counts: Counts::from_rows(vec![(1, 8)], Vec::new()), ..window };
         std::fs::write(old.join("spam"), released_file(vec![later])).unwrap();
         assert_eq!(restart(), 8);

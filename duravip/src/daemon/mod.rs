@@ -32,19 +32,6 @@ pub mod status;
 pub mod store;
 pub mod writer;
 
-// The paths that released versions have.
-#[doc(hidden)]
-pub use cluster_daemon::os::process_group as command;
-
-#[doc(hidden)]
-pub use self::addresses::{announcer, guard, hooks, installer, lease, prober, watcher};
-#[doc(hidden)]
-pub use self::health::{check_tls, checks, fault, reach, source_check};
-#[doc(hidden)]
-pub use self::peers::{endpoint, fragments, key_exchange, members, resolver, transport};
-#[doc(hidden)]
-pub use self::status::{claimants, control, history, local, metrics, readiness, reasons};
-
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -136,7 +123,7 @@ pub async fn run(
     let metrics_server = metrics.bind().await?;
     let readiness = Readiness::default();
     let control = Server::bind(&ServerOptions::new(PROGRAM, &node))?;
-    let router = subscription.add_commands(control::router(&readiness), shutdown);
+    let router = subscription.add_commands(status::control::router(&readiness), shutdown);
     shutdown.spawn(control.serve(router, shutdown.token()));
     cluster_daemon::os::service_manager::notify_ready();
     let reader = ConfigReader { votes_in };
@@ -264,7 +251,7 @@ async fn start(
     let witness = config.core.spec.members.get(&config.me).is_some_and(|member| member.witness);
     let (troubles, holdings) = (Troubles::default(), Holdings::default());
     let mut resolver = PeerResolver::in_dir(data);
-    let socket = endpoint::bind(&config, &mut resolver, readiness, &history, shutdown).await?;
+    let socket = peers::endpoint::bind(&config, &mut resolver, readiness, &history, shutdown).await?;
     readiness.set_waiting(None);
     if let Err(error) = sys::lock_memory() {
         tracing::debug!(%error, "memory is not locked");
@@ -332,7 +319,7 @@ async fn start(
     shutdown.spawn(control_service.clone().answer_queries(query_receiver));
     let (learned, learned_endpoints) = watch::channel(Endpoints::new());
     if config.core.external_witness {
-        shutdown.spawn(members::follow(control_service.clone(), learned, ended.clone()));
+        shutdown.spawn(peers::members::follow(control_service.clone(), learned, ended.clone()));
     }
     // Not stopped by the first signal: the next owner may still have to be resolved.
     let (endpoints, known_endpoints) = watch::channel(resolver.all());
@@ -341,7 +328,7 @@ async fn start(
     tokio::spawn(resolver.run(control_service.config.clone(), resolved, ended.clone()));
     tokio::spawn(roster.follow(control_service.config.clone(), known_endpoints.clone()));
     if let Some(identity) = identity {
-        let listener = key_exchange::listen(local_address)
+        let listener = peers::key_exchange::listen(local_address)
             .await
             .with_context(|| format!("cannot listen on {local_address} (TCP)"))?;
         let config = control_service.config.clone();

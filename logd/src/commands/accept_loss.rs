@@ -3,7 +3,7 @@
 use clap::Args;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::control::call;
-use cluster_daemon::delegation::programs::logd::ACCEPT_LOSS;
+use cluster_daemon::control::programs::logd::ACCEPT_LOSS;
 use serde_json::Value;
 
 use super::print;

@@ -20,8 +20,8 @@ use cluster_api::daemons::logd::{LagHistory, NoteCode};
 use cluster_api::error::Chain;
 use cluster_api::symptoms::{self as diagnosis, Symptom};
 use cluster_api::sync::{blocking, locked};
+use cluster_daemon::control::programs::{METRICS, logd as declared};
 use cluster_daemon::control::{Failure, Parts, Router};
-use cluster_daemon::delegation::programs::{METRICS, logd as declared};
 use cluster_daemon::telemetry::{Exposition, Metrics};
 use cluster_documents::schema::cluster::Cluster;
 use cluster_documents::schema::logd::{Logd, PathPattern};
@@ -376,10 +376,9 @@ impl Control {
                     Response::Status(logs) => logs,
                     other => return Err(client.unexpected(&other).into()),
                 };
-                // The first release does not know this request and ends the connection.
-                match client.request(Request::Notes).await {
-                    Ok(Response::Notes(notes)) => Ok((logs, notes)),
-                    _ => Ok((logs, Vec::new())),
+                match client.request(Request::Notes).await? {
+                    Response::Notes(notes) => Ok((logs, notes)),
+                    other => Err(client.unexpected(&other).into()),
                 }
             }
         }

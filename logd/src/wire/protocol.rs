@@ -81,9 +81,9 @@ pub enum Request {
     Unsubscribe { subscriber: String, logs: Vec<String> },
     /// Checks the lock and the content of a file that `check-mount` created on a shared mount.
     ProbeFile { path: String },
-    /// Returns what is wrong with the node's logs. The first release of version 2 does not know it.
+    /// Returns what is wrong with the node's logs.
     Notes,
-    /// Returns the lag of subscribers during the last hours. The first release does not know it, either.
+    /// Returns the lag of subscribers during the last hours.
     PastLag,
 }
 

@@ -26,7 +26,7 @@ use crate::service::Service;
 
 #[derive(serde::Deserialize)]
 pub(super) struct WindowsParameters {
-    /// This server has acknowledged the records below this number. Former releases do not say it.
+    /// This server has acknowledged the records below this number.
     #[serde(default)]
     acknowledged: u64,
 }

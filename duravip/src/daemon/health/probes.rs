@@ -91,12 +91,8 @@ impl Runner {
 
 /// Returns the `state` of a service by one version of its `health`, and the current `version`.
 async fn ask_agent(service: &str, version: Option<&str>) -> Result<Value, CheckError> {
-    if let Ok(answer) = control::call("agent", "health", json!({ "service": service, "version": version })).await {
-        return Ok(answer);
-    }
-    // An agent of a former release knows no versions.
-    let status = control::call("agent", "status", ()).await.map_err(|error| CheckError::Agent(error.into()))?;
-    Ok(status["health"][service].clone())
+    let answer = control::call("agent", "health", json!({ "service": service, "version": version })).await;
+    answer.map_err(|error| CheckError::Agent(error.into()))
 }
 
 /// The trusted certificates of a check. Read once, and again after a failure, since certificates are renewed.

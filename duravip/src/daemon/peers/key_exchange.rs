@@ -38,7 +38,7 @@ use crate::daemon::node_config::NodeConfig;
 const LABEL: &[u8] = b"EXPORTER-eccluster-duravip-1";
 /// ALPN protocol, so that no other service of the node is mistaken for this one.
 const ALPN: &[u8] = b"eccluster-duravip/1";
-/// The same for a connection that only shows a renewed certificate. Former releases refuse it.
+/// The same for a connection that only shows a renewed certificate.
 const INTRODUCTION: &[u8] = b"eccluster-duravip-introduction/1";
 /// A member that misses these attempts has lost its connection, too, and sees the certificate with the next one.
 const INTRODUCTIONS: usize = 3;

@@ -1,6 +1,6 @@
 //! The round trips to all other members, for people: the protocol does not use them.
 //!
-//! A ping is a query without content, whose number is the time of its sending. Former releases do not answer it.
+//! A ping is a query without content, whose number is the time of its sending.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_api::daemons::duravip::{
-    self as answers, Configuration, Debugging, Done, Explanation, Host, Membership, Neighbours, Overview, Ownership,
-    Simulation, Stability, Status, Vip,
+    self as answers, AddressState, Configuration, Debugging, Done, Explanation, Host, Membership, Neighbours, Overview,
+    Ownership, Simulation, Stability, Status, Vip,
 };
 use cluster_api::served_addresses::Shown;
 use cluster_api::sync::locked;
+use cluster_daemon::control::programs::{METRICS, duravip as declared};
 use cluster_daemon::control::{Failure, Router};
-use cluster_daemon::delegation::programs::{METRICS, duravip as declared};
 use cluster_daemon::subscription::Reporter;
 use cluster_daemon::telemetry::Exposition;
 use duravip_core::{AdminCommand, AdminReply, MemberId};
@@ -203,8 +203,7 @@ impl ControlService {
     /// Adds the hardware addresses of the hosts that answer for addresses in conflict. Any member can find
     /// them out, so they are not part of the leader's answer.
     fn name_claimants(&self, members: &BTreeMap<MemberId, Contact>, vips: &mut [Vip]) {
-        let vips: Vec<&mut Vip> =
-            vips.iter_mut().filter(|vip| status::is_in_conflict(Some(&vip.state), vip.why.as_deref())).collect();
+        let vips: Vec<&mut Vip> = vips.iter_mut().filter(|vip| vip.state == AddressState::Conflict).collect();
         let contested = vips.iter().filter_map(|vip| Some((vip.address.parse().ok()?, vip.owner.clone())));
         let contested = contested.take(MAX_CLAIMANTS).collect();
         let claimants = claimants(&self.node, &self.config.borrow().clone(), members, &contested);
@@ -466,7 +465,7 @@ impl ControlService {
                 ));
             }
         };
-        if status::is_in_conflict(explained.state.as_ref(), explained.why.as_deref()) {
+        if explained.state == Some(AddressState::Conflict) {
             let config = self.config.borrow().clone();
             let owner = explained.owner.clone();
             let claimants = blocking(|| claimants(&self.node, &config, &snapshot.contacts, &[(address, owner)].into()));

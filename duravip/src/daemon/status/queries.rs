@@ -21,14 +21,13 @@ pub enum StatusQuery {
     Explain(IpAddr),
     /// What would move if a member were lost.
     Without(String),
-    /// Where the other members are, for a witness that may have an older `cluster.toml`. Any member answers; those of
-    /// the first release do not know it.
+    /// Where the other members are, for a witness that may have an older `cluster.toml`. Any member answers.
     Endpoints,
-    /// Which members a survivor has configured, and which it hears. Any member answers, from the fourth release on.
+    /// Which members a survivor has configured, and which it hears. Any member answers.
     Survivor,
-    /// Which checks have passed. Any member answers, from the fifth release on.
+    /// Which checks have passed. Any member answers.
     Vouchers,
-    /// Whether the member gets through to these ports of virtual addresses. From the fifth release on.
+    /// Whether the member gets through to these ports of virtual addresses.
     Connect(Vec<SocketAddr>),
 }
 
@@ -193,21 +192,6 @@ fn simulate(member: &Member, now: Time, lost: &str) -> Option<Simulation> {
         why: reason_text(change.reason).into(),
     };
     Some(Simulation { without: lost.into(), moves: changes.iter().map(change).collect() })
-}
-
-/// The word for [`AddressState::Unknown`].
-#[doc(hidden)]
-pub const UNKNOWN: &str = "unknown";
-
-/// Whether another host uses an address, by the state and the reason in the answer to `show` or `explain`.
-pub fn is_in_conflict(state: Option<&AddressState>, why: Option<&str>) -> bool {
-    state == Some(&AddressState::Conflict) || why.is_some_and(is_in_conflict_by_released_text)
-}
-
-/// The reason, as the first and the second release word it. A leader of the first one explains an address without
-/// its state.
-fn is_in_conflict_by_released_text(why: &str) -> bool {
-    matches!(why, "somebody outside answers for it" | "a host outside the cluster answers for it")
 }
 
 fn state(problem: Option<Problem>) -> &'static AddressState {
