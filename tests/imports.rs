@@ -177,8 +177,8 @@ fn plans_and_templates_have_only_these_importers() {
         found.sort();
         found
     };
-    assert_eq!(importers("cluster-templates"), ["cluster", "cluster-plan"]);
+    assert_eq!(importers("cluster-templates"), ["cluster-plan"]);
     assert_eq!(importers("cluster"), ["compat"]);
     let planners = ["eccfg", "eccfg-agent", "eccluster", "ecconfigd", "ecconfigd-api", "ecconfigd-replica"];
-    assert_eq!(importers("cluster-plan"), [&["cluster"][..], &planners].concat());
+    assert_eq!(importers("cluster-plan"), planners);
 }

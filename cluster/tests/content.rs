@@ -2,16 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use cluster::documents::{DocumentKind, Files, MemoryFiles};
-use cluster::plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, check};
-use cluster::version::Reached;
+use cluster_documents::{DocumentKind, Files, MemoryFiles};
+use cluster_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report};
+
+use crate::common::gate::check;
 
 /// Changes the files `now` of the subcluster `default`, which had the content `before`, or none.
 fn change(now: &[(&str, &[u8])], before: &[(&str, &[u8])]) -> Report {
-    change_at(Reached::newest(), now, before)
-}
-
-fn change_at(version: Reached, now: &[(&str, &[u8])], before: &[(&str, &[u8])]) -> Report {
     let owned = |files: &[(&str, &[u8])]| {
         MemoryFiles(files.iter().map(|(path, data)| ((*path).to_owned(), data.to_vec())).collect())
     };
@@ -35,9 +32,8 @@ fn change_at(version: Reached, now: &[(&str, &[u8])], before: &[(&str, &[u8])]) 
         ("east".to_owned(), unchanged(&nothing as &dyn Files)),
         ("global".to_owned(), unchanged(&global as &dyn Files)),
     ]);
-    let nodes =
-        vec![RegisteredNode { name: "db.example.com".into(), subcluster: "default".into(), installs: Vec::new() }];
-    check(&Proposal { repos, nodes, version, meanwhile: None }, &GateLimits::default()).unwrap()
+    let nodes = vec![RegisteredNode { name: "db.example.com".into(), subcluster: "default".into() }];
+    check(&Proposal { repos, nodes, meanwhile: None }, &GateLimits::default())
 }
 
 fn utf16(text: &str, with_mark: bool) -> Vec<u8> {
@@ -58,11 +54,11 @@ fn document_reads_alike_however_it_is_saved() {
         ("empty rows", format!("\n\n{plain}\n\n\n")),
         ("indented", plain.replace("text", "\ttext")),
     ];
-    let expected = cluster::documents::Document::parse("f", plain.as_bytes()).unwrap().root;
+    let expected = cluster_documents::Document::parse("f", plain.as_bytes()).unwrap().root;
     for (how, text) in same {
-        let document = cluster::documents::Document::parse("f", text.as_bytes());
-        let text_at = |root: &cluster::documents::Table| {
-            let path = cluster::documents::location::KeyPath::keys(["log", "mainlog", "text"]);
+        let document = cluster_documents::Document::parse("f", text.as_bytes());
+        let text_at = |root: &cluster_documents::Table| {
+            let path = cluster_documents::location::KeyPath::keys(["log", "mainlog", "text"]);
             root.get(&path).map(|item| item.value.clone())
         };
         assert_eq!(document.map(|document| text_at(&document.root)), Ok(text_at(&expected)), "{how}");
@@ -218,7 +214,7 @@ fn documents_that_no_node_reads_get_a_note() {
 #[test]
 fn names_with_dots_need_quotes() {
     let text = "[node.web4.example.com]\naddress = \"10.0.0.4\"\n";
-    let document = cluster::documents::Document::parse("global/cluster.toml", text.as_bytes()).unwrap();
+    let document = cluster_documents::Document::parse("global/cluster.toml", text.as_bytes()).unwrap();
     let findings = DocumentKind::Cluster.check_layer(&document).to_string();
     assert_eq!(
         findings,
@@ -258,9 +254,7 @@ fn secret_outside_a_template_is_noted() {
 }
 
 #[test]
-fn scripts_recipe_waits_for_version_6() {
+fn scripts_recipe_is_accepted() {
     let files = [("default/services.toml", &b"[service.tools]\nuse = \"scripts\"\n"[..])];
-    let refusal = change_at(Reached { version: 5, obstacle: None }, &files, &[]).to_string();
-    assert!(refusal.contains("scripts") && refusal.contains("version 6"), "{refusal}");
-    assert!(change_at(Reached { version: 6, obstacle: None }, &files, &[]).is_pass());
+    assert!(change(&files, &[]).is_pass());
 }

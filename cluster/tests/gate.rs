@@ -3,18 +3,16 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use cluster::documents::{DirFiles, Files, FilesError, MemoryFiles};
-use cluster::plan::gate::{
-    Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, Tree, check, check_tree,
-};
-use cluster::version::{Obstacle, Reached};
+use cluster_documents::{DirFiles, Files, FilesError, MemoryFiles};
+use cluster_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, Tree};
+
+use crate::common::gate::{check, check_tree};
 
 /// Repositories after a change. Paths have the form `REPOSITORY:PATH`; the parameter `changed` lists the
 /// changed ones.
 struct Cluster {
     repos: BTreeMap<String, RecordingFiles>,
     nodes: Vec<RegisteredNode>,
-    version: Reached,
 }
 
 /// Files that record which ones were read.
@@ -49,9 +47,8 @@ impl Cluster {
         let node = |(name, subcluster): &(&str, &str)| RegisteredNode {
             name: (*name).into(),
             subcluster: (*subcluster).into(),
-            installs: Vec::new(),
         };
-        Self { repos, nodes: nodes.iter().map(node).collect(), version: Reached::newest() }
+        Self { repos, nodes: nodes.iter().map(node).collect() }
     }
 
     fn check_with(&self, changed: &[&str], limits: &GateLimits) -> Report {
@@ -64,9 +61,8 @@ impl Cluster {
             });
             (name.clone(), ProposedRepo { files, before: None, changes: changes.collect() })
         });
-        let version = self.version.clone();
         let nodes = self.nodes.clone();
-        check(&Proposal { repos: repos.collect(), nodes, version, meanwhile: None }, limits).unwrap()
+        check(&Proposal { repos: repos.collect(), nodes, meanwhile: None }, limits)
     }
 
     #[track_caller]
@@ -117,30 +113,16 @@ fn finding_has_file_line_and_hint() {
 }
 
 #[test]
-fn new_keys_wait_for_the_cluster_version() {
+fn node_may_stay_out_of_duravip() {
     let text = "[node.n1]\naddress = \"10.0.0.1\"\n[node.web]\nduravip = false\n";
-    let mut cluster = Cluster::new(ONE, &[("global:cluster.toml", text)]);
+    let cluster = Cluster::new(ONE, &[("global:cluster.toml", text)]);
     cluster.passes(&["global:cluster.toml"]);
-    let programs = Obstacle::Programs(vec!["ecconfigd of n2".into(), "agent of web".into()]);
-    cluster.version = Reached { version: 1, obstacle: Some(programs) };
-    cluster.reports(
-        &["global:cluster.toml"],
-        "global/cluster.toml:4:1: \"duravip\" needs cluster version 2, and the cluster is at 1; \
-         hint: the cluster version rises once these are updated: ecconfigd of n2, agent of web",
-    );
-    // Only a change of the file itself is refused.
-    cluster.passes(&["default:default/logd.toml"]);
 }
 
 #[test]
-fn numbers_of_days_wait_for_the_cluster_version() {
-    let mut cluster = Cluster::new(ONE, &[("global:cidr.toml", "[maintain]\nretention = 30\ncondense = 0\n")]);
+fn numbers_of_days_are_accepted() {
+    let cluster = Cluster::new(ONE, &[("global:cidr.toml", "[maintain]\nretention = 30\ncondense = 0\n")]);
     cluster.passes(&["global:cidr.toml"]);
-    cluster.version = Reached { version: 1, obstacle: None };
-    let report = cluster.check_with(&["global:cidr.toml"], &GateLimits::default()).to_string();
-    assert!(report.starts_with("global/cidr.toml:2:1: write \"30d\""), "{report}");
-    // Former programs refuse it in any notation.
-    assert!(report.contains("cidr.toml:3:1: zero needs cluster version 2"), "{report}");
 }
 
 #[test]
@@ -163,30 +145,19 @@ fn changed_lists_of_blocks_are_validated() {
 }
 
 #[test]
-fn mistakes_in_the_version_plan_are_refused() {
-    let cluster = Cluster::new(ONE, &[("global:.version.toml", "hold = 1\n"), ("default:.version.toml", "any = 1\n")]);
-    let report = cluster.check_with(&["global:.version.toml"], &GateLimits::default()).to_string();
-    assert!(report.starts_with("global/.version.toml:1:"), "{report}");
-    cluster.passes(&["default:.version.toml"]);
-}
-
-#[test]
 fn rollout_policy_is_checked_in_subclusters() {
     let files = &[
         ("default:.rollout.toml", "[[ring]]\npercent = 0\n"),
         ("east:.rollout.toml", "[[ring]]\npercent = 10\n"),
         ("global:.rollout.toml", "any = 1\n"),
     ];
-    let mut cluster = Cluster::new(ONE, files);
+    let cluster = Cluster::new(ONE, files);
     let check = |cluster: &Cluster, path: &str| cluster.check_with(&[path], &GateLimits::default());
     let refused = check(&cluster, "default:.rollout.toml").to_string();
     assert!(refused.starts_with(".rollout.toml:2:"), "{refused}");
     assert_eq!(check(&cluster, "east:.rollout.toml"), Report::default());
     let notes = |report: Report| report.notes.into_iter().map(|note| note.message).collect::<Vec<_>>().join("\n");
     assert!(notes(check(&cluster, "global:.rollout.toml")).contains("no effect"));
-    cluster.version = Reached { version: 1, obstacle: None };
-    let early = check(&cluster, "east:.rollout.toml");
-    assert!(early.is_pass() && notes(early).contains("before cluster version 2"));
 }
 
 #[test]
@@ -399,19 +370,25 @@ fn nodes_with_equal_layers_are_validated_once() {
         ("default:default/duravip.toml", broken.as_str()),
         ("default:node7/duravip.toml", "mature = \"9s\""),
     ];
-    let mut cluster = Cluster::new(&registered, files);
+    let cluster = Cluster::new(&registered, files);
     let changed = &["default:default/duravip.toml"];
     let report = cluster.check_with(changed, &GateLimits::default());
     assert!(report.is_pass(), "the node may join later");
     assert!(!report.notes.is_empty());
     assert!(report.notes.iter().all(|note| note.message == "no node is called \"node500\""));
-    cluster.version = Reached { version: 1, obstacle: None };
-    let report = cluster.check_with(changed, &GateLimits::default());
+
+    let broken = shared.replace("preference = \"node5\"", "follow = \"203.0.113.1\"");
+    let files = &[
+        ("global:cluster.toml", named.as_str()),
+        ("default:default/duravip.toml", broken.as_str()),
+        ("default:node7/duravip.toml", "mature = \"9s\""),
+    ];
+    let report = Cluster::new(&registered, files).check_with(changed, &GateLimits::default());
+    assert!(!report.is_pass());
     assert!(
         report.findings.iter().all(|finding| finding.more_nodes == 299 && finding.node.as_deref() == Some("node0")),
         "one line for all nodes"
     );
-    assert_eq!(report.findings[0].message, "no node is called \"node500\"");
 }
 
 #[test]
@@ -432,7 +409,7 @@ fn working_copy_is_validated_without_server() {
         let paths = files.list("").unwrap().into_iter();
         let changes = paths.map(|path| Change { path: path.into_bytes(), kind: ChangeKind::File { size: None } });
         let tree = Tree { subcluster, files: &files, before: None, changes: changes.collect(), nodes: Vec::new() };
-        check_tree(&tree, &GateLimits::default()).unwrap().to_string()
+        check_tree(&tree).to_string()
     };
     assert_eq!(
         findings("default"),
@@ -452,7 +429,7 @@ fn clone_of_global_is_checked() {
     let files = MemoryFiles::from_texts([("cluster.toml", "[node.n1]\nadress = \"10.0.0.1\"\n")]);
     let changes = vec![Change { path: b"cluster.toml".to_vec(), kind: ChangeKind::File { size: None } }];
     let tree = Tree { subcluster: "global", files: &files, before: None, changes, nodes: Vec::new() };
-    let report = check_tree(&tree, &GateLimits::default()).unwrap().to_string();
+    let report = check_tree(&tree).to_string();
     assert!(report.starts_with("cluster.toml:2:1: unknown key \"adress\""), "{report}");
 }
 
@@ -466,11 +443,8 @@ fn documents_must_be_files_within_size_limit() {
             ("default".to_owned(), ProposedRepo { files: &nothing as &dyn Files, before: None, changes }),
             ("global".to_owned(), ProposedRepo { files: &files, before: None, changes: Vec::new() }),
         ];
-        let nodes = vec![RegisteredNode { name: "n1".into(), subcluster: "default".into(), installs: Vec::new() }];
-        let version = Reached::newest();
-        check(&Proposal { repos: repos.into(), nodes, version, meanwhile: None }, &GateLimits::default())
-            .unwrap()
-            .to_string()
+        let nodes = vec![RegisteredNode { name: "n1".into(), subcluster: "default".into() }];
+        check(&Proposal { repos: repos.into(), nodes, meanwhile: None }, &GateLimits::default()).to_string()
     };
     assert_eq!(
         findings("n1/duravip.toml", ChangeKind::Symlink),
@@ -533,13 +507,10 @@ fn only_layers_that_name_the_firewall_feed_it() {
 }
 
 #[test]
-fn keys_of_cluster_blocks_wait_for_their_version() {
+fn keys_of_cluster_blocks_are_accepted() {
     let text = "[series.a]\nuse = 'sshd'\nlog = 'auth'\nalarm.across = 'node'\n[blocked]\nfirewall = true";
-    let mut cluster = Cluster::new(ONE, &[("global:cidr.toml", text)]);
+    let cluster = Cluster::new(ONE, &[("global:cidr.toml", text)]);
     cluster.passes(&["global:cidr.toml"]);
-    cluster.version = Reached { version: 2, obstacle: None };
-    let report = cluster.check_with(&["global:cidr.toml"], &GateLimits::default()).to_string();
-    assert_eq!(report.matches("needs cluster version 3").count(), 3, "{report}");
 }
 
 #[test]
@@ -560,11 +531,8 @@ fn lists_in_never_must_have_entries() {
 }
 
 #[test]
-fn names_in_never_and_rates_need_version_5() {
+fn names_in_never_and_rates_are_accepted() {
     let text = "[series.a]\npattern = 'oom'\nlog = 'kernel'\nalarm.report_only = true\n[blocked]\nnever = ['private']";
-    let mut cluster = Cluster::new(ONE, &[("global:cidr.toml", text)]);
+    let cluster = Cluster::new(ONE, &[("global:cidr.toml", text)]);
     cluster.passes(&["global:cidr.toml"]);
-    cluster.version = Reached { version: 4, obstacle: None };
-    let report = cluster.check_with(&["global:cidr.toml"], &GateLimits::default()).to_string();
-    assert_eq!(report.matches("needs cluster version 5").count(), 2, "{report}");
 }

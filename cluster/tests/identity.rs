@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use cluster::api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
-use cluster::client::{ApiClient, Credentials};
-use cluster::identity::{
+use cluster_api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
+use cluster_daemon::client::{ApiClient, Credentials};
+use cluster_daemon::enroll::{Renewer, enroll, renew};
+use cluster_daemon::identity::{
     Ca, DEFAULT_VALIDITY, Identity, IdentityError, JoinToken, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity,
-    Renewer, enroll, renew, tls,
+    tls,
 };
 use rustls::{HandshakeKind, NamedGroup};
 use rustls_pki_types::pem::PemObject as _;
@@ -128,9 +129,9 @@ async fn impostor(
 ) -> (String, tokio::task::JoinHandle<Result<Vec<u8>, String>>) {
     // Unlike a real server, this does not check that certificate and key match.
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).unwrap();
-    let key = cluster::identity::tls::provider().key_provider.load_private_key(key).unwrap();
+    let key = cluster_daemon::identity::tls::provider().key_provider.load_private_key(key).unwrap();
     let certified = rustls::sign::CertifiedKey::new(chain, key);
-    let mut config = rustls::ServerConfig::builder_with_provider(cluster::identity::tls::provider())
+    let mut config = rustls::ServerConfig::builder_with_provider(cluster_daemon::identity::tls::provider())
         .with_protocol_versions(versions)
         .unwrap()
         .with_no_client_auth()
@@ -206,7 +207,7 @@ async fn token_is_sent_only_to_authenticated_server() {
 
 async fn request_whoami(
     trust: &Trust,
-    url: &cluster::client::ServerUrl,
+    url: &cluster_api::ServerUrl,
     client: Arc<ReloadingIdentity>,
 ) -> Result<Who, String> {
     let client = ApiClient::new(vec![url.clone()], trust.ca.certificate_pem(), Credentials::Identity(client)).unwrap();
@@ -243,7 +244,7 @@ async fn only_valid_certificates_of_own_ca_are_accepted() {
 }
 
 async fn certificate_of(trust: &Trust, address: std::net::SocketAddr) -> Peer {
-    let config = cluster::identity::tls::client_config(trust.ca.certificate_pem(), None).unwrap();
+    let config = cluster_daemon::identity::tls::client_config(trust.ca.certificate_pem(), None).unwrap();
     let stream = tokio::net::TcpStream::connect(address).await.unwrap();
     let name = rustls_pki_types::ServerName::from(address.ip());
     let stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap();
@@ -323,7 +324,7 @@ async fn identity_follows_its_path_through_replaced_directories() {
 
 #[tokio::test]
 async fn connections_to_a_server_end_with_its_ca() {
-    use cluster::client::Incoming;
+    use cluster_daemon::client::Incoming;
     let trust = Trust::new();
     let silent = || futures::stream::pending::<Result<String, std::io::Error>>();
     let events = async move || ([("content-type", "text/event-stream")], axum::body::Body::from_stream(silent()));
@@ -485,7 +486,7 @@ fn only_the_key_of_a_request_is_used() {
 #[test]
 fn certificate_covers_only_its_names() {
     let trust = Trust::new();
-    let key = cluster::identity::KeyRequest::generate("n1").unwrap();
+    let key = cluster_daemon::identity::KeyRequest::generate("n1").unwrap();
     let cert =
         NodeCert::new("n1", "default", NodeRole::Voter).with_address("Web1.example:2027").with_address("[fe80::1]:5");
     let chain = trust.ca.issue(key.csr_pem(), &cert, DEFAULT_VALIDITY).unwrap();
@@ -507,12 +508,14 @@ async fn client_certificate_is_refused_as_a_server() {
         let trusting = ApiClient::new(vec![server.url()], ca, Credentials::None).unwrap();
         let (pinned, _) = ApiClient::pinned(vec![server.url()], trust.ca.fingerprint()).unwrap();
         for client in [trusting, pinned] {
-            let refusal = client.get_bytes("/", 10).await.err().map(|error| cluster::error::Chain(&error).to_string());
+            let refusal =
+                client.get_bytes("/", 10).await.err().map(|error| cluster_api::error::Chain(&error).to_string());
             assert_eq!(refusal.is_none(), is_server, "{refusal:?}");
             assert!(refusal.as_ref().is_none_or(|why| why.contains("not a server's")), "{refusal:?}");
         }
         let address = server.address.to_string();
-        let peer = cluster::node_connection::connect_to_server(&server.identity, "n1", &address, b"h2").await;
+        let peer =
+            cluster_daemon::client::node_connection::connect_to_server(&server.identity, "n1", &address, b"h2").await;
         assert_eq!(peer.is_ok(), is_server);
         ApiClient::of_daemon(server.url(), ca, Credentials::None).unwrap().get_bytes("/", 10).await.unwrap();
     }
@@ -520,9 +523,9 @@ async fn client_certificate_is_refused_as_a_server() {
 
 /// Knows one key.
 #[derive(Debug)]
-struct OneKey(cluster::identity::Fingerprint);
+struct OneKey(cluster_daemon::identity::Fingerprint);
 
-impl cluster::identity::KnownKeys for OneKey {
+impl cluster_daemon::identity::KnownKeys for OneKey {
     fn knows(&self, peer: &Peer) -> bool {
         peer.key == self.0
     }
@@ -530,7 +533,7 @@ impl cluster::identity::KnownKeys for OneKey {
 
 #[tokio::test]
 async fn dates_count_unless_the_key_is_known() {
-    use cluster::identity::{Admission, tls};
+    use cluster_daemon::identity::{Admission, tls};
     let trust = Trust::new();
     let server = trust.serve("n1", Router::new()).await;
     let expired = trust.issue("n1", DAY, OffsetDateTime::now_utc() - 10 * DAY);
@@ -539,7 +542,9 @@ async fn dates_count_unless_the_key_is_known() {
     let connects = async |known: &Identity| {
         let admission = Admission::AlsoKnown(Arc::new(OneKey(known.peer().key)));
         let config = tls::node_client_config(client.clone(), admission).unwrap();
-        cluster::node_connection::connect_with(config, "n1", &server.address.to_string(), b"h2").await.is_ok()
+        cluster_daemon::client::node_connection::connect_with(config, "n1", &server.address.to_string(), b"h2")
+            .await
+            .is_ok()
     };
     assert!(connects(&expired).await);
     assert!(!connects(&client.current()).await);

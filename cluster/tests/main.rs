@@ -1,11 +1,11 @@
-//! The public interface of `cluster`.
+//! The public interfaces of the crates below `cluster/`.
 #![allow(clippy::unwrap_used)]
 
 mod ansible;
 mod common;
 mod content;
 mod control;
-mod former_paths;
+mod differences;
 mod gate;
 mod hostile;
 mod http_client;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cluster::api::SecretValue;
-use cluster::documents::{FileKind, MemoryFiles};
-use cluster::plan::templates::{LayerFile, Renderer};
+use cluster_api::SecretValue;
+use cluster_documents::{FileKind, MemoryFiles};
+use cluster_templates::{LayerFile, Renderer};
 
 const REFERENCE: &str = "version = \"0123456789abcdef\"\nservices = [\"app\"]\ngroups = [\"all\"]\n";
 const TEMPLATE: &str = "default/app/a.j2";

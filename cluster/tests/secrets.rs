@@ -1,10 +1,10 @@
 //! `secret()` by both sets of rules: what a plan shows, what a node gets, and what is refused.
 
-use cluster::api::SecretValue;
-use cluster::documents::secrets::{Reference, private_key_line};
-use cluster::documents::{FileKind, MemoryFiles};
-use cluster::plan::templates::{LayerFile, Renderer};
 use cluster_api::SecretBytes;
+use cluster_api::SecretValue;
+use cluster_documents::secrets::{Reference, private_key_line};
+use cluster_documents::{FileKind, MemoryFiles};
+use cluster_templates::{LayerFile, Renderer};
 
 const REFERENCE: &str = "version = \"0123456789abcdef\"\nservices = [\"app\"]\ngroups = [\"all\"]\n";
 const RULES: [&str; 2] = ["rules = \"basic\"", "rules = \"ansible\""];

@@ -12,11 +12,12 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cluster::api::{EntryKind, Head, NodeReport, ReportState, Target, TreeEntry};
-use cluster::client::{ApiClient, ServerUrl};
-use cluster::documents::schema::duravip::Duravip;
-use cluster::documents::{EffectiveFile, KeyPath, SearchPath};
-use cluster::subscription::{Settings, Snapshot, Subscription, Wanted};
+use cluster_api::continuity::TargetContinuity;
+use cluster_api::{EntryKind, Head, NodeReport, ReportState, ServerUrl, Target, TreeEntry};
+use cluster_daemon::client::ApiClient;
+use cluster_daemon::subscription::{Settings, Snapshot, Subscription, Wanted};
+use cluster_documents::schema::duravip::Duravip;
+use cluster_documents::{EffectiveFile, KeyPath, SearchPath};
 use futures::StreamExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -286,6 +287,7 @@ impl FakeServer {
         let (fake, files, tree, reports) = (self.clone(), self.clone(), self.clone(), self.clone());
         Router::new()
             .route("/api/v1/nodes/n1/target", get(move |headers: HeaderMap| async move { fake.targets(&headers) }))
+            .route("/api/v1/nodes/n1/continuity", post(async || Json(TargetContinuity::default())))
             .route(
                 "/api/v1/repos/{repo}/files/{*path}",
                 get(move |UrlPath((_, path)): UrlPath<(String, String)>, uri: axum::http::Uri, headers: HeaderMap| async move {

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster::documents::{Files, FilesError, MemoryFiles};
-use cluster::plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, check};
-use cluster::version::Reached;
+use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
+use cluster_documents::{Files, FilesError, MemoryFiles};
+use cluster_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report};
+
+use crate::common::gate::check_for;
 
 const CLUSTER: &str = "[node.n1]\ngroups = [\"relays\"]\naddress = \"10.0.0.1\"\n[node.n2]\n[node.n3]\n";
 
 /// The repositories before a change, with paths as in a working copy.
 struct Fleet {
     before: BTreeMap<String, String>,
-    nodes: Vec<RegisteredNode>,
+    nodes: Vec<NodeSpec>,
 }
 
 /// The former content of changed files only, as a server has it.
@@ -32,10 +34,9 @@ impl Fleet {
     /// n1 and n2 install `nginx`, n3 nothing.
     fn new(files: &[(&str, &str)]) -> Self {
         let files = [("global/cluster.toml", CLUSTER), ("default/vars.toml", "port = 25\n")].iter().chain(files);
-        let node = |name: &str, installs: &[&str]| RegisteredNode {
-            name: name.to_owned(),
-            subcluster: "default".to_owned(),
-            installs: installs.iter().map(|&from| from.to_owned()).collect(),
+        let node = |name: &str, installs: &[&str]| {
+            let services = installs.iter().map(|from| DeclaredService::of_directory(from)).collect();
+            NodeSpec::new(name, "default", Declarations { services, systems: None })
         };
         Self {
             before: files.map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect(),
@@ -76,8 +77,8 @@ impl Fleet {
             BTreeMap::from([("default".to_owned(), own)])
         });
         let repos = BTreeMap::from([("default".to_owned(), repo(false)), ("global".to_owned(), repo(true))]);
-        let proposal = Proposal { repos, nodes: self.nodes.clone(), version: Reached::newest(), meanwhile };
-        check(&proposal, &GateLimits { render_time, ..GateLimits::default() }).unwrap()
+        let proposal = Proposal { repos, nodes: self.nodes.iter().map(RegisteredNode::of).collect(), meanwhile };
+        check_for(&proposal, &self.nodes, &GateLimits { render_time, ..GateLimits::default() })
     }
 
     #[track_caller]

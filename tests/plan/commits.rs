@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cluster_api::spec::Declarations;
-use cluster_api::version::Reached;
 use cluster_documents::MemoryFiles;
 use cluster_plan::control::{Verdict, by_effect};
 use cluster_plan::gate::{self, ChangeKind, GateLimits, RegisteredNode};
@@ -47,10 +46,6 @@ impl Commit {
 
     /// Returns the gate's findings, with their hints. Empty if it accepts the commit.
     pub fn refusal(&self) -> String {
-        self.refusal_at(Reached::newest())
-    }
-
-    pub fn refusal_at(&self, version: Reached) -> String {
         let mut changes = Vec::new();
         for path in &self.changed {
             let size = self.after.0.get(path).map(|data| data.len() as u64);
@@ -67,7 +62,7 @@ impl Commit {
             was_accepted: &|_, _| false,
             former_trees: &Default::default(),
         };
-        let report = gate::check_tree(&tree, version, context).unwrap();
+        let report = gate::check_tree(&tree, context).unwrap();
         report.findings.iter().map(|finding| format!("{finding} {:?}\n", finding.hint)).collect()
     }
 

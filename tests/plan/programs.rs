@@ -86,7 +86,7 @@ fn guest_needs_the_permissions_of_the_program() {
     let services = Planner::new(&tree(None)).unwrap().services(&node());
     let declared = services.iter().map(|service| service.declared.clone()).collect();
     let reported = [NodeSpec::new("n1", "default", Declarations { services: declared, systems: None })];
-    let rules = PathRules::new("default", &reported, true);
+    let rules = PathRules::new("default", &reported);
 
     for (name, needs_control) in [("site/conf.d/a.conf", true), ("site/html/a.html", false), ("www/a.conf", false)] {
         let deadline = Instant::now() + Duration::from_secs(60);

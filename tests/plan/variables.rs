@@ -1,6 +1,5 @@
 //! `variables = true` in a `services.toml`. Each refused commit breaks one rule, and is accepted without that fault.
 
-use cluster_api::version::Reached;
 use cluster_documents::schema::agent::Service;
 use cluster_plan::Planner;
 use cluster_plan::preview::Content;
@@ -174,12 +173,6 @@ fn commit_that_breaks_a_used_input_is_refused() {
         let refusal = changing(keys, &[change]).refusal();
         assert!(refusal.starts_with("default/services.toml:4:") && refusal.contains(reason), "{change:?}: {refusal}");
     }
-}
-
-#[test]
-fn variables_wait_for_cluster_version_6() {
-    let refusal = declaring("").refusal_at(Reached { version: 5, obstacle: None });
-    assert!(refusal.starts_with("default/services.toml:1:") && refusal.contains("version 6"), "{refusal}");
 }
 
 #[test]

@@ -72,7 +72,7 @@ pub struct CaRotation {
     pub fingerprint: String,
     /// The nodes that have not used a certificate of the new CA. The last step cuts them off.
     pub lacking: Vec<String>,
-    /// The programs that have not followed the last step. Those of former releases cannot report, and are not listed.
+    /// The programs that have not followed the last step.
     #[serde(default)]
     pub behind: Vec<ProgramBehind>,
     /// The nodes whose key is not on record. They may have to enrol again.

@@ -15,7 +15,7 @@ pub struct Assignment {
     #[serde(flatten)]
     pub timed: AgentTarget,
     /// The services that keep their revisions if these are later than the target's. A rollout has brought them, and has
-    /// stopped for other services. The next rollout judges them again. Released agents ignore this, and roll all services back.
+    /// stopped for other services. The next rollout judges them again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub staying: BTreeSet<String>,
 }

@@ -25,11 +25,6 @@ pub fn node_name_error(name: &str) -> Option<String> {
     None
 }
 
-#[deprecated(note = "use node_name_error")]
-pub fn refuse_node_name(name: &str) -> Option<String> {
-    node_name_error(name)
-}
-
 /// Why a subcluster cannot have this name, which is a single lower-case word.
 pub fn subcluster_name_error(name: &str) -> Option<String> {
     let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
@@ -46,11 +41,6 @@ pub fn subcluster_name_error(name: &str) -> Option<String> {
     None
 }
 
-#[deprecated(note = "use subcluster_name_error")]
-pub fn refuse_subcluster_name(name: &str) -> Option<String> {
-    subcluster_name_error(name)
-}
-
 /// Why a log, series, check or service cannot have this name, which is part of file names and commands.
 pub fn item_name_error(name: &str) -> Option<String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
@@ -61,11 +51,6 @@ pub fn item_name_error(name: &str) -> Option<String> {
         ));
     }
     None
-}
-
-#[deprecated(note = "use item_name_error")]
-pub fn refuse_item_name(name: &str) -> Option<String> {
-    item_name_error(name)
 }
 
 /// True for a valid component of a path inside a working copy. A backslash is an ordinary character: systemd

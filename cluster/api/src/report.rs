@@ -1,7 +1,7 @@
 //! A program's report with all that an agent says about its node.
 //!
-//! From cluster version 4 on, agents send this type and servers store it. Other programs, and released agents, send a
-//! [`NodeReport`] alone. [`Report::from_old_form`] reads that.
+//! Agents send this type, and servers store it. Other programs send a [`NodeReport`] alone, which
+//! [`Report::from_old_form`] reads.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::{Head, NodeFailure, NodeReport, ServiceState};
 pub const WARNING_MARK: &str = "warning: ";
 
 /// Stands among the `skipped` steps of a service that already failed before an update, so that its `health` did not judge
-/// that update. Released servers ignore it.
+/// that update.
 pub const SKIPPED_HEALTH: &str = "health";
 
 /// An agent's report about its node.
@@ -49,7 +49,7 @@ pub struct Report {
     /// The services that have not passed `health` since an update changed them, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub probations: BTreeMap<String, Probation>,
-    /// What the last update has done. From cluster version 6 on, like the following fields.
+    /// What the last update has done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<Update>,
     /// What the running daemons have made of their configuration, by name.
@@ -129,11 +129,6 @@ pub struct RolledBack {
 }
 
 impl Report {
-    /// Returns the report as servers below cluster version 6 take it.
-    pub fn without_verdicts(self) -> Self {
-        Self { update: None, daemons: BTreeMap::new(), uptime: None, ..self }
-    }
-
     /// Reads a stored report of either form. Returns `None` for a format of a later build.
     pub fn from_stored(json: &[u8]) -> Option<Self> {
         match serde_json::from_slice(json) {

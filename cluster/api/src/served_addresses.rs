@@ -18,7 +18,7 @@ const LOST_FOR: Duration = Duration::from_secs(3);
 /// How long the first members may take to serve their addresses.
 pub const ELECTING_FOR: Duration = Duration::from_secs(20);
 
-/// A member's answer to `show`. Those of former releases have only the overview.
+/// A member's answer to `show`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Shown {

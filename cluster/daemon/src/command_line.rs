@@ -13,8 +13,6 @@ use clap::error::ErrorKind;
 use crate::control::ControlError;
 use crate::{telemetry, usage};
 use cluster_api::error::Chain;
-#[doc(hidden)]
-pub use cluster_api::text::shell_word;
 
 /// The exit status of a command that failed.
 pub const FAILED: u8 = 1;
@@ -84,11 +82,6 @@ impl Failure {
     pub fn report(&self) -> ExitCode {
         self.print();
         ExitCode::from(self.status)
-    }
-
-    #[deprecated(note = "use report")]
-    pub fn tell(&self) -> ExitCode {
-        self.report()
     }
 }
 
@@ -162,11 +155,6 @@ pub fn usage_message(error: &clap::Error) -> String {
     let first: Vec<&str> = rendered.lines().take_while(|line| !line.trim().is_empty()).map(str::trim).collect();
     let line = first.join(" ");
     line.trim_prefix("error: ").to_owned()
-}
-
-#[deprecated(note = "use usage_message")]
-pub fn words(error: &clap::Error) -> String {
-    usage_message(error)
 }
 
 #[cfg(test)]

@@ -40,13 +40,6 @@ impl Withheld {
     }
 }
 
-/// What servers say about a target that they have not forgotten.
-#[derive(PartialEq, Eq)]
-enum Verdict {
-    Continues,
-    NotCompared,
-}
-
 #[derive(Serialize, Deserialize)]
 struct Stored {
     /// The cluster and subcluster. A node that is enrolled elsewhere begins anew.
@@ -105,13 +98,13 @@ impl TargetGuard {
         if let Some(last) = self.last.as_ref().filter(|last| !self.is_verified && **last != next) {
             // Also in a new epoch: the diagnosis learns from the question which commits only this node has.
             let verdict = self.ask(last).await;
-            // A server that has caught up in order to answer has sent this target before it did.
-            if epoch::of_serial(next.serial) <= epoch::of_serial(last.serial)
-                && verdict? == Verdict::Continues
-                && next.serial < last.serial
-            {
-                let why = "its target is older than the last one of this node".to_owned();
-                return Err(Withheld::Unknown(ClientError::Answer { server: self.client.preferred_server(), why }));
+            if epoch::of_serial(next.serial) <= epoch::of_serial(last.serial) {
+                verdict?;
+                // A server that has caught up in order to answer has sent this target before it did.
+                if next.serial < last.serial {
+                    let why = "its target is older than the last one of this node".to_owned();
+                    return Err(Withheld::Unknown(ClientError::Answer { server: self.client.preferred_server(), why }));
+                }
             }
         }
         // An older target proves nothing about those that follow it.
@@ -143,12 +136,10 @@ impl TargetGuard {
         (next, awaited)
     }
 
-    async fn ask(&self, last: &FollowedTarget) -> Result<Verdict, Withheld> {
+    async fn ask(&self, last: &FollowedTarget) -> Result<(), Withheld> {
         match self.client.post_json_idempotent(&self.route, last, &last.serial.to_string()).await {
             Ok(TargetContinuity { went_back: true, .. }) => Err(Withheld::WentBack),
-            Ok(_) => Ok(Verdict::Continues),
-            // Below cluster version 3, no command could end the wait.
-            Err(error) if matches!(error.status(), Some(404 | 405 | 409)) => Ok(Verdict::NotCompared),
+            Ok(_) => Ok(()),
             Err(error) => Err(Withheld::Unknown(error)),
         }
     }

@@ -1,6 +1,6 @@
 //! An invitation is a join token together with the servers that accept it, so that `eccluster join` needs nothing else.
 //!
-//! The client that has asked for the token appends them. So it works with servers of every release.
+//! The client that has asked for the token appends them.
 //!
 //! ```text
 //! line 1          the node that the token is bound to, pool:NAME, or nothing

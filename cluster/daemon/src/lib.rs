@@ -35,9 +35,3 @@ pub mod telemetry;
 pub mod typed_time;
 pub mod usage;
 pub mod user_invitation;
-
-/// What former releases had in [`identity`], and what now lies above it. `identity` re-exports these names and
-/// uses none of them.
-mod formerly_in_identity {
-    pub use crate::enroll::{Renewer, enroll, enroll_with_note, reissue, renew};
-}

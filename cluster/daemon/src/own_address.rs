@@ -17,7 +17,7 @@ use tokio::net::{UdpSocket, lookup_host};
 
 use crate::proxy::{self, Proxy};
 
-/// In a request to enrol: the result of [`towards`]. A header, because former releases refuse unknown fields.
+/// In a request to enrol: the result of [`towards`].
 pub const X_NODE_ADDRESSES: &str = "x-node-addresses";
 /// The code of the symptom. Its subject is the address.
 pub const OUTDATED: &str = "address-outdated";

@@ -96,18 +96,6 @@ impl<'a> NodeConf<'a> {
         Ok(Self { files, node: node.to_owned(), subcluster, search_path, cluster })
     }
 
-    /// Replaces the search path by that of `EC_CONF_SEARCH_PATH` when the variable is set. The second value
-    /// is true in that case; a node reports the override.
-    pub fn with_env_override(mut self) -> Result<(Self, bool), ConfError> {
-        match SearchPath::from_env(&self.node) {
-            None => Ok((self, false)),
-            Some(search_path) => {
-                self.search_path = search_path?;
-                Ok((self, true))
-            }
-        }
-    }
-
     /// Replaces the search path.
     pub fn with_search_path(mut self, search_path: SearchPath) -> Self {
         self.search_path = search_path;
@@ -137,11 +125,6 @@ impl<'a> NodeConf<'a> {
             subcluster.clone_into(&mut self.subcluster);
         }
         self
-    }
-
-    #[deprecated(note = "use for_node")]
-    pub fn of(&self, node: &str) -> NodeConf<'a> {
-        self.for_node(node)
     }
 
     /// The existing layers of a document of this node, least specific first.
@@ -210,7 +193,6 @@ fn parse_cluster(files: &dyn Files) -> Result<Cluster, ConfError> {
 
 /// The finding for a `cluster.toml` that defines another subcluster for a node than its certificate. The
 /// node's daemons use that of the certificate, so they would disagree with the server.
-#[doc(hidden)]
 pub fn subcluster_mismatch(document: &Effective, node: &str, defined: &str, certified: &str) -> Finding {
     let path = KeyPath::keys(["node", node, "subcluster"]);
     let message = format!("the node {node} belongs to the subcluster \"{certified}\", not \"{defined}\"");
@@ -252,7 +234,6 @@ pub fn hash(files: &dyn Files, node: &str) -> Result<String, ConfError> {
 }
 
 /// Sorts the keys of every object, so that equal values have equal texts.
-#[doc(hidden)]
 pub fn canonical(value: serde_json::Value) -> serde_json::Value {
     match value {
         serde_json::Value::Object(entries) => {

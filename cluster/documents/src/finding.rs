@@ -63,11 +63,6 @@ impl Finding {
         Self::at(&location.file, location.at, message)
     }
 
-    #[deprecated(note = "use at_location")]
-    pub fn at_place(location: &Location, message: impl Into<String>) -> Self {
-        Self::at_location(location, message)
-    }
-
     /// The same on all of these nodes: the first one is named, the others are counted.
     #[must_use]
     pub fn on_nodes(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
@@ -176,11 +171,6 @@ impl Findings {
     /// `Ok(value)` when there are no findings.
     pub fn into_result<T>(self, value: T) -> Result<T, Findings> {
         if self.is_empty() { Ok(value) } else { Err(self) }
-    }
-
-    #[deprecated(note = "use into_result")]
-    pub fn or<T>(self, value: T) -> Result<T, Findings> {
-        self.into_result(value)
     }
 
     /// Sorted by location, without duplicates.

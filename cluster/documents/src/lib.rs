@@ -31,14 +31,12 @@ pub mod location;
 pub mod parse;
 pub mod print;
 pub mod recipes;
-#[doc(hidden)]
 pub mod reload;
 pub mod schema;
 pub mod search_path;
 mod secret_name;
 pub mod secrets;
 pub mod services;
-#[doc(hidden)]
 pub mod text;
 pub mod tree;
 
@@ -54,14 +52,3 @@ pub use parse::Document;
 pub use schema::DocumentKind;
 pub use search_path::SearchPath;
 pub use tree::{Item, Table, Value};
-
-#[deprecated(note = "use Location")]
-pub type Place = Location;
-
-/// The former name of [`location`].
-#[deprecated(note = "use documents::location")]
-pub mod place {
-    pub use super::location::*;
-    #[deprecated(note = "use Location")]
-    pub type Place = Location;
-}

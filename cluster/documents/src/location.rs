@@ -107,14 +107,12 @@ impl fmt::Display for KeyPath {
 }
 
 /// A table key as TOML writes it.
-#[doc(hidden)]
 pub fn quoted_key(key: &str) -> String {
     let bare = !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
     if bare { key.to_owned() } else { super::print::quoted(key) }
 }
 
 /// Truncates a value that a message quotes: documents may hold values of megabytes.
-#[doc(hidden)]
 pub fn shortened(text: &str) -> String {
     const LONGEST: usize = 80;
     match text.char_indices().nth(LONGEST) {

@@ -186,7 +186,6 @@ impl Converter<'_> {
 
 /// Converts byte offsets to lines and columns, in constant time per lookup even when the file is one long
 /// line.
-#[doc(hidden)]
 pub struct Lines<'a> {
     text: &'a str,
     starts: Vec<usize>,
@@ -197,7 +196,6 @@ pub struct Lines<'a> {
 const BLOCK_BYTES: usize = 256;
 
 impl<'a> Lines<'a> {
-    #[doc(hidden)]
     pub fn new(text: &'a str) -> Self {
         let mut starts = vec![0];
         let mut characters = Vec::with_capacity(text.len() / BLOCK_BYTES + 1);
@@ -214,7 +212,6 @@ impl<'a> Lines<'a> {
         Self { text, starts, characters }
     }
 
-    #[doc(hidden)]
     pub fn position(&self, offset: usize) -> Position {
         let offset = offset.min(self.text.len());
         let line = self.starts.partition_point(|start| *start <= offset);

@@ -4,7 +4,6 @@
 //! this name that belong to other programs.
 
 mod command_sources;
-#[doc(hidden)]
 pub mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,7 +126,6 @@ impl NodeServices {
     }
 
     /// The same for a merged document. The layers have its recipes.
-    #[doc(hidden)]
     pub fn resolve(
         merged: &Effective,
         files: &dyn Files,
@@ -151,7 +149,6 @@ impl NodeServices {
     }
 
     /// Returns the files that declare a command of a service. Running the command needs `control` over them.
-    #[doc(hidden)]
     pub fn sources_of(&self, service: &str, command: &str) -> Vec<String> {
         self.sources.get(service).map(|sources| sources.of(command)).unwrap_or_default()
     }

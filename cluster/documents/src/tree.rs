@@ -52,16 +52,6 @@ impl Item {
         Location { file: self.file.clone(), at: self.at }
     }
 
-    #[deprecated(note = "use location")]
-    pub fn place(&self) -> Location {
-        self.location()
-    }
-
-    #[deprecated(note = "use value_location")]
-    pub fn value_place(&self) -> Location {
-        self.value_location()
-    }
-
     /// The value at one step below this one.
     pub fn step(&self, segment: &Segment) -> Option<&Item> {
         match (segment, &self.value) {
@@ -108,11 +98,6 @@ impl Table {
             }
         }
         Some(item.location())
-    }
-
-    #[deprecated(note = "use nearest_location")]
-    pub fn nearest_place(&self, path: &KeyPath) -> Option<Location> {
-        self.nearest_location(path)
     }
 
     /// Removes the value at a path; for an element of an array, the whole array. True when something was

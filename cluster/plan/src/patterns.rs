@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use cluster_api::ServiceDeclaration;
 use cluster_documents::schema::values::PathGlob;
 
 /// Compiles each pattern once, since hundreds of nodes have the same ones.
@@ -22,10 +21,5 @@ impl Patterns {
 
     pub fn any(&self, patterns: &[String], path: &str) -> bool {
         patterns.iter().any(|pattern| self.matches(pattern, path) == Some(true))
-    }
-
-    /// Whether a service installs a file of its directory `from`.
-    pub fn installs(&self, service: &ServiceDeclaration, from: &str, name: &str) -> bool {
-        service.files.get(from).is_none_or(|patterns| self.any(patterns, name))
     }
 }

@@ -96,7 +96,7 @@ pub fn declare_directory(install: &Install, is_mode_explicit: bool) -> Installed
     InstalledDirectory { from: install.from.clone(), files, destination: Some(destination) }
 }
 
-/// Completes what an agent before cluster version 3 has reported. It does not know that all recipes can run commands.
+/// Completes a stored report that names only directories. Its agent did not know that all recipes can run commands.
 pub fn complete_bare_directories(declarations: &mut Declarations) {
     for service in declarations.services.iter_mut().filter(|service| service.origin == DeclaredBy::Directory) {
         service.runs_commands |= recipes::directories_with_commands().contains_key(&service.name);

@@ -29,7 +29,6 @@ pub(super) struct Answer {
 
 impl Renderer<'_> {
     /// Returns a result for each template. They share one request to a worker, and its limits.
-    #[doc(hidden)]
     pub fn render_declared(&self, templates: &[Template]) -> Result<Rc<[Rendered]>, ConfError> {
         if templates.is_empty() {
             return Ok(Rc::default());
@@ -48,7 +47,6 @@ impl Renderer<'_> {
     }
 
     /// Returns the variables that such templates read and that are templates themselves, each with its text.
-    #[doc(hidden)]
     pub fn expressions_of_declared(&self, templates: &[Template]) -> Result<BTreeSet<String>, ConfError> {
         if templates.is_empty() {
             return Ok(BTreeSet::new());
@@ -58,7 +56,6 @@ impl Renderer<'_> {
     }
 
     /// Checks the syntax of such templates, and evaluates nothing.
-    #[doc(hidden)]
     pub fn parse_declared(&self, templates: &[Template]) -> Result<(), ConfError> {
         if templates.is_empty() {
             return Ok(());
@@ -68,7 +65,6 @@ impl Renderer<'_> {
 
     /// Returns the paths that such templates can read on this node, whether or not they exist. They also see the node's
     /// groups.
-    #[doc(hidden)]
     pub fn inputs_of_declared(&self) -> Vec<String> {
         let layers = self.conf.search_path();
         let mut paths: Vec<String> = layers.layers_of(VARIABLES).chain(layers.layers_of(YAML_VARIABLES)).collect();

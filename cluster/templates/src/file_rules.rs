@@ -137,7 +137,6 @@ impl Renderer<'_> {
     }
 
     /// The names of the files in a directory that the node's rules are about.
-    #[doc(hidden)]
     pub fn ruled_names(&self, from: &str) -> Result<Vec<String>, ConfError> {
         Ok(self.shared.file_rules(from, &self.conf)?.iter().map(|rule| rule.source().to_owned()).collect())
     }

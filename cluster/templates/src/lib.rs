@@ -35,10 +35,8 @@ use minijinja::{ErrorKind, Value};
 use serde::de::DeserializeOwned;
 
 pub use self::ansible::{ROLES_KEY, yaml};
-#[doc(hidden)]
 pub use self::file_rules::Rule;
 pub use self::file_rules::{FILE_RULES, Item};
-#[doc(hidden)]
 pub use self::inputs::VARIABLES;
 pub use self::inputs::YAML_VARIABLES;
 pub use self::install::{LayerFile, install_set};
@@ -60,7 +58,6 @@ use cluster_documents::{ConfError, DocumentKind, FileKind, Files, FilesError, Fi
 /// The ending of a template's name.
 pub const EXTENSION: &str = ".j2";
 
-#[doc(hidden)]
 pub const SWITCH_HINT: &str = "for Ansible's variables and filters, commit .templates.toml with rules = \"ansible\" at the root of the repository";
 const MEMORY_HINT: &str = "template_memory sets that limit, in ecconfigd.toml and in boot.toml";
 
@@ -121,7 +118,6 @@ impl<'a> Renderer<'a> {
     }
 
     /// The same, of the files that a view of the tree lists.
-    #[doc(hidden)]
     pub fn install_set_among(&self, files: &dyn Files, from: &str) -> Result<BTreeMap<String, LayerFile>, ConfError> {
         let (mut set, mut findings) = install::most_specific(files, self.conf.search_path(), from)?;
         if self.follows_ansible()? {
@@ -179,7 +175,6 @@ impl<'a> Renderer<'a> {
     }
 
     /// The same, with values that need not be text.
-    #[doc(hidden)]
     pub fn reveal_bytes(
         &mut self,
         file: &LayerFile,
@@ -248,14 +243,12 @@ impl<'a> Renderer<'a> {
     }
 
     /// Checks templates with one request to a worker. They share the limits of one, and the first failure is returned.
-    #[doc(hidden)]
     pub fn check_all<'f>(&self, files: impl IntoIterator<Item = &'f LayerFile>) -> Result<(), ConfError> {
         self.perform(Work::Check(files.into_iter().map(|file| (file.path.clone(), file.item.clone())).collect()))
             .map(drop)
     }
 
     /// Checks the syntax of a template, and evaluates nothing.
-    #[doc(hidden)]
     pub fn parse(&self, path: &str) -> Result<(), ConfError> {
         self.perform(Work::Parse(path.to_owned())).map(drop)
     }

@@ -132,7 +132,6 @@ impl Renderer<'_> {
 
     /// Whether the text of a template calls `secret()` or names a variable with a secret, or includes one by a literal name
     /// that does.
-    #[doc(hidden)]
     pub fn names_secret(&self, path: &str) -> Result<bool, ConfError> {
         let variables = self.secret_variables(path)?;
         let (mut seen, mut rest) = (BTreeSet::new(), vec![path.to_owned()]);
@@ -209,28 +208,6 @@ impl Renderer<'_> {
         Ok(false)
     }
 
-    /// Whether a change of these names may change files of a directory that have other names than their sources, or
-    /// which files it has. Then the directory has to be planned as a whole.
-    pub fn is_reshaped(&self, from: &str, names: &BTreeSet<&str>) -> Result<bool, ConfError> {
-        let rules = format!("{from}/{FILE_RULES}");
-        if names.contains(RULES) || names.contains(rules.as_str()) {
-            return Ok(true);
-        }
-        if names.is_empty() || !self.has_file_rules(from)? {
-            return Ok(false);
-        }
-        let directory = format!("{from}/");
-        if names.iter().any(|name| name.starts_with(&directory)) {
-            return Ok(true);
-        }
-        for path in self.shared.layers(&rules, &self.conf)?.iter().chain(&self.templates_in(from)?) {
-            if self.may_read(path, names).unwrap_or(true) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// The paths of the templates that the node's layers have in a directory, also of covered ones.
     pub fn templates_in(&self, from: &str) -> Result<Vec<String>, ConfError> {
         let mut paths = Vec::new();
@@ -241,7 +218,6 @@ impl Renderer<'_> {
     }
 
     /// The names of the variables in a `vars.yml` without those of its roles, or why it is invalid.
-    #[doc(hidden)]
     pub fn variables_in(&self, path: &str) -> Result<Vec<String>, ConfError> {
         let scan = self.scan(path, Role::Variables)?;
         Ok(scan.iter().filter(|(_, mentions)| !mentions.is_only_in_roles).map(|(name, _)| name.clone()).collect())

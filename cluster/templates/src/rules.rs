@@ -12,7 +12,7 @@ use cluster_documents::{ConfError, Document, Effective, FileKind, Files, Finding
 
 /// Its path in a working copy.
 pub const RULES_FILE: &str = ".templates.toml";
-/// Its content in a repository that is created at cluster version 3.
+/// Its content for the first edition of Ansible's rules.
 pub const ANSIBLE_RULES: &str = Edition::First.rules();
 /// Its content in a new repository.
 pub const NEWEST_RULES: &str = Edition::Third.rules();
@@ -91,7 +91,6 @@ impl Dialect {
     pub fn parse(data: &[u8]) -> Result<Self, Findings> {
         let document = Effective::from_document(Document::parse(RULES_FILE, data)?);
         let raw: Raw = document.decode()?;
-        // Agents of earlier releases know no other key than `rules`, so the first edition is never written.
         let edition = match (raw.edition, raw.rules) {
             (None, _) => Edition::First,
             (Some(2), Rules::Ansible) => Edition::Second,

@@ -19,7 +19,6 @@ const ITEM: &str = "item";
 impl Renderer<'_> {
     /// Returns the ways to secrets in a `vars.yml` or a `.files.toml`. Each is one of its keys, with a secret's file or a
     /// variable that this key names. Other files have none.
-    #[doc(hidden)]
     pub fn ways_to_secrets(&self, path: &str) -> Result<BTreeSet<(String, String)>, ConfError> {
         let role = Role::of(path);
         let mut ways = BTreeSet::new();
@@ -31,12 +30,6 @@ impl Renderer<'_> {
             ways.extend(steps(mentions, &variables).map(|step| (key.clone(), step.to_owned())));
         }
         Ok(ways)
-    }
-
-    /// Whether a value in a `vars.yml` calls `secret()`.
-    #[doc(hidden)]
-    pub fn calls_secret(&self, path: &str) -> Result<bool, ConfError> {
-        Ok(self.scan(path, Role::Variables)?.values().any(|mentions| !mentions.documents.is_empty()))
     }
 
     /// Returns the variables that have a secret for a template. `item` is one if its rule names one.

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use cluster::api::ServiceDeclaration;
-use cluster::documents::MemoryFiles;
-use cluster::plan::node::{Difference, Planner};
-use cluster::plan::templates::{ANSIBLE_RULES, RULES_FILE, Renderer, Rules};
+use cluster_api::spec::{Declarations, DeclaredBy, DeclaredService, NodeSpec};
+use cluster_documents::MemoryFiles;
+use cluster_plan::Change;
+use cluster_templates::{ANSIBLE_RULES, RULES_FILE, Renderer, Rules};
 
 const TEMPLATE: &str = "default/app/a.j2";
 const RULES: &str = "default/app/.files.toml";
@@ -188,18 +188,25 @@ fn header_of_a_variable_waits_for_third_edition() {
     assert!(error.contains("global/vars.yml:") && error.contains("option `trim` is not supported"), "{error}");
 }
 
+/// Whether the template may read this file on `n1`.
+fn is_input(files: &MemoryFiles, path: &str) -> bool {
+    let renderer = Renderer::new(files, "n1", None).unwrap();
+    let paths = BTreeSet::from([path.to_owned()]);
+    renderer.may_read(TEMPLATE, &renderer.changed_names(&paths)).unwrap()
+}
+
 #[test]
 fn own_delimiters_of_variables_hide_no_input() {
     let variables = "name: \"#jinja2:variable_start_string:'[%', variable_end_string:'%]'\\n[% ansible_fqdn %]\"";
     let files = tree(&[(RULES_FILE, THIRD_EDITION), ("global/vars.yml", variables), (TEMPLATE, "{{ name }}")]);
-    assert!(Planner::new(&files, "n1", None).unwrap().is_input(TEMPLATE, &["n1/facts.toml".to_owned()].into()));
+    assert!(is_input(&files, "n1/facts.toml"));
 }
 
 #[test]
 fn variables_of_roles_lead_to_their_inputs() {
     let roles = ".roles: {app: {defaults: {name: '{{ ansible_fqdn }}'}}}";
     let files = tree(&[(RULES_FILE, SECOND_EDITION), ("global/vars.yml", roles), (TEMPLATE, "{{ name }}")]);
-    assert!(Planner::new(&files, "n1", None).unwrap().is_input(TEMPLATE, &["n1/facts.toml".to_owned()].into()));
+    assert!(is_input(&files, "n1/facts.toml"));
 }
 
 #[test]
@@ -233,8 +240,9 @@ fn every_input_shows_in_the_plan() {
         let files =
             [(TEMPLATE, template), (RULES, rules), ("n1/vars.yml", "peer: '{{ hostvars.n2.host }}'"), (path, text)];
         let (before, after, changed) = (tree(&files[..3]), tree(&files), BTreeSet::from([path.to_owned()]));
-        let service = ServiceDeclaration { name: "app".into(), installs: vec!["app".into()], ..Default::default() };
-        let found = Difference::new(&before, &after, &changed).unwrap().changed_services("n1", "default", &[service]);
+        let services = vec![DeclaredService { origin: DeclaredBy::Machine, ..DeclaredService::of_directory("app") }];
+        let node = NodeSpec::new("n1", "default", Declarations { services, systems: None });
+        let found = Change::new(&before, &after, &changed).unwrap().diff(&node).unwrap().changed_services();
         assert_eq!(!found.is_empty(), differs, "{template} {rules} {text}");
     }
 }
@@ -250,7 +258,6 @@ fn inputs_are_only_what_a_template_names() {
         ("{{ groups.all | map('extract', hostvars) }}", [true; 3]),
     ] {
         let files = tree(&[(TEMPLATE, template)]);
-        let planner = Planner::new(&files, "n1", None).unwrap();
-        assert_eq!(paths.map(|path| planner.is_input(TEMPLATE, &[path.to_owned()].into())), expected, "{template}");
+        assert_eq!(paths.map(|path| is_input(&files, path)), expected, "{template}");
     }
 }

@@ -1,12 +1,16 @@
 //! A cluster's CA and a TLS server on a free loopback port, for the tests in this directory.
 
+pub mod gate;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::client::ServerUrl;
-use cluster::identity::{Ca, DEFAULT_VALIDITY, Identity, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity};
+use cluster_api::ServerUrl;
+use cluster_daemon::identity::{
+    Ca, DEFAULT_VALIDITY, Identity, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity,
+};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use rustls::ServerConfig;
@@ -50,7 +54,7 @@ impl Trust {
     /// Serves a router as `node`.
     pub async fn serve(&self, node: &str, router: axum::Router) -> Served {
         let identity = self.identity(node);
-        let tls = cluster::identity::tls::server_config(identity.clone(), self.ca.certificate_pem()).unwrap();
+        let tls = cluster_daemon::identity::tls::server_config(identity.clone(), self.ca.certificate_pem()).unwrap();
         Served::start(identity, tls, router).await
     }
 }

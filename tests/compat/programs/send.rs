@@ -1,5 +1,5 @@
 //! Counts addresses: reads `SERIES ADDRESS AMOUNT` from standard input, sends each line to the `cidr` daemon of this machine, and prints
-//! what the daemon answers. `released-send udp:ADDRESS` sends datagrams instead.
+//! what the daemon answers. `example-send udp:ADDRESS` sends datagrams instead.
 
 use std::io::BufRead as _;
 use std::net::{IpAddr, SocketAddr};

@@ -1,7 +1,6 @@
-//! What users of the released states rely on.
+//! The data of each release, and programs that use the libraries.
 #![allow(clippy::unwrap_used)]
 
 mod follow_example;
-mod programs;
-mod public_items;
 mod released_data;
+mod sender;

@@ -1,6 +1,5 @@
 //! Text that crosses the border of a program: decoded as people save it, and made safe for terminals and shells.
 
-#[doc(hidden)]
 pub mod encoding;
 
 /// The text without its control characters, with which its author could control a terminal.

@@ -7,7 +7,6 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use super::released_texts::Unsupported;
 use super::server_url::DEFAULT_PORT;
 use super::{Problem, ServerUrl};
 
@@ -90,16 +89,12 @@ fn list(attempts: &[Attempt]) -> String {
 
 impl ClientError {
     /// The `what` of a [`Setup`](Self::Setup) error about the CA or the node's identity.
-    #[doc(hidden)]
     pub const TLS_SETUP: &'static str = "TLS";
     /// The same if an HTTP proxy has opened no tunnel. Like [`Connect`](Self::Connect), such an error is temporary.
-    #[doc(hidden)]
     pub const PROXY: &'static str = "proxy";
     /// The same if the proxy, or the server behind it, has not answered in time.
-    #[doc(hidden)]
     pub const PROXY_TIMEOUT: &'static str = "proxy timeout";
 
-    #[doc(hidden)]
     pub fn transport(server: &ServerUrl, error: reqwest::Error) -> Self {
         let (server, cause) = (server.clone(), Box::new(error.without_url()));
         if let Some(why) = refused_certificate(&*cause) {
@@ -108,13 +103,11 @@ impl ClientError {
         if cause.is_connect() { Self::Connect { server, cause } } else { Self::Lost { server, cause } }
     }
 
-    #[doc(hidden)]
     pub fn answer(server: &ServerUrl, why: impl ToString) -> Self {
         Self::Answer { server: server.clone(), why: why.to_string() }
     }
 
     /// True when the request may be sent to another server without the risk of executing it twice.
-    #[doc(hidden)]
     pub fn may_try_next(&self, idempotent: bool) -> bool {
         match self {
             Self::Connect { .. } | Self::Certificate { .. } => true,
@@ -134,11 +127,6 @@ impl ClientError {
         }
     }
 
-    /// What the request needs and the server's release does not have, if that is why it was refused.
-    pub fn unsupported(&self) -> Option<Unsupported<'_>> {
-        Unsupported::of(&self.api()?.problem)
-    }
-
     /// True when the CA is unusable, or when client or server does not accept the other's certificate.
     pub fn is_about_certificate(&self) -> bool {
         match self {
@@ -154,7 +142,6 @@ impl ClientError {
     }
 
     /// True when client or server refuses the other's certificate for its dates, as with a wrong clock.
-    #[doc(hidden)]
     pub fn is_about_dates(&self) -> bool {
         match self {
             Self::Certificate { why, .. } => why == REFUSED_DATES,
@@ -165,7 +152,6 @@ impl ClientError {
     }
 
     /// True when client or server refuses the other's certificate because it does not know the CA.
-    #[doc(hidden)]
     pub fn is_about_ca(&self) -> bool {
         match self {
             Self::Certificate { why, .. } => why == REFUSED_CA,
@@ -179,7 +165,6 @@ impl ClientError {
     }
 
     /// True when an HTTP proxy has opened no tunnel. The message says what to do.
-    #[doc(hidden)]
     pub fn is_about_proxy(&self) -> bool {
         match self {
             Self::Setup { what, .. } => [Self::PROXY, Self::PROXY_TIMEOUT].contains(what),
@@ -198,7 +183,6 @@ impl ClientError {
     }
 
     /// Returns what to do if a new machine cannot connect because of a firewall or of the name in a certificate.
-    #[doc(hidden)]
     pub fn enrolment_hint(&self) -> Option<String> {
         match self {
             Self::Connect { server, cause } if refuses_name(cause) => Some(format!(
@@ -239,11 +223,6 @@ impl ClientError {
             Self::Unreachable { attempts } => attempts.iter().all(|attempt| attempt.error.had_no_effect()),
             Self::Lost { .. } | Self::TimedOut { .. } | Self::Answer { .. } => false,
         }
-    }
-
-    #[deprecated(note = "use had_no_effect")]
-    pub fn is_certainly_not_done(&self) -> bool {
-        self.had_no_effect()
     }
 }
 

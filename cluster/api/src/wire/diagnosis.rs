@@ -80,7 +80,7 @@ fn is_same_failure(kind: &[&ClusterFinding]) -> bool {
 pub struct DoctorEvent {
     #[serde(flatten)]
     pub line: DoctorLine,
-    /// Absent for a check that has passed, and in the answers of released servers.
+    /// Absent for a check that has passed.
     #[serde(flatten)]
     pub details: Option<FindingDetails>,
 }

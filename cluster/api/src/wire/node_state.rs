@@ -33,7 +33,7 @@ impl fmt::Display for ServiceHealth {
 
 /// The reason of a service whose first probes have not decided its state yet.
 pub const NOT_PROBED: &str = "it was not probed yet";
-/// The reason of a service that has nothing to probe. Released agents send these words too.
+/// The reason of a service that has nothing to probe.
 pub const NOTHING_TO_PROBE: &str = "it has neither `health` nor a unit";
 const INSTALLED: &str = "installed";
 

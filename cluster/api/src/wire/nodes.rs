@@ -97,7 +97,7 @@ pub struct NodeInfo {
     /// True while a service is failing. That does not change `health`, which is about the target.
     #[serde(default)]
     pub degraded: bool,
-    /// The services by name. Agents of former releases report none.
+    /// The services by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, ServiceState>,
     /// The last revisions that all services of the node have accepted, by repository. Empty if that is not known.
@@ -193,7 +193,7 @@ pub struct NodeReport {
 }
 
 /// The name of a step that is no command: its output lists the files of the working copy that were edited by
-/// hand. Servers of earlier versions refuse a report with a field for them.
+/// hand.
 pub const EDITS_STEP: &str = "edits";
 /// The name of a step that is no command either: the working copy moves only by hand (`autoupdate = false`).
 pub const MANUAL_STEP: &str = "manual";
@@ -265,7 +265,7 @@ pub struct ClusterInfo {
     pub read_only: Option<String>,
     /// The server's version.
     pub version: String,
-    /// What all programs of the cluster know; absent in the answers of the first release.
+    /// The format of the cluster's data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_version: Option<ClusterVersion>,
     /// Which history the revisions belong to: every restore from a backup begins an epoch.
@@ -277,20 +277,14 @@ fn is_first_epoch(epoch: &u64) -> bool {
     *epoch == 0
 }
 
-/// The cluster version: a number that says which features all programs of the cluster know.
+/// The cluster version: the number of the format of the cluster's data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ClusterVersion {
     /// The version that the cluster has reached.
     pub reached: u32,
-    /// The newest version that the answering server knows.
+    /// The version of the answering server's release.
     pub known: u32,
-    /// True while an operator holds the version back.
-    #[serde(default)]
-    pub held: bool,
-    /// The programs that do not know the next version, or do not answer.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub older: Vec<String>,
 }
 
 /// One member of the Raft group.

@@ -1,8 +1,7 @@
-//! The form of an agent's report before cluster version 4. This module alone reads and writes it.
+//! The form of a report in which [`Report`]'s fields are lines in the output of steps that are no commands.
 //!
-//! Released servers refuse a field that they do not know. So what [`Report`] has as fields travels as lines in the
-//! output of steps that are no commands. The agent's record on disk has this form too, so that a released agent can
-//! read it.
+//! Reports that the servers stored before cluster version 4 have it, and so does the agent's record on disk. The lists
+//! of nodes use its steps for directories and for rolled back revisions. This module alone reads and writes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,24 +19,20 @@ pub const WENT_BACK_STEP: &str = "went-back";
 /// [`StepReport::installs`] makes it, and [`NodeReport::installs`] reads it.
 pub const INSTALLS_STEP: &str = "installs";
 
-/// Begins a line of that output that names a directory whose files can run commands. Servers of earlier versions ignore
-/// such a line, as if its beginning were cut.
+/// Begins a line of that output that names a directory whose files can run commands.
 const RUNS_COMMANDS: &str = "…runs commands: ";
 
-/// Begin the lines of a declaration. Released servers ignore such a line, as if its beginning were cut.
+/// Begin the lines of a declaration.
 const FROM: &str = "…from: ";
 const PATH: &str = "…path: ";
 const DATA: &str = "…data: ";
 const FILES: &str = "…files: ";
 const CONTROLLED: &str = "…controlled";
 const ORIGIN: &str = "…origin: ";
-/// Begins the line of a [`Fact`], likewise.
+/// Begins the line of a [`Fact`].
 const FACT: &str = "…fact: ";
 /// The service of the steps that are about the whole node. No declared service has a space in its name.
 const WHOLE_NODE: &str = "working copy";
-
-/// The name of the declaration that says that a node is managed.
-const CONSENT: &str = "services.toml";
 
 /// The exit status of a step whose program was not found, as in shells.
 pub const NOT_FOUND_STATUS: i32 = 127;
@@ -148,7 +143,6 @@ impl StepReport {
     }
 
     /// True for a step whose lines [`Report`] has as fields.
-    #[doc(hidden)]
     pub fn is_old_form(&self) -> bool {
         self.step == INSTALLS_STEP || self.step == WENT_BACK_STEP
     }
@@ -189,7 +183,7 @@ impl NodeReport {
         steps.filter_map(|step| serde_json::from_str(&step.output[FACT.len()..]).ok())
     }
 
-    /// The services of the node. Released agents declare none.
+    /// The services of the node.
     pub fn declarations(&self) -> Vec<ServiceDeclaration> {
         let declaration = |step: &StepReport| {
             let values = |prefix| step.output.lines().filter_map(move |line| line.strip_prefix(prefix));
@@ -247,7 +241,7 @@ impl Report {
         report
     }
 
-    /// Returns the report as released servers understand it.
+    /// Returns the report as the agent stores it: without the declarations and the health of services.
     pub fn to_old_form(&self) -> NodeReport {
         let mut old = self.for_clients();
         if !self.runs.is_empty() {
@@ -256,10 +250,6 @@ impl Report {
         if let Some(failure) = &self.failure {
             old.steps.push(Fact::Failure(failure.clone()).into());
         }
-        for (name, state) in &self.services {
-            old.steps.push(Fact::Service(name.clone(), state.clone()).into());
-        }
-        old.steps.extend(self.declarations.to_old_form().iter().map(StepReport::declaring));
         old
     }
 
@@ -322,41 +312,6 @@ impl From<&ServiceDeclaration> for DeclaredService {
     }
 }
 
-impl Declarations {
-    /// Returns the services without their destinations, and one that stands for `services.toml` on a managed node.
-    pub fn to_old_form(&self) -> Vec<ServiceDeclaration> {
-        let mut old: Vec<_> = self.named().map(DeclaredService::to_old_form).collect();
-        if let Some(systems) = &self.systems {
-            let origin = ServiceOrigin::Consent(systems.clone());
-            old.push(ServiceDeclaration { name: CONSENT.to_owned(), origin, ..ServiceDeclaration::default() });
-        }
-        old
-    }
-}
-
-impl DeclaredService {
-    pub fn to_old_form(&self) -> ServiceDeclaration {
-        let mut files: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for directory in &self.directories {
-            files.entry(directory.from.clone()).or_default().extend(directory.files.iter().flatten().cloned());
-        }
-        // One entry may install all of a directory of which another one names files.
-        for whole in self.directories.iter().filter(|directory| directory.files.is_none()) {
-            files.remove(&whole.from);
-        }
-        let is_managed = self.origin == DeclaredBy::Repository;
-        ServiceDeclaration {
-            name: self.name.clone(),
-            installs: self.sources().map(str::to_owned).collect(),
-            paths: self.paths.clone(),
-            files,
-            runs_commands: self.runs_commands,
-            data: self.data.clone(),
-            origin: if is_managed { ServiceOrigin::Repository } else { ServiceOrigin::Machine },
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -415,8 +370,16 @@ mod tests {
     }
 
     #[test]
-    fn typed_report_survives_the_old_form() {
-        let json = r#"{
+    fn stored_report_of_the_old_form_is_read() {
+        let old = serde_json::json!({"program": "agent", "serial": 3, "state": "failed", "steps": [
+            step("working copy", "installs", "nginx\ntls\n…runs commands: nginx\n…runs commands: tls"),
+            step("working copy", "went-back", "default 3"),
+            step("working copy", "installs", r#"…fact: {"runs":{"default":{"revision":2,"commit":"ab"}}}"#),
+            step("web", "installs", "…data: html/*\n…files: {\"nginx\":[\"*.conf\"]}\n…from: nginx\n…from: tls\n\
+                                     …controlled\n…origin: \"repository\""),
+            step("services.toml", "installs", r#"…origin: {"consent":["debian"]}"#),
+        ]});
+        let typed = r#"{
             "progress": {"program": "agent", "serial": 3, "state": "failed"},
             "declarations": {"systems": ["debian"], "services": [{
                 "name": "web", "origin": "repository", "runs_commands": true, "data": ["html/*"],
@@ -425,10 +388,24 @@ mod tests {
             "runs": {"default": {"revision": 2, "commit": "ab"}},
             "went_back": [{"repo": "default", "revision": 3}]
         }"#;
+        let expected = Report::from_stored(typed.as_bytes()).unwrap();
+        assert_eq!(Report::from_stored(old.to_string().as_bytes()), Some(expected));
+    }
+
+    #[test]
+    fn record_of_an_agent_survives_the_old_form() {
+        let json = r#"{
+            "progress": {"program": "agent", "serial": 3, "state": "failed"},
+            "runs": {"default": {"revision": 2, "commit": "ab"}},
+            "went_back": [{"repo": "default", "revision": 3}]
+        }"#;
         let mut report = Report::from_stored(json.as_bytes()).unwrap();
         report.failure = Some(crate::FailureCause::WentBack.into());
-        report.services.insert("web".into(), ServiceState::default());
         let stored = serde_json::to_vec(&report.to_old_form()).unwrap();
         assert_eq!(Report::from_stored(&stored), Some(report));
+    }
+
+    fn step(service: &str, name: &str, output: &str) -> StepReport {
+        StepReport::remark(service, name, output.to_owned())
     }
 }

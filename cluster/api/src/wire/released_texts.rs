@@ -1,20 +1,15 @@
-//! Texts that released servers send without a code, and what they mean. No other code reads a server's wording.
+//! Texts that servers send without a code, and what they mean. No other code reads a server's wording.
 //!
-//! These texts are part of the protocol: clients in the field depend on them, so a server builds its messages from
-//! the constants here and never rewords them. Git's report of a push has no field for a code, and a server that
-//! lacks a route or a field is older than any code that could say so.
+//! These texts are part of the protocol: clients depend on them, so a server builds its messages from the constants
+//! here and never rewords them. Git's report of a push has no field for a code.
 //!
 //! Servers depend on such texts, too. They send them to each other, and store them in records and in the messages of
 //! commits, which no later release can rewrite.
 //!
-//! Non-goals: new entries. A new condition gets a [`Problem::code`].
+//! Non-goals: new entries. A new condition gets a [code](super::Problem::code).
 
 use std::fmt;
 
-use super::Problem;
-
-/// Begins the detail of a 404 for a path that is no route.
-pub const NO_ROUTE: &str = "there is nothing at";
 /// The reason for a reference that is unchanged only because another one of an atomic push was refused.
 pub const ATOMIC_PUSH_FAILED: &str = "atomic push failed";
 /// The reason for a reference whose client lacks a right. The details are lines of their own.
@@ -25,28 +20,6 @@ pub const NOTE: &str = "note: ";
 pub const UNFOLLOWED_BRANCH: &str = "no node follows the branch";
 /// Begins the message about a pack over the limit. The limit and a semicolon follow.
 pub const PUSH_OVER_LIMIT: &str = "the push has more than ";
-/// In the detail about a request with a field that the server does not know. The words are serde's.
-const UNKNOWN_FIELD: &str = "unknown field";
-
-/// What a request needs and the server's release does not have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unsupported<'a> {
-    Route,
-    /// A field of the request, with its name if the server gives it.
-    Field(Option<&'a str>),
-}
-
-impl<'a> Unsupported<'a> {
-    /// `None` if the server has refused the request for another reason.
-    pub fn of(problem: &'a Problem) -> Option<Self> {
-        if problem.status == 404 && problem.detail.starts_with(NO_ROUTE) {
-            return Some(Self::Route);
-        }
-        let (_, rest) = problem.detail.split_once(UNKNOWN_FIELD)?;
-        let quoted = rest.strip_prefix(" `").and_then(|rest| rest.split_once('`'));
-        Some(Self::Field(quoted.map(|(name, _)| name)))
-    }
-}
 
 /// The machine of a node's agent, as the servers store it with the node's condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -271,19 +244,6 @@ impl ServerTrouble {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn missing_routes_and_fields_are_recognised() {
-        for (status, detail, expected) in [
-            (404, "there is nothing at /api/v1/x", Some(Unsupported::Route)),
-            (404, "there is no repository x", None),
-            (422, "node: unknown field `node`, expected `ttl`", Some(Unsupported::Field(Some("node")))),
-            (422, "missing field `node`", None),
-        ] {
-            let problem = Problem { status, detail: detail.into(), ..Problem::default() };
-            assert_eq!(Unsupported::of(&problem), expected, "{detail}");
-        }
-    }
 
     #[test]
     fn reasons_of_reverts_keep_their_released_text() {

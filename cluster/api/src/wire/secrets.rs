@@ -131,7 +131,7 @@ struct EncodedSecret {
     /// The text. A server answers with this field whenever the value is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     value: Option<String>,
-    /// The bytes in standard base64. A value that is not UTF-8 needs cluster version 4.
+    /// The bytes in standard base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
 }

@@ -21,7 +21,6 @@ pub struct ServerUrl(Url);
 
 impl ServerUrl {
     /// The URL of an absolute path, which may have a query, on this server.
-    #[doc(hidden)]
     pub fn join(&self, path: &str) -> Result<Url, ClientError> {
         let bad = || ClientError::Setup { what: "path", why: format!("{path:?} is not an absolute path") };
         if !path.starts_with('/') || path.starts_with("//") {
@@ -31,20 +30,17 @@ impl ServerUrl {
     }
 
     /// The node that has to answer at this address.
-    #[doc(hidden)]
     pub fn node(&self) -> Option<&str> {
         self.0.fragment()
     }
 
     /// The URL for programs that check the host's name, such as git.
-    #[doc(hidden)]
     pub fn without_node(&self) -> &str {
         let text = self.as_str();
         text.split_once('#').map_or(text, |(url, _)| url).trim_end_matches('/')
     }
 
     /// The same address, at which this node has to answer.
-    #[doc(hidden)]
     pub fn with_node(&self, node: &str) -> Result<Self, ClientError> {
         format!("{}#{node}", self.without_node()).parse()
     }
@@ -66,7 +62,6 @@ impl ServerUrl {
         format!("{host}:{}", self.port())
     }
 
-    #[doc(hidden)]
     pub fn port(&self) -> u16 {
         self.0.port_or_known_default().unwrap_or(DEFAULT_PORT)
     }

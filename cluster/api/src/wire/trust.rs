@@ -17,7 +17,7 @@ pub struct EnrollRequest {
     pub node: String,
     /// The certificate signing request.
     pub csr_pem: String,
-    /// Further host names and IP addresses for the certificate. Needs cluster version 3.
+    /// Further host names and IP addresses for the certificate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
 }

@@ -106,7 +106,7 @@ pub struct Aborted {
 pub struct Stop {
     pub revision: u64,
     pub reason: String,
-    /// The author of that revision, as `Name <mail>`. Servers before 0.4.0 do not say.
+    /// The author of that revision, as `Name <mail>`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub author: String,
 }

@@ -1,4 +1,4 @@
-//! The parts of a verdict beside the released fields. [`crate::verdict`] puts them into lines.
+//! The parts of a verdict. [`crate::verdict`] puts them into lines.
 
 use std::fmt;
 

@@ -55,9 +55,4 @@ impl Target {
             }
         }
     }
-
-    #[deprecated(note = "use keep_frozen")]
-    pub fn hold(&mut self, current: &BTreeMap<String, Head>) {
-        self.keep_frozen(current);
-    }
 }

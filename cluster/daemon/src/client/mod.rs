@@ -37,14 +37,10 @@ use zeroize::Zeroizing;
 
 pub use body::{Reply, UploadWriter, upload_pipe};
 pub use call::{Call, Payload};
+pub use cluster_api::{ClientError, ServerUrl};
 pub use learned::SERVERS_FILE;
 pub use reqwest::{Body, Method, StatusCode};
 pub use sse::{EventStream, Incoming, SseEvent, SseParser, X_HEARTBEAT};
-
-#[doc(hidden)]
-pub use cluster_api::backoff::Backoff;
-#[doc(hidden)]
-pub use cluster_api::{ApiError, Attempt, ClientError, ServerUrl};
 
 use self::learned::Learned;
 use self::named_node::NamedNode;
@@ -54,7 +50,7 @@ use crate::identity::{Admission, Fingerprint, Identity, IdentityError, Reloading
 use crate::proxy::{self, Keepalive, Proxy, Relay, TunnelError};
 use cluster_api::sync::{blocking, locked};
 use cluster_api::text::printable_with;
-use cluster_api::{Problem, X_REQUEST_ID, X_SERVERS};
+use cluster_api::{ApiError, Attempt, Problem, X_REQUEST_ID, X_SERVERS};
 
 /// The time to connect to a server before the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -59,7 +59,6 @@ pub async fn connect_to_server(
 }
 
 /// Like [`connect`], with a configuration of the caller's.
-#[doc(hidden)]
 pub async fn connect_with(
     mut config: rustls::ClientConfig,
     node: &str,

@@ -13,8 +13,7 @@ use cluster_api::{ANSWER_LIMIT_BYTES, ClientError};
 
 /// The longest event. Most have a few kilobytes; the answer of a node's program may be much longer.
 const EVENT_LIMIT_BYTES: usize = ANSWER_LIMIT_BYTES + (1 << 20);
-/// The time without any data after which a server that promises no heartbeat is considered dead. Former releases send
-/// a comment every 25 seconds, so two of them are missing then.
+/// The time without any data after which a server that promises no heartbeat is considered dead.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The header in which a server promises more frequent comments: their interval in seconds.
 pub const X_HEARTBEAT: &str = "x-heartbeat";
@@ -187,7 +186,7 @@ impl EventStream {
             if let Some(event) = ready.pop_front() {
                 if let Some(id) = &event.id {
                     self.last_event_id = Some(id.clone());
-                    // Servers of the first release do not say it, and epochs never go back.
+                    // Epochs never go back.
                     self.epoch = self.epoch.max(Some(*epoch));
                 }
                 self.backoff.reset();

@@ -30,7 +30,6 @@ pub use declaration::{Argument, Declaration, Kind, Position, covers};
 pub use router::{Parts, Router};
 pub use server::{Server, ServerOptions};
 
-#[doc(hidden)]
 pub use cluster_api::error::Failure;
 use dir_lock::LockError;
 

@@ -38,7 +38,6 @@ impl Probe {
     }
 
     /// Also reports every file system that is nearly full. For the agent, which no sandbox keeps from seeing them all.
-    #[doc(hidden)]
     pub fn with_free_space(self) -> Self {
         Self { watches_free_space: true, ..self }
     }

@@ -103,7 +103,6 @@ pub mod agent {
         &[required("paths", Rest("\n")), flag("undo")],
     );
     /// Servers send it only from their route for it. `order` is a [`RunOrder`](cluster_api::runs::RunOrder) as JSON.
-    #[doc(hidden)]
     pub static RUN: Declaration =
         change("run", "run a command that a service declares, for `eccfg run`", &[required("order", Text)]);
     pub static FACTS: Declaration = read("facts", "the facts of the machine, for templates", &[]);
@@ -228,7 +227,6 @@ pub mod logd {
         ],
     );
     /// The options `nodes` and `origins` have one element in each line.
-    #[doc(hidden)]
     pub static COUNT: Declaration = read(
         "count",
         "the number of matching lines in the files of a manager, for each interval and by a value",

@@ -65,11 +65,6 @@ impl Parts {
     pub async fn closed(&self) {
         self.sender.closed().await;
     }
-
-    #[deprecated(note = "use closed")]
-    pub async fn gone(&self) {
-        self.closed().await;
-    }
 }
 
 impl Router {
@@ -108,7 +103,7 @@ impl Router {
             (None, "help") => Ok(self.help()),
             (None, "version") => Ok(json!({
                 "version": env!("CARGO_PKG_VERSION"),
-                "cluster_version": cluster_api::version::known(),
+                "cluster_version": cluster_api::version::NEWEST,
             })),
             (None, unknown) => Err(Failure::new(format!("unknown command {unknown:?}"))
                 .hint(format!("the commands are {}", self.names().join(", ")))

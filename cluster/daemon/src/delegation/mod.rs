@@ -19,10 +19,3 @@ mod uplink;
 pub use command_line::{ParsedCommand, parse, split};
 pub use node::{Delegate, Delegated};
 pub use uplink::{ApiUplink, Uplink, UplinkError};
-
-#[doc(hidden)]
-pub use crate::control::programs::{self, PROGRAMS, Program};
-#[doc(hidden)]
-pub use crate::control::{Argument, Declaration, Kind, Position, covers};
-#[doc(hidden)]
-pub use cluster_api::ANSWER_LIMIT_BYTES;

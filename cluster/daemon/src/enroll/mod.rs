@@ -14,10 +14,8 @@ use time::OffsetDateTime;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-#[doc(hidden)]
 pub use self::refusal::refusal_hint;
 use self::reissue::reissue;
-#[doc(hidden)]
 pub use self::trust::fetch_trust;
 use crate::client::{ApiClient, Call};
 use crate::identity::{Fingerprint, Identity, IdentityError, JoinToken, KeyRequest, Peer, ReloadingIdentity};
@@ -230,7 +228,6 @@ impl Renewer {
 
 /// Keeps the other programs of the node from renewing, and loads what they have stored. The key that is used last
 /// supersedes all others, so two renewals must not overlap.
-#[doc(hidden)]
 pub fn lock_renewal(identity: &ReloadingIdentity) -> Result<DirLock, IdentityError> {
     let dir = identity.dir();
     let owner = Owner::current("the renewal of the certificate", identity.current().node());

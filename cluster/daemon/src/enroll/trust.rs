@@ -19,7 +19,7 @@ use crate::program_trust;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// After a change, the other programs have loaded it within this time, and an operator waits for their report.
 const REPORT_DELAY: Duration = Duration::from_millis(1500);
-/// The longest pause while no server answers. Servers of former releases never do.
+/// The longest pause while no server answers.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 
 impl Renewer {
@@ -64,7 +64,6 @@ impl Renewer {
 }
 
 /// Asks the servers whom to trust, and stores that. Returns `None` if the identity was up to date.
-#[doc(hidden)]
 pub async fn fetch_trust(
     client: &ApiClient,
     identity: &Arc<ReloadingIdentity>,

@@ -65,11 +65,6 @@ impl NodeCert {
         self.names.extend(connectable_host(address).map(str::to_owned));
         self
     }
-
-    #[deprecated(note = "use with_address")]
-    pub fn reached_at(self, address: &str) -> Self {
-        self.with_address(address)
-    }
 }
 
 /// The host of an address; `None` if clients cannot connect to it.
@@ -111,7 +106,6 @@ impl Ca {
     }
 
     /// Creates another CA for the same cluster, with a new key. Its subject differs from that of all earlier ones.
-    #[doc(hidden)]
     pub fn successor(&self) -> Result<Self, IdentityError> {
         let key = KeyPair::generate().map_err(IdentityError::crypto("generate a CA key"))?;
         let name = format!("eccluster CA {}", hex::encode(random::<4>()));
@@ -188,7 +182,6 @@ impl Ca {
     }
 
     /// The [`Peer::issuer`](super::Peer::issuer) of the certificates that this CA issues.
-    #[doc(hidden)]
     pub fn subject(&self) -> Fingerprint {
         Fingerprint::of_bytes(&subject_of(&self.certificate))
     }

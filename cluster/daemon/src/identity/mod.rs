@@ -39,19 +39,14 @@ use std::path::PathBuf;
 pub use ca::{Ca, CertChain, DEFAULT_VALIDITY, NodeCert, canonical_name};
 pub use cluster_key::ClusterKey;
 pub use peer::{Fingerprint, Peer};
-#[doc(hidden)]
 pub use peer::{are_later_cas_of_cluster, are_other_cas_of_cluster};
 pub use reload::ReloadingIdentity;
 pub use store::{Identity, KeyRequest};
 pub(crate) use token::PREFIX as TOKEN_PREFIX;
 pub use token::{JoinToken, TokenScope, TokenSecret};
-#[doc(hidden)]
 pub use trusted::Trusted;
-#[doc(hidden)]
 pub use verifier::{Admission, KnownKeys};
 
-#[doc(hidden)]
-pub use crate::formerly_in_identity::{Renewer, enroll, enroll_with_note, reissue, renew};
 pub use cluster_api::NodeRole;
 use cluster_api::names;
 
@@ -59,9 +54,6 @@ use cluster_api::names;
 pub fn default_dir() -> std::path::PathBuf {
     crate::os::node_files::config_dir().join(crate::os::node_files::IDENTITY)
 }
-
-#[deprecated(note = "use default_dir, which follows ECCLUSTER_CONFIG")]
-pub const DEFAULT_DIR: &str = "/etc/eccluster/identity";
 
 /// An identity could not be created, read or used.
 #[derive(Debug, thiserror::Error)]

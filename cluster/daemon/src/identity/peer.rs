@@ -32,11 +32,6 @@ impl Fingerprint {
     pub fn of_pem_bundle(pem: &str) -> Vec<Self> {
         CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().map(|certificate| Self::of(&certificate)).collect()
     }
-
-    #[deprecated(note = "use of_pem_bundle")]
-    pub fn all_in(pem: &str) -> Vec<Self> {
-        Self::of_pem_bundle(pem)
-    }
 }
 
 impl fmt::Display for Fingerprint {
@@ -163,7 +158,6 @@ pub(super) fn cluster_id_of(ca: &CertificateDer<'_>) -> Result<String, IdentityE
 }
 
 /// Whether two PEM texts have different CAs, all of one cluster: a rotation lies between them.
-#[doc(hidden)]
 pub fn are_other_cas_of_cluster(one: &str, other: &str) -> bool {
     let cas = |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect::<HashSet<_>>();
     let one = cas(one);
@@ -173,7 +167,6 @@ pub fn are_other_cas_of_cluster(one: &str, other: &str) -> bool {
 }
 
 /// Whether `other` is what a rotation has made of the CAs in `one`: it has a later CA, or lacks the old one.
-#[doc(hidden)]
 pub fn are_later_cas_of_cluster(one: &str, other: &str) -> bool {
     let age = |pem: &str| {
         let ends: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().map(|ca| end_of(&ca)).collect();

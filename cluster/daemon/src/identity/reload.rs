@@ -86,13 +86,11 @@ impl ReloadingIdentity {
     }
 
     /// What this node trusts and refuses at present.
-    #[doc(hidden)]
     pub fn trusted(&self) -> Trusted {
         Trusted { cas: self.current().ca_fingerprints().collect(), refusals: self.refused.load_full().as_ref().clone() }
     }
 
     /// Stores what the servers have said about CAs and removed machines, and uses it from now on. Blocks.
-    #[doc(hidden)]
     pub fn adopt(&self, trust: &Trust) -> Result<(), IdentityError> {
         let wanted = Trusted::of(trust);
         let present = self.trusted();

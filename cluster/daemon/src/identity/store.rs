@@ -88,11 +88,6 @@ impl KeyRequest {
         Self::for_key(&key, node)
     }
 
-    #[deprecated(note = "use load_or_generate")]
-    pub fn kept(path: &Path, node: &str) -> Result<Self, IdentityError> {
-        Self::load_or_generate(path, node)
-    }
-
     pub fn csr_pem(&self) -> &str {
         &self.csr_pem
     }
@@ -100,11 +95,6 @@ impl KeyRequest {
     /// Combines the key with the certificate that the CA issued for it.
     pub fn into_identity(self, cert_pem: &str, ca_pem: &str) -> Result<Identity, IdentityError> {
         Identity::from_pem("the issued certificate", self.key_pem, cert_pem, ca_pem)
-    }
-
-    #[deprecated(note = "use into_identity")]
-    pub fn certified(self, cert_pem: &str, ca_pem: &str) -> Result<Identity, IdentityError> {
-        self.into_identity(cert_pem, ca_pem)
     }
 }
 
@@ -135,7 +125,6 @@ impl Identity {
     }
 
     /// A certificate request for the key that this identity has.
-    #[doc(hidden)]
     pub fn request_with_same_key(&self) -> Result<KeyRequest, IdentityError> {
         let key = KeyPair::from_pem(&self.key_pem).map_err(IdentityError::crypto("read the node's key"))?;
         KeyRequest::for_key(&key, self.node())
@@ -256,13 +245,11 @@ impl Identity {
     }
 
     /// The CA whose certificate a client gets that does not say which CAs it trusts: the old one during a rotation.
-    #[doc(hidden)]
     pub fn default_ca_fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.chains.for_peer(&[]).ca)
     }
 
     /// When the CA expires.
-    #[doc(hidden)]
     pub fn ca_not_after(&self) -> Option<time::OffsetDateTime> {
         peer::end_of(self.ca())
     }
@@ -272,7 +259,6 @@ impl Identity {
     }
 
     /// Whether one of the CAs in a PEM text is trusted by this node.
-    #[doc(hidden)]
     pub fn shares_a_ca(&self, ca_pem: &str) -> bool {
         let others = Fingerprint::of_pem_bundle(ca_pem);
         self.ca_fingerprints().any(|own| others.contains(&own))
@@ -303,11 +289,6 @@ impl Identity {
     /// The host names (in lower case) and IP addresses that the certificate is valid for.
     pub fn names(&self) -> Vec<String> {
         self.chains.newest().certified.cert.first().map(peer::names_of).unwrap_or_default()
-    }
-
-    /// Key and certificate chain for rustls.
-    pub fn certified_key(&self) -> Arc<CertifiedKey> {
-        self.chains.newest().certified.clone()
     }
 
     /// The same for a peer that has named the CAs which it trusts.

@@ -49,7 +49,6 @@ pub fn server_config(identity: Arc<ReloadingIdentity>, ca_pem: &str) -> Result<S
 }
 
 /// Like [`server_config`], with the CAs of the identity.
-#[doc(hidden)]
 pub fn node_server_config(
     identity: Arc<ReloadingIdentity>,
     admission: Admission,
@@ -79,7 +78,6 @@ pub fn client_config(ca_pem: &str, identity: Option<Arc<ReloadingIdentity>>) -> 
 }
 
 /// Like [`client_config`], with the CAs of the identity.
-#[doc(hidden)]
 pub fn node_client_config(
     identity: Arc<ReloadingIdentity>,
     admission: Admission,
@@ -91,14 +89,6 @@ pub fn node_client_config(
 pub(crate) fn config_between_servers(identity: Arc<ReloadingIdentity>) -> Result<ClientConfig, IdentityError> {
     let verifier = Verifier::new(identity.clone(), Admission::AlsoRemoved);
     client_with(Arc::new(ServersOnly { verifier, names_of_cas: Vec::new() }), Some(identity))
-}
-
-/// Like [`client_config`], for connections to ecconfigd: it accepts only a certificate with a server's role.
-pub fn config_for_servers(
-    ca_pem: &str,
-    identity: Option<Arc<ReloadingIdentity>>,
-) -> Result<ClientConfig, IdentityError> {
-    client_with(verifier_of_servers(ca_pem, identity.as_ref())?, identity)
 }
 
 pub(crate) fn verifier_of_servers(
@@ -125,15 +115,6 @@ fn has_only_cas_of(identity: &ReloadingIdentity, ca_pem: &str) -> bool {
     let own: Vec<Fingerprint> = identity.current().ca_fingerprints().collect();
     let named = Fingerprint::of_pem_bundle(ca_pem);
     !named.is_empty() && named.iter().all(|ca| own.contains(ca))
-}
-
-/// Configures a client that trusts only the CA with this fingerprint. The server must send the CA's
-/// certificate along with its own, which must have a server's role.
-///
-/// After a successful handshake, the returned [`PinnedCa`] has the CA's certificate.
-pub fn pinned_by_fingerprint(ca: Fingerprint) -> Result<(ClientConfig, Arc<PinnedCa>), IdentityError> {
-    let (verifier, pinned) = pinned_verifier(ca);
-    Ok((client_with(verifier, None)?, pinned))
 }
 
 pub(crate) fn pinned_verifier(ca: Fingerprint) -> (Arc<dyn ServerCertVerifier>, Arc<PinnedCa>) {

@@ -109,11 +109,6 @@ impl JoinToken {
         scopes.into_iter().find(|scope| equal(&self.secret.sha256_in(*scope), stored_sha256))
     }
 
-    #[deprecated(note = "use is_valid_for, which also knows tokens that are bound to a node")]
-    pub fn secret_matches(&self, stored_sha256: &[u8; 32]) -> bool {
-        equal(&self.secret.sha256(), stored_sha256)
-    }
-
     /// The fingerprint of the CA to which the server's certificate must chain.
     pub fn ca_fingerprint(&self) -> Fingerprint {
         self.ca

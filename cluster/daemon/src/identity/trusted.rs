@@ -20,7 +20,6 @@ const REFUSED: &str = "refused";
 /// The servers list some thousands of rules at most, with about 100 bytes each.
 const REFUSED_LIMIT_BYTES: u64 = 16 << 20;
 
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trusted {
     pub(super) cas: BTreeSet<Fingerprint>,

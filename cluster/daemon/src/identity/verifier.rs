@@ -17,7 +17,6 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::{Peer, ReloadingIdentity, tls};
 
 /// Which certificates of the trusted CAs a connection accepts.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub enum Admission {
     /// Those that are valid now, unless their machine was removed. Of an ending CA, only those on record.
@@ -31,7 +30,6 @@ pub enum Admission {
 }
 
 /// The keys that a program has seen in valid certificates.
-#[doc(hidden)]
 pub trait KnownKeys: Debug + Send + Sync {
     fn knows(&self, peer: &Peer) -> bool;
 }

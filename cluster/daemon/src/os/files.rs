@@ -208,11 +208,6 @@ impl Poison {
     pub fn is_poisoned(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
-
-    #[deprecated(note = "use is_poisoned")]
-    pub fn is_taken(&self) -> bool {
-        self.is_poisoned()
-    }
 }
 
 pub(crate) fn parent(path: &Path) -> &Path {

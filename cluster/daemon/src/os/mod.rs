@@ -2,12 +2,9 @@
 //!
 //! Non-goals: anything that needs a document, a certificate or a server.
 
-#[doc(hidden)]
 pub mod data_owner;
 pub mod files;
-#[doc(hidden)]
 pub mod fstab;
-#[doc(hidden)]
 pub mod heap;
 pub mod listen;
 pub mod mounts;

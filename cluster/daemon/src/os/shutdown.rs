@@ -35,12 +35,6 @@ pub enum Reason {
     Requested,
 }
 
-impl Reason {
-    #[deprecated(note = "use Reason::Requested")]
-    #[allow(non_upper_case_globals, reason = "the former name of the variant")]
-    pub const Asked: Self = Self::Requested;
-}
-
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -171,11 +165,6 @@ impl Shutdown {
     /// Waits for the second signal, which ends the drain.
     pub async fn forced(&self) {
         self.inner.force.cancelled().await;
-    }
-
-    #[deprecated(note = "use forced")]
-    pub async fn hurried(&self) {
-        self.forced().await;
     }
 
     /// Waits for all tracked tasks until `deadline` has passed. The caller must have stopped accepting work.

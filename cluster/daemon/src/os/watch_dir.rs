@@ -79,7 +79,6 @@ impl DirWatch {
     }
 
     /// Watches `dir`, and reports a change after each `interval` while that is not possible.
-    #[doc(hidden)]
     pub fn or_polling(dir: &Path, interval: Duration) -> Self {
         let mut watch = Self::unarmed(dir, &[], Some(interval));
         watch.rearm_or_warn();

@@ -6,7 +6,7 @@
 //! Invariants:
 //! * A proxy only opens a tunnel, with CONNECT. TLS is end to end, and the proxy resolves the server's name.
 //! * The password is in no message, and is written only to a file that its owner alone can read.
-//! * `https_proxy` only causes a hint. Released programs ignore it, and machines have it for other purposes.
+//! * `https_proxy` only causes a hint. Machines have it for other purposes.
 //!
 //! Non-goals: TLS to the proxy, SOCKS, logins other than Basic, and connections between nodes.
 

@@ -35,11 +35,6 @@ impl Wanted {
         Self { of_all_nodes: true, ..self }
     }
 
-    #[deprecated(note = "use of_all_nodes")]
-    pub fn everybodys(self) -> Self {
-        self.of_all_nodes()
-    }
-
     /// Adds files by patterns for their path in a working copy, such as `default/nginx/**`.
     pub fn files<'a>(mut self, patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, WantedError> {
         for pattern in patterns {

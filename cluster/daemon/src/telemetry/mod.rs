@@ -153,11 +153,6 @@ pub fn set_filter(text: &str) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// Validates a filter.
-pub fn check_filter(text: &str) -> Result<(), TelemetryError> {
-    filter(text).map(drop)
-}
-
 fn layer<S, W>(format: LogFormat, writer: W, colours: bool) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,

@@ -12,13 +12,9 @@ use cluster_api::units::{HumanDuration, HumanSize};
 use cluster_api::{names, proxy};
 
 /// What one template may cost for one node, by default and at least. `ecconfigd.toml` has the same keys.
-#[doc(hidden)]
 pub const TEMPLATE_TIME: HumanDuration = HumanDuration::from_secs(10);
-#[doc(hidden)]
 pub const TEMPLATE_MEMORY: HumanSize = HumanSize::from_mib(512);
-#[doc(hidden)]
 pub const MIN_TEMPLATE_TIME: HumanDuration = HumanDuration::from_millis(100);
-#[doc(hidden)]
 pub const MIN_TEMPLATE_MEMORY: HumanSize = HumanSize::from_mib(16);
 
 /// `boot.toml` as written.
@@ -280,7 +276,6 @@ fn check_proxy_at(name: &str, url: Option<&str>, password_file: Option<&Path>, c
 }
 
 /// Servers have the same forms as on the command line. All of them mean HTTPS, since clients send passwords.
-#[doc(hidden)]
 pub fn check_servers(key: &str, servers: &[String], check: &mut Checker<'_>) {
     let has_no_path = |url: ServerUrl| !url.without_node().trim_start_matches("https://").contains('/');
     for (index, server) in servers.iter().enumerate() {

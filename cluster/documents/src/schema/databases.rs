@@ -20,16 +20,11 @@ use crate::location::{KeyPath, shortened};
 use crate::{Effective, Findings, secret_name};
 
 /// The `from` of a service's generated files, before the name of the service. The layers are not searched for it.
-#[doc(hidden)]
 pub const GENERATED: &str = ".generated/";
 /// Has a directory with the generated files of each service.
-#[doc(hidden)]
 pub const DIRECTORY: &str = "/etc/postgresql-roles";
-#[doc(hidden)]
 pub const PASSWORD_ENDING: &str = ".password";
-#[doc(hidden)]
 pub const ROLE_ENDING: &str = ".role";
-#[doc(hidden)]
 pub const DATABASE_ENDING: &str = ".database";
 
 /// PostgreSQL cuts longer names off.
@@ -51,7 +46,6 @@ pub struct RawDatabase {
 }
 
 /// The content of a generated file.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Generated {
     Text(String),
@@ -75,7 +69,6 @@ struct WrittenService {
 }
 
 /// Returns the generated files of a service by name. `document` is the `services.toml` of a node.
-#[doc(hidden)]
 pub fn generated_files(document: &Effective, service: &str) -> Result<BTreeMap<String, Generated>, Findings> {
     let written: Written = document.decode()?;
     let keys = written.service.unwrap_or_default().remove(service).unwrap_or_default();
@@ -94,7 +87,6 @@ pub fn generated_files(document: &Effective, service: &str) -> Result<BTreeMap<S
 }
 
 /// Returns the role whose password is at this path of a machine.
-#[doc(hidden)]
 pub fn role_of_password(path: &str) -> Option<&str> {
     let (_, name) = path.strip_prefix(DIRECTORY)?.strip_prefix('/')?.split_once('/')?;
     name.strip_suffix(PASSWORD_ENDING)

@@ -40,12 +40,6 @@ pub enum TooLarge {
     Wait,
 }
 
-impl TooLarge {
-    #[deprecated(note = "use TooLarge::SaveToFile")]
-    #[allow(non_upper_case_globals, reason = "the former name of the variant")]
-    pub const Aside: Self = Self::SaveToFile;
-}
-
 /// The protocol and address of a sink.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SinkUrl {
@@ -191,11 +185,6 @@ impl Sink {
     /// True when the sink receives this log.
     pub fn accepts(&self, log: &str) -> bool {
         self.logs.is_empty() || self.logs.contains(log)
-    }
-
-    #[deprecated(note = "use accepts")]
-    pub fn takes(&self, log: &str) -> bool {
-        self.accepts(log)
     }
 }
 

@@ -400,8 +400,7 @@ fn resolve_manager(
 }
 
 /// Refuses two readers of one subscriber: each would get a part of the records. All nodes without overrides
-/// are alike, so they are checked once, as the node "". Without such nodes it is a note: one may be added, and
-/// programs of cluster version 1 refuse the document.
+/// are alike, so they are checked once, as the node "". Without such nodes it is a note: one may be added.
 fn check_readers(
     logs: &BTreeMap<String, Log>,
     managers: &BTreeMap<String, Manager>,

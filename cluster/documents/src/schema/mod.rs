@@ -9,19 +9,14 @@ pub mod agent;
 pub mod boot;
 pub mod cidr;
 pub mod cluster;
-#[doc(hidden)]
 pub mod commands;
 pub mod console_certificate;
-#[doc(hidden)]
 pub mod databases;
-#[doc(hidden)]
 pub mod declared_files;
-#[doc(hidden)]
 pub mod downloads;
 pub mod duravip;
 pub mod eccfg;
 pub mod ecconfigd;
-#[doc(hidden)]
 pub mod heartbeat;
 pub mod log_input;
 pub mod log_sink;
@@ -34,9 +29,7 @@ mod patterns;
 pub mod prerequisites;
 pub mod rollout_policy;
 pub mod service_order;
-pub mod since;
 pub mod values;
-pub mod version_plan;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -49,8 +42,6 @@ use super::effective::Effective;
 use super::finding::{Finding, Findings};
 use super::location::{KeyPath, Location, Position};
 use super::parse::Document;
-#[doc(hidden)]
-pub use cluster_api::names;
 
 /// The documents with a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -268,7 +259,6 @@ fn examine<S: Schema>(effective: &Effective, context: &Context<'_>) -> Examined 
 }
 
 /// The finding for a document at a path where it is never read from.
-#[doc(hidden)]
 pub fn misplaced(kind: DocumentKind, path: &str) -> Option<Finding> {
     let name = kind.file_name();
     if kind.is_node_local() {

@@ -63,8 +63,6 @@ pub struct PathRules<'a> {
     services: BTreeMap<&'a DeclaredService, &'a str>,
     /// The services that may have files in the directory of one of those, each with such a node.
     guests: BTreeMap<Guest<'a>, &'a str>,
-    /// Before cluster version 3, a file named `services.toml` may belong to another program.
-    has_managed_services: bool,
     patterns: Patterns,
 }
 
@@ -85,14 +83,14 @@ struct Installer {
 
 impl<'a> PathRules<'a> {
     /// `nodes` are those that get the repository.
-    pub fn new(repo: &'a str, nodes: &'a [NodeSpec], has_managed_services: bool) -> Self {
+    pub fn new(repo: &'a str, nodes: &'a [NodeSpec]) -> Self {
         let mut services = BTreeMap::new();
         for node in nodes {
             for service in node.declarations.controlled() {
                 services.entry(service).or_insert(node.name.as_str());
             }
         }
-        Self { repo, services, guests: guests_on(nodes), has_managed_services, patterns: Patterns::default() }
+        Self { repo, services, guests: guests_on(nodes), patterns: Patterns::default() }
     }
 
     pub fn judge(&self, file: &dyn ChangedFile) -> Result<Verdict<Reason>, FilesError> {
@@ -182,7 +180,7 @@ fn name_in<'p>(path: &'p str, directory: &str) -> Option<&'p str> {
 /// `services.toml`, recipes and `.accepted` decide what managed nodes run.
 fn declares_services(rules: &PathRules<'_>, file: &dyn ChangedFile) -> Result<Verdict<Reason>, FilesError> {
     let path = String::from_utf8_lossy(file.path());
-    if rules.has_managed_services && is_authoritative(rules.name_in_layer(&path)) {
+    if is_authoritative(rules.name_in_layer(&path)) {
         return Ok(Verdict::NeedsControl(Reason::File));
     }
     Ok(Verdict::Free)

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use super::rules::{self, GateRules};
 use super::syntax::{Language, check_syntax};
 use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, keys, nodes, unrendered};
-use cluster_api::version::Reached;
 use cluster_documents::Document;
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
 use cluster_documents::secrets::{self, Reference};
@@ -19,8 +18,7 @@ pub(super) const MAX_TEXT_BYTES: u64 = 1 << 20;
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
     for (repo, proposed) in &proposal.repos {
-        let mut checker =
-            FileChecker { repo, proposed, version: &proposal.version, rules: None, collector: &mut *collector };
+        let mut checker = FileChecker { repo, proposed, rules: None, collector: &mut *collector };
         for change in &proposed.changes {
             let ChangeKind::File { size } = change.kind else { continue };
             // A name that is not UTF-8 has no extension with a known syntax.
@@ -38,7 +36,6 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
 struct FileChecker<'a, 'c> {
     repo: &'a str,
     proposed: &'a ProposedRepo<'a>,
-    version: &'a Reached,
     /// Read when the first file has a finding.
     rules: Option<GateRules>,
     collector: &'c mut Collector,
@@ -49,7 +46,7 @@ impl FileChecker<'_, '_> {
         let Some(data) = self.proposed.files.read(path)? else { return Ok(()) };
         let is_document = nodes::layer_of(self.repo, path).is_some();
         if path == rules::FILE {
-            let findings = GateRules::parse(&data, self.version).err().unwrap_or_default();
+            let findings = GateRules::parse(&data).err().unwrap_or_default();
             findings.into_iter().for_each(|finding| self.refuse(finding));
             return Ok(());
         }

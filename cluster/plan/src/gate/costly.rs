@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::version::{Obstacle, Reached};
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
 use cluster_documents::{FileKind, services};
 use cluster_templates::{JobError, run_job};
@@ -128,7 +127,7 @@ fn restricted<'a>(proposal: &Proposal<'a>, keeps: &dyn Fn(&str, &Change) -> bool
         let changes = repo.changes.iter().filter(|change| keeps(name, change)).cloned().collect();
         repos.insert(name.clone(), ProposedRepo { files: repo.files, before: repo.before, changes });
     }
-    Proposal { repos, nodes: Vec::new(), version: proposal.version.clone(), meanwhile: None }
+    Proposal { repos, nodes: Vec::new(), meanwhile: None }
 }
 
 enum Outcome {
@@ -174,8 +173,7 @@ pub(crate) fn perform_job(files: &dyn Files, request: &str) -> Result<String, Fi
         repos.insert(repo.name.clone(), ProposedRepo { files: after, before, changes: repo.changes.clone() });
     }
     let mut collector = Collector::default();
-    let proposal =
-        Proposal { repos, nodes: job.nodes.clone(), version: job.version(), meanwhile: job.meanwhile.clone() };
+    let proposal = Proposal { repos, nodes: job.nodes.clone(), meanwhile: job.meanwhile.clone() };
     job.stage.run(&proposal, &mut collector)?;
     let is_over_limit = collector.is_over_limit;
     let with_private_keys = std::mem::take(&mut collector.with_private_keys);
@@ -190,9 +188,6 @@ struct Job {
     stage: Stage,
     repos: Vec<JobRepo>,
     nodes: Vec<RegisteredNode>,
-    version: u32,
-    is_version_held: bool,
-    older_programs: Option<Vec<String>>,
     meanwhile: Option<BTreeMap<String, Vec<String>>>,
 }
 
@@ -222,16 +217,7 @@ impl Job {
                 changes: repo.changes.clone(),
             });
         }
-        let Reached { version, obstacle } = proposal.version.clone();
-        let is_version_held = obstacle == Some(Obstacle::Held);
-        let older_programs = if let Some(Obstacle::Programs(programs)) = obstacle { Some(programs) } else { None };
-        let meanwhile = proposal.meanwhile.clone();
-        Self { stage, repos, nodes: proposal.nodes.clone(), version, is_version_held, older_programs, meanwhile }
-    }
-
-    fn version(&self) -> Reached {
-        let programs = self.older_programs.clone().map(Obstacle::Programs);
-        Reached { version: self.version, obstacle: programs.or(self.is_version_held.then_some(Obstacle::Held)) }
+        Self { stage, repos, nodes: proposal.nodes.clone(), meanwhile: proposal.meanwhile.clone() }
     }
 }
 

@@ -27,7 +27,6 @@ mod duplicates;
 pub(crate) mod essential;
 mod keys;
 mod layers;
-mod logins;
 pub(crate) mod never_lists;
 mod nodes;
 mod paths;
@@ -49,7 +48,6 @@ use std::time::Duration;
 use crate::NodeSpec;
 pub(crate) use block_lists::LISTS;
 pub(crate) use cidr::FIREWALL_LISTS;
-use cluster_api::version::Reached;
 pub use cluster_documents::{Files, FilesError, Finding};
 pub use costly::WasAccepted;
 pub(crate) use costly::perform_job;
@@ -76,8 +74,6 @@ pub struct Proposal<'a> {
     pub repos: BTreeMap<String, ProposedRepo<'a>>,
     /// The nodes that have joined or enrolled, from the replicated state.
     pub nodes: Vec<RegisteredNode>,
-    /// The cluster's version: a change may only have keys that all programs know.
-    pub version: Reached,
     /// Set if the same change was accepted on a former state: the paths, by repository, that others have
     /// changed since then. Only what both changes affect is validated again.
     pub meanwhile: Option<BTreeMap<String, Vec<String>>>,
@@ -120,8 +116,6 @@ pub struct RegisteredNode {
     pub name: String,
     /// As in its certificate.
     pub subcluster: String,
-    /// The directories of the layers that its services install, as its agent reports them.
-    pub installs: Vec<String>,
 }
 
 /// Limits for the size of a change.
@@ -188,8 +182,7 @@ impl fmt::Display for Report {
 
 impl RegisteredNode {
     pub fn of(spec: &NodeSpec) -> Self {
-        let installs = spec.declarations.directories().into_iter().map(str::to_owned).collect();
-        Self { name: spec.name.clone(), subcluster: spec.subcluster.clone(), installs }
+        Self { name: spec.name.clone(), subcluster: spec.subcluster.clone() }
     }
 }
 
@@ -274,7 +267,6 @@ impl Stage {
             }
             Self::Documents => {
                 block_lists::check(proposal, collector)?;
-                logins::check(proposal, collector)?;
                 nodes::check(proposal, collector)?;
                 if collector.is_empty() {
                     services::check(proposal, collector)?;

@@ -4,15 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::layers::{Digest, Parsed, View};
 use super::{
-    ChangeKind, Collector, Files, FilesError, Finding, GLOBAL, Proposal, addresses, block_lists, cidr, never_lists,
-    unread,
+    ChangeKind, Collector, FilesError, Finding, GLOBAL, Proposal, addresses, block_lists, cidr, never_lists, unread,
 };
-use cluster_api::version::Feature;
 use cluster_documents::conf::subcluster_mismatch;
 use cluster_documents::schema::cluster::Cluster;
 use cluster_documents::schema::rollout_policy::{self, RolloutPolicy};
-use cluster_documents::schema::version_plan::VersionPlan;
-use cluster_documents::schema::{self, Context, Examined, logd_notes, misplaced, since, version_plan};
+use cluster_documents::schema::{self, Context, Examined, logd_notes, misplaced};
 use cluster_documents::{DocumentKind, Effective, SearchPath};
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
@@ -159,9 +156,6 @@ fn check_layers(view: &View<'_>, collector: &mut Collector) -> Result<Affected, 
     for (repo, proposed) in &view.proposal.repos {
         for change in &proposed.changes {
             let Ok(path) = std::str::from_utf8(&change.path) else { continue };
-            if repo == GLOBAL && path == version_plan::FILE {
-                check_version_plan(proposed.files, collector)?;
-            }
             if path == rollout_policy::FILE && change.kind != ChangeKind::Deleted {
                 check_rollout_policy(view.proposal, repo, change.kind, collector)?;
             }
@@ -179,14 +173,6 @@ fn check_layers(view: &View<'_>, collector: &mut Collector) -> Result<Affected, 
         }
     }
     Ok(affected)
-}
-
-/// Syntax errors have been reported by the previous stage; the collector keeps each finding once.
-fn check_version_plan(files: &dyn Files, collector: &mut Collector) -> Result<(), FilesError> {
-    let data = files.read(version_plan::FILE)?;
-    let findings = data.and_then(|data| VersionPlan::parse(&data).err()).unwrap_or_default();
-    findings.into_iter().for_each(|finding| collector.add(in_repo(GLOBAL, finding)));
-    Ok(())
 }
 
 fn check_rollout_policy(
@@ -207,27 +193,8 @@ fn check_rollout_policy(
         return Ok(());
     }
     let data = proposal.repos[repo].files.read(rollout_policy::FILE)?;
-    match data.map(|data| RolloutPolicy::parse(&data)) {
-        Some(Err(findings)) => findings.into_iter().for_each(|finding| collector.add(in_repo(repo, finding))),
-        // A released server would ignore the whole file, and its rings with it.
-        Some(Ok(policy))
-            if policy.partial.is_some() && proposal.version.version < Feature::PartialUpdates.version() =>
-        {
-            let needed = Feature::PartialUpdates.version();
-            let message = format!("the key partial needs cluster version {needed}");
-            collector.add(whole(&message).with_hint("`eccfg cluster version` shows what the cluster waits for"));
-        }
-        _ => {}
-    }
-    let (needed, now) = (Feature::Rollouts.version(), &proposal.version);
-    if now.version < needed {
-        let message =
-            format!("it has no effect before cluster version {needed}, and the cluster is at {}", now.version);
-        let hint = now
-            .obstacle
-            .as_ref()
-            .map_or("the cluster version rises by itself within seconds".into(), ToString::to_string);
-        collector.note(whole(&message).with_hint(hint));
+    if let Some(Err(findings)) = data.map(|data| RolloutPolicy::parse(&data)) {
+        findings.into_iter().for_each(|finding| collector.add(in_repo(repo, finding)));
     }
     Ok(())
 }
@@ -248,8 +215,7 @@ fn check_layer(
     }
     // Syntax errors have been reported by the previous stage, for every file.
     if let Parsed::Document(document) = view.read_layer(repo, &shown)?.parsed {
-        let too_new = since::check(kind, &document, &view.proposal.version);
-        for finding in kind.check_layer(&document).into_iter().chain(too_new) {
+        for finding in kind.check_layer(&document) {
             collector.add(in_repo(repo, finding));
         }
     }
@@ -386,12 +352,8 @@ fn check_effective(
     let mut notes = Vec::new();
     let findings: Vec<Finding> = match view.layers(subcluster, search_path, kind)? {
         Ok(layers) => {
-            let Examined { mut findings, unknown_nodes } = view.examine(&layers, context);
-            if view.proposal.version.version < Feature::UnknownNodes.version() {
-                findings.extend(unknown_nodes);
-            } else {
-                notes.extend(unknown_nodes);
-            }
+            let Examined { findings, unknown_nodes } = view.examine(&layers, context);
+            notes.extend(unknown_nodes);
             if findings.is_empty() && kind == DocumentKind::Logd && affected.changes(kind) {
                 let former = view.former(subcluster, search_path, kind)?;
                 notes.extend(logd_notes::findings(&layers.merged(), former.as_ref(), context));

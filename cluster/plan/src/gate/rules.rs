@@ -2,14 +2,13 @@
 //! keys.
 //!
 //! It is a file of the repository, so it has the same editors and the same history as the files that it
-//! exempts, and former releases replicate it too. It never covers the documents of our own programs, nor
-//! anything that protects nodes: sizes, names and links.
+//! exempts. It never covers the documents of our own programs, nor anything
+//! that protects nodes: sizes, names and links.
 
 use globset::{GlobSet, GlobSetBuilder};
 use serde::Deserialize;
 
 use super::Files;
-use cluster_api::version::{Feature, Reached};
 use cluster_documents::decode::decode;
 use cluster_documents::location::{Location, Position};
 use cluster_documents::schema::values::PathGlob;
@@ -19,9 +18,6 @@ use cluster_documents::{Document, FilesError, Finding, Findings};
 pub const FILE: &str = ".gate.toml";
 /// The content with which a repository refuses private keys.
 pub const REFUSING_KEYS: &str = "private_keys = \"refuse\"\n";
-
-/// The keys that servers know from [`Feature::TeamDeployments`] on.
-const NEW_KEYS: [&str; 2] = ["private_keys", "allow_private_keys"];
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -52,16 +48,13 @@ impl GateRules {
     /// The rules of a tree. A file with mistakes has no effect; they are reported when it changes.
     pub(super) fn read(files: &dyn Files) -> Result<Self, FilesError> {
         let data = files.read(FILE)?;
-        Ok(data.and_then(|data| Self::parse(&data, &Reached::newest()).ok()).unwrap_or_default())
+        Ok(data.and_then(|data| Self::parse(&data).ok()).unwrap_or_default())
     }
 
-    pub(super) fn parse(data: &[u8], reached: &Reached) -> Result<Self, Findings> {
+    pub(super) fn parse(data: &[u8]) -> Result<Self, Findings> {
         let document = Document::parse(FILE, data)?;
         let anchor = Location { file: document.file.clone(), at: Position::START };
         let raw: Raw = decode(&document.root, &anchor)?;
-        if let Some(finding) = too_new(&document, reached) {
-            return Err(finding.into());
-        }
         Ok(Self {
             skip_syntax: glob_set(raw.skip_syntax)?,
             private_keys: raw.private_keys.unwrap_or_default(),
@@ -85,18 +78,4 @@ fn glob_set(patterns: Option<Vec<PathGlob>>) -> Result<GlobSet, Findings> {
         globs.add(pattern.glob().clone());
     }
     globs.build().map_err(|error| Finding::whole(FILE, error.to_string()).into())
-}
-
-/// A server that does not know a key would ignore the whole file.
-fn too_new(document: &Document, reached: &Reached) -> Option<Finding> {
-    let needed = Feature::TeamDeployments.version();
-    if reached.version >= needed {
-        return None;
-    }
-    let (key, item) = document.root.entries.iter().find(|(key, _)| NEW_KEYS.contains(&key.as_str()))?;
-    let message = format!("\"{key}\" needs cluster version {needed}, and the cluster is at {}", reached.version);
-    Some(
-        Finding::at(FILE, item.key_at, message)
-            .with_hint("`eccfg cluster version` shows why the version does not rise"),
-    )
 }

@@ -14,10 +14,8 @@ use super::{Collector, Context, Files, FilesError, Finding, GLOBAL, Proposal, Pr
 use crate::CLUSTER_FILE;
 use crate::services::Catalog;
 use crate::tree::name_in_layer;
-use cluster_api::version::Feature;
-use cluster_documents::schema::since;
 use cluster_documents::services::variables::Written;
-use cluster_documents::services::{FILE, RECIPES, check_source, is_source};
+use cluster_documents::services::{FILE, check_source, is_source};
 use cluster_documents::{ConfError, Document, FileKind, Findings, MemoryFiles, Mounted, conf};
 use cluster_templates::{Renderer, rendered_name};
 
@@ -41,7 +39,7 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
             }
         }
         let is_affected = !layers.is_empty() || changed.contains(CLUSTER_FILE);
-        if is_affected && checker.is_supported() && checker.collector.is_empty() {
+        if is_affected && checker.collector.is_empty() {
             checker.nodes(layers)?;
         }
     }
@@ -54,9 +52,6 @@ pub(super) fn check_templates(
     context: Context<'_>,
     collector: &mut Collector,
 ) -> Result<(), FilesError> {
-    if proposal.version.version < Feature::Plans.version() {
-        return Ok(());
-    }
     let nothing = MemoryFiles::default();
     let no_global = ProposedRepo { files: &nothing, before: None, changes: Vec::new() };
     let global = proposal.repos.get(GLOBAL).unwrap_or(&no_global);
@@ -91,23 +86,13 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    fn is_supported(&self) -> bool {
-        self.proposal.version.version >= Feature::Plans.version()
-    }
-
     fn file(&mut self, path: &str) -> Result<(), FilesError> {
         if let Some(FileKind::Link(_)) = self.files.kind(path)? {
             self.note(Finding::whole(path, "managed nodes do not follow this link"));
         }
         let Some(data) = read(self.files, path)? else { return Ok(()) };
-        if !self.is_supported() {
-            let message = format!("services in the repository need cluster version {}", Feature::Plans.version());
-            self.note(Finding::whole(path, message));
-            return Ok(());
-        }
         let former = read(self.former, path)?;
         let mut findings = check_source(path, &data).err().unwrap_or_default();
-        findings.extend(self.too_new(path, &data)?);
         if findings.is_empty() {
             findings.extend(self.invalid_templates(path, &data)?);
         }
@@ -133,17 +118,6 @@ impl Checker<'_> {
             Err(ConfError::Files(error)) => Err(error),
             _ => Ok(Findings::new()),
         }
-    }
-
-    fn too_new(&self, path: &str, data: &[u8]) -> Result<Findings, FilesError> {
-        let reached = &self.proposal.version;
-        if reached.version >= Feature::MachineFiles.version() {
-            return Ok(Findings::new());
-        }
-        let Ok(document) = Document::parse(path, data) else { return Ok(Findings::new()) };
-        let paths = self.files.list("")?;
-        let is_own_recipe = |name: &str| paths.iter().any(|path| path.ends_with(&format!("/{RECIPES}/{name}.toml")));
-        Ok(since::check_services(&document, reached, &is_own_recipe))
     }
 
     /// `unused` begins as the layers with changed declarations.

@@ -10,11 +10,10 @@ use std::time::Instant;
 use super::nodes::in_repo;
 use super::plans::changed_paths;
 use super::{Collector, Files, FilesError, Finding, GLOBAL, GateLimits, Proposal};
-use cluster_api::version::Feature;
 use cluster_documents::{ConfError, Document, Effective, FileKind, Item, MemoryFiles, Mounted, Value};
 use cluster_templates::{
-    Dialect, Edition, FILE_RULES, ROLES_KEY, RULES_FILE, Renderer, Rule, Rules, SWITCH_HINT, VARIABLES, YAML_VARIABLES,
-    facts, rendered_name,
+    Dialect, Edition, FILE_RULES, ROLES_KEY, RULES_FILE, Renderer, Rule, SWITCH_HINT, VARIABLES, YAML_VARIABLES, facts,
+    rendered_name,
 };
 
 /// They win over a variable of the same name.
@@ -36,7 +35,7 @@ pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mu
         }
         // An invalid `cluster.toml` is reported with the documents.
         let Ok(renderer) = Renderer::new(&files, "", None) else { continue };
-        let checker = Checker { proposal, files: &files, renderer };
+        let checker = Checker { files: &files, renderer };
         for (path, input) in inputs {
             // Each of these may take a worker's whole time. A template that reads one validates it, too.
             if path.ends_with(YAML_VARIABLES) && begun.elapsed() > limits.render_time {
@@ -82,7 +81,6 @@ impl<'p> Input<'p> {
 }
 
 struct Checker<'a> {
-    proposal: &'a Proposal<'a>,
     files: &'a dyn Files,
     renderer: Renderer<'a>,
 }
@@ -100,35 +98,12 @@ impl Checker<'_> {
             _ if !counts && path.ends_with(VARIABLES) => Ok(Vec::new()),
             _ if !counts => unread(SWITCH_HINT),
             _ if matches!(kind, FileKind::Link(_)) => unread("it is a link; commit the file itself"),
-            Input::Switch => self.switch(&data()?).map(|()| Vec::new()),
+            Input::Switch => Ok(Dialect::parse(&data()?).map(|_| Vec::new())?),
             Input::Variables(layer) => self.variables(layer, path),
             Input::Facts("default" | GLOBAL) => unread("facts belong into the directory of a node"),
             Input::Facts(_) => Ok(facts::parse(path, &data()?).map(|_| Vec::new())?),
             Input::FileRules(directory) => self.file_rules(Document::parse(path, &data()?)?, directory),
         }
-    }
-
-    fn switch(&self, data: &[u8]) -> Result<(), ConfError> {
-        let dialect = Dialect::parse(data)?;
-        if dialect.rules == Rules::Basic {
-            return Ok(());
-        }
-        match dialect.edition {
-            Edition::First => self.require(Feature::AnsibleRules, "Ansible's rules", RULES_FILE),
-            Edition::Second => self.require(Feature::TemplateEditions, "editions of the rules", RULES_FILE),
-            Edition::Third => self.require(Feature::HeadersInVariables, "the rules of edition 3", RULES_FILE),
-        }
-    }
-
-    /// Refuses a file until the cluster has a feature. `what` is a plural.
-    fn require(&self, feature: Feature, what: &str, path: &str) -> Result<(), ConfError> {
-        let (needed, reached) = (feature.version(), &self.proposal.version);
-        if reached.version >= needed {
-            return Ok(());
-        }
-        let message = format!("{what} need cluster version {needed}, and the cluster is at {}", reached.version);
-        let hint = reached.obstacle.as_ref().map(ToString::to_string);
-        Err(ConfError::Refused(Finding { hint, ..Finding::whole(path, message) }.into()))
     }
 
     /// The `vars.toml` of a layer, and the names in its `vars.yml`.
@@ -145,9 +120,6 @@ impl Checker<'_> {
         if let Some((name, item)) = names.iter().find_map(|name| toml.root.entries.get_key_value(name)) {
             let finding = Finding::at_location(&item.location(), format!("{name} is also set in {yaml}"));
             return Err(ConfError::Refused(finding.with_hint("remove one of them").into()));
-        }
-        if changed == yaml && self.renderer.calls_secret(&yaml)? {
-            self.require(Feature::SecretForms, "secrets in variables", &yaml)?;
         }
         let hidden = |name| {
             Finding::whole(&yaml, format!("in templates, {name} is not this variable"))
@@ -196,9 +168,6 @@ impl Checker<'_> {
     /// A rule may be about a file that only some layers have. If none has it, its name is misspelt.
     fn file_rules(&self, document: Document, directory: &str) -> Result<Vec<Finding>, ConfError> {
         let (rules, paths) = (Rule::all(&Effective::from_document(document))?, self.files.list("")?);
-        if let Some(leave) = rules.iter().find_map(|rule| rule.leave.as_ref()) {
-            self.require(Feature::MachineFiles, "rules with `leave`", &leave.file)?;
-        }
         let mut known = BTreeSet::new();
         for name in paths.iter().filter_map(|path| path.split_once('/')?.1.strip_prefix(directory)) {
             known.insert(rendered_name(name).unwrap_or(name));

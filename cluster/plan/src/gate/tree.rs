@@ -9,7 +9,6 @@ use super::{
 };
 use crate::Planner;
 use crate::error::unless_mistake;
-use cluster_api::version::Reached;
 use cluster_documents::FileKind;
 use cluster_templates::rendered_name;
 
@@ -25,7 +24,7 @@ pub struct Tree<'a> {
 }
 
 /// Runs the gate as a server would for a push of these changes. Findings have paths relative to the root.
-pub fn check_tree(tree: &Tree<'_>, version: Reached, context: Context<'_>) -> Result<Report, FilesError> {
+pub fn check_tree(tree: &Tree<'_>, context: Context<'_>) -> Result<Report, FilesError> {
     let part = |files, prefix| Part { files, prefix };
     let (own, global) = (part(tree.files, ""), part(tree.files, "global/"));
     let before = tree.before.map(|before| (part(before, ""), part(before, "global/")));
@@ -49,7 +48,7 @@ pub fn check_tree(tree: &Tree<'_>, version: Reached, context: Context<'_>) -> Re
     if !is_global {
         repos.insert(GLOBAL.to_owned(), global);
     }
-    let proposal = Proposal { repos, nodes: tree.nodes.clone(), version, meanwhile: None };
+    let proposal = Proposal { repos, nodes: tree.nodes.clone(), meanwhile: None };
     let report = check_with_history(&proposal, context, &BTreeMap::new(), &|_, _| false)?;
     let from_root = |findings: Vec<Finding>| {
         let shown = |finding: Finding| {

@@ -4,8 +4,7 @@
 //! machines of today, and what no history could bring back:
 //! * the entries in `cluster.toml` of nodes that have enrolled, moved or been removed since ([`Entries`]);
 //! * the facts and accepted files of enrolled nodes;
-//! * secrets that the revision did not have;
-//! * the plan for the cluster version, because that version cannot be lowered again.
+//! * secrets that the revision did not have.
 //!
 //! Non-goals: a rollback of named paths, which keeps nothing.
 
@@ -14,7 +13,6 @@ mod entries;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::{ChangeStatus, DiffEntry, NodeInfo, REVERTS_TRAILER, Revert};
-use cluster_documents::schema::version_plan;
 use cluster_documents::secrets::name_at;
 use cluster_templates::facts;
 use serde::Serialize;
@@ -54,7 +52,6 @@ enum Reason {
     RemovedNode,
     FileOfNode,
     NewerSecret,
-    VersionPlan,
 }
 
 /// The subclusters of the enrolled nodes, by node.
@@ -119,7 +116,7 @@ fn why_kept<'a>(repo: &str, change: &'a DiffEntry, enrolled: &Enrolled<'_>) -> O
         return (change.status == ChangeStatus::Deleted).then_some((Reason::NewerSecret, secret));
     }
     if repo == GLOBAL {
-        return (path == version_plan::FILE).then_some((Reason::VersionPlan, path));
+        return None;
     }
     let (layer, name) = path.split_once('/')?;
     let is_of_node = enrolled.contains_key(layer) && matches!(name, facts::FILE | accepted::FILE);
@@ -146,7 +143,6 @@ fn note(reason: Reason, names: &BTreeSet<String>) -> String {
         Reason::RemovedNode => "restores no entries in cluster.toml of nodes that have been removed since",
         Reason::FileOfNode => "keeps the facts and accepted files of enrolled nodes",
         Reason::NewerSecret => "keeps the secrets that have been created since",
-        Reason::VersionPlan => "keeps the plan for the cluster version",
     };
     let listed: Vec<&str> = names.iter().take(LISTED).map(String::as_str).collect();
     match names.len() - listed.len() {
@@ -191,7 +187,6 @@ mod tests {
             (".secrets/pw.ref.toml", ChangeStatus::Deleted, true),
             (".secrets/pw.ref.toml", ChangeStatus::Modified, false),
             (".secrets/pw.ref.toml", ChangeStatus::Added, false),
-            (".version.toml", ChangeStatus::Deleted, false),
         ] {
             let changes = vec![change(path, status)];
             let rollback = Rollback::of_repository("default", changes, &nodes(), &Documents::default());

@@ -80,7 +80,6 @@ pub struct RevealedBytes {
 
 impl RevealedBytes {
     /// Returns a file that has nothing but the value of a secret.
-    #[doc(hidden)]
     pub fn of_value(content: SecretBytes) -> Self {
         Self { content, forms: Vec::new() }
     }

@@ -266,7 +266,7 @@ pub struct Explanation {
     pub last_owner: Option<Option<String>>,
     /// The member that should own it.
     pub target: Option<String>,
-    /// Only from a leader after the first release.
+    /// Only from the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<AddressState>,
     pub why: Option<String>,
@@ -280,7 +280,7 @@ pub struct Explanation {
     /// As in [`Vip`].
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub claimed_by_node: Option<Option<String>>,
-    /// The members that may own it, also with restrictions. Only from a leader after the second release.
+    /// The members that may own it, also with restrictions. Only from the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eligible: Option<Vec<String>>,
     /// As in [`Ownership`].
@@ -291,15 +291,8 @@ pub struct Explanation {
 impl Explanation {
     /// Whether a member may own the address.
     pub fn is_eligible(&self, member: &str) -> bool {
-        match &self.eligible {
-            Some(eligible) => eligible.iter().any(|name| name == member),
-            None => self.members.get(member).is_some_and(|verdict| is_eligible_by_released_text(verdict)),
-        }
+        self.eligible.iter().flatten().any(|name| name == member)
     }
-}
-
-fn is_eligible_by_released_text(verdict: &str) -> bool {
-    verdict.starts_with("candidate")
 }
 
 /// The answer to `simulate`: what would move if a member failed.

@@ -37,12 +37,8 @@ pub enum NoteCode {
 impl NodeLogs {
     /// The code of one of the notes.
     pub fn code_of(&self, note: &str) -> Option<NoteCode> {
-        self.note_codes.get(note).copied().or_else(|| code_by_released_text(note))
+        self.note_codes.get(note).copied()
     }
-}
-
-fn code_by_released_text(note: &str) -> Option<NoteCode> {
-    note.starts_with("the configuration is refused").then_some(NoteCode::ConfigurationRefused)
 }
 
 /// The state of a log, as `logd logs` prints it.
@@ -140,7 +136,6 @@ pub struct Remainder {
 /// The sums of `logd count`, as `--json` prints them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct Counts {
     /// All matching lines.
     pub total: u64,
@@ -158,7 +153,6 @@ pub struct Counts {
 /// The number of lines with one value in one interval. Each part of the answer to `count` is a list of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct CountRow {
     /// When the interval begins.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -172,7 +166,6 @@ pub struct CountRow {
 /// The result of `count`. Its rows have come before, as parts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct CountAnswer {
     pub counts: Counts,
     pub remainder: Remainder,
@@ -191,17 +184,13 @@ impl CountAnswer {
 
 /// How a line of a followed file begins with `origin = true`. The file's path, perhaps the name of a container, and
 /// [`ORIGIN_END`] follow.
-#[doc(hidden)]
 pub const FILE_ORIGIN: &str = "[origin@32473 file=\"";
 /// The same for the structured data of an entry of journald, with its unit.
-#[doc(hidden)]
 pub const UNIT_ORIGIN: &str = "[origin@32473 unit=\"";
 /// A name has no closing bracket, so the first one ends the origin.
-#[doc(hidden)]
 pub const ORIGIN_END: &str = "\"] ";
 
 /// Returns a stored line as it was in its followed file, or as its container wrote it.
-#[doc(hidden)]
 pub fn without_file_origin(line: &[u8]) -> &[u8] {
     let rest = line.strip_prefix(FILE_ORIGIN.as_bytes()).or_else(|| line.strip_prefix(UNIT_ORIGIN.as_bytes()));
     let Some(rest) = rest else { return line };

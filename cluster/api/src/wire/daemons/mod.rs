@@ -5,8 +5,7 @@
 //! the daemon, so missing fields get their defaults, and unknown fields and values are no error. A field of the type
 //! `Option<Option<T>>` is missing in some answers (`None`) and null in others (`Some(None)`).
 //!
-//! Readers decide by codes and flags, never by the wording of a text. Where a released daemon sends only a text, a
-//! function whose name ends in `_by_released_text` recognises it.
+//! Readers decide by codes and flags, never by the wording of a text.
 
 pub mod cidr;
 pub mod duravip;

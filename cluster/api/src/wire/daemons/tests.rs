@@ -45,16 +45,15 @@ fn later_fields_and_values_are_accepted() {
 }
 
 #[test]
-fn codes_count_more_than_released_texts() {
+fn codes_decide_and_texts_do_not() {
     let mut explanation: Explanation =
         serde_json::from_str(r#"{"members":{"n1":"candidate, but slow","n2":"a witness"}}"#).unwrap();
-    assert!(explanation.is_eligible("n1") && !explanation.is_eligible("n2"));
+    assert!(!explanation.is_eligible("n1") && !explanation.is_eligible("n2"));
     explanation.eligible = Some(vec!["n2".into()]);
     assert!(!explanation.is_eligible("n1") && explanation.is_eligible("n2"));
 
-    let released: NodeLogs = round_trip(r#"{"node":"n1","logs":[],"error":null,"notes":[],"aggregated":[]}"#);
-    assert_eq!(released.code_of("the configuration is refused: a"), Some(NoteCode::ConfigurationRefused));
-    assert_eq!(released.code_of("reworded"), None);
+    let uncoded: NodeLogs = round_trip(r#"{"node":"n1","logs":[],"error":null,"notes":[],"aggregated":[]}"#);
+    assert_eq!(uncoded.code_of("the configuration is refused: a"), None);
     let coded: NodeLogs = serde_json::from_str(r#"{"note_codes":{"reworded":"configuration_refused"}}"#).unwrap();
     assert_eq!(coded.code_of("reworded"), Some(NoteCode::ConfigurationRefused));
 }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use cidr_blocks::{Block, BlockError};
 use serde::{Deserialize, Serialize};
 
-use super::never::{PRIVATE, WrittenBlocked};
+use super::never::{Element, PRIVATE};
 use crate::location::KeyPath;
 use crate::schema::Checker;
 use crate::schema::values::{ValueError, invalid, string_value};
@@ -27,12 +27,9 @@ pub struct RawAlarm {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(from = "WrittenBlocked", into = "WrittenBlocked")]
+#[serde(deny_unknown_fields)]
 pub struct RawBlocked {
-    /// The addresses and networks of the key `never`.
-    pub never: Option<Vec<AddressBlock>>,
-    /// Its other elements: `private`, and the names of lists.
-    pub never_names: Vec<String>,
+    pub never: Option<Vec<Element>>,
     pub max_blocks: Option<u32>,
     pub max_watched: Option<u32>,
     pub nftables: Option<String>,
@@ -190,13 +187,13 @@ pub(super) fn resolve_blocked(raw: RawBlocked, check: &mut Checker<'_>) -> Block
             check.refuse_with_hint(&path.key(key), message, "set firewall = true");
         }
     }
-    let mut never = raw.never.unwrap_or_default();
+    let mut never = Vec::new();
     let mut never_lists = Vec::new();
-    for name in raw.never_names {
-        if name == PRIVATE {
-            never.extend(cidr_blocks::private_networks().map(AddressBlock));
-        } else {
-            never_lists.push(name);
+    for element in raw.never.into_iter().flatten() {
+        match element {
+            Element::Block(block) => never.push(block),
+            Element::Name(name) if name == PRIVATE => never.extend(cidr_blocks::private_networks().map(AddressBlock)),
+            Element::Name(name) => never_lists.push(name),
         }
     }
     Blocked {

@@ -18,10 +18,7 @@ use crate::{Effective, Finding};
 pub use blocks::{Across, AddressBlock, Alarm, Blocked, RawAlarm, RawBlocked};
 use cluster_api::names;
 use cluster_api::units::HumanDuration;
-#[doc(hidden)]
 pub use never::never_lists;
-pub(super) use never::never_names;
-pub(super) use source::captures_address;
 pub use source::{LogSource, Ready};
 
 /// `cidr.toml` as written.

@@ -58,7 +58,7 @@ pub enum Ready {
     SshdKeys,
 }
 
-pub(in crate::schema) fn captures_address(pattern: &Pattern) -> bool {
+fn captures_address(pattern: &Pattern) -> bool {
     pattern.regex().capture_names().flatten().any(|name| name == "ip")
 }
 

@@ -20,7 +20,6 @@ use addresses::References;
 pub use checks::{Check, Probe};
 use follow::Follows;
 pub use hooks::Hook;
-#[doc(hidden)]
 pub use layered::Examiner;
 pub use raw::{NoQuorum, Plumb, RawCheck, RawDuravip, RawHook, RawMember, RawTopology, RawVip, Rebalance};
 

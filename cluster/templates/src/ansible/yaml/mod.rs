@@ -6,7 +6,6 @@ mod write;
 
 pub(super) use self::read::read_data;
 pub use self::read::{Vault, read_variables, text_value};
-#[doc(hidden)]
 pub use self::read::{read_value, template_text};
 pub(super) use self::write::Style;
 pub use self::write::write_variables;

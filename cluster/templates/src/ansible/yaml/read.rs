@@ -25,7 +25,6 @@ pub struct Vault {
 }
 
 impl Vault {
-    #[doc(hidden)]
     pub fn ciphertext(&self) -> &str {
         &self.text
     }
@@ -54,13 +53,11 @@ pub fn read_variables(file: &str, text: &str) -> Result<Vec<(String, Value)>, Bo
 }
 
 /// Like [`read_variables`], for a document of any shape, such as a playbook.
-#[doc(hidden)]
 pub fn read_value(file: &str, text: &str) -> Result<Value, Box<Finding>> {
     Reader::read(Some(file), text)
 }
 
 /// Returns the text of a value that is evaluated when it is used.
-#[doc(hidden)]
 pub fn template_text(value: &Value) -> Option<&str> {
     value.downcast_object_ref::<Snippet>().map(|snippet| snippet.text.as_str())
 }

@@ -1,7 +1,4 @@
-//! Programs that were written against a released state build and work unchanged.
-//!
-//! `programs/` holds them as they were released: never edit one, only add. What breaks here breaks for the
-//! programs of our users.
+//! A program that uses `cidr-client`, `programs/send.rs`, against the real daemon.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -10,10 +7,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::{Value, json};
 
-const FOLLOW: &str = env!("CARGO_BIN_EXE_released-follow");
-const SEND: &str = env!("CARGO_BIN_EXE_released-send");
+const SEND: &str = env!("CARGO_BIN_EXE_example-send");
 
 struct Daemon(Child);
 
@@ -55,33 +50,6 @@ fn eventually<T: PartialEq + std::fmt::Debug>(expected: &T, mut condition: impl 
         assert!(begun.elapsed() < Duration::from_secs(60), "{now:?} instead of {expected:?}");
         std::thread::sleep(Duration::from_millis(5));
     }
-}
-
-#[test]
-fn follower_applies_refuses_and_restarts() {
-    let dir = tempfile::tempdir().unwrap();
-    let (document, socket) = (dir.path().join("conf/default/greeter.toml"), dir.path().join("run/greeter.sock"));
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let ask = |command: &str| -> Option<Value> {
-        runtime.block_on(async {
-            let mut client = cluster_daemon::control::Client::connect_at("greeter", &socket).await.ok()?;
-            client.call(command, json!({"name": "Ada"}), |_| {}).await.ok()
-        })
-    };
-    write(&document, "greeting = \"Hello\"\n");
-    let daemon = start(&mut Command::new(FOLLOW), dir.path());
-    eventually(&Some(json!("Hello, Ada!")), || ask("greet"));
-    // A refused document leaves the one in use; the next good one replaces it.
-    write(&document, "greetng = \"Oops\"\n");
-    write(&document, "greeting = \"Servus\"\n");
-    eventually(&Some(json!("Servus, Ada!")), || ask("greet"));
-    assert!(ask("metrics").unwrap().as_str().unwrap().contains("greeter_greetings_total"));
-    daemon.terminate();
-    // Without a usable document it starts from the last good one.
-    write(&document, "greeting = \"\"\n");
-    let daemon = start(&mut Command::new(FOLLOW), dir.path());
-    eventually(&Some(json!("Servus, Ada!")), || ask("greet"));
-    daemon.terminate();
 }
 
 /// Only `tests/run` names `eccluster` to the tests of this crate, so a plain `cargo test` has to skip this one.
