@@ -22,11 +22,6 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Whether a list has the pattern for no file, which servers know from cluster version 4 on.
-    pub fn has_no_files(&self) -> bool {
-        self.paths.iter().chain(&self.read).any(|pattern| pattern == NO_FILES)
-    }
-
     /// These limits without the patterns that name a repository. They never allow more than before.
     pub(crate) fn without(&self, repo: &RepoName) -> Self {
         Self { paths: without(&self.paths, repo), read: without(&self.read, repo), control: self.control }

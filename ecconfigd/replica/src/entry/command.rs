@@ -16,7 +16,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use cluster_api::error::root_cause;
-use cluster_api::version::{self, Feature};
+use cluster_api::version;
 use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
@@ -332,44 +332,47 @@ pub enum Op {
 }
 
 impl Op {
-    /// The cluster version from which on all servers know the operation.
+    /// The cluster version from which on all servers know the operation. These numbers are stored, and frozen.
     fn needs_version(&self) -> u32 {
         match self {
             // Its entry is what older servers refuse, with a message that names the version.
             Op::RaiseVersion { version, .. } => *version,
-            Op::Trust(_) => Feature::Trust.version(),
-            Op::Authority(_) => Feature::Authority.version(),
-            Op::Secret(_) => Feature::Secrets.version(),
-            Op::People(_) => Feature::ProviderLogins.version(),
-            Op::SetMaintenance { .. } => Feature::Maintenance.version(),
-            Op::MoveNode { .. } => Feature::NodeMoves.version(),
-            Op::Invitation(_) => Feature::Invitations.version(),
-            Op::Pool(_) => Feature::Pools.version(),
-            Op::Source(super::SourceChange::Dated { .. } | super::SourceChange::HealthyWithout { .. })
+            Op::Invitation(_) | Op::Diagnosis(DiagnosisChange::Timeline { .. }) => 6,
+            Op::People(_)
+            | Op::Pool(_)
+            | Op::Source(super::SourceChange::Dated { .. } | super::SourceChange::HealthyWithout { .. })
             | Op::SetFilesOnly { .. }
-            | Op::UseToken { .. } => Feature::TeamDeployments.version(),
-            Op::Source(_) | Op::SetAuditor { .. } => Feature::Sources.version(),
-            Op::Alerts(_) => Feature::Alerts.version(),
-            Op::RecordCommand(_) => Feature::Commands.version(),
-            Op::SetRollout { .. } | Op::SetReverts { .. } => Feature::Rollouts.version(),
-            Op::By(_)
+            | Op::UseToken { .. }
+            | Op::SetCarried { .. } => 5,
+            Op::Authority(_)
+            | Op::SetMaintenance { .. }
+            | Op::MoveNode { .. }
+            | Op::Source(_)
+            | Op::SetAuditor { .. }
+            | Op::JoinToken(_)
+            | Op::Diagnosis(DiagnosisChange::TimedSilence { .. }) => 4,
+            Op::Trust(_)
+            | Op::Secret(_)
+            | Op::RebuildMember { .. }
+            | Op::BeginEpoch { .. }
+            | Op::SetWitnesses { .. }
+            | Op::Diagnosis(_) => 3,
+            Op::PutReport(report) if report.is_condition() => 3,
+            Op::Alerts(_)
+            | Op::RecordCommand(_)
+            | Op::SetRollout { .. }
+            | Op::SetReverts { .. }
+            | Op::By(_)
             | Op::Audit(_)
             | Op::PutAccount { .. }
             | Op::SetPassword { .. }
             | Op::PutGroup { .. }
             | Op::DeleteGroup { .. }
-            | Op::PutLimitedToken { .. } => Feature::Accounts.version(),
-            Op::BeginBackup { .. } | Op::EndBackup { .. } | Op::ScheduleBackups { .. } => {
-                Feature::BackupSchedule.version()
-            }
-            Op::DeleteRepo { .. } => Feature::DeleteSubcluster.version(),
-            Op::RebuildMember { .. } | Op::BeginEpoch { .. } => Feature::Continuity.version(),
-            Op::SetWitnesses { .. } => Feature::Plans.version(),
-            Op::SetCarried { .. } => Feature::ServiceVerdicts.version(),
-            Op::JoinToken(_) | Op::Diagnosis(DiagnosisChange::TimedSilence { .. }) => Feature::Lifetimes.version(),
-            Op::Diagnosis(DiagnosisChange::Timeline { .. }) => Feature::Timeline.version(),
-            Op::Diagnosis(_) => Feature::Diagnosis.version(),
-            Op::PutReport(report) if report.is_condition() => Feature::Diagnosis.version(),
+            | Op::PutLimitedToken { .. }
+            | Op::BeginBackup { .. }
+            | Op::EndBackup { .. }
+            | Op::ScheduleBackups { .. }
+            | Op::DeleteRepo { .. } => 2,
             _ => version::FIRST,
         }
     }
@@ -478,7 +481,7 @@ pub enum Outcome {
 pub enum CommandError {
     #[error(
         "a log entry needs cluster version {version}, this build knows {}: it was written by a newer ecconfigd, run that",
-        version::known()
+        version::NEWEST
     )]
     Version { version: u8 },
     #[error("a log entry has a malformed command: {0}")]
@@ -513,7 +516,7 @@ impl Command {
         let damaged = |what: &str| CommandError::Damaged(what.to_owned());
         let bytes = &self.0;
         match bytes.first() {
-            Some(&version) if (version::FIRST..=version::known()).contains(&version.into()) => {}
+            Some(&version) if (version::FIRST..=version::NEWEST).contains(&version.into()) => {}
             Some(&version) => return Err(CommandError::Version { version }),
             None => return Err(damaged("it is empty")),
         }

@@ -27,13 +27,14 @@ mod secrets;
 mod snapshot;
 mod source;
 mod trust;
+pub(crate) mod versions;
 
 pub use accounts::{AccountRecord, ActorRecord, AuditEvent, AuditOutcome, GrantRecord, Limits};
 pub use alert::{AlertChanges, AlertRecord};
 pub use authority::{
     AuthorityChange, AuthorityRecord, CaRecord, KeyRecord, KeyState, NodeKey, RefusedRecord, RotationRecord, Sha256,
 };
-pub use backup::{BackupRecord, RestoreRecord};
+pub use backup::{BackupRecord, RestoreRecord, WayBackRecord};
 pub use command::{
     Applied, ChangeSet, Command, CommandError, IdempotencyKey, NewRevision, Op, Outcome, PackSource, Proposal,
     RefUpdate, RepoUpdate, UploadId,
@@ -66,7 +67,3 @@ pub use snapshot::SnapshotFile;
 pub use source::{DeploymentDetails, DeploymentRecord, SourceChange, SourceRecord};
 pub(crate) use trust::MAX_CERTIFICATES;
 pub use trust::{AddressAuthor, AddressRecord, EnrolmentRecord, TrustChange};
-
-/// The name of [`ActorRecord`] in released versions.
-#[doc(hidden)]
-pub type Origin = ActorRecord;

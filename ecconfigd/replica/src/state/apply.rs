@@ -55,7 +55,7 @@ use super::records::{decode, encode, scan_table};
 use super::view::{RepoView, View};
 use crate::entry::{
     ActorRecord, Applied, ChangeSet, Head, IdempotencyKey, NodeTokenRecord, Op, Outcome, PackSource, Proposal,
-    RepoName, RepoRecord, RepoUpdate, RevisionRecord, TokenRecord, UploadId,
+    RepoName, RepoRecord, RepoUpdate, RevisionRecord, TokenRecord, UploadId, versions,
 };
 use crate::raft::Entry;
 #[cfg(test)]
@@ -234,6 +234,7 @@ fn apply_entry(
             let mut entry = Applying {
                 state,
                 index: entry.log_id.index,
+                term: entry.log_id.leader_id.term,
                 unpacked,
                 table,
                 view,
@@ -261,6 +262,7 @@ fn apply_entry(
 struct Applying<'a, 't> {
     state: &'a State,
     index: u64,
+    term: u64,
     unpacked: &'a Unpacked,
     table: &'a mut HashedTable<'t>,
     view: &'a mut View,
@@ -391,16 +393,28 @@ impl Applying<'_, '_> {
         }
         self.view.version = version;
         self.table.put_record(keys::FORMAT, &version)?;
-        if version == cluster_api::version::Feature::PartialUpdates.version() {
+        if version == versions::PARTIAL_UPDATES {
             self.keep_services_together()?;
         }
-        if version == cluster_api::version::Feature::Sources.version() {
+        if version == versions::SOURCES {
             self.mark_old_audit_entries()?;
         }
-        if version == cluster_api::version::Feature::TokenCreators.version() {
+        if version == versions::TOKEN_CREATORS {
             self.record_earlier_creators()?;
         }
+        if version >= versions::WAY_BACK {
+            let record = crate::entry::WayBackRecord { term: self.term, clock_ms: self.view.clock_ms };
+            self.table.put_record(keys::WAY_BACK, &record)?;
+        }
         Ok(Outcome::Done)
+    }
+
+    /// Has the backup from before the last upgrade deleted, because it contains a secret or a CA that has ended.
+    fn end_way_back(&mut self) -> Result<(), StateError> {
+        if self.view.version >= versions::WAY_BACK {
+            self.table.remove(keys::WAY_BACK)?;
+        }
+        Ok(())
     }
 
     // ── repositories ──

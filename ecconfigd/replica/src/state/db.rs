@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use cluster_api::error::Chain;
 use cluster_api::sync::locked;
-use cluster_api::version::{self, Obstacle, Reached};
+use cluster_api::version;
 use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 use repos::Store;
 
@@ -49,7 +49,7 @@ pub enum StateError {
     Db(#[source] Box<redb::Error>),
     #[error("repository {repo}: {}", Chain(source))]
     Repo { repo: RepoName, source: repos::Error },
-    #[error("{} has format {version}, this build knows {}: it was written by a newer ecconfigd, run that", path.display(), version::known())]
+    #[error("{} has format {version}, this build knows {}: it was written by a newer ecconfigd, run that", path.display(), version::NEWEST)]
     Format { path: PathBuf, version: u32 },
     /// A log entry cannot be applied by this build.
     #[error(transparent)]
@@ -98,8 +98,6 @@ pub struct State {
     /// How much of the state is durable. It has a lock of its own, which is only held briefly: readers must
     /// not wait for a batch or a sync.
     pub(super) progress: Mutex<Progress>,
-    /// What keeps the cluster at its version, as far as this node knows.
-    obstacle: Mutex<Option<Obstacle>>,
     /// See [`State::lock_checkpoint`].
     pub(super) checkpoint: Mutex<()>,
     /// The number of entries applied since the start, and how many nanoseconds that took.
@@ -230,7 +228,6 @@ impl State {
             environment,
             apply: Mutex::default(),
             progress: Mutex::new(progress),
-            obstacle: Mutex::default(),
             checkpoint: Mutex::new(()),
             applied: Default::default(),
             rights: RightsCache::default(),
@@ -290,15 +287,6 @@ impl State {
     pub(crate) fn open_upload(&self, id: UploadId) -> Result<std::fs::File, StateError> {
         let path = self.upload_path(id);
         std::fs::File::open(&path).map_err(|source| StateError::Io { action: "open", path, source })
-    }
-
-    /// The cluster version of a view, with what keeps it there.
-    pub(crate) fn reached(&self, view: &View) -> Reached {
-        Reached { version: view.version, obstacle: locked(&self.obstacle).clone() }
-    }
-
-    pub(crate) fn set_obstacle(&self, obstacle: Option<Obstacle>) {
-        *locked(&self.obstacle) = obstacle;
     }
 
     /// Applies nothing until the returned guard is dropped.

@@ -30,7 +30,7 @@ pub(super) fn prepare(db: &Database, data: &Path) -> Result<(), StateError> {
         let mut table = write.open_table(TABLE)?;
         let found = table.get(keys::FORMAT)?.map(|value| decode::<u32>(keys::FORMAT, value.value())).transpose()?;
         match found {
-            Some(version) if (version::FIRST..=version::known()).contains(&version) => {}
+            Some(version) if (version::FIRST..=version::NEWEST).contains(&version) => {}
             Some(version) => return Err(StateError::Format { path: data.join(database_file::FILE), version }),
             None => {
                 table.insert(keys::FORMAT, encode(&version::FIRST).as_slice())?;

@@ -432,7 +432,7 @@ fn read_head(input: &mut impl Read) -> io::Result<SnapshotMeta> {
         return Err(invalid("it does not begin with ECSNAP".into()));
     }
     let version = u16::from_le_bytes(read_array(input)?);
-    let known = version::known();
+    let known = version::NEWEST;
     if !(version::FIRST..=known).contains(&version.into()) {
         let text = format!("the snapshot has version {version}, this build knows {known}: a newer ecconfigd wrote it");
         return Err(io::Error::new(io::ErrorKind::Unsupported, text));

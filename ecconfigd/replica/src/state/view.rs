@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use cluster_api::report::{Report, RolledBack};
 use cluster_api::spec::{Declarations, NodeSpec};
-use cluster_api::version::Feature;
 use repos::{RefMap, Store};
 
 use crate::applied::{AGENT, edited_files};
@@ -219,26 +218,6 @@ impl View {
     pub fn clock_now_ms(&self) -> u64 {
         let since = instant(&*self.environment).saturating_sub(self.at);
         self.clock_ms.saturating_add(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-    }
-
-    /// Whether the cluster has reached the version with limits of accounts and the audit log.
-    pub fn supports_accounts(&self) -> bool {
-        self.version >= Feature::Accounts.version()
-    }
-
-    /// Whether the cluster has reached the version with parents of tokens and records of enrolments.
-    pub fn supports_trust(&self) -> bool {
-        self.version >= Feature::Trust.version()
-    }
-
-    /// Whether the cluster has reached the version that builds on the plans of nodes.
-    pub fn supports_plans(&self) -> bool {
-        self.version >= Feature::Plans.version()
-    }
-
-    /// Whether the cluster has reached the version in which rollouts judge and take back single services.
-    pub fn supports_service_verdicts(&self) -> bool {
-        self.version >= Feature::ServiceVerdicts.version()
     }
 
     pub fn head(&self, repo: &RepoName) -> Option<Head> {

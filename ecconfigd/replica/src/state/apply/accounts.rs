@@ -4,10 +4,9 @@
 //! accounts always has an administrator who may log in with a password.
 
 use cluster_api::logins::is_provider_account;
-use cluster_api::version::Feature;
 
 use super::Applying;
-use crate::entry::{AccountRecord, GrantRecord, Outcome, RepoName, Role, TokenRecord, UserRecord};
+use crate::entry::{AccountRecord, GrantRecord, Outcome, RepoName, Role, TokenRecord, UserRecord, versions};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -33,7 +32,7 @@ impl Applying<'_, '_> {
 
     /// Removes the records of the sessions that a new generation of their account has ended.
     fn remove_sessions(&mut self, user: &str) -> Result<(), StateError> {
-        if self.view.version < Feature::ProviderLogins.version() {
+        if self.view.version < versions::PROVIDER_LOGINS {
             return Ok(());
         }
         for (_, token) in self.table.scan::<TokenRecord>(keys::TOKENS)? {
@@ -106,7 +105,7 @@ impl Applying<'_, '_> {
     }
 
     pub(super) fn delete_user(&mut self, name: &str) -> Result<Outcome, StateError> {
-        if self.view.supports_accounts() && self.is_last_admin(name)? {
+        if self.view.version >= versions::ACCOUNTS && self.is_last_admin(name)? {
             return self.refuse_last_admin(name);
         }
         if !self.table.remove(&keys::user(name))? {
@@ -179,7 +178,7 @@ impl Applying<'_, '_> {
 
     /// Removes a deleted repository from all limits: a later one of the name would inherit them.
     pub(super) fn end_rights_for(&mut self, repo: &RepoName) -> Result<(), StateError> {
-        if self.view.version < Feature::NodeMoves.version() {
+        if self.view.version < versions::NODE_MOVES {
             return Ok(());
         }
         for (key, account) in self.table.scan::<AccountRecord>(keys::ACCOUNT_RECORDS)? {

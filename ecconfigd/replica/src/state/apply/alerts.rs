@@ -1,11 +1,10 @@
 //! Alerts that the leader raises, delivers and ends.
 
 use cluster_api::released_texts::StoppedRollout;
-use cluster_api::version::Feature;
 use cluster_documents::schema::outbound::AlertEvent;
 
 use super::Applying;
-use crate::entry::{AlertChanges, AlertRecord, Outcome, Phase, RepoName, Rollout, RolloutRecord};
+use crate::entry::{AlertChanges, AlertRecord, Outcome, Phase, RepoName, Rollout, RolloutRecord, versions};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -46,7 +45,7 @@ impl Applying<'_, '_> {
             before.target.serial == rollout.target.serial && matches!(before.phase, Phase::Stopped { .. })
         };
         // Released servers raise that alert, and all servers have to apply an entry alike.
-        let is_harmless = rollout.phase.is_joined() && self.view.version >= Feature::Verdicts.version();
+        let is_harmless = rollout.phase.is_joined() && self.view.version >= versions::VERDICTS;
         if is_harmless || before.is_some_and(was_stopped) {
             return Ok(());
         }

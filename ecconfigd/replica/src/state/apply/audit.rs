@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use cluster_api::audit::{Chain, hash_of};
-use cluster_api::version::Feature;
 use cluster_api::{AuditEntry, AuditResult};
 use redb::ReadableTable as _;
 use serde::{Deserialize, Serialize};
@@ -19,6 +18,7 @@ use super::Applying;
 use crate::entry::{
     ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, InvitationChange, JoinTokenChange,
     Limits, Op, Outcome, PeopleChange, PoolChange, Role, SecretChange, SourceChange, TokenRecord, TrustChange, rfc3339,
+    versions,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -46,7 +46,7 @@ impl Applying<'_, '_> {
     pub(super) fn describe_before(&self, op: &Op) -> Result<Option<Description>, StateError> {
         let Some(mut description) = describe(op) else { return Ok(None) };
         if let Op::DeleteToken { id } = op
-            && self.view.version >= Feature::ProviderLogins.version()
+            && self.view.version >= versions::PROVIDER_LOGINS
             && let Some(token) = self.table.get::<TokenRecord>(&keys::token(id))?
         {
             description.detail = format!("of {}", token.user);
@@ -61,7 +61,7 @@ impl Applying<'_, '_> {
         description: Option<Description>,
         outcome: &Outcome,
     ) -> Result<(), StateError> {
-        if !self.view.supports_accounts() {
+        if self.view.version < versions::ACCOUNTS {
             return Ok(());
         }
         let origin = self.origin.take();
@@ -122,7 +122,7 @@ impl Applying<'_, '_> {
     /// Completes the detail of a commit by its id in each repository, and by the id of its source.
     fn with_commit_ids(&self, op: &Op, detail: &str) -> String {
         let Op::Change(change) = op else { return detail.to_owned() };
-        if self.view.version < Feature::Sources.version() {
+        if self.view.version < versions::SOURCES {
             return detail.to_owned();
         }
         let mut parts = Vec::new();
@@ -166,7 +166,7 @@ impl Applying<'_, '_> {
         let Op::Change(change) = op else { return None };
         let revision = change.updates.iter().find_map(|update| update.revision.as_ref())?;
         let cluster = Author::of_cluster(&self.view.cluster);
-        if !self.view.supports_trust() || revision.author != cluster.to_string() {
+        if self.view.version < versions::TRUST || revision.author != cluster.to_string() {
             return None;
         }
         // The title, and the reason.

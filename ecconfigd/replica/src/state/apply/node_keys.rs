@@ -4,10 +4,8 @@
 
 use std::sync::Arc;
 
-use cluster_api::version::Feature;
-
 use super::Applying;
-use crate::entry::{KeyRecord, KeyState, NodeKey, NodeName, NodeRecord, Outcome, RefusedRecord};
+use crate::entry::{KeyRecord, KeyState, NodeKey, NodeName, NodeRecord, Outcome, RefusedRecord, versions};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -74,7 +72,7 @@ impl Applying<'_, '_> {
 
     /// Ends the certificates and keys of a machine that is removed or replaced.
     pub(super) fn refuse_machine(&mut self, node: &NodeRecord) -> Result<(), StateError> {
-        if self.view.version < Feature::Authority.version() {
+        if self.view.version < versions::AUTHORITY {
             return Ok(());
         }
         let mut refused = self.view.refused.as_ref().clone();

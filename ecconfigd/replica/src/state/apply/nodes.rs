@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use cluster_api::version::Feature;
-
 use super::{Applying, check_invariant};
 use crate::entry::{
     CertificateRecord, MAX_CERTIFICATES, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, Outcome, RepoName,
-    ReportRecord,
+    ReportRecord, versions,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -234,7 +232,7 @@ impl Applying<'_, '_> {
         self.forget_enrolment(node)?;
         self.forget_membership(node)?;
         self.refuse_machine(&removed)?;
-        if self.view.version >= Feature::Epochs.version() && !self.view.restores.is_empty() {
+        if self.view.version >= versions::EPOCHS && !self.view.restores.is_empty() {
             // Its certificate may be newer than the backup, and must not admit it again.
             self.table.put_record(&keys::removed_node(node), &())?;
         }

@@ -5,12 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::version::Feature;
-
 use super::Applying;
 use crate::entry::{
     AccountRecord, Claim, Limits, MakerRecord, MappingRecord, NO_FILES, Outcome, PeopleChange, PersonRecord,
-    ProviderLogin, Role, TokenRecord, UserRecord,
+    ProviderLogin, Role, TokenRecord, UserRecord, versions,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -82,7 +80,7 @@ impl Applying<'_, '_> {
 
     /// The account that causes this operation, if the cluster records that.
     pub(super) fn maker(&self) -> Option<String> {
-        if self.view.version < Feature::ProviderLogins.version() {
+        if self.view.version < versions::PROVIDER_LOGINS {
             return None;
         }
         self.origin?.account().map(str::to_owned)

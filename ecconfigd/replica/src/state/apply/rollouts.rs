@@ -9,12 +9,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_api::version::Feature;
-
 use super::{Applying, check_invariant};
 use crate::entry::{
     CarriedRecord, Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord, TargetRecord,
-    WitnessRecord,
+    WitnessRecord, versions,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -121,7 +119,7 @@ impl Applying<'_, '_> {
     pub(super) fn end_rollouts(&mut self, subcluster: &RepoName) -> Result<(), StateError> {
         self.remove_rollout(subcluster)?;
         // Every write is hashed, so an entry of a released server must cause no further one.
-        if self.view.version >= Feature::PartialUpdates.version() {
+        if self.view.version >= versions::PARTIAL_UPDATES {
             self.table.remove(&keys::together(subcluster))?;
         }
         let mut record = self.view.reverts.as_ref().clone();
@@ -169,7 +167,7 @@ impl Applying<'_, '_> {
     /// Records which revisions are parts of one commit: a rollout that stops has to revert all of them, and a partial
     /// update takes all or none.
     pub(super) fn put_parts(&mut self, answer: &BTreeMap<RepoName, (Head, bool)>) -> Result<(), StateError> {
-        if self.view.rollouts.is_empty() && self.view.version < Feature::PartialUpdates.version() {
+        if self.view.rollouts.is_empty() && self.view.version < versions::PARTIAL_UPDATES {
             return Ok(());
         }
         let moved = answer.iter().filter(|(_, (_, moved))| *moved);

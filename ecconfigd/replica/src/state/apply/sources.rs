@@ -1,10 +1,11 @@
 //! The sources of repositories, and their deployments.
 
-use cluster_api::version::Feature;
 use repos::{Oid, RefName};
 
 use super::Applying;
-use crate::entry::{DeploymentDetails, DeploymentRecord, Outcome, RepoName, SourceChange, SourceRecord, UserRecord};
+use crate::entry::{
+    DeploymentDetails, DeploymentRecord, Outcome, RepoName, SourceChange, SourceRecord, UserRecord, versions,
+};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -36,7 +37,7 @@ impl Applying<'_, '_> {
     /// Removes the records of a repository that is deleted.
     pub(super) fn forget_source(&mut self, repo: &RepoName) -> Result<(), StateError> {
         // Every write is hashed, so an entry of a released server must cause no further one.
-        if self.view.version < Feature::Sources.version() {
+        if self.view.version < versions::SOURCES {
             return Ok(());
         }
         for key in self.table.keys(&keys::deployments(repo))? {

@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use cluster_api::epoch;
-use cluster_api::version::Feature;
 
 use super::{Applying, open_store};
-use crate::entry::{NodeName, NodeTokenRecord, Outcome, RepoName, RevisionRecord, TargetRecord};
+use crate::entry::{NodeName, NodeTokenRecord, Outcome, RepoName, RevisionRecord, TargetRecord, versions};
 use crate::state::db::StateError;
 use crate::state::keys;
 use crate::state::view::RepoView;
@@ -108,7 +107,7 @@ impl Applying<'_, '_> {
     /// The target of a new subcluster. Its serials have the present epoch: a node that moves there would otherwise take
     /// them for those of a lost history.
     pub(super) fn set_first_target(&mut self, name: &RepoName) -> Result<(), StateError> {
-        let has_moves = self.view.version >= Feature::NodeMoves.version();
+        let has_moves = self.view.version >= versions::NODE_MOVES;
         let serial = if has_moves { epoch::first_serial(self.view.epoch()) } else { 0 };
         self.set_target(name, TargetRecord { serial, repos: Default::default() })
     }

@@ -11,11 +11,10 @@
 use std::collections::BTreeMap;
 
 use cluster_api::logins::is_provider_account;
-use cluster_api::version::Feature;
 use cluster_api::{AuditResult, LOGIN_TOKEN_PREFIX};
 
 use super::Applying;
-use crate::entry::{INVITATION_LETTER, NodeTokenRecord, Outcome, TokenRecord};
+use crate::entry::{INVITATION_LETTER, NodeTokenRecord, Outcome, TokenRecord, versions};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -23,12 +22,12 @@ impl Applying<'_, '_> {
     /// Records the parent of a new token and returns it. Refuses the token if its creator was revoked meanwhile.
     pub(super) fn link_to_parent(&mut self, id: &str) -> Result<Result<Option<TokenRecord>, Outcome>, StateError> {
         let creator = self.origin.and_then(|origin| origin.token.as_deref());
-        let Some(creator) = creator.filter(|_| self.view.supports_trust()) else { return Ok(Ok(None)) };
+        let Some(creator) = creator.filter(|_| self.view.version >= versions::TRUST) else { return Ok(Ok(None)) };
         let Some(creator) = self.table.get::<TokenRecord>(&keys::token(creator))? else {
             return Ok(Err(Outcome::Refused("the token of this request has ended".into())));
         };
         if self.is_password_login(&creator)? && !id.starts_with(INVITATION_LETTER) {
-            if self.view.version >= Feature::TokenCreators.version() {
+            if self.view.version >= versions::TOKEN_CREATORS {
                 self.table.put_record(&keys::token_creator(id), &creator.id)?;
             }
             return Ok(Ok(None));

@@ -3,7 +3,7 @@
 use super::Applying;
 use crate::entry::{
     AddressAuthor, AddressRecord, EnrolmentRecord, NodeKind, NodeName, NodeRecord, NodeTokenRecord, Outcome, RepoName,
-    TrustChange,
+    TrustChange, versions,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -47,7 +47,7 @@ impl Applying<'_, '_> {
     /// A one-time token can admit a voter, so it must not outlive the rights of the account that has created it.
     /// The same holds for an invitation.
     pub(super) fn end_join_tokens(&mut self, user: &str) -> Result<(), StateError> {
-        if !self.view.supports_trust() {
+        if self.view.version < versions::TRUST {
             return Ok(());
         }
         for (key, token) in self.table.scan::<NodeTokenRecord>(keys::NODE_TOKENS)? {
@@ -59,7 +59,7 @@ impl Applying<'_, '_> {
     }
 
     pub(super) fn forget_enrolment(&mut self, node: &NodeName) -> Result<(), StateError> {
-        if self.view.supports_trust() {
+        if self.view.version >= versions::TRUST {
             self.table.remove(&keys::enrolment(node))?;
             self.table.remove(&keys::approval(node))?;
             self.table.remove(&keys::server_names(node))?;

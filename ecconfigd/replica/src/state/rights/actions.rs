@@ -7,7 +7,7 @@
 //! whether nodes may do it, and has the table that tests all roles.
 
 use cluster_api::AccountRole;
-use cluster_daemon::delegation;
+use cluster_daemon::control;
 
 use super::{Grant, Rights};
 use crate::entry::{NodeName, RepoName, Role};
@@ -146,7 +146,7 @@ impl Grant {
             // Answers quote any file and log.
             Action::Command(AccountRole::Reader) => self.read.is_everything(),
             Action::Command(needed) => {
-                delegation::covers(self.role.into(), needed) && self.read.is_everything() && self.write.is_everything()
+                control::covers(self.role.into(), needed) && self.read.is_everything() && self.write.is_everything()
             }
             Action::CreateRepo
             | Action::ManageRepo(_)

@@ -1,6 +1,6 @@
 //! The findings that have ended.
 
-use cluster_api::version::Feature;
+use cluster_api::version;
 
 use super::*;
 use crate::entry::{DiagnosisChange, FindingDescription, FindingEpisode, FindingRecord, MAX_ENDED_FINDINGS};
@@ -28,7 +28,7 @@ fn last_thousand_ended_findings_are_kept_once() {
     let dir = tempfile::tempdir().unwrap();
     let state = open(dir.path());
     let mut ops = vec![Op::InitCluster { cluster: "c".into() }, create("default"), create("global")];
-    for version in 2..=Feature::Timeline.version() {
+    for version in 2..=version::NEWEST {
         ops.push(Op::RaiseVersion { version, members: Default::default(), global: 0 });
     }
     // A former leader may repeat a beginning or an end. The last finding was recorded without a description.

@@ -1,7 +1,5 @@
 //! Tokens that were created before the cluster recorded their creators.
 
-use cluster_api::version::Feature;
-
 use super::*;
 use crate::entry::{ActorRecord, TokenRecord};
 
@@ -42,7 +40,7 @@ fn stored_tokens_end_with_their_revoked_creator() {
     for op in [Op::InitCluster { cluster: "c".into() }, create("default"), create("global"), Op::PutUser(user)] {
         next(None, op);
     }
-    let version = Feature::TokenCreators.version();
+    let version = crate::entry::versions::TOKEN_CREATORS;
     for earlier in 2..version {
         next(None, raise(earlier));
     }
