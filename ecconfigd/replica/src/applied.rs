@@ -14,7 +14,6 @@ use cluster_api::daemon_report::DaemonReport;
 use cluster_api::report::{HeldService, Probation, Report, WARNING_MARK};
 use cluster_api::units::HumanDuration;
 use cluster_api::uptime::Uptime;
-use cluster_api::version;
 use cluster_api::{
     EDITS_STEP, FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeReport, ReportState, ServiceHealth,
     ServiceState, Target,
@@ -47,9 +46,6 @@ const STEP_WARNINGS: usize = 10;
 #[derive(Debug, Clone, Default)]
 pub struct Contacts {
     pub ago: BTreeMap<NodeName, Duration>,
-    /// How many programs of a node watch its target, or did so a moment ago, without saying which they are, as those
-    /// of the first release.
-    pub unnamed: BTreeMap<NodeName, usize>,
     /// Why a node that seems silent may be connected all the same.
     pub uncertain: Option<String>,
 }
@@ -60,30 +56,6 @@ enum Presence {
     Heard,
     Silent,
     Unknown(String),
-}
-
-/// What the watches of programs that do not say which they are prove about the agent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum UnnamedWatches {
-    /// There is none, or the agent is of a build that says so.
-    WithoutAgent,
-    /// There are more than the node has other programs of the first release.
-    WithAgent,
-    Ambiguous,
-}
-
-impl UnnamedWatches {
-    fn new(count: usize, reports: &[Report]) -> Self {
-        let is_old = |report: &&Report| version::is_first_release(&report.progress.version);
-        let (agent, others): (Vec<_>, Vec<_>) = reports.iter().partition(|report| report.progress.program == AGENT);
-        if count == 0 || agent.iter().any(|report| !is_old(report)) {
-            Self::WithoutAgent
-        } else if count > others.iter().copied().filter(is_old).count() {
-            Self::WithAgent
-        } else {
-            Self::Ambiguous
-        }
-    }
 }
 
 /// All that a verdict about one node rests on.
@@ -106,14 +78,9 @@ impl NodeEvidence {
         let report = whole.map(|report| report.progress.clone());
         // The servers' memory is lost when all of them restart; the time of the last report is not.
         let reported = report.as_ref().and_then(|report| report.time.as_deref()).and_then(|time| age(time, now));
-        let unnamed = UnnamedWatches::new(contacts.unnamed.get(node).copied().unwrap_or_default(), reports);
-        let now_heard = (unnamed == UnnamedWatches::WithAgent).then_some(Duration::ZERO);
-        let heard = contacts.ago.get(node).copied().into_iter().chain(reported).chain(now_heard).min();
+        let heard = contacts.ago.get(node).copied().into_iter().chain(reported).min();
         let presence = match (heard, &contacts.uncertain) {
             (Some(heard), _) if heard <= SILENT_AFTER => Presence::Heard,
-            _ if unnamed == UnnamedWatches::Ambiguous => {
-                Presence::Unknown("its programs are of a version that does not say which of them runs".into())
-            }
             (_, Some(why)) => Presence::Unknown(why.clone()),
             (_, None) => Presence::Silent,
         };
@@ -159,7 +126,6 @@ impl NodeEvidence {
         &self.evidence.daemons
     }
 
-    /// `None` below cluster version 6. The report has nothing about daemons then either.
     pub(crate) fn uptime(&self) -> Option<&Uptime> {
         self.evidence.uptime.as_ref()
     }
@@ -264,11 +230,6 @@ impl NodeEvidence {
     /// The revisions that the newest report is about.
     pub(crate) fn tried(&self) -> Option<&BTreeMap<String, Head>> {
         self.report.as_ref().map(|report| &report.repos)
-    }
-
-    /// The cluster version that the programs on the node know.
-    pub(crate) fn known_version(&self) -> u32 {
-        self.report.as_ref().map_or(version::FIRST, |report| version::known_by(&report.version))
     }
 
     /// The node's services. An agent reports only changes, so its word holds only while it is heard.
@@ -426,7 +387,7 @@ mod tests {
     fn agent_as_seen(heard_s: Option<u64>, report: Option<NodeReport>, uncertain: Option<&str>) -> NodeEvidence {
         let node: NodeName = "n1".parse().unwrap();
         let ago = heard_s.map(|seconds| (node.clone(), Duration::from_secs(seconds))).into_iter().collect();
-        let contacts = Contacts { ago, uncertain: uncertain.map(str::to_owned), ..Contacts::default() };
+        let contacts = Contacts { ago, uncertain: uncertain.map(str::to_owned) };
         NodeEvidence::new(&node, &Vec::from_iter(report.map(Report::from_old_form)), &contacts, NOW)
     }
 
@@ -452,32 +413,6 @@ mod tests {
         assert_eq!(at(agent(None, None)), NodeHealth::Unknown);
         assert_eq!(at(agent(Some(1), None)), NodeHealth::Pending);
         assert_eq!(health_with_target(&agent(Some(1), healthy()), Some(&target(4, 4))).0, NodeHealth::Pending);
-    }
-
-    /// Programs of the first release watch without a name.
-    #[test]
-    fn watch_of_another_program_is_not_the_agents() {
-        let program = |name: &str, version: &str| {
-            Report::from_old_form(NodeReport {
-                program: name.into(),
-                version: version.into(),
-                ..report(3, 3, ReportState::Healthy, "")
-            })
-        };
-        let (old, new) = ("0.1.0", version::of_program());
-        for (reports, unnamed, health) in [
-            (vec![program("agent", &new), program("duravip", old)], 1, NodeHealth::Silent),
-            (vec![program("agent", old)], 1, NodeHealth::Healthy),
-            (vec![program("agent", old), program("duravip", &new)], 1, NodeHealth::Healthy),
-            (vec![program("agent", old), program("duravip", old)], 2, NodeHealth::Healthy),
-            (vec![program("agent", old), program("duravip", old)], 1, NodeHealth::Unknown),
-            (vec![program("agent", old), program("duravip", old)], 0, NodeHealth::Silent),
-        ] {
-            let node: NodeName = "n1".parse().unwrap();
-            let contacts = Contacts { unnamed: [(node.clone(), unnamed)].into(), ..Contacts::default() };
-            let agent = NodeEvidence::new(&node, &reports, &contacts, NOW);
-            assert_eq!(health_with_target(&agent, Some(&target(3, 3))).0, health, "{unnamed} {reports:#?}");
-        }
     }
 
     #[test]

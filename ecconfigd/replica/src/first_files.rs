@@ -1,7 +1,6 @@
 //! The initial files of new repositories, compiled into the binary so that there is nothing else to install.
 
 use bytes::Bytes;
-use cluster_api::version::Feature;
 use cluster_documents::location::KeyPath;
 use cluster_plan::gate;
 use cluster_plan::templates::{Edition, RULES_FILE};
@@ -22,18 +21,9 @@ pub fn subcluster() -> Vec<TemplateFile> {
     packaged!("subcluster", "README.md", "default/README.md")
 }
 
-/// The same, with the newest rules for templates that the cluster's version has.
-pub fn subcluster_with_rules(cluster_version: u32) -> Vec<TemplateFile> {
-    let edition = if cluster_version >= Feature::HeadersInVariables.version() {
-        Edition::Third
-    } else if cluster_version >= Feature::TemplateEditions.version() {
-        Edition::Second
-    } else if cluster_version >= Feature::AnsibleRules.version() {
-        Edition::First
-    } else {
-        return subcluster();
-    };
-    [file(RULES_FILE, edition.rules().into())].into_iter().chain(subcluster()).collect()
+/// The same, with the newest rules for templates.
+pub fn subcluster_with_rules() -> Vec<TemplateFile> {
+    [file(RULES_FILE, Edition::Third.rules().into())].into_iter().chain(subcluster()).collect()
 }
 
 /// The initial files of `global`, with the first node in `cluster.toml`.
@@ -43,9 +33,9 @@ pub fn global(node: &FirstNode) -> Vec<TemplateFile> {
     files
 }
 
-/// The `.gate.toml` with which a repository refuses private keys, if the cluster's version knows that.
-pub fn refusing_private_keys(cluster_version: u32) -> Option<TemplateFile> {
-    (cluster_version >= Feature::TeamDeployments.version()).then(|| file(gate::RULES_FILE, gate::REFUSING_KEYS.into()))
+/// The `.gate.toml` with which a repository refuses private keys.
+pub fn refusing_private_keys() -> TemplateFile {
+    file(gate::RULES_FILE, gate::REFUSING_KEYS.into())
 }
 
 fn file(path: &str, content: Bytes) -> TemplateFile {

@@ -13,7 +13,7 @@
 //! subcluster has virtual addresses already do not become members of DuraVIP: each member counts for the
 //! addresses' quorum, whether it runs or not.
 //!
-//! Non-goals: the members of [`pools`], and clusters below the version of [`Feature::DuravipKey`], where every entry makes a member.
+//! Non-goals: the members of [`pools`].
 
 mod moves;
 pub mod owed;
@@ -27,7 +27,6 @@ use std::time::Duration;
 
 use cluster_api::RevisionSpec;
 use cluster_api::sync::{blocking, locked};
-use cluster_api::version::Feature;
 use cluster_documents::schema::cluster::Cluster;
 use cluster_documents::schema::values::HostPort;
 use cluster_documents::{ConfError, Files as _, MemoryFiles, Mounted, SearchPath, conf};
@@ -86,9 +85,7 @@ impl NodeEntries {
         let mut note = failure?;
         tracing::warn!(%node, "{note}");
         if let Some(entry) = entry_of(core, node, address).await {
-            let is_retried = core.supports(Feature::Diagnosis);
-            let next = if is_retried { "the servers add this as soon as it is accepted" } else { "add this to it" };
-            note.push_str(&format!("; {next}:\n\n{entry}"));
+            note.push_str(&format!("; the servers add this as soon as it is accepted:\n\n{entry}"));
         }
         Some(note)
     }
@@ -179,11 +176,8 @@ async fn in_time(core: &Core, committed: impl Future<Output = Result<()>> + Send
     }
 }
 
-/// The entry that a node lacks; `None` if it has one, or if the cluster does not know all of its keys.
+/// The entry that a node lacks; `None` if it has one.
 async fn entry_of(core: &Core, node: &NodeName, address: Option<IpAddr>) -> Option<Entry> {
-    if !core.supports(Feature::DuravipKey) {
-        return None;
-    }
     let (core, record) = (core.clone(), core.nodes().get(node).ok()?);
     let lacking = move || {
         let document = Document::read(&core).ok()?;
@@ -205,10 +199,6 @@ async fn add_entries(core: &Core, actor: &Actor, nodes: BTreeMap<NodeName, Optio
             !named.contains_key(record.name.as_str()) && is_wanted
         };
         let due: Vec<_> = core.nodes().all().into_iter().filter(|record| is_due(record)).collect();
-        if !due.is_empty() && !core.supports(Feature::DuravipKey) {
-            let version = Feature::DuravipKey.version();
-            return Err(Error::NotPossible(format!("servers add nodes to it from cluster version {version} on")));
-        }
         let entry = |record: &NodeRecord| document.entry(core, record, nodes.get(&record.name).copied().flatten());
         let entries = due.iter().map(|record| entry(record)).collect::<Result<Vec<_>>>()?;
         let text = text::with_entries(&document.text, &entries);

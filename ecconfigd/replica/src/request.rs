@@ -61,7 +61,7 @@ pub struct Deployment {
     pub extension: DeploymentExtension,
 }
 
-/// What servers know of a deployment from cluster version 5 on.
+/// The part of a deployment that is forwarded beside it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeploymentExtension {
     /// The date of the commit's committer, in seconds since 1970.

@@ -1,18 +1,13 @@
 //! Accounts, their groups and tokens.
-//!
-//! Limits and groups wait for [`Feature::Accounts`]: servers of the first release would ignore them, and let such an
-//! account do everything.
 
 use std::sync::Arc;
-
-use cluster_api::version::Feature;
 
 use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::core::Core;
 use crate::core::replicated::Replicated;
 use crate::entry::{AccountRecord, GrantRecord, InvitationChange, Op, TokenRecord, TrustChange, UserRecord};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::state::Rights;
 
 /// The records of accounts, groups and API tokens.
@@ -61,7 +56,6 @@ impl Accounts<'_> {
         account: AccountRecord,
         create: bool,
     ) -> Result<()> {
-        self.replicated.require(Feature::Accounts)?;
         let name = user.name.clone();
         self.replicated.propose_simple(actor, Op::PutAccount { user, account, create }, "user", &name).await
     }
@@ -72,7 +66,6 @@ impl Accounts<'_> {
     }
 
     pub async fn set_auditor(self, actor: &Actor, user: &str, is_auditor: bool) -> Result<()> {
-        self.replicated.require(Feature::Sources)?;
         self.replicated.propose_simple(actor, Op::SetAuditor { user: user.to_owned(), is_auditor }, "user", user).await
     }
 
@@ -82,20 +75,14 @@ impl Accounts<'_> {
 
     /// Limits an account to the files, or ends that.
     pub async fn set_files_only(self, actor: &Actor, user: &str, is_files_only: bool) -> Result<()> {
-        self.replicated.require(Feature::TeamDeployments)?;
         let op = Op::SetFilesOnly { user: user.to_owned(), is_files_only };
         self.replicated.propose_simple(actor, op, "user", user).await
     }
 
     /// Replaces the password of an account.
     pub async fn set_password(self, actor: &Actor, user: &str, password_hash: String) -> Result<()> {
-        if self.replicated.supports(Feature::Accounts) {
-            let op = Op::SetPassword { user: user.to_owned(), password_hash };
-            return self.replicated.propose_simple(actor, op, "user", user).await;
-        }
-        let record = self.user(user)?;
-        let record = record.ok_or_else(|| Error::NotFound { kind: "user".into(), name: user.to_owned() })?;
-        self.put_user(actor, UserRecord { password_hash, ..record }).await
+        let op = Op::SetPassword { user: user.to_owned(), password_hash };
+        self.replicated.propose_simple(actor, op, "user", user).await
     }
 
     /// Removes an account and its tokens.
@@ -110,13 +97,11 @@ impl Accounts<'_> {
 
     /// Creates or replaces a group of accounts.
     pub async fn put_group(self, actor: &Actor, name: &str, grant: GrantRecord) -> Result<()> {
-        self.replicated.require(Feature::Accounts)?;
         self.replicated.propose_simple(actor, Op::PutGroup { name: name.to_owned(), grant }, "group", name).await
     }
 
     /// Removes a group; its members lose its rights.
     pub async fn delete_group(self, actor: &Actor, name: &str) -> Result<()> {
-        self.replicated.require(Feature::Accounts)?;
         self.replicated.propose_simple(actor, Op::DeleteGroup { name: name.to_owned() }, "group", name).await
     }
 
@@ -157,7 +142,6 @@ impl Accounts<'_> {
 
     /// Records the day of a token's last use. Does nothing for a token that has ended.
     pub async fn record_token_use(self, id: &str, day: u64) -> Result<()> {
-        self.replicated.require(Feature::TeamDeployments)?;
         self.replicated.writer(&Actor::Server).propose_one(Op::UseToken { id: id.to_owned(), day }).await.map(drop)
     }
 
@@ -174,26 +158,18 @@ impl Accounts<'_> {
 
     /// Creates a token that may do less than its user.
     pub async fn put_limited_token(self, actor: &Actor, token: TokenRecord, limit: GrantRecord) -> Result<()> {
-        self.replicated.require(Feature::Accounts)?;
         let user = token.user.clone();
         self.replicated.propose_simple(actor, Op::PutLimitedToken { token, limit }, "user", &user).await
     }
 
-    /// Refuses invitations while programs of a former release are in the cluster.
-    pub fn require_invitations(self) -> Result<()> {
-        self.replicated.require(Feature::Invitations)
-    }
-
     /// Stores an invitation for the token's account, in place of an earlier one.
     pub async fn invite(self, actor: &Actor, token: TokenRecord) -> Result<()> {
-        self.require_invitations()?;
         let user = token.user.clone();
         self.replicated.propose_simple(actor, Op::Invitation(InvitationChange::Create(token)), "user", &user).await
     }
 
     /// Uses up an invitation, and sets the password of its account. Of concurrent callers, one succeeds.
     pub async fn accept_invitation(self, actor: &Actor, invitation: &TokenRecord, password_hash: String) -> Result<()> {
-        self.require_invitations()?;
         let TokenRecord { id, user, .. } = invitation;
         let change = InvitationChange::Accept { user: user.clone(), id: id.clone(), password_hash };
         self.replicated.propose_simple(actor, Op::Invitation(change), "invitation", id).await
@@ -217,12 +193,7 @@ impl Accounts<'_> {
                 ops.push(Op::DeleteToken { id: token.id });
             }
         }
-        if self.replicated.supports(Feature::Trust) {
-            ops.push(Op::Trust(TrustChange::EndJoinTokens { user: user.to_owned() }));
-        }
-        if ops.is_empty() {
-            return Ok(());
-        }
+        ops.push(Op::Trust(TrustChange::EndJoinTokens { user: user.to_owned() }));
         self.replicated.writer(actor).propose(ops, Vec::new()).await.map(drop)
     }
 

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use cluster_api::audit::Chain;
 use cluster_api::error::Chain as ErrorChain;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use cluster_api::{EntryRange, missing_entries};
 
 use crate::actor::Actor;
@@ -38,8 +37,7 @@ impl Core {
 impl Audit<'_> {
     /// Writes events to the audit log. Returns once they are committed.
     pub async fn record(self, events: Vec<AuditEvent>) -> Result<()> {
-        // The first release has no audit log; its servers log such events themselves.
-        if events.is_empty() || !self.core.supports(Feature::Accounts) {
+        if events.is_empty() {
             return Ok(());
         }
         let ops = events.into_iter().map(Op::Audit).collect();

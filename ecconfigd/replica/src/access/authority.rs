@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use cluster_daemon::identity::{Ca, IdentityError, Peer};
 
 use crate::actor::Actor;
@@ -69,7 +68,6 @@ impl Authority<'_> {
     /// Begins a rotation, unless one is running.
     pub async fn begin(self, actor: &Actor) -> Result<()> {
         self.core.catch_up().await?;
-        self.core.replicated().require(Feature::Authority)?;
         if self.view().rotation().is_some() {
             return Ok(());
         }
@@ -120,11 +118,8 @@ impl Authority<'_> {
         self.store_next(next).await
     }
 
-    /// Records that a node which has proven `former` gets a certificate for `new`, if the cluster has such records.
+    /// Records that a node which has proven `former` gets a certificate for `new`.
     pub async fn record_renewal(self, node: &NodeName, former: NodeKey, new: NodeKey) -> Result<()> {
-        if !self.core.supports(Feature::Authority) {
-            return Ok(());
-        }
         let change = AuthorityChange::KeyRenewed { node: node.clone(), former, new };
         self.core.replicated().propose_simple(&Actor::Server, Op::Authority(change), "node", node.as_str()).await
     }
@@ -137,9 +132,7 @@ impl Authority<'_> {
             let node = peer.node.parse::<NodeName>().ok().and_then(|name| view.nodes.get(&name));
             node.is_some_and(|node| node.certificates.iter().any(|issued| issued.fingerprint == fingerprint))
         };
-        view.version >= Feature::Authority.version()
-            && view.is_use_unrecorded(peer)
-            && (view.key_record(peer).is_some() || is_issued())
+        view.is_use_unrecorded(peer) && (view.key_record(peer).is_some() || is_issued())
     }
 
     /// Records that a node has authenticated with this certificate. Idempotent.

@@ -1,7 +1,5 @@
 //! The one-time tokens that admit new nodes: creating, listing and revoking them.
 
-use cluster_api::version::Feature;
-
 use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::core::replicated::Replicated;
@@ -35,11 +33,6 @@ impl Core {
 }
 
 impl JoinTokens<'_> {
-    /// Refuses to list or revoke while programs of a former release are in the cluster.
-    pub fn require(self) -> Result<()> {
-        self.replicated.require(Feature::Lifetimes)
-    }
-
     /// Returns an unexpired and unused token by its public part.
     pub fn get(self, id: &str) -> Result<Option<UnusedToken>> {
         match self.replicated.state().node_token(id)? {
@@ -79,7 +72,6 @@ impl JoinTokens<'_> {
 
     /// Revokes an unused token, also if its date has passed: the wall clock may return.
     pub async fn revoke(self, actor: &Actor, id: &str) -> Result<()> {
-        self.require()?;
         // The id gets into the audit log. Text that is none may be a whole token.
         if id.len() > MAX_ID_BYTES || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Error::NotFound { kind: "join token".into(), name: "(not an id)".into() });
@@ -97,10 +89,7 @@ impl JoinTokens<'_> {
         kind: &'static str,
         name: &str,
     ) -> Result<()> {
-        let mut ops = vec![creation];
-        if self.replicated.supports(Feature::Lifetimes) {
-            ops.push(Op::JoinToken(description));
-        }
+        let ops = vec![creation, Op::JoinToken(description)];
         let outcomes = self.replicated.writer(actor).propose(ops, Vec::new()).await?;
         outcomes.into_iter().try_for_each(|outcome| check_done(outcome, kind, name))
     }

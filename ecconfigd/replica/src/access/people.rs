@@ -1,7 +1,5 @@
 //! People who log in through the OpenID provider, and the mappings that give them rights.
 
-use cluster_api::version::Feature;
-
 use crate::actor::Actor;
 use crate::core::Core;
 use crate::core::replicated::Replicated;
@@ -21,11 +19,6 @@ impl Core {
 }
 
 impl People<'_> {
-    /// Refuses logins and mappings while programs of a former release are in the cluster.
-    pub fn require(self) -> Result<()> {
-        self.replicated.require(Feature::ProviderLogins)
-    }
-
     /// All people who have ever logged in.
     pub fn all(self) -> Result<Vec<PersonRecord>> {
         Ok(self.replicated.state().people()?)
@@ -73,7 +66,6 @@ impl People<'_> {
     }
 
     async fn change(self, actor: &Actor, change: PeopleChange, kind: &'static str, name: &str) -> Result<()> {
-        self.require()?;
         self.replicated.propose_simple(actor, Op::People(change), kind, name).await
     }
 }

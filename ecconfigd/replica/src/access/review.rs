@@ -149,7 +149,7 @@ impl Core {
 fn controlled_files(view: &View, subcluster: &RepoName) -> Result<BTreeSet<String>> {
     let files = rollout::files(view, subcluster, &view.target_heads(subcluster))?;
     let nodes = view.specs(subcluster);
-    let rules = PathRules::new(subcluster.as_str(), &nodes, view.supports_plans());
+    let rules = PathRules::new(subcluster.as_str(), &nodes);
     let all = files.list("").map_err(Error::internal)?;
     let layers: BTreeSet<String> = all.iter().filter_map(|path| Some(path.split_once('/')?.0.to_owned())).collect();
     let (mut found, others): (BTreeSet<_>, BTreeSet<_>) =

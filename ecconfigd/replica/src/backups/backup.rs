@@ -7,7 +7,6 @@ use bytes::Bytes;
 use cluster_api::NodeRole;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use cluster_daemon::identity::Peer;
 use openraft::storage::RaftLogReader;
 
@@ -54,7 +53,7 @@ impl Backups<'_> {
 
     /// The text of `ecconfigd.toml` on this server and on those that answer, by node.
     pub async fn settings(self) -> BTreeMap<String, String> {
-        let client = self.core.inner.client.as_ref().filter(|_| self.core.supports(Feature::Continuity));
+        let client = self.core.inner.client.as_ref();
         let calls = self.core.other_members().into_iter().map(|target| async move {
             let text = client?.call(&target, Method::SETTINGS, Bytes::new(), SETTINGS_TIMEOUT).await.ok()?;
             Some((target.node, String::from_utf8_lossy(&text).into_owned()))
@@ -160,8 +159,7 @@ impl Backups<'_> {
             Err(_) if peer.has_expired() => return Ok(false),
             // It would be in no pool. Its token admits it under a new name.
             Err(_) if view.is_named_by_pool(&name) => return Ok(false),
-            // Only from then on are removals on record.
-            Err(_) if !self.core.supports(Feature::Epochs) || self.core.inner.proposer.state.was_removed(&name)? => {
+            Err(_) if self.core.inner.proposer.state.was_removed(&name)? => {
                 return Ok(false);
             }
             Err(_) => {

@@ -10,7 +10,6 @@ use cluster_api::clock::is_of_the_future;
 use cluster_api::runs::is_run;
 use cluster_api::sync::{blocking, locked};
 use cluster_api::units::HumanDuration;
-use cluster_api::version::Feature;
 use cluster_api::{AccountRole, AnswerReceipt, CommandAnswer, CommandEvent, CommandInfo, CommandState};
 use cluster_daemon::control::Failure;
 use cluster_daemon::delegation::{Delegate, Delegated, ParsedCommand, Uplink, UplinkError, parse};
@@ -145,16 +144,6 @@ impl Commands<'_> {
         line: &str,
         nodes: &[NodeName],
     ) -> Result<()> {
-        if !self.core.supports(Feature::Commands) {
-            let (needed, reached) = (Feature::Commands.version(), self.core.version());
-            let why = reached
-                .obstacle
-                .map_or("the cluster version rises by itself within seconds".into(), |why| why.to_string());
-            let now = reached.version;
-            return Err(Error::NotPossible(format!(
-                "commands that change something need cluster version {needed}, and the cluster is at {now}: {why}"
-            )));
-        }
         if line.len() > RECORDED_LINE_BYTES {
             return Err(Error::TooLarge { what: "the command".into(), limit_bytes: RECORDED_LINE_BYTES as u64 });
         }
@@ -177,7 +166,7 @@ impl Commands<'_> {
         let servers = self.core.other_members();
         let message = &Message::Pass { command: command.clone(), nodes };
         let passed = servers.iter().map(|server| self.pass_to_server(server, message, run));
-        let failed: BTreeMap<String, PeerError> = join_all(passed).await.into_iter().flatten().collect();
+        let failed: BTreeSet<String> = join_all(passed).await.into_iter().flatten().collect();
         self.execute_without_agents(run, &command, &servers).await;
         let missing = run.unreached();
         if !missing.is_empty() {
@@ -198,27 +187,24 @@ impl Commands<'_> {
                 .hint("the command may have been executed all the same")
                 .code("silent"),
             (true, false) => Failure::new(format!("no answer within {within}")).code("silent"),
-            (false, _) => match failed.first_key_value() {
+            (false, _) => match failed.first() {
                 None => Failure::new("its agent is not connected to any server").code("silent"),
-                Some((server, error)) => {
-                    let why = match error.is_unknown_method() {
-                        true => format!("{server} runs a version that does not forward commands"),
-                        false => format!("{server} does not answer"),
-                    };
-                    Failure::new(format!("its agent is not connected to the other servers, and {why}")).code("silent")
-                }
+                Some(server) => Failure::new(format!(
+                    "its agent is not connected to the other servers, and {server} does not answer"
+                ))
+                .code("silent"),
             },
         });
     }
 
     /// Has another server pass a command on. Returns its name if it does not.
-    async fn pass_to_server(self, server: &Target, message: &Message, run: &Run) -> Option<(String, PeerError)> {
+    async fn pass_to_server(self, server: &Target, message: &Message, run: &Run) -> Option<String> {
         match self.ask(server, message).await {
             Ok(reached) => {
                 run.reached(&reached);
                 None
             }
-            Err(error) => Some((server.node.clone(), error)),
+            Err(_) => Some(server.node.clone()),
         }
     }
 
@@ -472,11 +458,6 @@ fn forgotten(record: CommandRecord) -> CommandInfo {
 
 /// Why a node that no server has reached will not answer; `None` if its agent may still connect.
 fn absence(contacts: &Contacts, node: &NodeName) -> Option<Failure> {
-    // Other programs of the node may be older than its agent.
-    if contacts.unnamed.contains_key(node) && !contacts.ago.contains_key(node) {
-        let hint = "update the programs on the node";
-        return Some(Failure::new("its agent is of a version that takes no commands").hint(hint).code("old-version"));
-    }
     match contacts.ago.get(node) {
         Some(ago) if *ago <= SILENT_AFTER => None,
         _ if contacts.uncertain.is_some() => None,

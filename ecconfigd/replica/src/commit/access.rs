@@ -69,7 +69,7 @@ impl BatchBuilder {
         let user = self.client.user();
         let (mut refused, mut has_hidden) = (Vec::new(), false);
         let nodes = self.view.specs(repo);
-        let rules = PathRules::new(repo.as_str(), &nodes, self.view.supports_plans());
+        let rules = PathRules::new(repo.as_str(), &nodes);
         let limit_bytes = self.limits.file_bytes.max(MAX_DOCUMENT_BYTES);
         for change in changes {
             let path = change.path.as_bytes();

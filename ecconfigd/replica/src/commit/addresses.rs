@@ -13,7 +13,7 @@ use crate::state::Action;
 impl BatchBuilder {
     /// The operation that has to follow a change, if that sets addresses. `pushed` has the objects of a push.
     pub(super) fn address_record(&self, change: &ChangeSet, pushed: Option<&Quarantine>) -> Option<Op> {
-        if self.is_beside_queue || !self.view.supports_trust() {
+        if self.is_beside_queue {
             return None;
         }
         let update = change.updates.iter().find(|update| update.repo.is_global())?;

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster_api::version::Feature;
 use cluster_api::{ConflictPath, Finding, Revert, RevisionSpec};
 use cluster_plan::gate::GateLimits;
 use repos::{
@@ -496,8 +495,7 @@ impl BatchBuilder {
 
     /// Names the client as the cause of the next operation, for the audit log.
     pub(super) fn by_client(&self) -> Option<Op> {
-        let client = self.client.actor.client().filter(|_| self.view.supports_accounts());
-        client.cloned().map(Op::By)
+        self.client.actor.client().cloned().map(Op::By)
     }
 
     pub(super) fn main_of(&self, name: &RepoName) -> RefName {
@@ -584,11 +582,8 @@ impl BatchBuilder {
                 continue;
             }
             // Only what the accepted commits reach: rejected requests leave nothing in the pack.
-            let pack = match self.view.version >= Feature::DeltaPacks.version() {
-                // Every replica has the versions before: they are in the history of `main`.
-                true => pending.draft.delta_pack_of(&pending.tips),
-                false => pending.draft.pack_of(&pending.tips),
-            };
+            // Every replica has the versions before: they are in the history of `main`.
+            let pack = pending.draft.delta_pack_of(&pending.tips);
             let Some(pack) = pack.map_err(Error::internal)? else { continue };
             let pack = Bytes::from(pack);
             if pack.len() as u64 > super::INLINE_PACK_BYTES {

@@ -74,7 +74,7 @@ pub(super) fn run(
         .collect();
     let specs = view.specs(&RepoName::global());
     let nodes = specs.iter().map(RegisteredNode::of).collect();
-    let proposal = gate::Proposal { repos, nodes, version: builder.state.reached(view), meanwhile };
+    let proposal = gate::Proposal { repos, nodes, meanwhile };
     let was_accepted = |repo: &str, path: &str| was_accepted(builder, proposed, repo, path).unwrap_or(false);
     let originals = proposed.iter().filter(|(_, repo)| !repo.is_copy);
     let trees: Vec<_> = originals.map(|(name, repo)| (name, TreeFiles::new(repo.reader, repo.before))).collect();

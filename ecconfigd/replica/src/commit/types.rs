@@ -17,7 +17,7 @@ pub struct CommitAnswer {
     pub repos: BTreeMap<RepoName, Committed>,
     /// Whether this is the answer to an earlier request with the same key.
     pub replayed: bool,
-    /// What the gate accepted and is probably a mistake. Leaders of the first release return none.
+    /// What the gate accepted and is probably a mistake.
     #[serde(default)]
     pub notes: Vec<Finding>,
 }

@@ -22,9 +22,6 @@ impl BatchBuilder {
     pub(super) fn vetting(&self, repo: &RepoName, commit: Oid, changes: &[Change]) -> Option<Op> {
         let (with, without): (Vec<_>, Vec<_>) = changes.iter().partition(|change| self.client.controls(repo, change));
         let vetted = |record| Op::Diagnosis(DiagnosisChange::Vetted { repo: repo.clone(), commit, record });
-        if !self.view.supports_plans() {
-            return None;
-        }
         if without.is_empty() {
             return declares_services(repo, changes).then(|| vetted(VettingRecord::default()));
         }

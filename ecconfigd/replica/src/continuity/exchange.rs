@@ -104,10 +104,10 @@ impl<C: RaftTypes, T: Transport> Exchange<C, T> {
     /// Runs until it is dropped.
     pub(crate) async fn run(&self) {
         // The state on disk may be older than the log, which has been applied by now.
-        if self.guard.is_active() {
+        if self.guard.has_history() {
             self.guard.ledger().compare_first();
         }
-        while !self.guard.is_active() {
+        while !self.guard.has_history() {
             C::sleep(RETRY_INTERVAL).await;
         }
         futures::future::join(self.check_own_seat(), self.call_members()).await;

@@ -106,7 +106,7 @@ pub(super) struct Ledger {
     raft_id: u64,
     /// This run, and the sequence number that it has found on the disk.
     start: Mark,
-    /// False for a new member, and for one that has started among servers which cannot compare.
+    /// False for a new member.
     compares_first: bool,
     /// All voters were asked once since the start, or have had their time to answer.
     has_asked: bool,

@@ -22,7 +22,6 @@ mod position;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use cluster_api::sync::locked;
-use cluster_api::version::Feature;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::sync::watch;
 
@@ -44,14 +43,14 @@ pub(crate) struct Guard {
 impl Guard {
     /// Must be called before anything is written to the log. `run` is random, and names this run of the server.
     pub(crate) fn new(raft_id: u64, run: u64, state: Arc<State>, log: LogStore) -> Arc<Self> {
-        let compares_first = state.view().version >= Feature::Continuity.version();
+        let compares_first = !state.view().cluster.is_empty();
         let ledger = Mutex::new(Ledger::new(raft_id, run, log.stats().sequence(), compares_first));
         Arc::new(Self { state, log, ledger, successor: watch::Sender::new(None) })
     }
 
-    /// Whether all members compare their histories.
-    pub(crate) fn is_active(&self) -> bool {
-        self.state.view().version >= Feature::Continuity.version()
+    /// False for a new member, until it has received the beginning of the log.
+    fn has_history(&self) -> bool {
+        !self.state.view().cluster.is_empty()
     }
 
     /// Whether a message of Raft may go to this member, or come from it.
@@ -73,7 +72,7 @@ impl Guard {
         self.admit(leader)?;
         // A deposed leader may have entries that were never committed. Raft itself refuses them.
         let applied = self.state.view().applied.filter(|applied| applied.leader_id <= request.vote.leader_id);
-        let Some(applied) = applied.filter(|_| self.is_active()) else { return Ok(()) };
+        let Some(applied) = applied else { return Ok(()) };
         let mut ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         if ids.any(|id| position::contradict(id, applied)) { Err(Barred::OtherHistory) } else { Ok(()) }
     }
@@ -85,7 +84,7 @@ impl Guard {
 
     /// Whether the cluster may record this server's address: no original runs at the former one.
     pub(crate) fn holds_seat(&self) -> bool {
-        !self.is_active() || self.ledger().holds_seat()
+        self.ledger().holds_seat()
     }
 
     /// The members of which a copy runs, each with the copy's address.

@@ -89,7 +89,7 @@ impl Guard {
     ) -> Result<(), Barred> {
         match result {
             Ok(Some(last)) => self.ledger().note_acknowledged(member, vote, last.index),
-            Err(AppendError::Conflict { log_id: id, .. }) if Some(id.index) <= acknowledged && self.is_active() => {
+            Err(AppendError::Conflict { log_id: id, .. }) if Some(id.index) <= acknowledged => {
                 tracing::error!(member, index = id.index, "a server lacks an entry that it has acknowledged");
                 self.ledger().note_went_back(member);
             }

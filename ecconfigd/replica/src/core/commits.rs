@@ -54,11 +54,6 @@ impl Core {
         NodeSpecs { cluster_version: view.version, nodes: view.specs(repo), ..NodeSpecs::default() }
     }
 
-    /// Fails before the cluster version that has typed reports.
-    pub fn require_typed_reports(&self) -> Result<()> {
-        self.replicated().require(cluster_api::version::Feature::TypedReports)
-    }
-
     /// Like [`Core::node_specs`], for one node.
     pub fn node_spec(&self, node: &NodeName) -> Result<NodeSpec> {
         let view = self.view();

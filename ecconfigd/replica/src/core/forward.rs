@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_api::error::root_cause;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use repos::{PackError, PackLimits};
 use serde::{Deserialize, Serialize};
@@ -574,8 +573,7 @@ impl Core {
                 // The other writes pass this check on their way into the Committer's queue.
                 self.ensure_writable()?;
                 let proposer = &self.inner.proposer;
-                let client = actor.client().filter(|_| self.supports(Feature::Accounts));
-                let outcomes = match client {
+                let outcomes = match actor.client() {
                     None => proposer.propose(ops, attachments).await?,
                     Some(client) => {
                         // Each operation is preceded by its client, whose outcome the client does not expect.
@@ -594,8 +592,7 @@ impl Core {
     pub(crate) async fn write(&self, actor: &Actor, write: Write) -> Result<WriteResponse> {
         // A read-only node would not apply the result, so its client could not read it here.
         self.ensure_writable()?;
-        let client = actor.client().filter(|_| self.supports(Feature::Accounts));
-        submit(self, write.on_behalf_of(client)).await
+        submit(self, write.on_behalf_of(actor.client())).await
     }
 
     async fn forward_to(&self, leader: &Target, body: Bytes, timeout: Duration) -> Result<WriteResponse, Failure> {

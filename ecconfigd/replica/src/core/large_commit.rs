@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use repos::{Content, Draft, NewCommit, Oid, PackLimits, Quarantine, RefName, Signature, TreeChange};
 use tokio::time::Instant;
 
@@ -65,8 +64,7 @@ fn keeps_contents(name: &RefName) -> bool {
 
 impl Core {
     pub(crate) async fn commit_contents(&self, actor: &Actor, request: CommitRequest) -> Result<CommitAnswer> {
-        // The idempotency key of a request also covers how its contents arrive, so older servers must do the same.
-        if !needs_upload(request.content_bytes()) || !self.supports(Feature::DeltaPacks) {
+        if !needs_upload(request.content_bytes()) {
             return self.write(actor, Write::commit(request)).await?.committed();
         }
         let (core, actor) = (self.clone(), actor.clone());

@@ -15,7 +15,6 @@ use cluster_api::MemberState;
 use cluster_api::clock::lead_ms;
 use cluster_api::error::{Chain, root_cause};
 use cluster_api::released_texts::ServerTrouble;
-use cluster_api::version::Feature;
 use cluster_daemon::identity::{NodeRole, Peer};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -97,7 +96,7 @@ struct StatusRequest {
 pub struct MemberAnswer {
     pub state: MemberState,
     pub measured: Option<Measurements>,
-    /// How far its wall clock is ahead of this server's. Former releases do not say.
+    /// How far its wall clock is ahead of this server's. `None` without an answer.
     pub clock_lead_ms: Option<i64>,
 }
 
@@ -138,7 +137,7 @@ impl Core {
     }
 }
 
-/// Asks a member for its status, and exchanges addresses. A build without this method counts as healthy.
+/// Asks a member for its status, and exchanges addresses.
 pub(crate) async fn status(
     client: &Client,
     target: &Target,
@@ -146,12 +145,9 @@ pub(crate) async fn status(
     timeout: Duration,
 ) -> Result<Status, PeerError> {
     let body = serde_json::to_vec(&StatusRequest { addresses }).map(Bytes::from).unwrap_or_default();
-    match client.call(target, Method::STATUS, body, timeout).await {
-        Ok(answer) => serde_json::from_slice(&answer)
-            .map_err(|error| PeerError::Lost { peer: target.node.clone(), why: error.to_string() }),
-        Err(error) if error.is_unknown_method() => Ok(Status::default()),
-        Err(error) => Err(error),
-    }
+    let answer = client.call(target, Method::STATUS, body, timeout).await?;
+    serde_json::from_slice(&answer)
+        .map_err(|error| PeerError::Lost { peer: target.node.clone(), why: error.to_string() })
 }
 
 /// Waits until this node has applied everything that was committed when the call began (Raft's ReadIndex). A
@@ -307,7 +303,7 @@ impl PeerService {
     /// Answers [`Method::STATUS`].
     fn status(&self, body: &[u8]) -> Result<Bytes, Refusal> {
         let core = self.core()?;
-        let measured = core.supports(Feature::Pulses).then(|| core.timing().measurements());
+        let measured = Some(core.timing().measurements());
         let wall_ms = Some(core.now().time_ms);
         let mut status = Status { measured, wall_ms, problem: core.readiness().problem(), addresses: Addresses::new() };
         if let Some(client) = &core.inner.client {
@@ -510,16 +506,6 @@ impl Service for PeerService {
 
     fn timing(&self) -> &Arc<Timing> {
         &self.election.timing
-    }
-
-    fn address_announced(&self, caller: &Caller, address: &str) {
-        // Otherwise the comparison of histories takes the address, unless it is that of a clone.
-        if !self.guard.is_active()
-            && self.is_member(caller.raft_id, &caller.peer.node)
-            && let Some(client) = self.core().ok().and_then(|core| core.inner.client.clone())
-        {
-            client.set_announced_address(caller.raft_id, address);
-        }
     }
 
     fn call(

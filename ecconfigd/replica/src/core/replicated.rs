@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use cluster_api::version::Feature;
-
 use super::forward::Writer;
 use super::{Core, check_done};
 use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::entry::{Moment, Op};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::state::{State, View};
 
 /// A part that has only this reaches no other part, no peer and no task.
@@ -48,19 +46,6 @@ impl<'a> Replicated<'a> {
             child = parent;
         }
         Ok(end.date_if_after(self.now()))
-    }
-
-    pub(crate) fn supports(self, feature: Feature) -> bool {
-        self.0.supports(feature)
-    }
-
-    /// Refuses what servers of a former release would not understand.
-    pub(crate) fn require(self, feature: Feature) -> Result<()> {
-        if self.supports(feature) {
-            return Ok(());
-        }
-        let obstacle = self.0.version().obstacle.map(|obstacle| format!("; {obstacle}")).unwrap_or_default();
-        Err(Error::NotPossible(format!("this needs cluster version {}{obstacle}", feature.version())))
     }
 
     pub(crate) fn writer(self, actor: &'a Actor) -> Writer<'a> {

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::NodeHealth;
-use cluster_api::version::Feature;
 use cluster_documents::schema::rollout_policy;
 
 use super::{Effects, Follower, Judged, Scope};
@@ -59,10 +58,7 @@ impl Effects<'_> {
     /// In a ring, an agent installs nothing before the servers have stored its report. Elsewhere, a change can silence a
     /// node before any report about it arrives.
     fn reports_before_installing(self, follower: &Follower) -> bool {
-        let view = self.state.view();
-        view.supports_service_verdicts()
-            && view.rollouts.contains_key(&follower.node.subcluster)
-            && follower.evidence.known_version() >= Feature::ServiceVerdicts.version()
+        self.state.view().rollouts.contains_key(&follower.node.subcluster)
     }
 
     /// Returns a line for each service that has changed from `first_change` to `revision`, and that the silent nodes leave

@@ -159,8 +159,7 @@ impl Effects<'_> {
     /// True if it is known that a revision changes the plan of no node, and no document.
     pub fn is_unused(self, repo: &RepoName, revision: u64) -> Result<bool> {
         let view = self.state.view();
-        // Agents of former releases declare no services.
-        if !view.supports_plans() || revision == 0 {
+        if revision == 0 {
             return Ok(false);
         }
         for subcluster in view.targets.keys().filter(|name| repo.is_global() || *name == repo) {

@@ -209,8 +209,7 @@ impl<'a> Case<'a> {
         let mut change = Change {
             ranges: [(self.repo.to_string(), (self.revision.saturating_sub(1), self.revision))].into(),
             target: view.targets_of(self.subcluster).map(|targets| targets.of(&node.name).api()),
-            // Agents below cluster version 3 declare no services.
-            includes_all: impact.is_none() || (!view.supports_plans() && evidence.is_silent()),
+            includes_all: impact.is_none(),
             had_failed: rollout::had_failed(&view, node) || self.blames_other_revision(follower),
             outages: evidence.failed_before().clone(),
             stopped: self.why_stopped(node),

@@ -5,8 +5,7 @@
 //! and it does so from time to time anyway, so that the end of a server does not make its nodes look silent.
 //!
 //! Only agents count. Another program on the node, or `eccfg` acting as the node, does not prove that the
-//! node follows its configuration. Programs of the first release do not say which one watches, so their watches
-//! are only counted, and [`crate::applied`] compares.
+//! node follows its configuration.
 //!
 //! An open connection proves nothing either: without power a machine cannot close it, and TCP notices that only
 //! after a minute. So what counts is when the machine last acknowledged something. Its kernel does that also for an
@@ -58,22 +57,16 @@ struct Contact {
     last_elsewhere: Option<Instant>,
     /// The agent's open target watches on this server.
     streams: Vec<Arc<AgentStream>>,
-    unnamed_elsewhere: usize,
-    /// The most watches of unnamed programs at a time, and when there last were so many. A lower number counts only
-    /// after [`SILENT_AFTER`]: a program may be changing its server, or a server may not have answered.
-    unnamed: Option<(usize, Instant)>,
 }
 
-/// An open target watch of an agent, or of a program that does not say what it is.
+/// An open target watch of an agent.
 pub struct AgentStream {
     retry: Notify,
     /// Events with commands for the agent.
     commands: Mutex<VecDeque<Bytes>>,
     has_command: Notify,
-    /// False for a program of the first release. It does not know the request to try again.
-    is_named: bool,
     opened: Instant,
-    /// How often the agent asks for its target meanwhile; `None` for builds that do not.
+    /// How often the agent asks for its target meanwhile; `None` if it does not.
     poll: Option<Duration>,
     /// When the machine last answered; `None`: that is not known, and the connection is open.
     answered: Mutex<Option<Instant>>,
@@ -91,8 +84,6 @@ pub struct OpenWatch {
 #[serde(rename_all = "snake_case")]
 pub enum Retried {
     NotConnected,
-    /// The agent is connected, but its build does not know the request.
-    Unsupported,
     Asked,
 }
 
@@ -101,9 +92,6 @@ pub enum Retried {
 struct ContactsResponse {
     /// The milliseconds since each node's agent was heard on this server.
     ago_ms: BTreeMap<NodeName, u64>,
-    /// The number of watches of programs that do not say what they are.
-    #[serde(default)]
-    unnamed: BTreeMap<NodeName, usize>,
 }
 
 impl Default for ContactBook {
@@ -113,12 +101,10 @@ impl Default for ContactBook {
 }
 
 impl Contact {
-    const UNKNOWN: Contact =
-        Contact { last: None, last_elsewhere: None, streams: Vec::new(), unnamed_elsewhere: 0, unnamed: None };
+    const UNKNOWN: Contact = Contact { last: None, last_elsewhere: None, streams: Vec::new() };
 
     fn heard_here(&self, now: Instant) -> Option<Instant> {
-        let streams = self.streams.iter().filter(|stream| stream.is_named);
-        streams.map(|stream| self.heard_on(stream, now)).chain(self.last).max()
+        self.streams.iter().map(|stream| self.heard_on(stream, now)).chain(self.last).max()
     }
 
     /// An agent that polls may do so on another server than the one that has its stream.
@@ -128,26 +114,14 @@ impl Contact {
         let is_late = |poll| now.duration_since(asked) > poll + POLL_TOLERANCE;
         if stream.poll.is_some_and(is_late) { answered.min(asked) } else { answered }
     }
-
-    fn unnamed_here(&self, now: Instant) -> usize {
-        let is_open = |stream: &&Arc<AgentStream>| now.duration_since(stream.heard(now)) <= SILENT_AFTER;
-        self.streams.iter().filter(|stream| !stream.is_named).filter(is_open).count()
-    }
-
-    fn count_unnamed(&mut self, now: Instant) {
-        let count = self.unnamed_here(now) + self.unnamed_elsewhere;
-        let counts = |(most, seen): &(usize, Instant)| *most > count && now.duration_since(*seen) <= SILENT_AFTER;
-        self.unnamed = self.unnamed.filter(counts).or(Some((count, now)));
-    }
 }
 
 impl AgentStream {
-    fn new(is_named: bool, poll: Option<Duration>) -> Self {
+    fn new(poll: Option<Duration>) -> Self {
         Self {
             retry: Notify::new(),
             commands: Mutex::default(),
             has_command: Notify::new(),
-            is_named,
             opened: Instant::now(),
             poll,
             answered: Mutex::default(),
@@ -200,9 +174,7 @@ impl Drop for OpenWatch {
     fn drop(&mut self) {
         let mut nodes = locked(&self.core.memory::<ContactBook>().nodes);
         if let Some(contact) = nodes.get_mut(&self.node) {
-            if self.stream.is_named {
-                contact.last = contact.last.max(Some(contact.heard_on(&self.stream, Instant::now())));
-            }
+            contact.last = contact.last.max(Some(contact.heard_on(&self.stream, Instant::now())));
             contact.streams.retain(|stream| !Arc::ptr_eq(stream, &self.stream));
         }
     }
@@ -227,37 +199,27 @@ impl Agents<'_> {
         locked(&self.book.nodes).entry(node.clone()).or_insert(Contact::UNKNOWN).last = Some(Instant::now());
     }
 
-    /// Records a target watch, which is about to be answered: that of an agent, which also asks for its target at
-    /// the interval `poll`, or of a program that does not say what it is.
-    pub fn open_watch(self, node: &NodeName, is_named: bool, poll: Option<Duration>) -> OpenWatch {
-        let stream = Arc::new(AgentStream::new(is_named, poll));
+    /// Records an agent's target watch, which is about to be answered. The agent also asks for its target at the
+    /// interval `poll`.
+    pub fn open_watch(self, node: &NodeName, poll: Option<Duration>) -> OpenWatch {
+        let stream = Arc::new(AgentStream::new(poll));
         {
             let mut nodes = locked(&self.book.nodes);
             nodes.entry(node.clone()).or_insert(Contact::UNKNOWN).streams.push(stream.clone());
         }
-        if is_named {
-            // After the stream is known, so that no command is missed; the agent ignores repetitions.
-            stream.push_commands(self.core.commands().pending_for(node));
-        }
+        // After the stream is known, so that no command is missed; the agent ignores repetitions.
+        stream.push_commands(self.core.commands().pending_for(node));
         OpenWatch { core: self.core.clone(), node: node.clone(), stream }
     }
 
     /// When the nodes' agents were last heard by any server.
     pub async fn contacts(self) -> Contacts {
-        let outdated = self.collect_contacts().await;
-        let now = Instant::now();
+        self.collect_contacts().await;
         // A node is not healthy because it was heard before the start.
         let ago = self.ago(SILENT_AFTER);
-        let nodes = locked(&self.book.nodes);
-        let unnamed = nodes.iter().filter_map(|(node, contact)| Some((node.clone(), contact.unnamed?.0)));
-        let uncertain = if let Some(server) = outdated {
-            Some(format!("{server} runs a version that does not report which nodes are reachable"))
-        } else if now.duration_since(self.book.started) < SILENT_AFTER {
-            Some("the server that answers has just started".to_owned())
-        } else {
-            None
-        };
-        Contacts { ago, unnamed: unnamed.filter(|(_, count)| *count > 0).collect(), uncertain }
+        let has_just_started = self.book.started.elapsed() < SILENT_AFTER;
+        let uncertain = has_just_started.then(|| "the server that answers has just started".to_owned());
+        Contacts { ago, uncertain }
     }
 
     /// Adds what this server has heard since `contacts` were collected.
@@ -293,36 +255,28 @@ impl Agents<'_> {
         }
     }
 
-    /// Asks all other servers. Returns the name of one whose build does not know the question.
-    async fn collect_contacts(self) -> Option<String> {
+    /// Asks all other servers.
+    async fn collect_contacts(self) {
         let targets = self.core.other_members();
         let answers = match &self.core.inner.client {
             Some(client) => join_all(targets.iter().map(|target| contacts_of(client, target))).await,
             None => Vec::new(),
         };
         let now = Instant::now();
-        let mut outdated = None;
         let mut nodes = locked(&self.book.nodes);
-        nodes.values_mut().for_each(|contact| contact.unnamed_elsewhere = 0);
-        for (target, answer) in targets.iter().zip(answers) {
+        for answer in answers {
             match answer {
                 Ok(answer) => {
-                    for (node, count) in answer.unnamed {
-                        nodes.entry(node).or_insert(Contact::UNKNOWN).unnamed_elsewhere += count;
-                    }
                     for (node, ago_ms) in answer.ago_ms {
                         let heard = now.checked_sub(Duration::from_millis(ago_ms));
                         let contact = nodes.entry(node).or_insert(Contact::UNKNOWN);
                         contact.last_elsewhere = contact.last_elsewhere.max(heard);
                     }
                 }
-                Err(error) if error.is_unknown_method() => outdated = Some(target.node.clone()),
                 // Its nodes connect to another server, unless they are cut off too.
                 Err(error) => tracing::debug!(%error, "a server does not report which nodes are reachable"),
             }
         }
-        nodes.values_mut().for_each(|contact| contact.count_unnamed(now));
-        outdated
     }
 
     /// Passes an event to the agents of these nodes that are connected to this server, and returns their
@@ -333,10 +287,8 @@ impl Agents<'_> {
             |node: &NodeName| contacts.get(node).map(|contact| contact.streams.as_slice()).unwrap_or_default();
         // An agent that has just reconnected may have an old connection, which looks open: all of them get
         // it.
-        let pass = |node: &&NodeName| {
-            let agents = streams(node).iter().filter(|stream| stream.is_named);
-            agents.filter(|stream| stream.push_commands([event.clone()])).count() > 0
-        };
+        let pass =
+            |node: &&NodeName| streams(node).iter().filter(|stream| stream.push_commands([event.clone()])).count() > 0;
         nodes.iter().filter(pass).cloned().collect()
     }
 
@@ -349,16 +301,14 @@ impl Agents<'_> {
             Some(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX))
         };
         let ago_ms = nodes.iter().filter_map(|(node, contact)| Some((node.clone(), ago_ms(contact)?))).collect();
-        let unnamed = nodes.iter().map(|(node, contact)| (node.clone(), contact.unnamed_here(now)));
-        let unnamed = unnamed.filter(|(_, count)| *count > 0).collect();
-        serde_json::to_vec(&ContactsResponse { ago_ms, unnamed }).map(Bytes::from).map_err(Refusal::failed)
+        serde_json::to_vec(&ContactsResponse { ago_ms }).map(Bytes::from).map_err(Refusal::failed)
     }
 
     /// Asks a node's agent to try a target again that failed, on whichever server it is connected to.
     pub async fn retry_target(self, node: &NodeName) -> Result<Retried> {
         self.core.nodes().get(node)?;
         let here = self.retry_target_here(node);
-        let (Retried::NotConnected | Retried::Unsupported, Some(client)) = (here, &self.core.inner.client) else {
+        let (Retried::NotConnected, Some(client)) = (here, &self.core.inner.client) else {
             return Ok(here);
         };
         let body = Bytes::from(serde_json::to_vec(node).map_err(Error::internal)?);
@@ -378,13 +328,8 @@ impl Agents<'_> {
     fn retry_target_here(self, node: &NodeName) -> Retried {
         let nodes = locked(&self.book.nodes);
         let streams = nodes.get(node).map(|contact| contact.streams.as_slice()).unwrap_or_default();
-        let able: Vec<_> = streams.iter().filter(|stream| stream.is_named).collect();
-        able.iter().for_each(|stream| stream.retry.notify_one());
-        match (streams.is_empty(), able.is_empty()) {
-            (true, _) => Retried::NotConnected,
-            (false, true) => Retried::Unsupported,
-            (false, false) => Retried::Asked,
-        }
+        streams.iter().for_each(|stream| stream.retry.notify_one());
+        if streams.is_empty() { Retried::NotConnected } else { Retried::Asked }
     }
 
     /// Answers [`Method::RETRY_TARGET`].
@@ -438,7 +383,7 @@ mod tests {
             (minute, Some(after(60)), Some(after(150)), 0),
             (minute, Some(after(60)), Some(after(110)), 90),
         ] {
-            let stream = AgentStream { opened, ..AgentStream::new(true, poll) };
+            let stream = AgentStream { opened, ..AgentStream::new(poll) };
             let contact =
                 Contact { last: here, last_elsewhere: elsewhere, streams: vec![Arc::new(stream)], ..Contact::UNKNOWN };
             let heard = contact.heard_here(after(200)).max(elsewhere);

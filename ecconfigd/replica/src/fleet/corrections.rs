@@ -10,7 +10,6 @@ use cluster_api::changes::{ChangesRequest, NodeChanges};
 use cluster_api::error::Chain;
 use cluster_api::report::Report;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use time::OffsetDateTime;
 
 use crate::applied::{Contacts, NodeEvidence, follow_uptime};
@@ -25,7 +24,6 @@ type Named = BTreeMap<String, cluster_api::Head>;
 impl Core {
     /// Says which commits change which services of a node. Blocks.
     pub fn node_changes(&self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
-        self.replicated().require(Feature::PartialUpdates)?;
         self.effects().node_changes(node, request)
     }
 
@@ -43,7 +41,7 @@ impl Core {
         // Whether the agent is heard does not matter here.
         let before = NodeEvidence::new(node, previous.as_slice(), &Contacts::default(), OffsetDateTime::UNIX_EPOCH);
         self.record_corrections(node, before, &report.progress.repos).await?;
-        Ok(if self.supports(Feature::Verdicts) { report } else { report.without_verdicts() })
+        Ok(report)
     }
 
     async fn previous_report(&self, node: &NodeName) -> Result<Option<Report>> {
@@ -53,9 +51,6 @@ impl Core {
     }
 
     async fn record_corrections(&self, node: &NodeName, agent: NodeEvidence, next: &Named) -> Result<()> {
-        if !self.supports(Feature::ServiceVerdicts) {
-            return Ok(());
-        }
         let result = self.try_record_corrections(node, agent, next).await;
         match result {
             Ok(()) | Err(Error::Unavailable(_) | Error::Overloaded { .. }) => result,

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use cluster_api::continuity::{FollowedTarget, NewEpoch, RevisionContinuity, TargetContinuity};
 use cluster_api::epoch;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use repos::Oid;
 
 use crate::actor::Actor;
@@ -35,7 +34,6 @@ impl Epochs<'_> {
     /// Begins an epoch that is also later than `after`, which nodes may have seen.
     pub async fn begin(self, actor: &Actor, after: u64) -> Result<NewEpoch> {
         let replicated = self.core.replicated();
-        replicated.require(Feature::Continuity)?;
         replicated.propose_simple(actor, Op::BeginEpoch { after, renumbers: false }, "epoch", "").await?;
         let view = replicated.view();
         let revisions = view.repos.iter().map(|(name, repo)| (name.to_string(), repo.record.head.revision)).collect();
@@ -50,7 +48,6 @@ impl Epochs<'_> {
         followed: &FollowedTarget,
         heads: &BTreeMap<RepoName, Head>,
     ) -> Result<TargetContinuity> {
-        self.core.replicated().require(Feature::Continuity)?;
         let found = self.compare_target_here(node, followed, heads).await?;
         if found == TargetContinuity::default() {
             return Ok(found);

@@ -21,7 +21,6 @@ const NAME: &str = "+facts";
 impl Core {
     /// Returns whether that has made a revision.
     pub async fn commit_first_facts(&self, actor: &Actor, node: &NodeName, text: String) -> Result<bool> {
-        self.rollouts().require_plans()?;
         self.catch_up().await?;
         let record = self.nodes().get(node)?;
         let path = format!("{node}/{}", facts::FILE);

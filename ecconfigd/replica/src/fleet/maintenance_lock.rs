@@ -1,7 +1,6 @@
 //! The lock under which machines are maintained. The servers only keep it. The command line decides what it says.
 
 use cluster_api::maintenance::{Maintenance, MaintenanceLock};
-use cluster_api::version::Feature;
 
 use crate::actor::Actor;
 use crate::core::{Core, leadership};
@@ -11,7 +10,6 @@ use crate::error::{Error, Result};
 impl Core {
     /// Blocks.
     pub fn maintenance_lock(&self) -> Result<MaintenanceLock> {
-        self.replicated().require(Feature::Maintenance)?;
         let MaintenanceRecord { version, progress } = self.replicated().state().maintenance()?;
         let maintenance = progress.as_deref().map(serde_json::from_str).transpose().map_err(Error::internal)?;
         Ok(MaintenanceLock { version, maintenance })

@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use cluster_api::version::Feature;
-
 use crate::access::join_tokens::JoinTokens;
 use crate::actor::Actor;
 use crate::core::Core;
 use crate::core::options::RegisterNode;
 use crate::core::replicated::Replicated;
 use crate::entry::{
-    AddressRecord, CertificateRecord, EnrolmentRecord, MAX_CERTIFICATES, NodeName, NodeRecord, NodeTokenRecord, Op,
-    RepoName, TrustChange,
+    AddressRecord, CertificateRecord, EnrolmentRecord, NodeName, NodeRecord, NodeTokenRecord, Op, RepoName, TrustChange,
 };
 use crate::error::{Error, Result};
 
@@ -43,35 +40,24 @@ impl Nodes<'_> {
     }
 
     /// Registers a client and consumes its one-time token. Earlier certificates of its name end.
-    pub async fn enrol(self, actor: &Actor, mut record: NodeRecord, enrolment: EnrolmentRecord) -> Result<()> {
+    pub async fn enrol(self, actor: &Actor, record: NodeRecord, enrolment: EnrolmentRecord) -> Result<()> {
         let name = record.name.clone();
-        if self.replicated.supports(Feature::Trust) || !enrolment.names.is_empty() {
-            return self.change_trust(actor, &name, TrustChange::Enrol { record, enrolment }).await;
-        }
-        // Former releases add to the earlier certificates and keep the newest ones, so copies displace those.
-        if self.get(&name).is_ok() {
-            record.certificates = record.certificates.iter().cycle().take(MAX_CERTIFICATES).cloned().collect();
-        }
-        self.register(actor, RegisterNode { record, token: Some(enrolment.token) }).await.map(drop)
+        self.change_trust(actor, &name, TrustChange::Enrol { record, enrolment }).await
     }
 
     /// Makes a node belong to another subcluster. Its entry in `cluster.toml` has to follow.
     pub(crate) async fn move_to(self, actor: &Actor, node: &NodeName, to: &RepoName) -> Result<()> {
-        self.replicated.require(Feature::NodeMoves)?;
         let op = Op::MoveNode { node: node.clone(), to: to.clone() };
         self.replicated.propose_simple(actor, op, "node", node.as_str()).await
     }
 
-    /// How a node was admitted. `None` for the first server, and for nodes from before [`Feature::Trust`].
+    /// How a node was admitted. `None` for the first server, and for nodes from before cluster version 3.
     pub fn enrolment(self, node: &NodeName) -> Result<Option<EnrolmentRecord>> {
         Ok(self.replicated.state().enrolment(node)?)
     }
 
-    /// Records how a server was admitted, if the cluster has such records.
+    /// Records how a server was admitted.
     pub async fn record_join(self, actor: &Actor, node: &NodeName, enrolment: EnrolmentRecord) -> Result<()> {
-        if !self.replicated.supports(Feature::Trust) {
-            return Ok(());
-        }
         self.change_trust(actor, node, TrustChange::Joined { node: node.clone(), enrolment }).await
     }
 
@@ -80,21 +66,20 @@ impl Nodes<'_> {
         Ok(self.replicated.state().server_names(node)?)
     }
 
-    /// Records them if they have changed, and if the cluster has such records.
+    /// Records them if they have changed.
     pub async fn record_server_names(self, actor: &Actor, node: &NodeName, names: Vec<String>) -> Result<()> {
-        if !self.replicated.supports(Feature::Trust) || self.server_names(node)? == names {
+        if self.server_names(node)? == names {
             return Ok(());
         }
         self.change_trust(actor, node, TrustChange::ServerNames { node: node.clone(), names }).await
     }
 
-    /// The address that was last set for a node in `cluster.toml`. `None` if none was since [`Feature::Trust`].
+    /// The address that was last set for a node in `cluster.toml`. `None` if none was since cluster version 3.
     pub fn last_address(self, node: &NodeName) -> Result<Option<AddressRecord>> {
         Ok(self.replicated.state().addresses(node)?.pop())
     }
 
     async fn change_trust(self, actor: &Actor, node: &NodeName, change: TrustChange) -> Result<()> {
-        self.replicated.require(Feature::Trust)?;
         self.replicated.propose_simple(actor, Op::Trust(change), "node", node.as_str()).await
     }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use cluster_api::pools::{MEMBER_SUFFIX_BYTES, MemberStage, PoolMembership};
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use cluster_daemon::identity::JoinToken;
 use cluster_documents::Files as _;
 use cluster_plan::CLUSTER_FILE;
@@ -45,11 +44,6 @@ impl Core {
 }
 
 impl Pools<'_> {
-    /// Refuses pools while programs of a former release are in the cluster.
-    pub fn require(self) -> Result<()> {
-        self.core.replicated().require(Feature::Pools)
-    }
-
     pub fn all(self) -> Vec<Arc<PoolRecord>> {
         self.core.view().pools.values().cloned().collect()
     }
@@ -227,7 +221,6 @@ impl Pools<'_> {
     }
 
     pub(crate) async fn change(self, actor: &Actor, change: PoolChange, kind: &'static str, name: &str) -> Result<()> {
-        self.require()?;
         check_done(self.core.writer(actor).propose_one(Op::Pool(Box::new(change))).await?, kind, name)
     }
 

@@ -58,11 +58,6 @@ impl Members<'_> {
         self.replicated.propose_simple(actor, Op::SetVoter { node: node.clone(), voter }, "member", node.as_str()).await
     }
 
-    /// Fails before the cluster version in which nodes leave by themselves.
-    pub fn require_leaving(self) -> Result<()> {
-        self.replicated.require(cluster_api::version::Feature::Leaving)
-    }
-
     /// Removes a node for good, member or not.
     pub async fn remove_node(self, actor: &Actor, node: &NodeName) -> Result<()> {
         self.replicated.propose_simple(actor, Op::RemoveNode { node: node.clone() }, "node", node.as_str()).await

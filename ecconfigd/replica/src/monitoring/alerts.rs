@@ -1,7 +1,5 @@
 //! Alerts of the replicated state.
 
-use cluster_api::version::Feature;
-
 use crate::commit::Propose as _;
 use crate::core::Core;
 use crate::entry::{AlertChanges, AlertRecord, Op};
@@ -25,12 +23,7 @@ impl Alerts<'_> {
         Ok(self.core.inner.proposer.state.alerts()?)
     }
 
-    /// Refuses a test alert while programs of a former release are in the cluster.
-    pub fn require_tests(self) -> Result<()> {
-        self.core.replicated().require(Feature::TestAlerts)
-    }
-
-    /// Changes alerts. Only for a cluster that supports them.
+    /// Changes alerts.
     pub async fn change(self, changes: AlertChanges) -> Result<()> {
         if !changes.is_empty() {
             self.core.inner.proposer.propose_one(Op::Alerts(changes)).await?;

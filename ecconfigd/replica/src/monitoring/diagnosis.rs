@@ -1,7 +1,5 @@
 //! What the diagnosis keeps in the replicated state. The API decides what it means.
 
-use cluster_api::version::Feature;
-
 use crate::actor::Actor;
 use crate::core::Core;
 use crate::core::replicated::Replicated;
@@ -23,18 +21,8 @@ impl Core {
 }
 
 impl DiagnosisRecords<'_> {
-    /// Refuses while programs of a former release are in the cluster.
-    pub fn require(self) -> Result<()> {
-        self.replicated.require(Feature::Diagnosis)
-    }
-
     pub fn findings(self) -> Result<Vec<FindingRecord>> {
         Ok(self.replicated.state().findings()?)
-    }
-
-    /// Refuses while the cluster keeps no ended findings.
-    pub fn require_timeline(self) -> Result<()> {
-        self.replicated.require(Feature::Timeline)
     }
 
     /// The same as [`Self::findings`], with their descriptions.
@@ -62,9 +50,6 @@ impl DiagnosisRecords<'_> {
 
     /// Sets a silence that was made at the moment `set`. It replaces the one with the same selector.
     pub async fn silence(self, actor: &Actor, silence: SilenceRecord, set: Moment) -> Result<()> {
-        if !self.replicated.supports(Feature::Lifetimes) {
-            return self.change(actor, DiagnosisChange::Silence(silence)).await;
-        }
         let until_clock_ms = set.clock_ms + silence.until_ms.saturating_sub(set.time_ms);
         let lifetime = SilenceLifetime { set_time_ms: set.time_ms, until_clock_ms };
         self.change(actor, DiagnosisChange::TimedSilence { silence, lifetime }).await
@@ -81,7 +66,6 @@ impl DiagnosisRecords<'_> {
     }
 
     pub async fn change(self, actor: &Actor, change: DiagnosisChange) -> Result<()> {
-        self.require()?;
         // No other change can fail.
         let name = match &change {
             DiagnosisChange::EndSilence(selector) => selector.to_string(),

@@ -10,7 +10,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -163,11 +162,8 @@ fn other_subcluster(core: &Core, node: &NodeName) -> Option<String> {
     (named != own).then(|| format!("global/cluster.toml has {node} in {named}: set subcluster = \"{own}\" for it"))
 }
 
-/// Records what is owed for a node from now on. Older clusters have no such records.
+/// Records what is owed for a node from now on.
 pub(super) async fn record(core: &Core, node: &NodeName, owed: Option<Owed>) {
-    if !core.supports(Feature::Diagnosis) {
-        return;
-    }
     let stored = core.change_node_note(node, NAME, move |note: &mut Option<Owed>| *note = owed);
     if let Err(error) = in_time(core, stored).await {
         tracing::warn!(%node, %error, "it is not on record whether the node has its entry in global/cluster.toml");

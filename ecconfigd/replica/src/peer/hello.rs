@@ -26,8 +26,7 @@ pub struct Hello {
     pub to: u64,
     /// What the connection is for.
     pub lane: Lane,
-    /// The caller's address, `host:port`. The recipient may only know an outdated one, and the log entry with
-    /// the new one may need the caller's vote to be committed.
+    /// The caller's address, `host:port`. Only a server of 0.6.0 that does not compare histories yet uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// The caller's version, for logs.

@@ -19,7 +19,6 @@
 //! ```
 //!
 //! A pong with the id 1 says that a long frame is still arriving, and restarts the timeouts of the connection's calls.
-//! For former releases it is an ordinary pong.
 
 mod addresses;
 mod bulk;
@@ -213,11 +212,6 @@ pub enum PeerError {
 }
 
 impl PeerError {
-    /// Whether the other node's build does not know the method.
-    pub fn is_unknown_method(&self) -> bool {
-        matches!(self, Self::Refused { refusal, .. } if refusal.code == RefusalCode::UnknownMethod)
-    }
-
     /// Whether the request may have had an effect on the other node.
     pub fn may_have_happened(&self) -> bool {
         match self {

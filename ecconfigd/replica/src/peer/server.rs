@@ -80,9 +80,6 @@ pub trait Service: Send + Sync + 'static {
     /// Authorizes a caller: for the hello (without a method) and again for every request.
     fn admit(&self, caller: &Caller, method: Option<Method>) -> Result<(), Refusal>;
 
-    /// Called with the address that an admitted caller announces for itself.
-    fn address_announced(&self, _caller: &Caller, _address: &str) {}
-
     /// Where the progress of transfers is recorded.
     fn timing(&self) -> &Arc<Timing>;
 
@@ -197,9 +194,6 @@ impl Server {
         }
         let caller = Caller { peer, raft_id: hello.from, is_former };
         self.service.admit(&caller, None).map_err(HelloError::Refused)?;
-        if let Some(address) = hello.address.as_ref().filter(|_| !is_former) {
-            self.service.address_announced(&caller, address);
-        }
         Ok((caller, hello.lane))
     }
 

@@ -37,12 +37,11 @@ pub(crate) trait Calls<C: RaftTypes>: Send + Sync + 'static {
     ) -> BoxFuture<'static, Option<VoteResponse<C>>>;
 }
 
-/// Runs until Raft stops. `knows_pulses` says whether all servers of the cluster do.
+/// Runs until Raft stops.
 pub(crate) async fn run<C: RaftTypes, M: RaftStateMachine<C>>(
     raft: Raft<C, M>,
     election: Arc<Election>,
     calls: impl Calls<C>,
-    knows_pulses: impl Fn() -> bool + Send,
 ) {
     let mut pacemaker = Pacemaker {
         raft,
@@ -53,7 +52,7 @@ pub(crate) async fn run<C: RaftTypes, M: RaftStateMachine<C>>(
         leadership: None,
         campaign: Campaign::default(),
     };
-    while let Ok(pause) = pacemaker.step(knows_pulses()).await {
+    while let Ok(pause) = pacemaker.step().await {
         let mut pause = std::pin::pin!(C::sleep(pause));
         loop {
             tokio::select! {
@@ -118,7 +117,7 @@ fn is_quorum<C: RaftTypes>(metrics: &RaftMetrics<C>, counts: impl Fn(u64) -> boo
 
 impl<C: RaftTypes, M: RaftStateMachine<C>> Pacemaker<C, M> {
     /// Does what is due, and returns the time until the next step.
-    async fn step(&mut self, with_pulses: bool) -> Result<Duration, Fatal<C>> {
+    async fn step(&mut self) -> Result<Duration, Fatal<C>> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone()?;
         let others = metrics.membership_config.nodes().map(|(id, _)| *id).filter(|id| *id != metrics.id).collect();
@@ -133,9 +132,7 @@ impl<C: RaftTypes, M: RaftStateMachine<C>> Pacemaker<C, M> {
             self.election.set_obstacle(None);
             pause = pause.min(self.seek_election(&metrics).await?);
         }
-        if with_pulses {
-            self.send_pulses(&metrics, &voters);
-        }
+        self.send_pulses(&metrics, &voters);
         Ok(pause)
     }
 

@@ -3,7 +3,6 @@
 use cluster_api::NodeHealth;
 use cluster_api::source::SourceStatus;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 
 use crate::actor::Actor;
 use crate::applied::{Contacts, NodeEvidence};
@@ -34,16 +33,6 @@ struct Examined {
 }
 
 impl Sources<'_> {
-    /// Refuses deployments and emergencies while servers of a former release are in the cluster.
-    pub fn require(self) -> Result<()> {
-        self.core.replicated().require(Feature::Sources)
-    }
-
-    /// The same for a deployment that allows absent nodes.
-    pub fn require_absence(self) -> Result<()> {
-        self.core.replicated().require(Feature::TeamDeployments)
-    }
-
     /// Whether an account exists, and has the rights that every deployment needs.
     pub fn can_deploy(self, account: &str, repo: &RepoName) -> Result<bool> {
         let rights = self.core.accounts().rights(account, None)?;
@@ -52,13 +41,11 @@ impl Sources<'_> {
 
     /// Makes an account the only writer of a repository.
     pub async fn set(self, actor: &Actor, repo: &RepoName, account: String, url: Option<String>) -> Result<()> {
-        self.require()?;
         let op = Op::Source(SourceChange::Set { repo: repo.clone(), account, url });
         self.core.replicated().propose_simple(actor, op, "repository", repo.as_str()).await
     }
 
     pub async fn unset(self, actor: &Actor, repo: &RepoName) -> Result<()> {
-        self.require()?;
         let op = Op::Source(SourceChange::Unset { repo: repo.clone() });
         self.core.replicated().propose_simple(actor, op, "source", repo.as_str()).await
     }
@@ -202,10 +189,7 @@ impl Sources<'_> {
             return Ok(Some(SourceChange::Healthy { repo: repo.clone(), number }));
         }
         let is_recorded = self.core.replicated().state().deployment_details(repo, number)?.healthy_without.is_some();
-        if is_recorded
-            || !self.core.supports(Feature::TeamDeployments)
-            || !status.deviations_without_absent().is_empty()
-        {
+        if is_recorded || !status.deviations_without_absent().is_empty() {
             return Ok(None);
         }
         Ok(Some(SourceChange::HealthyWithout { repo: repo.clone(), number, absent: status.absent_nodes.clone() }))

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cluster_api::RevisionSpec;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use repos::{Content, Entry, Mode, Reader, RefName, RepoPath, TreeChange};
 
 use super::RequestKey;
@@ -45,10 +44,6 @@ impl Subclusters<'_> {
 
     /// Deletes a subcluster without nodes, with its repository.
     pub async fn delete(self, actor: &Actor, repo: &RepoName) -> Result<()> {
-        if !self.core.supports(Feature::DeleteSubcluster) {
-            let needed = Feature::DeleteSubcluster.version();
-            return Err(Error::NotPossible(format!("deleting a subcluster needs cluster version {needed}")));
-        }
         self.core
             .replicated()
             .propose_simple(actor, Op::DeleteRepo { repo: repo.clone() }, "repository", repo.as_str())

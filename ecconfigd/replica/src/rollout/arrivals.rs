@@ -41,7 +41,7 @@ pub(super) fn add_witnesses(
     let is_witness = |node: &NodeName| known.services.values().any(|affected| affected.contains(node));
     let to_come = nodes.keys().filter(|node| rollout.ring_of(node) >= rollout.active());
     let others: BTreeSet<NodeName> = to_come.filter(|node| !is_witness(node)).cloned().collect();
-    if !view.supports_service_verdicts() || !witnesses::changes_any(view, subcluster, rollout, &others)? {
+    if !witnesses::changes_any(view, subcluster, rollout, &others)? {
         return Ok(None);
     }
     let mut record = known.clone();
@@ -64,5 +64,5 @@ pub(super) fn lacks_witness(rollout: &Rollout, known: &WitnessRecord, nodes: &Ob
 pub(super) fn has_lost_member(view: &View, rollout: &Rollout, nodes: &Observations) -> bool {
     let has_gone = |node: &NodeName| !view.nodes.contains_key(node) || view.is_named_by_pool(node);
     let named = &rollout.rings[rollout.active() - 1].nodes;
-    view.supports_service_verdicts() && named.iter().any(|node| !nodes.contains_key(node) && has_gone(node))
+    named.iter().any(|node| !nodes.contains_key(node) && has_gone(node))
 }

@@ -172,10 +172,7 @@ fn awaits_borrowed_node(rollout: &Rollout, witnesses: &WitnessRecord, nodes: &Ob
         return false;
     }
     nodes.iter().any(|(node, seen)| {
-        seen.health().is_pending()
-            && seen.node.reports_fetch
-            && is_borrowed(witnesses, node)
-            && rollout.ring_of(node) == newest
+        seen.health().is_pending() && is_borrowed(witnesses, node) && rollout.ring_of(node) == newest
     })
 }
 
@@ -216,8 +213,8 @@ impl ServiceChange<'_> {
         let has_borrowed = witnesses.joined.iter().any(|joined| self.affected.contains(&joined.node));
         // That is harmless if the change was tested, or cannot spread beyond one node.
         let may_stay = self.has_passed_earlier_ring() || self.affected.len() == 1;
-        let mut blocked = self.in_ring().filter(|node| is_blocked(self.nodes, node, self.service));
-        has_borrowed && !blocked.all(|node| may_stay && self.nodes[node].node.reports_fetch)
+        let is_any_blocked = self.in_ring().any(|node| is_blocked(self.nodes, node, self.service));
+        has_borrowed && is_any_blocked && !may_stay
     }
 
     fn is_proven(&self) -> bool {
@@ -231,8 +228,7 @@ impl ServiceChange<'_> {
             return true;
         }
         // A blocked node loads the change later, too.
-        let mut blocked = self.working().filter(|node| is_blocked(self.nodes, node, self.service));
-        !self.has_passed_earlier_ring() && blocked.any(|node| self.nodes[node].node.reports_fetch)
+        !self.has_passed_earlier_ring() && self.working().any(|node| is_blocked(self.nodes, node, self.service))
     }
 
     fn has_passed_earlier_ring(&self) -> bool {

@@ -243,9 +243,6 @@ impl Case<'_> {
     }
 
     fn restoration_of(&self, failed: &[RevisionRecord], waiting: &[RevisionRecord]) -> Result<Option<u64>> {
-        if !self.view.supports_service_verdicts() {
-            return Ok(None);
-        }
         for later in waiting.iter().rev() {
             for record in failed.iter().filter(|record| share_a_path(record, later)) {
                 let restored_at = |revision| revert::restored_paths(self.state, self.view, record, revision);

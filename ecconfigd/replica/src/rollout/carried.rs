@@ -12,9 +12,9 @@ pub(super) fn of(view: &View, subcluster: &RepoName) -> CarriedRecord {
     record
 }
 
-/// Returns the operation that stores a record, unless that changes nothing or the cluster's version has no such record.
+/// Returns the operation that stores a record, unless that changes nothing.
 pub(super) fn set(view: &View, subcluster: &RepoName, record: CarriedRecord) -> Option<Op> {
-    if !view.supports_service_verdicts() || record == of(view, subcluster) {
+    if record == of(view, subcluster) {
         return None;
     }
     let expected = record.version;

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cluster_api::Revert;
 use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan};
-use cluster_api::version::Feature;
 use cluster_documents::Files;
 use cluster_plan::{Change, Impact};
 use repos::Oid;
@@ -40,9 +39,6 @@ pub(crate) fn node_changes(
 
 /// Whether the services of a subcluster are updated and reverted one by one at these revisions.
 pub(crate) fn is_partial(state: &State, view: &View, subcluster: &RepoName, heads: &Heads) -> Result<bool> {
-    if view.version < Feature::PartialUpdates.version() {
-        return Ok(false);
-    }
     match trees::policy_file_at(view, subcluster, heads)?.and_then(|policy| policy.partial) {
         Some(chosen) => Ok(chosen),
         None => Ok(!state.keeps_services_together(subcluster)?),

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::changes::{CommitEffect, CommitPart};
-use cluster_api::version::Feature;
 use cluster_api::{RolloutStage, SubclusterRollout};
 use repos::{Draft, MergeMode};
 
@@ -28,7 +27,7 @@ const KEPT: usize = 100;
 
 /// Returns the operation that adds these records to those of a node. They count for its whole subcluster.
 pub(super) fn record(view: &View, node: Option<&NodeName>, corrections: Vec<CorrectionRecord>) -> Result<Option<Op>> {
-    if corrections.is_empty() || view.version < Feature::PartialUpdates.version() {
+    if corrections.is_empty() {
         return Ok(None);
     }
     let Some(node) = node else { return Ok(None) };

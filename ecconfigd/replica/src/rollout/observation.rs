@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_api::report::Report;
-use cluster_api::version::Feature;
 use cluster_api::{FailureCause, NodeHealth, ServiceHealth};
 use time::OffsetDateTime;
 
@@ -25,28 +24,31 @@ pub(super) type Observations = BTreeMap<NodeName, Observation>;
 pub(crate) struct Sighting {
     pub(super) evidence: Arc<NodeEvidence>,
     /// In a ring, its agent installs nothing before the servers have stored its report about the target.
-    pub(super) reports_fetch: bool,
-    /// That report is stored.
+    /// This says that the report is stored.
     pub(super) has_fetched: bool,
     /// It is a pool's member whose proxy or gateway may have failed.
     pub(super) is_cut_off: bool,
 }
 
 impl Sighting {
-    /// Whether its agent has no connection, although it may not count as silent yet. Released agents may poll.
+    pub(super) fn has_reported(&self) -> bool {
+        self.evidence.report().is_some()
+    }
+
+    /// Whether its agent has no connection, although it may not count as silent yet.
     pub(super) fn is_disconnected(&self) -> bool {
-        self.reports_fetch && !self.evidence.is_connected()
+        self.has_reported() && !self.evidence.is_connected()
     }
 
-    /// Whether probes show one of its services as healthy, and its agent can be asked to repeat them.
+    /// Whether probes show one of its services as healthy.
     pub(super) fn passes_probes(&self) -> bool {
-        self.reports_fetch && self.evidence.services().values().any(|service| service.state == ServiceHealth::Healthy)
+        self.evidence.services().values().any(|service| service.state == ServiceHealth::Healthy)
     }
 
-    /// Whether it has never accepted a target. Released agents may not say what they run.
+    /// Whether it has never accepted a target.
     pub(super) fn is_new(&self) -> bool {
         let node = &self.evidence;
-        node.tried().is_none() || (self.reports_fetch && node.runs_of_others().is_empty())
+        node.tried().is_none() || node.runs_of_others().is_empty()
     }
 }
 
@@ -97,8 +99,7 @@ impl Observation {
     /// Whether the node is silent, and that is no evidence for or against the change: it is not affected, or it is known
     /// not to have the change.
     pub(super) fn is_bystander(&self) -> bool {
-        let lacks_change = self.node.reports_fetch && !self.node.has_fetched;
-        self.health() == NodeHealth::Silent && (lacks_change || !self.change.is_affecting())
+        self.health() == NodeHealth::Silent && (!self.node.has_fetched || !self.change.is_affecting())
     }
 
     /// Whether the node has finished, and only an edit or a failure that the rollout has not caused holds services back.
@@ -153,12 +154,10 @@ impl Observed {
 /// Judges the tested nodes again that are or were away, and that the change affects although they are no witnesses. That holds
 /// for a list of cidr, and for the daemons of a node without services. Blocks.
 pub(super) fn add_daemons(view: &View, rollout: &Rollout, nodes: &mut Observations) -> Result<()> {
-    let absent = &rollout.rings[rollout.active() - 1].absent;
     for (name, seen) in nodes.iter_mut().filter(|(_, seen)| seen.change.is_tested && !seen.change.is_affecting()) {
         let node = &seen.node.evidence;
         let is_away = node.is_silent() || node.uptime().is_some_and(|uptime| uptime.is_stopping);
-        let may_have_change = if seen.node.reports_fetch { seen.node.has_fetched } else { !absent.contains(name) };
-        let matters = (is_away && may_have_change) || verdict::absences(node, &seen.change).next().is_some();
+        let matters = (is_away && seen.node.has_fetched) || verdict::absences(node, &seen.change).next().is_some();
         let Some(record) = view.nodes.get(name).filter(|_| matters) else { continue };
         let changed = changes::changed_services(view, record, &rollout.from, &rollout.target.repos)?;
         let subjects = changed.iter().map(|name| Subject::named(name)).collect();
@@ -243,11 +242,8 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
         }
         let has_fetched = evidence.tried() == target.as_ref().map(|target| &target.repos)
             || evidence.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
-        let reports_fetch =
-            view.supports_service_verdicts() && evidence.known_version() >= Feature::ServiceVerdicts.version();
         let is_cut_off = evidence.is_silent() && pools::is_cut_off(view, &node.name, &contacts);
-        let has_fetched = reports_fetch && has_fetched;
-        let seen = Sighting { evidence: Arc::new(evidence), reports_fetch, has_fetched, is_cut_off };
+        let seen = Sighting { evidence: Arc::new(evidence), has_fetched, is_cut_off };
         observed.nodes.insert(node.name.clone(), seen);
     }
     pools::discount_members(view, &mut observed.nodes);

@@ -128,8 +128,7 @@ pub(super) fn discount(
 /// Leaves out the outages in the newest ring that the change may have caused. Their nodes are about to fail, so no other node
 /// may take their place.
 pub(super) fn keep_only_older(rollout: &Rollout, witnesses: &WitnessRecord, known: &Outages, nodes: &mut Observations) {
-    // Nothing is known about the earlier outages of released agents.
-    for (node, seen) in nodes.iter_mut().filter(|(_, seen)| seen.node.reports_fetch) {
+    for (node, seen) in nodes {
         if rollout.ring_of(node) + 1 == rollout.active() {
             let failed_before = seen.node.evidence.failed_before();
             seen.down.retain(|service| {

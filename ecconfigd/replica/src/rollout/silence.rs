@@ -100,7 +100,7 @@ pub(super) fn note_absent(rollout: &Rollout, nodes: &Observations, clock_ms: u64
     for (name, seen) in members {
         if seen.is_bystander() {
             absent.insert(name.clone());
-        } else if was_empty && seen.node.reports_fetch && seen.health() == NodeHealth::Pending {
+        } else if was_empty && seen.node.has_reported() && seen.health() == NodeHealth::Pending {
             absent.remove(name);
             noted.ring_clock_ms = clock_ms;
         }

@@ -41,8 +41,7 @@ pub(super) struct Staying<'a> {
 impl Staying<'_> {
     /// Records what stays when a rollout stops. `decided` are the revisions that the same entry takes back.
     pub(super) fn stop(&self, record: &mut CarriedRecord, rollout: &Rollout, decided: &Revisions) -> Result<()> {
-        if !self.view.supports_service_verdicts() || !is_partial(self.state, self.view, self.subcluster, &rollout.from)?
-        {
+        if !is_partial(self.state, self.view, self.subcluster, &rollout.from)? {
             return Ok(());
         }
         let nodes = self.reached_by(rollout)?;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_api::NodeHealth;
-use cluster_api::version::Feature;
 use cluster_documents::schema::rollout_policy;
 use repos::{Change, Mode};
 
@@ -231,7 +230,7 @@ fn proceed(
         let add = Op::SetWitnesses { subcluster: name.clone(), record: found };
         return Ok(Some(vec![set(name, record, rollout.clone(), None), add]));
     }
-    if view.supports_service_verdicts() && !matches!(assessment, Assessment::Stop(_)) {
+    if !matches!(assessment, Assessment::Stop(_)) {
         let mut noted = carried::of(view, name);
         let mut paused = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms);
         if let Some(witnesses) = witnesses.filter(|_| paused.is_none() && assessment == Assessment::Pass)
@@ -452,24 +451,16 @@ fn begin(
         None if unprobed.is_empty() => Outages::new(),
         None => return Ok(Some(Work::Probe(name.clone(), unprobed))),
     };
-    let services = match view.supports_plans() {
-        true => witnesses::find(state, view, name, &present.repos, &target.repos)?,
-        false => BTreeMap::new(),
-    };
+    let services = witnesses::find(state, view, name, &present.repos, &target.repos)?;
     if services.is_empty() {
         rings = plan::without_empty(rings);
     }
     // A hold can show nothing about a change that no node uses.
-    let affects_no_node = view.supports_plans() && services.is_empty() && together.is_empty();
+    let affects_no_node = services.is_empty() && together.is_empty();
     if affects_no_node && !witnesses::may_be_used(view, name, &present.repos, &target.repos)? {
         rings.iter_mut().for_each(|ring| ring.hold_ms = 0);
     }
-    let witnesses = view.supports_plans().then(|| WitnessRecord {
-        repos: target.repos.clone(),
-        services,
-        fixed: together,
-        joined: Vec::new(),
-    });
+    let witnesses = WitnessRecord { repos: target.repos.clone(), services, fixed: together, joined: Vec::new() };
     let rollout = Rollout {
         target,
         from: present.repos.clone(),
@@ -479,7 +470,7 @@ fn begin(
         ring_clock_ms: observed.clock_ms,
         healthy_clock_ms: None,
     };
-    let Some(mut ops) = begin_ring(view, name, record, rollout, witnesses, observed)? else { return Ok(None) };
+    let Some(mut ops) = begin_ring(view, name, record, rollout, Some(witnesses), observed)? else { return Ok(None) };
     let mut noted = carried::of(view, name);
     noted.known_silent = silence::unheard(&seen);
     outages::note(&mut noted, &seen, failed_probes);
@@ -511,7 +502,7 @@ pub(crate) fn begin_policy(view: &View, repo: &RepoName, changes: &[Change]) -> 
         change.path.as_bytes() == rollout_policy::FILE.as_bytes()
             && matches!(change.new, Some((Mode::File | Mode::Exec, _)))
     };
-    let is_new = view.version >= Feature::Rollouts.version() && !repo.is_global() && !view.rollouts.contains_key(repo);
+    let is_new = !repo.is_global() && !view.rollouts.contains_key(repo);
     (is_new && changes.iter().any(is_policy)).then(|| first(view, repo))
 }
 

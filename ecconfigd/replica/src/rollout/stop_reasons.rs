@@ -27,10 +27,12 @@ struct StopReason {
 }
 
 /// Returns the operation that records the reason of a stop, if a node has given one. Blocks.
-pub(super) fn record(state: &State, view: &View, rollout: &Rollout, halt: &Halt) -> Result<Option<Op>> {
-    let Some(node) = halt.failed.first().filter(|_| view.supports_plans() && halt.summary != halt.whole) else {
+pub(super) fn record(state: &State, rollout: &Rollout, halt: &Halt) -> Result<Option<Op>> {
+    // The revert's message already has the whole reason.
+    if halt.summary == halt.whole {
         return Ok(None);
-    };
+    }
+    let Some(node) = halt.failed.first() else { return Ok(None) };
     let mut reasons = of_node(state, &node.name)?;
     reasons.drain(..reasons.len().saturating_sub(KEPT - 1));
     let ranges = rollout.target.repos.keys().map(|repo| (repo.clone(), rollout.range(repo))).collect();

@@ -72,7 +72,7 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
     decided.taken_along.clear();
     for (other, record) in view.rollouts.iter().filter(|(other, _)| *other != name) {
         let Some(rollout) = running(record) else { continue };
-        let mut lacking = if view.supports_service_verdicts() { corrected.clone() } else { Vec::new() };
+        let mut lacking = corrected.clone();
         lacking.retain(|one| rollout.brings(&one.repo, one.revision) && !rollout.brings(&one.repo, one.by));
         if !lacking.is_empty() || reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
             ops.extend(stopped(state, view, other, rollout, &format!("{name}: {}", halt.whole), &decided)?);
@@ -80,7 +80,7 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
             ops.extend(corrections::record(view, member.map(|node| &node.name), lacking)?);
         }
     }
-    ops.extend(stop_reasons::record(state, view, rollout, halt)?);
+    ops.extend(stop_reasons::record(state, rollout, halt)?);
     ops.extend(corrections::record(view, halt.failed.first().map(|node| &node.name), corrected)?);
     Ok(ops)
 }

@@ -1,7 +1,6 @@
 //! What a node has to know beside its target: when to take it back by itself, how long to watch it, and what stays.
 
 use cluster_api::changes::Assignment;
-use cluster_api::version::Feature;
 use cluster_api::{AgentTarget, Timers, Unconfirmed};
 
 use super::carried;
@@ -28,9 +27,6 @@ pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, cl
 
 /// `runs` are the latest revisions that a service of the node may run with this target.
 fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Heads, runs: &Heads, clock_ms: u64) -> Timers {
-    if !view.supports_plans() {
-        return Timers::default();
-    }
     let mut unconfirmed = Vec::new();
     let mut add = |heads: &Heads, repo: &RepoName, revision: u64, remaining_ms: Option<u64>| {
         if heads.get(repo).is_some_and(|head| revision <= head.revision) {
@@ -49,21 +45,21 @@ fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Heads, r
     let rollout = view.rollouts.get(subcluster).and_then(|record| running(record));
     let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
     let holding = rollout.filter(|rollout| rollout.ring_of(node) + 1 == rollout.active());
-    let hold_ms = holding.and_then(|rollout| hold_left_ms(view, rollout, clock_ms));
+    let hold_ms = holding.and_then(|rollout| hold_left_ms(rollout, clock_ms));
     Timers { unconfirmed, in_rings: rollout.is_some(), hold_ms }
 }
 
 /// Before the hold begins, all of it is left. A service that fails at once keeps it from ever beginning, and its node
 /// has to know that this counts.
-fn hold_left_ms(view: &View, rollout: &Rollout, clock_ms: u64) -> Option<u64> {
-    if matches!(rollout.phase, Phase::Paused { .. }) && view.supports_service_verdicts() {
+fn hold_left_ms(rollout: &Rollout, clock_ms: u64) -> Option<u64> {
+    if matches!(rollout.phase, Phase::Paused { .. }) {
         return Some(PAUSED_HOLD_MS);
     }
     if let Some(end_ms) = hold_end_ms(rollout) {
         return Some(end_ms.saturating_sub(clock_ms));
     }
     let hold_ms = rollout.rings.get(rollout.active().checked_sub(1)?)?.hold_ms;
-    (hold_ms > 0 && view.version >= Feature::PartialUpdates.version()).then_some(hold_ms)
+    (hold_ms > 0).then_some(hold_ms)
 }
 
 /// When the hold of the newest ring ends, on the cluster clock. `None` until the ring is healthy.

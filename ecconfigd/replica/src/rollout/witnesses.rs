@@ -31,7 +31,7 @@ type Affected = BTreeMap<String, BTreeSet<NodeName>>;
 pub(super) fn find(state: &State, view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<Affected> {
     let candidates = candidates(view, name);
     let mut subjects = changed_services(view, name, &candidates, from, to)?;
-    if !view.supports_service_verdicts() || subjects.is_empty() {
+    if subjects.is_empty() {
         return Ok(subjects);
     }
     let mut commits = changes::commits(state, view, from, to)?.unwrap_or_default();
@@ -213,11 +213,7 @@ pub(super) fn complete(
 ) {
     let health = |node: &NodeName| nodes.get(node).map(Observation::health);
     let works = |node: &NodeName| matches!(health(node), Some(NodeHealth::Healthy | NodeHealth::Pending));
-    let is_lost = |node: &NodeName| {
-        nodes
-            .get(node)
-            .is_some_and(|seen| seen.is_bystander() || (seen.node.reports_fetch && seen.health() == NodeHealth::Silent))
-    };
+    let is_lost = |node: &NodeName| health(node) == Some(NodeHealth::Silent);
     let can_move =
         |node: &NodeName| !record.fixed.contains(node) && nodes.get(node).is_some_and(|seen| !seen.node.is_new());
     let rank = |rollout: &Rollout, node: &NodeName| {
@@ -229,7 +225,7 @@ pub(super) fn complete(
         .sort_by_key(|(subject, affected)| if service_of(subject) == *subject { usize::MAX } else { affected.len() });
     for (service, affected) in subjects {
         let in_ring = |node: &&NodeName| rollout.ring_of(node) == at;
-        // A first ring that has failed is waited for, as its operator has planned it. So are released agents that are off.
+        // A first ring that has failed is waited for, as its operator has planned it.
         let is_waited_for = at == 0 && !nodes.keys().filter(in_ring).any(works);
         let can_testify = |node: &NodeName| {
             works(node)

@@ -3,7 +3,6 @@
 //! Invariant: in doubt a value is lost. The node then keeps a copy that it need not, and never drops the last one.
 
 use cluster_api::HeldSecret;
-use cluster_api::version::Feature;
 use cluster_documents::Files;
 use cluster_documents::secrets::Reference;
 
@@ -17,7 +16,6 @@ impl Secrets<'_> {
     /// Returns the versions that the servers do not have, unless the node's target has a value for their secret that
     /// was set in the present epoch.
     pub async fn lost(self, node: NodeName, held: Vec<HeldSecret>) -> Result<Vec<HeldSecret>> {
-        self.core.replicated().require(Feature::LostSecrets)?;
         self.core.catch_up().await?;
         self.off_thread(move |core| core.secrets().lost_here(&node, held)).await
     }

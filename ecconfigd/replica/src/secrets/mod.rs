@@ -13,7 +13,6 @@ mod moved;
 mod planned;
 
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use cluster_api::{SecretBytes, SecretFetch};
 use cluster_documents::secrets::VERSION_DIGITS;
 use cluster_documents::{NodeConf, services};
@@ -48,9 +47,6 @@ impl Core {
 impl Secrets<'_> {
     /// Stores a new version of a secret.
     pub async fn store(self, actor: &Actor, repo: RepoName, name: String, value: SecretBytes) -> Result<SecretRecord> {
-        if value.as_text().is_none() {
-            self.core.replicated().require(Feature::SecretForms)?;
-        }
         if value.0.len() as u64 > MAX_VALUE_BYTES {
             return Err(Error::TooLarge { what: "the value".into(), limit_bytes: MAX_VALUE_BYTES });
         }
@@ -207,7 +203,6 @@ impl Secrets<'_> {
     }
 
     async fn change(self, actor: &Actor, change: SecretChange, kind: &'static str, name: &str) -> Result<()> {
-        self.core.replicated().require(Feature::Secrets)?;
         self.core.replicated().propose_simple(actor, Op::Secret(change), kind, name).await
     }
 

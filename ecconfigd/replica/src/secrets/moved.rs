@@ -4,7 +4,6 @@
 //! Meanwhile its agent reports revision 0, or nothing. So the move saves the node's uses of secrets in a note.
 
 use cluster_api::SecretUse;
-use cluster_api::version::Feature;
 use serde::{Deserialize, Serialize};
 
 use super::Secrets;
@@ -30,7 +29,7 @@ impl Secrets<'_> {
     /// Returns the uses that a move of a node has to save, with those of an earlier move that has not ended. Blocks.
     pub(crate) fn uses_before_move(self, node: &NodeName, to: &RepoName) -> Result<FormerUses> {
         let record = self.core.nodes().get(node)?;
-        if record.subcluster == *to || !self.core.supports(Feature::ServiceVerdicts) {
+        if record.subcluster == *to {
             return Ok(None);
         }
         let former = self.former_uses(&record)?;

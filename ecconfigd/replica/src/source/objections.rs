@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::Finding;
-use cluster_api::version::Feature;
 use repos::{Draft, MergeMode, Oid};
 
 use super::history::History;
@@ -94,12 +93,6 @@ impl Case<'_> {
                 let facts = format!("{commit} is an ancestor of the deployed commit {deployed}");
                 if !self.deployment.is_forced {
                     return Err(self.standing.refusal_of_older(facts));
-                }
-                let needed = Feature::TeamDeployments.version();
-                if self.view.version < needed {
-                    return Err(Error::NotPossible(format!(
-                        "{facts}, and --force needs cluster version {needed} for it"
-                    )));
                 }
                 judgement.add([self.note("", facts)], true);
             }

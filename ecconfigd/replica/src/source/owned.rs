@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::schema::version_plan;
 use cluster_plan::services::accepted;
 use cluster_plan::templates::facts;
 use repos::{ApplyError, Change, Content, Draft, Oid, TreeChange};
@@ -12,11 +11,10 @@ use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
 use crate::state::View;
 
-/// Whether the cluster owns the file at a path: that of a secret, a node's facts or accepted files, or the plan for the
-/// cluster version.
+/// Whether the cluster owns the file at a path: that of a secret, or a node's facts or accepted files.
 pub(crate) fn is_owned(repo: &RepoName, path: &str) -> bool {
     match path.split_once('/') {
-        None => repo.is_global() && path == version_plan::FILE,
+        None => false,
         Some((".secrets", _)) => true,
         Some((layer, name)) => {
             let may_be_node = !repo.is_global() && layer != "default" && layer.parse::<NodeName>().is_ok();
@@ -74,8 +72,6 @@ mod tests {
             ("global", ".secrets/db.ref.toml", true),
             ("default", "web1.example.com/facts.toml", true),
             ("default", "web1/.accepted", true),
-            ("global", ".version.toml", true),
-            ("default", ".version.toml", false),
             ("default", ".rollout.toml", false),
             ("default", "default/facts.toml", false),
             ("default", "web1/app/facts.toml", false),

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use tokio::time::Instant;
 
 use super::baselines::Baselines;
@@ -43,8 +42,8 @@ struct Memory {
     leads_since: Option<Instant>,
     contacts: Option<(Instant, Contacts)>,
     baselines: Baselines,
-    /// The repositories that were searched for policies, and the cluster version then.
-    searched: Option<(u32, BTreeSet<RepoName>)>,
+    /// The repositories that were searched for policies.
+    searched: Option<BTreeSet<RepoName>>,
 }
 
 /// Runs until the core stops.
@@ -55,7 +54,7 @@ pub(crate) async fn run(core: Core) {
     let mut pause = IDLE_INTERVAL;
     while core.inner.stopping.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         pause = IDLE_INTERVAL;
-        if !core.inner.proposer.raft.is_leader() || !core.supports(Feature::Rollouts) {
+        if !core.inner.proposer.raft.is_leader() || core.view().needs_upgrade() {
             memory = Memory::default();
             continue;
         }
@@ -84,13 +83,13 @@ impl Rollouts<'_> {
         let unverified_before_ms = (led < self.core.timing().stretch(NODES_RETURN_WITHIN)).then_some(started_ms);
         let view = self.core.view();
         let repos: BTreeSet<RepoName> = view.repos.keys().cloned().collect();
-        if memory.searched.as_ref().is_none_or(|(version, known)| *version != view.version || *known != repos) {
+        if memory.searched.as_ref() != Some(&repos) {
             let searched = view.clone();
             let found = blocking(move || rollout::adopt(&searched)).await.map_err(Error::internal)??;
             if !found.is_empty() {
                 self.core.inner.proposer.propose(found, Vec::new()).await?;
             }
-            memory.searched = Some((view.version, repos));
+            memory.searched = Some(repos);
         }
         let baselines = memory.baselines.refresh(&view);
         if !rollout::is_due(&view) {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use cluster_api::redo::OwnRevert;
 use cluster_api::sync::blocking;
 use cluster_api::units::HumanDuration;
-use cluster_api::version::Feature;
 use cluster_api::{Revert, RolloutAction, Stop, SubclusterRollout};
 
 use crate::actor::Actor;
@@ -48,7 +47,6 @@ impl Rollouts<'_> {
         actor: &Actor,
         make: impl Fn(&Core, &View) -> Result<Option<(Vec<Op>, T)>> + Clone + Send + 'static,
     ) -> Result<Option<T>> {
-        self.core.replicated().require(Feature::Rollouts)?;
         self.core.catch_up().await?;
         for _ in 0..ATTEMPTS {
             let (core, make) = (self.core.clone(), make.clone());
@@ -228,7 +226,6 @@ impl Rollouts<'_> {
         request: PushRequest,
         within: Duration,
     ) -> Result<PushOutcome> {
-        self.core.replicated().require(Feature::Plans)?;
         let main = self.core.repos().get(&request.repo)?.head_ref.clone();
         let Some(command) = request.commands.iter().find(|command| command.name == main) else {
             return Err(Error::Invalid(format!("only a push of {} can wait for a confirmation", main.short())));
@@ -284,11 +281,6 @@ impl Rollouts<'_> {
         let state = &self.core.inner.proposer.state;
         let reason = rollout::whole_reason(state, &self.core.view(), repo, stop.revision, stop.reason)?;
         Ok(Stop { reason, ..stop })
-    }
-
-    /// Refuses what needs the plans of nodes while servers or agents of a former release are in the cluster.
-    pub fn require_plans(self) -> Result<()> {
-        self.core.replicated().require(Feature::Plans)
     }
 
     /// How far a revision is, by subcluster. Blocks.

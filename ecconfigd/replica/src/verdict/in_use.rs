@@ -51,10 +51,6 @@ fn covers(probation: &Probation, change: &Change) -> bool {
 }
 
 fn of_daemon(node: &NodeEvidence, name: &str) -> Outcome {
-    // Below cluster version 6, a client asks the daemons itself.
-    if node.uptime().is_none() {
-        return Outcome::Proven;
-    }
     let Some(report) = node.daemons().get(name) else {
         let may_start = node.report_age().is_some_and(|age| age < STARTING_FOR);
         return if may_start {

@@ -134,7 +134,6 @@ impl Node {
         let contacts = Contacts {
             ago: self.unheard_s.map(|seconds| (name.clone(), Duration::from_secs(seconds))).into_iter().collect(),
             uncertain: self.unheard_s.is_none().then(|| "the servers have just started".to_owned()),
-            ..Contacts::default()
         };
         NodeEvidence::new(&name, std::slice::from_ref(&self.report), &contacts, OffsetDateTime::UNIX_EPOCH)
     }

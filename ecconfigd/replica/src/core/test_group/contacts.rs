@@ -36,12 +36,7 @@ async fn every_server_reaches_an_agent_of_another() {
     wait_retried(second, &node, Retried::NotConnected).await;
     assert!(!second.agents().contacts().await.ago.contains_key(&node));
 
-    let old = first.agents().open_watch(&node, false, None);
-    wait_retried(second, &node, Retried::Unsupported).await;
-    wait_known(second, "an unnamed program", |contacts| contacts.unnamed.get(&node) == Some(&1)).await;
-    drop(old);
-    assert_eq!(second.agents().contacts().await.unnamed[&node], 1, "it may be changing its server");
-    let watch = first.agents().open_watch(&node, true, None);
+    let watch = first.agents().open_watch(&node, None);
     wait_retried(second, &node, Retried::Asked).await;
     tokio::time::timeout(TIMEOUT, watch.retry_requested()).await.expect("the agent is asked");
     wait_known(second, "the agent", |contacts| contacts.ago.contains_key(&node)).await;

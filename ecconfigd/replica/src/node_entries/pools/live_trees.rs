@@ -48,7 +48,7 @@ fn check_at(core: &Core, view: &View, subcluster: &RepoName, head: Head, global:
 
     let specs = view.specs(subcluster);
     let nodes = specs.iter().map(RegisteredNode::of).collect();
-    let proposal = Proposal { repos, nodes, version: core.version(), meanwhile: None };
+    let proposal = Proposal { repos, nodes, meanwhile: None };
     let context = gate::Context {
         nodes: &specs,
         limits: &core.pools().gate_limits(),

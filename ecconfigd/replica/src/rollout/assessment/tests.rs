@@ -82,29 +82,21 @@ impl World {
 
     fn with(&mut self, node: &str, reported: &Node) -> &mut Self {
         let has_fetched = reported.report.progress.serial == 5;
-        let seen =
-            Sighting { evidence: Arc::new(reported.evidence()), reports_fetch: true, has_fetched, is_cut_off: false };
+        let seen = Sighting { evidence: Arc::new(reported.evidence()), has_fetched, is_cut_off: false };
         self.nodes.insert(name(node), seen);
-        self
-    }
-
-    /// The same with an agent that does not report its fetch.
-    fn with_released(&mut self, node: &str, reported: &Node) -> &mut Self {
-        let seen = self.with(node, reported).nodes.get_mut(&name(node)).unwrap();
-        (seen.reports_fetch, seen.has_fetched) = (false, false);
         self
     }
 
     /// Gives `a`, `b` and so on these states.
     fn in_states(&mut self, states: &[NodeHealth]) -> &mut Self {
         for (node, state) in ["a", "b", "c"].into_iter().zip(states) {
-            self.with_released(node, &Node::of(*state));
+            self.with(node, &Node::of(*state));
         }
         self
     }
 
     fn cut_off(&mut self, node: &str) -> &mut Self {
-        self.with_released(node, &Node::of(Silent)).nodes.get_mut(&name(node)).unwrap().is_cut_off = true;
+        self.with(node, &Node::of(Silent)).nodes.get_mut(&name(node)).unwrap().is_cut_off = true;
         self
     }
 
@@ -211,7 +203,7 @@ fn node_that_returns_during_a_pause_is_not_late() {
 fn cut_off_witnesses_are_awaited_unless_another_answers() {
     for (health, awaited) in [(Manual, 2), (Silent, 2), (Healthy, 0)] {
         let mut world = World::new(ring("a")).changing("x y z");
-        world.cut_off("x").cut_off("y").with_released("z", &Node::of(health));
+        world.cut_off("x").cut_off("y").with("z", &Node::of(health));
         let witnesses = world.witnesses.as_ref().unwrap();
         assert_eq!(cut_off_witnesses(&world.rollout, witnesses, &world.observed()).len(), awaited, "{health:?}");
     }
@@ -244,8 +236,8 @@ fn only_witnesses_let_a_ring_pass() {
 fn change_that_is_blocked_everywhere_is_unproven() {
     let blocked = Node::healthy().blocking("web");
     let mut world = World::new(ring("a c")).changing("a c").borrowing("c");
-    assert_eq!(world.with_released("a", &blocked).with_released("c", &blocked).at(5), Wait);
-    assert_eq!(world.with_released("c", &Node::healthy()).at(5), Hold);
+    assert_eq!(world.with("a", &blocked).with("c", &blocked).at(5), Wait);
+    assert_eq!(world.with("c", &Node::healthy()).at(5), Hold);
 }
 
 #[test]
@@ -372,7 +364,6 @@ fn failing_service_proves_nothing_for_a_blocked_node() {
     let mut world = World::new(ring("a b")).changing("a b c");
     world.with("a", &down).with("c", &down);
     assert_eq!(world.with("b", &blocked).at(0), Wait);
-    assert_eq!(world.with_released("b", &blocked).at(0), Hold);
     assert_eq!(world.with("b", &down).at(0), Hold);
 }
 
@@ -382,7 +373,6 @@ fn earlier_ring_proves_a_change_for_a_blocked_node() {
     let mut world = World::new(ring("a")).changing("a b").borrowing("a");
     world.rollout.active = 2;
     assert_eq!(world.in_states(&[Healthy]).with("b", &blocked).at(0), Hold);
-    assert_eq!(world.with_released("b", &blocked).at(0), Wait);
 }
 
 #[test]
