@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use bytes::Bytes;
 use cluster_api::RevisionSpec;
-use ecconfigd::commit::{CommitRequest, RepoChange};
-use ecconfigd::core::{Bootstrap, Core, CoreLimits, CoreOptions, TemplateFile};
-use ecconfigd::entry::{Author, RepoName, Role, UserRecord};
 use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::commit::{CommitRequest, RepoChange};
+use ecconfigd_replica::core::{Bootstrap, Core, CoreLimits, CoreOptions, TemplateFile};
+use ecconfigd_replica::entry::{Author, RepoName, Role, UserRecord};
 use repos::{Content, RepoPath, TreeChange};
 
 fn request(repo: &RepoName, path: String, number: usize) -> anyhow::Result<CommitRequest> {

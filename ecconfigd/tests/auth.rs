@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use cluster_daemon::client::{ApiClient, ClientError, Credentials};
 use cluster_daemon::identity::{KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use cluster_documents::schema::ecconfigd::Limits as Settings;
-use ecconfigd::entry::CertificateRecord;
 use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::entry::CertificateRecord;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 

@@ -33,14 +33,6 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(DEADLINE, waiting).await.expect(what);
 }
 
-/// A server whose cluster has keys on record.
-pub async fn start() -> TestServer {
-    let server = TestServer::start().await;
-    let core = &server.server.app().core;
-    until("the newest version", async || core.version().version == cluster_api::version::NEWEST).await;
-    server
-}
-
 pub fn client(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> ApiClient {
     ApiClient::as_node(vec![server.url("").parse().unwrap()], identity.clone()).unwrap()
 }
@@ -118,7 +110,7 @@ pub async fn rotation(server: &TestServer) -> CaRotation {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_certificate_renews_only_the_present_key() {
-    let server = start().await;
+    let server = TestServer::start().await;
     let first = server.enroll("web1").await;
     use_key(&server, &first).await;
     let too_old = expired(&server, &first.current(), 370).await;
@@ -143,7 +135,7 @@ async fn expired_certificate_renews_only_the_present_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn renewals_that_are_never_stored_keep_the_key() {
-    let server = start().await;
+    let server = TestServer::start().await;
     let identity = server.enroll("web1").await;
     for _ in 0..12 {
         renew(&client(&server, &identity), &identity.current()).await.unwrap();
@@ -153,7 +145,7 @@ async fn renewals_that_are_never_stored_keep_the_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_of_a_former_key_renews_nothing() {
-    let server = start().await;
+    let server = TestServer::start().await;
     let identity = server.enroll("web1").await;
     let copied = stored(&server, &identity.current());
     identity.replace(&renew(&client(&server, &identity), &identity.current()).await.unwrap()).unwrap();
@@ -164,10 +156,10 @@ async fn copy_of_a_former_key_renews_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_with_a_former_key_renews_nothing() {
-    let voter = start().await;
+    let voter = TestServer::start().await;
     let dir = tempfile::tempdir().unwrap();
     let options = join::options(&voter, dir.path(), "n2", &join::token(&voter).await);
-    ecconfigd::join::join(&ecconfigd::join::Options { learner: true, ..options }).await.unwrap();
+    ecconfigd::setup::join::join(&ecconfigd::setup::join::Options { learner: true, ..options }).await.unwrap();
     let learner = join::run(dir.path()).await;
     let former = learner.app().identity.current();
     // The learner's own task may hold the lock of renewals.
@@ -186,7 +178,7 @@ async fn learner_with_a_former_key_renews_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rotation_waits_only_for_programs_that_report() {
-    let server = start().await;
+    let server = TestServer::start().await;
     let former = server.enroll("former").await;
     let web = server.enroll("web1").await;
     let sibling = ReloadingIdentity::load(web.dir()).unwrap();
@@ -218,7 +210,7 @@ async fn rotation_waits_only_for_programs_that_report() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_key_forges_nothing_once_a_rotation_begins() {
-    let server = start().await;
+    let server = TestServer::start().await;
     let stolen = Ca::load(&server.data()).unwrap();
     let web = server.enroll("web1").await;
     let off = server.enroll("web2").await;

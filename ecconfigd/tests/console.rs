@@ -244,19 +244,18 @@ async fn file_is_checked_committed_and_compared() {
 }
 
 #[tokio::test]
-async fn rollback_keeps_the_hold_of_the_version() {
+async fn rollback_removes_a_later_file() {
     let server = TestServer::start().await;
     let mut browser = Browser::logged_in(&server).await;
-    server.commit("global", &[(".version.toml", "hold = true\n"), ("motd", "new\n")]).await;
+    server.commit("global", &[("motd", "new\n")]).await;
     let preview = browser.get("/configuration/global/rollback?to=1").await;
-    preview.has(200, &["keeps the plan for the cluster version"]);
+    preview.has(200, &["motd"]);
     let head = preview.value("head");
     browser
         .submit("/", "/configuration/global/rollback", &[("to", "1"), ("head", &head), ("step", "commit")])
         .await
         .has(303, &[]);
     assert_eq!(server.get("/api/v1/repos/global/files/motd").await.status(), 404);
-    assert_eq!(server.get("/api/v1/repos/global/files/.version.toml").await.status(), 200);
 }
 
 #[tokio::test]
@@ -390,7 +389,7 @@ async fn reader_sees_no_button_that_is_refused() {
     let server = TestServer::start().await;
     let app = server.server.app();
     let mut reader = app.core.accounts().user("admin").unwrap().unwrap();
-    (reader.name, reader.role) = ("rita".into(), ecconfigd::entry::Role::Reader);
+    (reader.name, reader.role) = ("rita".into(), ecconfigd_replica::entry::Role::Reader);
     app.core.accounts().put_user(&Actor::Server, reader).await.unwrap();
     server.commit("default", &[("default/motd", "hello\n")]).await;
     let mut browser = Browser::new(&server);

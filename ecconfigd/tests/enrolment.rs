@@ -7,8 +7,8 @@ use cluster_daemon::client::ApiClient;
 use cluster_daemon::enroll::{enroll_with_names, renew};
 use cluster_daemon::identity::{Identity, JoinToken, NodeRole, ReloadingIdentity};
 use cluster_documents::schema::ecconfigd::Limits as Settings;
-use ecconfigd::init;
-use ecconfigd::join::join;
+use ecconfigd::setup::init;
+use ecconfigd::setup::join::join;
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use cluster_documents::schema::ecconfigd::Limits as Settings;
-use ecconfigd::init::init;
 use ecconfigd::server::{Options, Server, StartError};
 use ecconfigd::setup::SetupError;
+use ecconfigd::setup::init::init;
 
 use crate::support;
 use crate::support::{TestServer, init_options};

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use cluster_daemon::identity::JoinToken;
 use cluster_documents::schema::ecconfigd::Limits as Settings;
-use ecconfigd::join;
 use ecconfigd::server::{Options, Server};
 use ecconfigd::setup::SetupError;
+use ecconfigd::setup::join;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -116,7 +116,7 @@ async fn learner_forwards_certificate_requests_to_a_voter() {
 
     // A client enrols and renews through the learner.
     let token_web = token(&first).await;
-    let web = cluster_daemon::identity::enroll(vec![url.parse().unwrap()], &token_web, "web1").await.unwrap();
+    let web = cluster_daemon::enroll::enroll(vec![url.parse().unwrap()], &token_web, "web1").await.unwrap();
     let dir = first.dir.path().join("web1");
     web.store(&dir).unwrap();
     let web = cluster_daemon::identity::ReloadingIdentity::load(dir).unwrap();
@@ -137,7 +137,7 @@ async fn learner_forwards_certificate_requests_to_a_voter() {
         "the learner has the forwarded renewal's certificate on record: {who}"
     );
     // The voter's refusal is passed on unchanged.
-    let again = cluster_daemon::identity::enroll(vec![url.parse().unwrap()], &token_web, "web2").await.unwrap_err();
+    let again = cluster_daemon::enroll::enroll(vec![url.parse().unwrap()], &token_web, "web2").await.unwrap_err();
     let again = cluster_api::error::Chain(&again).to_string();
     assert!(again.contains("used already"), "{again}");
 

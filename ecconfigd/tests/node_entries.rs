@@ -1,7 +1,8 @@
 //! The servers' own commits to `global/cluster.toml`.
 
-use cluster_daemon::identity::{JoinToken, KeyRequest, enroll_with_note};
-use ecconfigd::join;
+use cluster_daemon::enroll::enroll_with_note;
+use cluster_daemon::identity::{JoinToken, KeyRequest};
+use ecconfigd::setup::join;
 use ecconfigd_replica::actor::Actor;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -127,13 +128,16 @@ async fn first_commit_names_all_registered_nodes() {
     let core = &server.server.app().core;
     let record = core.nodes().get(&"n1".parse().unwrap()).unwrap().as_ref().clone();
     for name in ["old1", "old2"] {
-        let record = ecconfigd::entry::NodeRecord {
+        let record = ecconfigd_replica::entry::NodeRecord {
             name: name.parse().unwrap(),
-            kind: ecconfigd::entry::NodeKind::Client,
+            kind: ecconfigd_replica::entry::NodeKind::Client,
             address: None,
             ..record.clone()
         };
-        core.nodes().register(&Actor::Server, ecconfigd::core::RegisterNode { record, token: None }).await.unwrap();
+        core.nodes()
+            .register(&Actor::Server, ecconfigd_replica::core::RegisterNode { record, token: None })
+            .await
+            .unwrap();
     }
     let before = document(&server).await;
     enroll(&server, "web1").await;

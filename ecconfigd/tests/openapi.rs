@@ -11,7 +11,7 @@ fn committed() -> PathBuf {
 #[tokio::test]
 async fn committed_document_equals_the_served_one() {
     if std::env::var_os("UPDATE_OPENAPI").is_some() {
-        std::fs::write(committed(), ecconfigd::http::openapi_json()).unwrap();
+        std::fs::write(committed(), ecconfigd_api::routes::openapi_json()).unwrap();
     }
     let server = TestServer::start().await;
     let response = server.anonymous(reqwest::Method::GET, "/api/v1/openapi.json").send().await.unwrap();
@@ -26,7 +26,7 @@ async fn committed_document_equals_the_served_one() {
 
 #[test]
 fn documented_operations_have_names_summaries_and_responses() {
-    let document: serde_json::Value = serde_json::from_slice(&ecconfigd::http::openapi_json()).unwrap();
+    let document: serde_json::Value = serde_json::from_slice(&ecconfigd_api::routes::openapi_json()).unwrap();
     assert_eq!(document["openapi"], "3.1.0");
     let mut names = std::collections::BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_daemon::client::ApiClient;
-use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity, Renewer};
-use ecconfigd::entry::CertificateRecord;
-use ecconfigd::join;
+use cluster_daemon::enroll::Renewer;
+use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd::server::{Options, Server};
+use ecconfigd::setup::join;
 use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::entry::CertificateRecord;
 use reqwest::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -78,12 +79,12 @@ async fn client_replaces_certificate_of_the_future() {
     assert_eq!(refused["status"], 403, "{refused}");
     assert!(refused["detail"].as_str().unwrap().contains("not signed with the certificate's key"), "{refused}");
     let servers = || vec![server.url("").parse().unwrap()];
-    let refused = cluster_daemon::identity::reissue::reissue(servers(), &identity.current()).await.unwrap_err();
+    let refused = cluster_daemon::enroll::reissue::reissue(servers(), &identity.current()).await.unwrap_err();
     let refused = cluster_api::error::Chain(&refused).to_string();
     assert!(refused.contains("is valid here since") && refused.contains("the clock of that machine"), "{refused}");
     // A removed node does not return this way.
     assert_eq!(server.request(Method::DELETE, "/api/v1/nodes/web1").send().await.unwrap().status(), 204);
-    let refused = cluster_daemon::identity::reissue::reissue(servers(), &ahead).await.unwrap_err();
+    let refused = cluster_daemon::enroll::reissue::reissue(servers(), &ahead).await.unwrap_err();
     let refused = cluster_api::error::Chain(&refused).to_string();
     assert!(refused.contains("was removed from this cluster"), "{refused}");
 }

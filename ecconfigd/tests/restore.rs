@@ -11,7 +11,7 @@ use ecconfigd::setup::restore::{Options, RestoredCa, restore_with};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::authority::{ROTATION, client, is_accepted, refusal, reissued, rotation, start, stored, until, use_key};
+use crate::authority::{ROTATION, client, is_accepted, refusal, reissued, rotation, stored, until, use_key};
 use crate::support::{self, TestServer};
 
 struct Backup {
@@ -62,7 +62,7 @@ async fn examination(server: &TestServer) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_certificate_newer_than_the_backup_renews() {
-    let lost = start().await;
+    let lost = TestServer::start().await;
     let of_backup = lost.enroll("web1").await;
     use_key(&lost, &of_backup).await;
     lost.enroll("web2").await;
@@ -89,7 +89,7 @@ async fn expired_certificate_newer_than_the_backup_renews() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_readmits_no_copy_or_removed_machine() {
-    let lost = start().await;
+    let lost = TestServer::start().await;
     // So shortly before the backup that its date does not tell.
     let removed = lost.enroll("web2").await;
     assert_eq!(lost.request(Method::DELETE, "/api/v1/nodes/web2").send().await.unwrap().status(), 204);
@@ -106,7 +106,7 @@ async fn restore_readmits_no_copy_or_removed_machine() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_ca_cuts_off_nodes_until_they_enrol() {
-    let lost = start().await;
+    let lost = TestServer::start().await;
     let web = lost.enroll("web1").await;
     let backup = back_up(&lost).await;
     let server = restored(lost, backup, RestoredCa::New).await;
@@ -130,7 +130,7 @@ async fn new_ca_cuts_off_nodes_until_they_enrol() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_backup_counts_after_a_rotation() {
-    let mut lost = start().await;
+    let mut lost = TestServer::start().await;
     assert_eq!(lost.request(Method::POST, ROTATION).send().await.unwrap().status(), 200);
     let both = rotation(&lost).await.ca_pem;
     lost.client = support::client(&both, None, None);

@@ -53,7 +53,7 @@ async fn only_unlimited_administrators_move_nodes() {
     }
 }
 
-/// What a released agent sends after its node was moved.
+/// What an agent sends that has not noticed the move of its node.
 #[tokio::test(flavor = "multi_thread")]
 async fn program_left_behind_needs_no_new_epoch() {
     let server = TestServer::start().await;
@@ -67,11 +67,11 @@ async fn program_left_behind_needs_no_new_epoch() {
     let asked = post("continuity", json!({"program": "agent", "serial": 900, "repos": repos})).await.unwrap();
     assert_eq!(asked.status(), 422);
     assert!(!server.has_finding("servers-went-back", "web").await);
-    for (version, is_left_behind) in [("0.3.0+cluster.3", true), ("0.4.0+cluster.4", false)] {
-        let report = json!({"program": "agent", "serial": 1, "state": "healthy", "version": version});
-        assert_eq!(post("report", report).await.unwrap().status(), 204);
-        assert_eq!(server.has_finding("node-moved", "web").await, is_left_behind, "{version}");
-    }
+    assert!(server.has_finding("node-moved", "web").await);
+    let report =
+        json!({"program": "agent", "serial": 1, "state": "healthy", "version": cluster_api::version::of_program()});
+    assert_eq!(post("report", report).await.unwrap().status(), 204);
+    assert!(!server.has_finding("node-moved", "web").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use cluster_api::ReportState;
 use cluster_daemon::client::ApiClient;
-use cluster_daemon::identity::{ReloadingIdentity, renew};
+use cluster_daemon::enroll::renew;
+use cluster_daemon::identity::ReloadingIdentity;
 use cluster_daemon::subscription::{Settings, Snapshot, Subscription, Wanted};
 use cluster_documents::EffectiveFile;
 use cluster_documents::schema::duravip::Duravip;

@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
-use cluster_api::ClusterInfo;
-use cluster_api::version::Feature;
 use ecconfigd_api::extract::work_on;
 use ecconfigd_api::problem::{ApiError, ProblemBody};
 use http::{HeaderMap, HeaderValue, Method, Request, header};
@@ -87,12 +85,6 @@ impl Visit {
     pub(super) async fn send(&self, method: Method, path: &str, document: &impl Serialize) -> Result<(), ApiError> {
         let body = serde_json::to_vec(document).map_err(|error| ApiError::internal(&error))?;
         self.call(self.request(method, path, JSON, Body::from(body))?).await.map(drop)
-    }
-
-    /// Whether all programs of the cluster know a feature.
-    pub(super) async fn supports(&self, feature: Feature) -> Result<bool, ApiError> {
-        let cluster: ClusterInfo = self.get("/api/v1/cluster").await?;
-        Ok(cluster.cluster_version.is_some_and(|version| version.reached >= feature.version()))
     }
 
     /// Has something done that has no answer.

@@ -7,7 +7,6 @@ use axum::response::Response;
 use cidr_blocks::Block;
 use cluster_api::AccountRole;
 use cluster_api::daemons::cidr::BlockInfo;
-use cluster_api::version::Feature;
 use cluster_daemon::client::escape;
 use cluster_daemon::control::programs::cidr::BLOCKING_DOCUMENT;
 use ecconfigd_api::accounts::Action;
@@ -122,7 +121,7 @@ impl Blocks {
         }
         self.blocks.sort_by(|one, other| (other.by_hand, &other.until).cmp(&(one.by_hand, &one.until)));
         self.via = Some(told.node.clone());
-        self.may_change = has_right(visit, &self.subcluster) && visit.supports(Feature::ClusterBlocks).await?;
+        self.may_change = has_right(visit, &self.subcluster);
         Ok(())
     }
 }

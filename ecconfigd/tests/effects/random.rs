@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster::plan::node::Planner;
 use cluster_api::ServiceDeclaration;
 use cluster_documents::MemoryFiles;
+use cluster_templates::Renderer;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::ValueTree as _;
@@ -70,11 +70,11 @@ fn services() -> impl Strategy<Value = Vec<ServiceDeclaration>> {
 fn controlled(files: &MemoryFiles, declared: &[Vec<ServiceDeclaration>]) -> BTreeMap<String, Option<Vec<u8>>> {
     let mut plans = BTreeMap::new();
     for (node, services) in NODES.iter().zip(declared) {
-        let mut planner = Planner::new(files, node, None).unwrap();
+        let mut renderer = Renderer::new(files, node, None).unwrap();
         for service in services.iter().filter(|service| service.runs_commands) {
             for from in &service.installs {
-                for (name, file) in planner.layer_files(from, None).unwrap() {
-                    plans.insert(format!("{node} {from}/{name}"), planner.content(&file).ok());
+                for (name, file) in renderer.install_set(from).unwrap() {
+                    plans.insert(format!("{node} {from}/{name}"), renderer.content(&file).ok());
                 }
             }
             let read =

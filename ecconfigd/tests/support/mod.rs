@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use cluster_daemon::identity::ReloadingIdentity;
 use cluster_documents::schema::ecconfigd::Limits as Settings;
-use ecconfigd::init;
 use ecconfigd::server::{Options, Server};
+use ecconfigd::setup::init;
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
@@ -148,7 +148,7 @@ impl TestServer {
             self.post("/api/v1/node-tokens", &json!({"subcluster": "default"})).await.json().await.unwrap();
         let token = answer["token"].as_str().unwrap().parse().unwrap();
         let server = self.url("").parse().unwrap();
-        let identity = cluster_daemon::identity::enroll(vec![server], &token, node).await.unwrap();
+        let identity = cluster_daemon::enroll::enroll(vec![server], &token, node).await.unwrap();
         let dir = self.dir.path().join(format!("identity-{node}"));
         identity.store(&dir).unwrap();
         ReloadingIdentity::load(dir).unwrap()

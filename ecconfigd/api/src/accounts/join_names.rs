@@ -1,7 +1,6 @@
 //! The name that a join token is bound to. The token's plain form lacks it, and only its holder may learn it.
 
 use cluster_api::invitations::JoinName;
-use cluster_api::version::Feature;
 use cluster_daemon::identity::JoinToken;
 use ecconfigd_replica::core::Core;
 
@@ -9,9 +8,6 @@ use crate::problem::{ApiError, Code};
 
 /// Returns the name for a token that may still be used. `None` if the token is not valid.
 pub(crate) fn name_of(core: &Core, token: &JoinToken) -> Result<Option<JoinName>, ApiError> {
-    if !core.supports(Feature::Invitations) {
-        return Ok(None);
-    }
     let id = token.id();
     if let Some(unused) = core.join_tokens().get(&id)? {
         let node = unused.terms.and_then(|terms| terms.node);

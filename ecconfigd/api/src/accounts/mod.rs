@@ -386,7 +386,7 @@ impl Accounts {
         };
         let Some(token) = self.find_token(text)?.filter(named) else { return Ok(None) };
         let Some(owner) = self.core.accounts().user(&token.user)? else { return Ok(None) };
-        self.token_uses.add(&self.core, &token.id);
+        self.token_uses.add(&token.id);
         self.user(owner, Authentication::Token { id: token.id }, address)
     }
 

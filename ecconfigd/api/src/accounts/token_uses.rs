@@ -9,7 +9,6 @@ use std::time::Duration;
 use cluster_api::LOGIN_TOKEN_PREFIX;
 use cluster_api::logins::is_provider_account;
 use cluster_api::sync::locked;
-use cluster_api::version::Feature;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
@@ -36,10 +35,7 @@ struct Today {
 }
 
 impl TokenUses {
-    pub(super) fn add(&self, core: &Core, id: &str) {
-        if !core.supports(Feature::TeamDeployments) {
-            return;
-        }
+    pub(super) fn add(&self, id: &str) {
         let day = now_ms() / DAY_MS;
         let mut today = locked(&self.today);
         if today.day != day {

@@ -121,7 +121,7 @@ mod tests {
 
     fn alert(id: &str, second: u64) -> AlertRecord {
         let findings = [Tracked { found: Found::of_id(id).unwrap(), since_ms: 0, is_established: true, silence: None }];
-        let (key, condition) = of_findings(findings.iter(), &[AlertEvent::Finding].into(), true).pop_first().unwrap();
+        let (key, condition) = of_findings(findings.iter(), &[AlertEvent::Finding].into()).pop_first().unwrap();
         let (subject, message) = (condition.subject, condition.message);
         AlertRecord { key, event: "finding".into(), subject, message, time_ms: second * 1000, is_delivered: false }
     }

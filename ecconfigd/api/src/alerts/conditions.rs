@@ -1,7 +1,7 @@
 //! Which alerts the findings of a diagnosis become.
 //!
-//! A finding is one alert: under its own event if it has one that the webhook wants, else as `finding`. From cluster
-//! version 3 on, the record's message is the JSON of [`Content`], so that a later leader can send it, and its end.
+//! A finding is one alert: under its own event if it has one that the webhook wants, else as `finding`. The
+//! record's message is the JSON of [`Content`], so that a later leader can send it, and its end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::entry::AlertRecord;
 use serde::{Deserialize, Serialize};
 
-use crate::findings::{Diagnosis, NamedEvent, Tracked};
+use crate::findings::{Diagnosis, Tracked};
 
 /// Begin the keys of alerts that have a [`Content`]. The finding's id follows.
 const BEGUN: &str = "finding/";
@@ -44,25 +44,20 @@ impl Content {
     }
 }
 
-/// The conditions of findings that are due, by their keys. Without `is_detailed`, they are those of cluster version 2.
+/// The conditions of findings that are due, by their keys.
 pub fn of_findings<'a>(
     findings: impl Iterator<Item = &'a Tracked>,
     wanted: &BTreeSet<AlertEvent>,
-    is_detailed: bool,
 ) -> BTreeMap<String, Condition> {
     let due = findings.filter(|finding| finding.is_established && finding.silence.is_none());
-    due.filter_map(|finding| of_finding(finding, wanted, is_detailed)).collect()
+    due.filter_map(|finding| of_finding(finding, wanted)).collect()
 }
 
-fn of_finding(tracked: &Tracked, wanted: &BTreeSet<AlertEvent>, is_detailed: bool) -> Option<(String, Condition)> {
+fn of_finding(tracked: &Tracked, wanted: &BTreeSet<AlertEvent>) -> Option<(String, Condition)> {
     let found = &tracked.found;
     let (event, subject, message) = match found.event.clone().filter(|named| wanted.contains(&named.event)) {
-        Some(NamedEvent { event, subject, message, key_suffix }) if !is_detailed => {
-            let key = format!("{}/{subject}{key_suffix}", event.as_str());
-            return Some((key, Condition { event, subject, message, is_news: true }));
-        }
         Some(named) => (named.event, named.subject, named.message),
-        None if !is_detailed || !wanted.contains(&AlertEvent::Finding) => return None,
+        None if !wanted.contains(&AlertEvent::Finding) => return None,
         None => match &found.node {
             Some(node) => (AlertEvent::Finding, node.clone(), format!("{node}: {}", found.message)),
             None => (AlertEvent::Finding, found.subject.clone(), found.message.clone()),
@@ -121,18 +116,16 @@ mod tests {
 
     #[test]
     fn finding_is_one_event_that_is_wanted() {
-        let silent =
-            Found::new(&codes::NODE_SILENT, "").on("w").sent_as(AlertEvent::NodeSilent, "w", String::new(), "");
+        let silent = Found::new(&codes::NODE_SILENT, "").on("w").sent_as(AlertEvent::NodeSilent, "w", "");
         let findings = [silent, Found::new(&codes::NO_BACKUP, "")];
         let findings = findings.map(|found| Tracked { found, since_ms: 0, is_established: true, silence: None });
-        let sent = |wanted: &[AlertEvent], is_detailed| {
-            let conditions = of_findings(findings.iter(), &wanted.iter().copied().collect(), is_detailed);
+        let sent = |wanted: &[AlertEvent]| {
+            let conditions = of_findings(findings.iter(), &wanted.iter().copied().collect());
             conditions.iter().map(|(key, sent)| format!("{key} as {}", sent.event.as_str())).collect::<Vec<_>>()
         };
         let both = [AlertEvent::NodeSilent, AlertEvent::Finding];
-        assert_eq!(sent(&both, true), ["finding/no-backup// as finding", "finding/node-silent/w/ as node_silent"]);
-        assert_eq!(sent(&both[1..], true), ["finding/no-backup// as finding", "finding/node-silent/w/ as finding"]);
-        assert_eq!(sent(&both[..1], true), ["finding/node-silent/w/ as node_silent"]);
-        assert_eq!(sent(&both, false), ["node_silent/w as node_silent"]);
+        assert_eq!(sent(&both), ["finding/no-backup// as finding", "finding/node-silent/w/ as node_silent"]);
+        assert_eq!(sent(&both[1..]), ["finding/no-backup// as finding", "finding/node-silent/w/ as finding"]);
+        assert_eq!(sent(&both[..1]), ["finding/node-silent/w/ as node_silent"]);
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn run(app: &Arc<App>) {
     while let Some(diagnosis) = next_diagnosis(&mut latest).await {
         let Some(webhook) = app.webhook.load_full() else { continue };
         let findings = diagnosis.findings.iter().filter(|finding| is_sent_directly(finding));
-        let current = conditions::of_findings(findings, &webhook.events, true);
+        let current = conditions::of_findings(findings, &webhook.events);
         let changes = changes(&alerts, current, &diagnosis, &webhook.events, now_ms());
         alerts.retain(|alert| !changes.ended.contains(&alert.key));
         alerts.extend(changes.raised);

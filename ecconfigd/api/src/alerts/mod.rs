@@ -36,7 +36,6 @@ use std::time::Duration;
 use cluster_api::backoff::Backoff;
 use cluster_api::symptoms::Symptom;
 use cluster_api::sync::{blocking, locked};
-use cluster_api::version::Feature;
 use cluster_documents::schema::outbound::{AlertEvent, Webhook, WebhookFormat};
 use ecconfigd_replica::entry::{AlertChanges, AlertRecord};
 use ecconfigd_replica::environment::now_ms;
@@ -172,7 +171,7 @@ async fn lead(app: &Arc<App>) {
     let (mut attempts, mut survey, mut settings) = (Attempts::default(), Survey::default(), None);
     while let Some(diagnosis) = next_diagnosis(&mut latest).await {
         let webhook = app.webhook.load_full();
-        let leads = app.core.is_leader() && app.core.supports(Feature::Alerts);
+        let leads = app.core.is_leader();
         let was_reloaded = settings.as_ref().map(Arc::as_ptr) != webhook.as_ref().map(Arc::as_ptr);
         if !leads || was_reloaded {
             (attempts, survey, settings) = (Attempts::default(), Survey::default(), webhook.clone());
@@ -198,7 +197,7 @@ async fn lead(app: &Arc<App>) {
 /// Writes down what is new and what has ended.
 async fn raise(app: &Arc<App>, webhook: &Webhook, diagnosis: &Diagnosis, survey: &mut Survey) -> Result<()> {
     let findings = diagnosis.findings.iter().filter(|finding| !leaderless::is_sent_directly(finding));
-    let mut current = conditions::of_findings(findings, &webhook.events, app.core.supports(Feature::Diagnosis));
+    let mut current = conditions::of_findings(findings, &webhook.events);
     let known = app.core.alerts().all()?;
     if webhook.events.contains(&AlertEvent::AddressMoved) {
         let groups = survey.owners(app, &diagnosis.unobserved).await;
@@ -269,9 +268,7 @@ async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Resul
     let count = waiting.len();
     attempts.select_due(&mut waiting);
     let Due { messages, covered } = match webhook.format {
-        WebhookFormat::Chat if app.core.supports(Feature::SharedAlerts) => {
-            Due::by_cause(waiting, &known, &app.core.diagnosis().silences()?, now_ms())
-        }
+        WebhookFormat::Chat => Due::by_cause(waiting, &known, &app.core.diagnosis().silences()?, now_ms()),
         _ => Due::singly(waiting),
     };
     let (mut delivered, mut refusals, mut is_unsent) = (Vec::new(), 0_usize, false);

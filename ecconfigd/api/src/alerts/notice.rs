@@ -166,7 +166,7 @@ pub(super) mod samples {
     pub fn reverted_change(title: &str) -> [Notice; 2] {
         let found = Found::new(&codes::CHANGE_REVERTED, "r7 of default was reverted").about_revision("default", 7);
         let findings = [Tracked { found, since_ms: 5000, is_established: true, silence: None }];
-        let mut current = conditions::of_findings(findings.iter(), &[AlertEvent::Finding].into(), true);
+        let mut current = conditions::of_findings(findings.iter(), &[AlertEvent::Finding].into());
         let (key, condition) = current.pop_first().expect("a condition");
         let begun = AlertRecord {
             key,

@@ -1,14 +1,13 @@
 //! Whether a node's `address` in `cluster.toml` counts for its certificate: only if it was set with `control`.
 //!
-//! From [`Feature::Trust`] on, each commit puts that on record. An older address is judged by the history, with the
-//! rights that its author has today: otherwise an upgrade would take the addresses out of all certificates.
+//! Each commit puts that on record. An address of an old release has no record. It is judged by the history,
+//! with the rights that its author has today: otherwise an upgrade would take the addresses out of all certificates.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Mutex;
 
 use cluster_api::sync::locked;
-use cluster_api::version::Feature;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Author, Head, NodeName, RepoName};
 use ecconfigd_replica::error::Error;
@@ -29,8 +28,6 @@ struct Known {
     addresses: Addresses,
     /// What accounts without `control` have ever set. `None` until an address without a record needs it.
     uncontrolled: Option<BTreeSet<(NodeName, String)>>,
-    /// Whether commits after `head` are on record, so that the history need not be read again.
-    has_records: bool,
 }
 
 impl App {
@@ -67,7 +64,6 @@ impl App {
 
 impl Known {
     fn refresh(&mut self, core: &Core) -> Result<(), ApiError> {
-        let has_records = core.supports(Feature::Trust);
         let global = RepoName::global();
         let head = core.repos().head(&global)?;
         if self.head == Some(head) {
@@ -76,9 +72,6 @@ impl Known {
         // An unreadable document must not keep certificates from being renewed.
         self.addresses = node_addresses::at(&core.repos().store(&global)?.reader()?, head.commit).unwrap_or_default();
         self.head = Some(head);
-        if !std::mem::replace(&mut self.has_records, has_records) {
-            self.uncontrolled = None;
-        }
         Ok(())
     }
 

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cluster_api::pools::PoolEnrollRequest;
 use cluster_api::sync::blocking;
-use cluster_api::version::Feature;
 use cluster_api::{EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, Problem, RenewResponse};
 use cluster_daemon::identity::{CertChain, IdentityError, JoinToken, NodeCert, Peer, TokenScope};
 use cluster_documents::schema::values::HostPort;
@@ -54,7 +53,7 @@ pub enum CertificateRequest {
         /// The present certificate is a client's. It stays one, although a server may have joined under its name.
         #[serde(default)]
         as_client: bool,
-        /// The key of the present certificate. Former releases do not send it.
+        /// The key of the present certificate.
         #[serde(default)]
         former: Option<NodeKey>,
     },
@@ -181,20 +180,6 @@ impl App {
         }
     }
 
-    /// The name of a node that is about to be registered.
-    fn new_node_name(&self, text: &str) -> Result<NodeName, ApiError> {
-        let invalid = |message: String| ApiError::new(Code::Invalid, message);
-        cluster_daemon::identity::check_node_name(text).map_err(|error| invalid(error.to_string()))?;
-        // A server of the first release cannot read a log entry with such a name.
-        if text.contains('.') && !self.core.supports(Feature::DottedNodeNames) {
-            let needed = Feature::DottedNodeNames.version();
-            let message = format!("the name {text} has a dot, which needs cluster version {needed}");
-            let hint = "`eccfg cluster version` shows why the version does not rise; a name without dots works at once";
-            return Err(invalid(message).hint(hint));
-        }
-        text.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))
-    }
-
     async fn enroll(
         &self,
         actor: &Actor,
@@ -202,7 +187,7 @@ impl App {
         request: &EnrollRequest,
         from: Option<IpAddr>,
     ) -> Result<EnrollResponse, ApiError> {
-        let name = self.new_node_name(&request.node)?;
+        let name = new_node_name(&request.node)?;
         let token = find_token(self, &name, &request.token).await?;
         let existing = self.core.nodes().all().into_iter().find(|node| node.name == name);
         check_existing(existing.as_deref(), &name, &token)?;
@@ -232,7 +217,7 @@ impl App {
     }
 
     async fn join(&self, actor: &Actor, ca: &CaKeys, request: &JoinRequest) -> Result<JoinResponse, ApiError> {
-        let name = self.new_node_name(&request.node)?;
+        let name = new_node_name(&request.node)?;
         let invalid = |message: String| ApiError::new(Code::Invalid, message);
         let address: HostPort = request.address.parse().map_err(|error| invalid(format!("address: {error}")))?;
         let ValidToken { id: token, subcluster, scope } = find_join_token(self, &name, &request.token).await?;
@@ -426,6 +411,13 @@ async fn find_token<'a>(app: &App, node: &'a NodeName, text: &str) -> Result<Val
     Ok(ValidToken { id: record.id, subcluster: record.subcluster, scope })
 }
 
+/// The name of a node that is about to be registered.
+fn new_node_name(text: &str) -> Result<NodeName, ApiError> {
+    let invalid = |message: String| ApiError::new(Code::Invalid, message);
+    cluster_daemon::identity::check_node_name(text).map_err(|error| invalid(error.to_string()))?;
+    text.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))
+}
+
 fn check_existing(existing: Option<&NodeRecord>, name: &NodeName, token: &ValidToken<'_>) -> Result<(), ApiError> {
     let subcluster = &token.subcluster;
     let Some(existing) = existing else { return Ok(()) };
@@ -438,7 +430,6 @@ fn check_existing(existing: Option<&NodeRecord>, name: &NodeName, token: &ValidT
         return refuse(message, "`eccfg node move` changes its subcluster");
     }
     if token.scope.node.is_none() {
-        // In the message, because former releases print no hint here.
         let message = format!(
             "the node {name} exists, and replacing it needs a token of \
              `eccfg node token --client --node {name} --subcluster {subcluster}`"

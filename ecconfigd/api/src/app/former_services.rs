@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use cluster_api::spec::{Declarations, DeclaredBy};
 use cluster_api::sync::blocking;
 use cluster_api::text::printable;
-use cluster_api::version::Feature;
 use cluster_api::{ReportState, RolloutNode, ServiceHealth};
 use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::core::Core;
@@ -83,10 +82,7 @@ fn keep_missing(former: &mut FormerServices, reported: &Declarations) {
 
 /// A failure must not cost the node its report, or the certificate for which it has spent its token.
 async fn change(core: &Core, node: &NodeName, edit: impl FnOnce(&mut FormerServices) + Send) {
-    // Servers before that cluster version do not know the finding.
-    if core.supports(Feature::ServiceVerdicts)
-        && let Err(error) = core.change_node_note(node, NAME, edit).await
-    {
+    if let Err(error) = core.change_node_note(node, NAME, edit).await {
         tracing::warn!(%node, %error, "cannot update the record of a replaced machine's services");
     }
 }

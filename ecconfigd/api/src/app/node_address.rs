@@ -72,7 +72,7 @@ pub(crate) fn claimed_addresses(headers: &HeaderMap) -> Vec<IpAddr> {
     claimed.split(',').filter_map(|address| address.parse().ok()).collect()
 }
 
-/// `claimed` is empty for a former release, and for a script.
+/// `claimed` is empty for a script.
 fn evidence(from: IpAddr, claimed: &[IpAddr], may_be_balancer: bool) -> Option<Evidence> {
     let is_direct = claimed.contains(&from.to_canonical()) || (claimed.is_empty() && !may_be_balancer);
     if is_direct {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use cluster_api::authority::{MAX_PROGRAMS, ProgramBehind, ProgramTrust};
 use cluster_api::sync::blocking;
-use cluster_api::version::{self, Feature};
 use cluster_daemon::identity::Fingerprint;
 use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::entry::{NodeName, NodeRecord};
@@ -37,9 +36,6 @@ struct Verdict {
 impl App {
     /// Takes a node's report on its programs. Writes only if the verdict changes.
     pub async fn record_programs(&self, node: &NodeName, programs: &[ProgramTrust]) {
-        if !self.core.supports(Feature::ProgramTrust) {
-            return;
-        }
         if let Ok(Err(error)) = tokio::time::timeout(RECORD_TIMEOUT, self.store_verdict(node, programs)).await {
             tracing::debug!(%node, %error, "the CAs of a node's programs are recorded later");
         }
@@ -96,9 +92,6 @@ impl App {
 
     /// Whether the servers wait for a node's report on the present CAs. Blocks.
     fn owes_report(&self, view: &View, node: &NodeRecord, has_reported: bool) -> Result<bool> {
-        if !self.core.supports(Feature::ProgramTrust) {
-            return Ok(false);
-        }
         // Such a node is listed as lacking the new CA.
         if view.rotation().is_some_and(|rotation| !view.has_new_ca(node, rotation)) {
             return Ok(false);
@@ -106,11 +99,8 @@ impl App {
         if view.members.contains_key(&node.name) {
             return Ok(true);
         }
-        let mut reports = parse_reports(&self.core.reports().of_node(&node.name)?);
+        let reports = parse_reports(&self.core.reports().of_node(&node.name)?);
         // Every agent reports its programs. Of other programs, that is known only once they have done it.
-        reports.retain(|report| has_reported || report.progress.program == AGENT);
-        // A client may have been installed again with a former release.
-        let can_report = |program: &str| version::known_by(program) >= Feature::ProgramTrust.version();
-        Ok(reports.iter().any(|report| can_report(&report.progress.version)))
+        Ok(reports.iter().any(|report| has_reported || report.progress.program == AGENT))
     }
 }

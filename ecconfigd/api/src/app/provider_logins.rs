@@ -115,7 +115,6 @@ impl App {
         let Some(provider) = self.provider.load_full() else {
             return Err(ApiError::not_found("this server has no [oidc] in its ecconfigd.toml"));
         };
-        self.core.people().require()?;
         Ok(provider)
     }
 

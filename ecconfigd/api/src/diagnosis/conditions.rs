@@ -155,7 +155,6 @@ async fn load(core: &Core, node: &NodeName, observer: &'static str) -> Result<Op
 }
 
 async fn update(core: &Core, node: &NodeName, observer: &'static str, change: impl FnOnce(&mut Stored)) -> Result<()> {
-    core.diagnosis().require()?;
     let before = load(core, node, observer).await?.unwrap_or_default();
     let mut after = before.clone();
     change(&mut after);

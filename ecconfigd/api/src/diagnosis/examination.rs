@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use cluster_api::diagnosis::{ClusterFinding, DoctorEvent};
 use cluster_api::sync::locked;
-use cluster_api::version::Feature;
 use cluster_api::{CheckupEvent, DoctorLine, Level};
 use ecconfigd_replica::core::Disagreement;
 use ecconfigd_replica::environment::now_ms;
@@ -108,9 +107,6 @@ async fn name_limited_accounts(app: &Arc<App>, verdicts: &mut Verdicts) {
 
 /// A repository may keep its edition, so this is no finding, and an upgrade raises no alert.
 async fn name_corrected_templates(app: &Arc<App>, verdicts: &mut Verdicts) {
-    if !app.core.supports(Feature::TemplateEditions) {
-        return;
-    }
     let core = app.core.clone();
     let subclusters = match app.blocking(move || Ok(core.corrections(Instant::now() + EDITIONS_TIME)?)).await {
         Ok(subclusters) => subclusters,

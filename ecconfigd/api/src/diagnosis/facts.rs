@@ -7,7 +7,6 @@ use cluster_api::authority::ProgramBehind;
 use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::source::SourceStatus;
 use cluster_api::sync::locked;
-use cluster_api::version::{Feature, Reached};
 use cluster_api::{BlamedRevision, NodeFailure, NodeReport, SecretInfo, ServiceHealth, Stop, Target};
 use cluster_documents::Files as _;
 use cluster_plan::templates::RULES_FILE;
@@ -50,7 +49,6 @@ pub(super) struct Facts {
     pub survey: Survey,
     /// The nodes whose handshakes with this server fail for the dates of certificates.
     pub date_refusals: BTreeMap<String, Source>,
-    pub version: Reached,
     /// The servers of which a copy runs, each with the copy's address.
     pub clones: Vec<(String, String)>,
     pub scheduled_backup: BackupRecord,
@@ -160,9 +158,8 @@ impl Facts {
             group: core.group(),
             date_refusals: date_refusals::nodes(core, &survey)?,
             survey,
-            version: core.version(),
             clones: core.continuity().clones(),
-            scheduled_backup: app.backups.status(core),
+            scheduled_backup: core.backups().record(),
             backup_taken_ms: core.diagnosis().backup_taken_ms()?,
             authority: AuthorityFacts::read(app)?,
             repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
@@ -176,7 +173,7 @@ impl Facts {
             owed_reverts: core.rollouts().owed_reverts(),
             confirmations: core.rollouts().confirmations(),
             review: core.review().map_err(|error| error.to_string()),
-            maintenance: maintenance_lock(core)?,
+            maintenance: core.maintenance_lock()?,
             address_groups: app.address_groups().map_err(|error| error.problem().detail.clone()),
             line_alerts: app.line_alerts(needs),
             counting_gaps,
@@ -208,14 +205,9 @@ impl AuthorityFacts {
     }
 }
 
-/// The lock is free in a cluster whose version has none.
-fn maintenance_lock(core: &Core) -> Result<MaintenanceLock> {
-    if core.supports(Feature::Maintenance) { core.maintenance_lock() } else { Ok(MaintenanceLock::default()) }
-}
-
 fn lacks_template_rules(app: &App, repo: &RepoName) -> bool {
     let lacks = |view: NodeRepos| view.open().is_ok_and(|files| matches!(files.kind(RULES_FILE), Ok(None)));
-    !repo.is_global() && app.core.supports(Feature::AnsibleRules) && NodeRepos::current(app, repo).is_ok_and(lacks)
+    !repo.is_global() && NodeRepos::current(app, repo).is_ok_and(lacks)
 }
 
 impl NodeFacts {

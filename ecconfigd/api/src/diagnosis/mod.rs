@@ -24,7 +24,6 @@ use std::time::Duration;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
-use cluster_api::version::Feature;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::DiagnosisChange;
@@ -102,10 +101,10 @@ async fn record(app: &App) {
     let mut latest = app.findings.latest.subscribe();
     while latest.changed().await.is_ok() {
         let diagnosis = latest.borrow_and_update().clone();
-        let Some(diagnosis) = diagnosis.filter(|_| app.core.is_leader() && app.core.supports(Feature::Diagnosis))
-        else {
+        let Some(diagnosis) = diagnosis else { continue };
+        if !app.core.is_leader() {
             continue;
-        };
+        }
         let core = app.core.clone();
         let Ok(Ok(Some(change))) = blocking(move || change_of_records(&core, &diagnosis)).await else { continue };
         if let Err(error) = app.core.diagnosis().change(&Actor::Server, change).await {
@@ -116,8 +115,5 @@ async fn record(app: &App) {
 
 /// Blocks.
 fn change_of_records(core: &Core, diagnosis: &Diagnosis) -> Result<Option<DiagnosisChange>> {
-    if core.supports(Feature::Timeline) {
-        return Ok(diagnosis.change_of_timeline(&core.diagnosis().lasting_findings()?, now_ms()));
-    }
-    Ok(diagnosis.change_of(&core.diagnosis().findings()?))
+    Ok(diagnosis.change_of_timeline(&core.diagnosis().lasting_findings()?, now_ms()))
 }

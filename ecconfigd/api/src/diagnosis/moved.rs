@@ -5,9 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::version::{self, Feature};
 use cluster_api::{GLOBAL, NodeReport};
-use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use ecconfigd_replica::error::Result;
@@ -25,18 +23,13 @@ pub(super) type Formers = BTreeMap<String, String>;
 /// The programs that have not arrived in the node's subcluster, according to its reports. Blocks.
 pub(super) fn left_behind(core: &Core, node: &NodeName, reports: &[NodeReport]) -> Result<Formers> {
     let mut formers: Formers = core.node_note(node, NAME)?;
-    formers.retain(|program, _| !reports.iter().any(|report| report.program == *program && proves_arrival(report)));
+    formers.retain(|program, _| !reports.iter().any(|report| report.program == *program));
     Ok(formers)
-}
-
-/// The agent of a former release reports the new subcluster's targets while its working copy stays in the old one.
-fn proves_arrival(report: &NodeReport) -> bool {
-    report.program != AGENT || version::known_by(&report.version) >= Feature::NodeMoves.version()
 }
 
 /// Whether a program that has these repositories follows another subcluster than its node's. That becomes a finding.
 pub(crate) async fn is_left_behind(core: &Core, node: &NodeName, program: &str, repos: &[&String]) -> Result<bool> {
-    if !core.supports(Feature::Diagnosis) || foreign(core, node, repos)?.is_none() {
+    if foreign(core, node, repos)?.is_none() {
         return Ok(false);
     }
     // The program may know of a move before this server does.

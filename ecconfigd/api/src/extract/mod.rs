@@ -8,7 +8,6 @@ use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::IntoResponse as _;
 use bytes::{Bytes, BytesMut};
 use cluster_api::RevisionSpec;
-use cluster_api::released_texts::NO_ROUTE;
 use cluster_api::sync::blocking;
 use cluster_api::units::HumanSize;
 use ecconfigd_replica::environment::INLINE_BYTES;
@@ -188,7 +187,7 @@ pub fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
 
 /// The response for an unknown path.
 pub async fn not_found(request: Request) -> axum::response::Response {
-    ApiError::not_found(format!("{NO_ROUTE} {}", request.uri().path())).into_response()
+    ApiError::not_found(format!("there is nothing at {}", request.uri().path())).into_response()
 }
 
 /// The response for a method that a path does not support. axum adds `Allow`.

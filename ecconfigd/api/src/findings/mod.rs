@@ -126,8 +126,6 @@ pub(crate) struct NamedEvent {
     pub event: AlertEvent,
     pub subject: String,
     pub message: String,
-    /// Ends the alert's key at cluster version 2, where released servers have to recognise it.
-    pub key_suffix: String,
 }
 
 impl Found {
@@ -162,8 +160,8 @@ impl Found {
         self.about_revision(repo, 0).about(repo)
     }
 
-    pub fn sent_as(self, event: AlertEvent, subject: &str, key_suffix: String, message: &str) -> Self {
-        let event = NamedEvent { event, subject: subject.to_owned(), message: one_line(message), key_suffix };
+    pub fn sent_as(self, event: AlertEvent, subject: &str, message: &str) -> Self {
+        let event = NamedEvent { event, subject: subject.to_owned(), message: one_line(message) };
         Self { event: Some(event), ..self }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_api::clock::is_of_the_future;
-use ecconfigd_replica::entry::{DiagnosisChange, FindingRecord, SilenceRecord};
+use ecconfigd_replica::entry::{FindingRecord, SilenceRecord};
 use tokio::time::Instant;
 
 use super::codes::{DIAGNOSIS_FAILED, Onset};
@@ -119,19 +119,10 @@ impl Tracked {
     }
 }
 
-impl Diagnosis {
-    /// What the leader has to write so that the records agree with this diagnosis, below cluster version 6.
-    pub fn change_of(&self, records: &[FindingRecord]) -> Option<DiagnosisChange> {
-        let recorded: BTreeSet<&String> = records.iter().map(|record| &record.id).collect();
-        let established = self.findings.iter().filter(|finding| finding.is_established).map(Tracked::record);
-        let begun: Vec<_> = established.filter(|record| !recorded.contains(&record.id)).collect();
-        let ended: Vec<_> = recorded.into_iter().filter(|id| !self.open.contains(*id)).cloned().collect();
-        (!begun.is_empty() || !ended.is_empty()).then_some(DiagnosisChange::Findings { begun, ended })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use ecconfigd_replica::entry::{DiagnosisChange, FindingDescription, FindingEpisode};
+
     use super::*;
     use crate::findings::codes::{
         CERTIFICATE_EXPIRED, CERTIFICATE_EXPIRING, DAEMON_DOWN, Kind, NODE_BEHIND, SERVICE_FAILING, SINK_FAILING,
@@ -160,13 +151,20 @@ mod tests {
             let verdicts = Verdicts { found, ..self.gaps.clone() };
             let now = (self.start + Duration::from_secs(second), second * 1000);
             let diagnosis = self.tracker.step(verdicts, &self.records, &[], now);
-            if let Some(DiagnosisChange::Findings { begun, ended }) = diagnosis.change_of(&self.records) {
-                self.records.retain(|record| !ended.contains(&record.id));
-                self.records.extend(begun);
+            let lasting: Vec<_> = self.records.iter().map(described).collect();
+            if let Some(DiagnosisChange::Timeline { begun, ended, .. }) = diagnosis.change_of_timeline(&lasting, now.1)
+            {
+                self.records.retain(|record| !ended.iter().any(|(id, _)| *id == record.id));
+                self.records.extend(begun.into_iter().map(|(record, _)| record));
                 self.writes += 1;
             }
             diagnosis.findings.iter().map(|finding| finding.since_ms / 1000).collect()
         }
+    }
+
+    fn described(record: &FindingRecord) -> FindingEpisode {
+        let description = Some(FindingDescription { message: String::new(), revision: None });
+        FindingEpisode { record: record.clone(), description, until_ms: None }
     }
 
     #[test]

@@ -26,7 +26,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 ))]
 async fn send_test(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<TestAlert>, ApiError> {
     authorize(&caller, Action::ManageNodes)?;
-    app.core.alerts().require_tests()?;
     let Some(webhook) = app.webhook.load_full() else {
         return Err(ApiError::not_found(format!("the server {} has no webhook", app.node_name()))
             .hint("add [outbound] and [webhook] to its ecconfigd.toml, and run `systemctl reload ecconfigd` there"));

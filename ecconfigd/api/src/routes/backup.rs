@@ -135,7 +135,7 @@ async fn receipt(State(app): State<Arc<App>>, caller: Caller) -> Result<StatusCo
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Lets the diagnosis know of a backup. That needs cluster version 3 and a majority, and the backup needs neither.
+/// Lets the diagnosis know of a backup. That needs a majority, which the backup does not.
 async fn record(core: Core) {
     if let Err(error) = core.diagnosis().change(&Actor::Server, DiagnosisChange::BackupTaken).await {
         tracing::debug!(%error, "the backup is not on record");

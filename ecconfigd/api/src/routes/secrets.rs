@@ -136,7 +136,7 @@ async fn fetch(
 }
 
 /// Returns those of a node's values that a restore has lost. The servers do not have such a version, and the node's
-/// target has no value for its secret that was set since the restore. Needs cluster version 4.
+/// target has no value for its secret that was set since the restore.
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/lost-secrets", tag = "secrets", operation_id = "findLostSecrets", params(
     ("node" = String, Path, description = "The calling node"),
 ), request_body = LostSecretsRequest, responses(

@@ -48,7 +48,6 @@ async fn list(
     Query(query): Query<TimelineQuery>,
 ) -> std::result::Result<JsonBody<Timeline>, ApiError> {
     authorize(&caller, Action::ReadCluster)?;
-    app.core.diagnosis().require_timeline()?;
     let since = OffsetDateTime::parse(&query.since, &Rfc3339)
         .map_err(|_| ApiError::new(Code::Invalid, "since must be a time such as 2026-12-18T21:40:00Z"))?;
     let since_ms = u64::try_from(since.unix_timestamp_nanos() / 1_000_000).unwrap_or(0);

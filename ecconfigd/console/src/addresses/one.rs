@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use cluster_api::daemons::duravip::{Explanation, History, HistoryEntry, Simulation};
+use cluster_api::text::shell_word;
 use cluster_api::{AccountRole, NodeInfo};
 use cluster_daemon::client::escape;
-use cluster_daemon::command_line::shell_word;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster_api::AccountRole;
 use cluster_api::daemons::duravip::{Overview, Simulation, Vip};
-use cluster_daemon::command_line::shell_word;
+use cluster_api::text::shell_word;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::{ApiError, Code};
 

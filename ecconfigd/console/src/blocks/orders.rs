@@ -3,8 +3,8 @@
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cidr_blocks::Block;
 use cluster_api::daemons::cidr::BlockInfo;
+use cluster_api::text::shell_word;
 use cluster_api::units::HumanDuration;
-use cluster_daemon::command_line::shell_word;
 use ecconfigd_api::problem::{ApiError, Code};
 
 use super::{Blocks, Wanted, has_right, name, overlaps};

@@ -8,7 +8,6 @@ use axum::extract::RawQuery;
 use axum::response::Response;
 use cluster_api::{ChangeRequest, ChangeStatus, CommitDetail, CommitRequest, Diff, DiffEntry, NodeInfo, RevisionSpec};
 use cluster_daemon::client::{escape, escape_path};
-use cluster_documents::schema::version_plan;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -127,11 +126,7 @@ impl Goal {
 
     async fn content(&self, visit: &Visit, repo: &RepoName, path: &str) -> Result<Rollback, ApiError> {
         let query = format!("diff?from={}&to={}&path={}", self.from, self.to, escape(path));
-        let mut diff: Diff = visit.get(&api_address(repo, &query)).await?;
-        if self.is_revert && repo.is_global() && path.is_empty() {
-            // A hold of the cluster version must not end in passing: the version cannot be lowered again.
-            diff.changes.retain(|change| change.path != version_plan::FILE);
-        }
+        let diff: Diff = visit.get(&api_address(repo, &query)).await?;
         let rollback = if path.is_empty() && !self.is_revert {
             let documents = self.documents(visit, repo, &diff.changes).await?;
             let nodes: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;

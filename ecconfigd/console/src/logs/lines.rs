@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use cluster_api::daemons::logd::{Line, Remainder};
-use cluster_api::version::Feature;
 use cluster_daemon::client::escape;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
@@ -14,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counts::Matches;
 use super::row::{row, short_time};
-use super::search::{AROUND, LINES, MODES, Search, TRACE};
+use super::search::{AROUND, LINES, MODES, Search};
 use super::{PROGRAM, managers};
 use crate::ask::{NodeReply, nodes_with};
 use crate::assets;
@@ -43,11 +42,6 @@ struct Lines {
     #[serde(flatten)]
     matches: Matches,
     #[serde(skip)]
-    can_trace: bool,
-    /// The managers count matches, and follow them.
-    #[serde(skip)]
-    can_count: bool,
-    #[serde(skip)]
     nodes: Vec<String>,
     /// The nodes that have lines in files. Each may have other ones.
     #[serde(skip)]
@@ -73,9 +67,7 @@ pub(crate) async fn page(
             .hint("the managers of logd.toml aggregate logs"));
     }
     nodes.sort();
-    let can_trace = visit.supports(Feature::Plans).await?;
-    let can_count = visit.supports(Feature::LogCounts).await?;
-    let mut page = Lines { can_trace, can_count, nodes, managers, search: search.limited(), log, ..Lines::default() };
+    let mut page = Lines { nodes, managers, search: search.limited(), log, ..Lines::default() };
     if let Err(error) = page.read(&visit).await {
         // Most often an expression or a time that cannot be read. A person gets the form back.
         if visit.wants_json() || error.code() != Code::NotPossible {
@@ -96,9 +88,7 @@ impl Page for Lines {
     }
 
     fn main(&self, _: &Visit) -> Html {
-        let follow = self.search.follow_command(&self.log).filter(|_| self.can_count || self.search.find.is_empty());
-        let follow = follow.map(|command| format!("{OF_PAGE}{command}"));
-        let tracer = self.can_trace.then_some(self.manager.as_str());
+        let follow = self.search.follow_command(&self.log).map(|command| format!("{OF_PAGE}{command}"));
         html! {
             nav.path aria-label="Logs" { a href="/logs" { "logs" } " / " b { (self.log) } }
             h1 { (self.log) }
@@ -130,7 +120,7 @@ impl Page for Lines {
                 div.scroll tabindex="0" role="region" aria-label="Lines" {
                     table.lines #lines data-follow=[follow] data-search[!self.search.is_tail()]
                         data-probe={ (OF_PAGE) "logd version" } data-manager=(self.manager) {
-                        tbody { @for line in &self.lines { (row(line, tracer)) } }
+                        tbody { @for line in &self.lines { (row(line, &self.manager)) } }
                     }
                 }
             }
@@ -182,7 +172,7 @@ impl Lines {
         self.lacks = remainder.lacks;
         self.manager.clone_from(&told.node);
         // A count would take as long as a search that has timed out.
-        if self.searched_until.is_none() && self.can_count {
+        if self.searched_until.is_none() {
             self.matches = Matches::read(visit, &self.manager, &self.search, &self.log).await;
         }
         Ok(())
@@ -190,14 +180,13 @@ impl Lines {
 
     fn form(&self) -> Html {
         let Search { find, around, node, since, until, .. } = &self.search;
-        let modes: Vec<_> = MODES.into_iter().filter(|(mode, _)| self.can_trace || *mode != TRACE).collect();
         html! {
             form.filter role="search" {
                 span.field {
                     label for="find" { "Find" }
                     input #find.wide name="find" type="search" value=(find) spellcheck="false";
                 }
-                (choice("mode", "as", &modes, self.search.mode()))
+                (choice("mode", "as", &MODES, self.search.mode()))
                 select name="around" aria-label="Lines around each match" {
                     @for (value, text) in AROUND { option value=(value) selected[value == around] { (text) } }
                 }

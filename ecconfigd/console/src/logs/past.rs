@@ -27,7 +27,7 @@ const HEIGHT_S: i64 = 300;
 /// Logs with a picture: those whose readers were behind most. A page has to stay small.
 const PICTURED: usize = 4;
 
-/// Empty if no node remembers anything, as those of the first release.
+/// Empty if no node remembers anything.
 pub(super) async fn past_lag(visit: &Visit, nodes: &[NodeInfo]) -> Arc<Vec<PastLag>> {
     let (asker, nodes) = (visit.clone(), nodes_with(nodes, PROGRAM));
     let ask = async move {

@@ -11,8 +11,8 @@ use crate::parts::second;
 /// The length of `Jan  5 03:00:00`.
 const TRADITIONAL_TIME: usize = 15;
 
-/// `tracer` is the manager that traces a mail whose queue id is clicked, if the cluster can do that.
-pub(super) fn row(line: &Line, tracer: Option<&str>) -> Html {
+/// `manager` traces a mail whose queue id is clicked.
+pub(super) fn row(line: &Line, manager: &str) -> Html {
     let short = without_header(&line.line, &line.node);
     let text = short.as_deref().unwrap_or(&line.line);
     let (day, clock, zone) = time_parts(&line.time);
@@ -21,7 +21,7 @@ pub(super) fn row(line: &Line, tracer: Option<&str>) -> Html {
             td { time datetime=(line.time) { span { (day) " " } (clock) span { " " (zone) } } }
             td { (line.node) }
             td title=[short.is_some().then_some(&line.line)] {
-                @if let Some(((before, id, after), manager)) = around_queue_id(text).zip(tracer) {
+                @if let Some((before, id, after)) = around_queue_id(text) {
                     (before) a href=(trace_address(id, &line.time, manager)) title="Trace this mail" { (id) } (after)
                 } @else { (text) }
             }

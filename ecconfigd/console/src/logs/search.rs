@@ -1,7 +1,7 @@
 //! A search in a log: the fields of its form, and its command.
 
+use cluster_api::text::shell_word;
 use cluster_daemon::client::escape;
-use cluster_daemon::command_line::shell_word;
 use regex_syntax::hir::{Capture, Hir, HirKind};
 use serde::Deserialize;
 use time::format_description::well_known::Rfc3339;
@@ -19,7 +19,7 @@ const FOLLOWED_LINES: usize = 5_000;
 const WORDS: &str = "words";
 const TEXT: &str = "text";
 const REGEX: &str = "regex";
-pub(super) const TRACE: &str = "trace";
+const TRACE: &str = "trace";
 /// How the searched text is meant: value and text.
 pub(super) const MODES: [(&str, &str); 4] = [
     (WORDS, "whole words (fastest)"),

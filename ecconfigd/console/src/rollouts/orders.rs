@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::version::Feature;
 use cluster_api::{
     AbortRequest, ConfirmRequest, NodeInfo, Rollout, RolloutAction, RolloutRequest, RolloutRing, RolloutStage,
     SubclusterRollout,
@@ -50,7 +49,7 @@ pub(crate) async fn change(
             return Ok(asking);
         }
     }
-    if action == RolloutAction::Abort && visit.supports(Feature::Plans).await? {
+    if action == RolloutAction::Abort {
         visit.send(Method::POST, &format!("/api/v1/repos/{repo}/abort"), &aborted).await?;
     } else {
         visit.send(Method::POST, &format!("/api/v1/repos/{repo}/rollout"), &RolloutRequest { action }).await?;

@@ -44,7 +44,7 @@ pub(super) fn judge(facts: &Facts, observed: &Observed<'_>, verdicts: &mut Verdi
     }
 }
 
-/// A daemon that cannot be asked, as one of a former release, has a finding of its own.
+/// A daemon that cannot be asked has a finding of its own.
 fn may_run(member: &str, observed: &Observed<'_>) -> bool {
     let Some((_, stored)) = observed.get(member) else { return false };
     matches!(state(*stored, "duravip"), DaemonState::Running | DaemonState::Unknown)

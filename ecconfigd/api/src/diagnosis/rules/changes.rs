@@ -50,7 +50,7 @@ fn repository(facts: &Facts, RepoFacts { name, record, stops, .. }: &RepoFacts, 
             format!("r{} of {name} was reverted: {} (a commit of {})", stop.revision, stop.reason, stop.author);
         let mut found = Found::new(kind, &message).about_revision(name.as_str(), stop.revision);
         if !has_rings {
-            found = found.sent_as(AlertEvent::RolloutStopped, name.as_str(), format!("/r{}", stop.revision), &message);
+            found = found.sent_as(AlertEvent::RolloutStopped, name.as_str(), &message);
         }
         verdicts.add(found);
     }
@@ -77,7 +77,7 @@ fn blocked(revert: &RevertRecord) -> Option<Found> {
     let message = why_blocked(revert)?;
     let (repo, (_, upto)) = revert.ranges.first_key_value()?;
     let found = Found::new(&codes::REVERT_BLOCKED, &message).about_revision(repo.as_str(), *upto);
-    Some(found.sent_as(AlertEvent::RolloutStopped, repo.as_str(), format!("/revert/{upto}"), &message))
+    Some(found.sent_as(AlertEvent::RolloutStopped, repo.as_str(), &message))
 }
 
 /// Returns the revision by which a rollout is known, unless it has ended.

@@ -111,7 +111,7 @@ fn of_symptom(node: &str, Symptom { code, subject, message }: &Symptom, is_serve
     let found = Found::new(kind, message).on(node).about(subject);
     if kind.code == codes::CONFIGURATION_REFUSED.code {
         let message = format!("{subject} of {node}: {message}");
-        return found.sent_as(AlertEvent::NodeRefused, node, format!("/{subject}"), &message);
+        return found.sent_as(AlertEvent::NodeRefused, node, &message);
     }
     found
 }

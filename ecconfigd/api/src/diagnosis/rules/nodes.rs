@@ -79,7 +79,7 @@ fn certificate(node: &NodeFacts, now_ms: u64, verdicts: &mut Verdicts) {
     };
     let message = format!("the certificate of {name} {state}");
     let found = Found::new(kind, format!("it {state}")).on(name);
-    verdicts.add(found.sent_as(AlertEvent::CertificateEnds, name, format!("/{until_ms}"), &message));
+    verdicts.add(found.sent_as(AlertEvent::CertificateEnds, name, &message));
 }
 
 fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
@@ -129,7 +129,7 @@ fn unheard(facts: &Facts, node: &NodeFacts, health: NodeHealth, why: &str) -> Fo
     if health == NodeHealth::Unknown && !facts.recorded.iter().any(|record| record.id == id) {
         return Found::new(&codes::NODE_UNKNOWN, format!("it is not known how the agent is doing{why}")).on(name);
     }
-    silent.sent_as(AlertEvent::NodeSilent, name, String::new(), &format!("the agent of {name} is unreachable"))
+    silent.sent_as(AlertEvent::NodeSilent, name, &format!("the agent of {name} is unreachable"))
 }
 
 /// Adds a finding for each failed service. Services that fail in the same way for one revision share it.
@@ -257,7 +257,7 @@ fn refusal(found: Found, node: &str, report: &NodeReport) -> Found {
     };
     let verb = if report.state == ReportState::Refused { "refuses" } else { "could not apply" };
     let message = format!("{program} of {node} {verb} {revisions}{}", because(&report.detail));
-    found.on(node).sent_as(AlertEvent::NodeRefused, node, format!("/{program}/{serial}"), &message)
+    found.on(node).sent_as(AlertEvent::NodeRefused, node, &message)
 }
 
 /// The first line of a reason, to be appended to a sentence.

@@ -14,8 +14,7 @@ kinds! {
         .sent_after(60);
     DAEMON_UNKNOWN = warn("daemon-unknown", topic::DAEMONS,
         "The state of a daemon is unknown",
-        "Run the current versions of eccfg-agent and {SUBJECT} on {NODE}. The cluster needs version 3: see `eccfg \
-         cluster version`.")
+        "Run the current versions of eccfg-agent and {SUBJECT} on {NODE}.")
         .sent_after(60);
     CONFIGURATION_REFUSED = bad("configuration-refused", topic::TARGET,
         "A daemon does not use its newest configuration",

@@ -26,18 +26,16 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 }
 
 /// Creates a secret that sets the password of a local account once, within a day. It replaces an earlier invitation, and
-/// ends with the caller's token or with a change of the password. Needs cluster version 6.
+/// ends with the caller's token or with a change of the password.
 #[utoipa::path(post, path = "/api/v1/users/{name}/invitation", tag = "accounts", operation_id = "inviteUser", params(
     ("name" = String, Path, description = "The login name"),
 ), responses(
     (status = 201, description = "The secret, shown once", body = InvitationCreated),
-    (status = 409, description = "The cluster version is too low", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "The account may not use a password", body = Problem, content_type = "application/problem+json"),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn invite(State(app): State<Arc<App>>, caller: Caller, Path(name): Path<String>) -> Result<Response, ApiError> {
     authorize(&caller, Action::AllAccounts)?;
-    app.core.accounts().require_invitations()?;
     // Another server may have created the account a moment ago.
     app.core.linearize().await?;
     check_uses_password(&app, &name)?;
@@ -47,7 +45,7 @@ async fn invite(State(app): State<Arc<App>>, caller: Caller, Path(name): Path<St
     Ok((StatusCode::CREATED, no_store, JsonBody(created)).into_response())
 }
 
-/// Uses up an invitation, and sets the password of its account. Needs no other credentials, and cluster version 6.
+/// Uses up an invitation, and sets the password of its account. Needs no other credentials.
 #[utoipa::path(post, path = "/api/v1/invitations/accept", tag = "account", operation_id = "acceptInvitation", security(()),
     request_body = InvitationAcceptance, responses(
     (status = 204, description = "The password is set"),
@@ -59,7 +57,6 @@ async fn accept(
     extensions: Extensions,
     Json(request): Json<InvitationAcceptance>,
 ) -> Result<StatusCode, ApiError> {
-    app.core.accounts().require_invitations()?;
     let address = extract::connection(&extensions)?.remote.ip();
     let secret = Secret::new(request.secret);
     app.accounts.accept_invitation(&secret, Secret::new(request.password), address).await?;

@@ -29,7 +29,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 }
 
 /// Begins a login through the OpenID provider, which a person completes on the console's page `/login/code`. Needs no
-/// credentials, and cluster version 5. A server without `[oidc]` answers 404.
+/// credentials. A server without `[oidc]` answers 404.
 #[utoipa::path(post, path = "/api/v1/login-codes", tag = "account", operation_id = "createLoginCode", security(()),
     request_body = LoginCodeRequest, responses(
     (status = 201, description = "The code, and the token that it makes valid", body = LoginCode),

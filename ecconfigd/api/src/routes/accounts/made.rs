@@ -22,7 +22,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 }
 
 /// Lists the accounts, passwords, mappings and pools that an account has made, also through those accounts. The account
-/// itself may be removed. Needs cluster version 5.
+/// itself may be removed.
 #[utoipa::path(get, path = "/api/v1/users/{name}/made", tag = "accounts", operation_id = "listMade", params(
     ("name" = String, Path, description = "The login name"),
 ), responses(
@@ -35,7 +35,6 @@ async fn made(
     Path(name): Path<String>,
 ) -> Result<JsonBody<Vec<MadeItem>>, ApiError> {
     authorize(&caller, Action::ListAccounts)?;
-    app.core.people().require()?;
     app.core.linearize().await?;
     let core = app.core.clone();
     app.blocking(move || made_by(&core, name)).await.map(JsonBody)

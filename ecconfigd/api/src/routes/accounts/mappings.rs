@@ -36,7 +36,7 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
     Ok(JsonBody(app.core.people().mappings()?.into_iter().map(info).collect()))
 }
 
-/// Creates a mapping, or replaces its rights with immediate effect. Needs cluster version 5.
+/// Creates a mapping, or replaces its rights with immediate effect.
 #[utoipa::path(put, path = "/api/v1/mappings/{kind}/{value}", tag = "accounts", operation_id = "putMapping", params(
     ("kind" = inline(MappingKind), Path, description = "What is compared"),
     ("value" = String, Path, description = "The value of the claim, or the mail address"),

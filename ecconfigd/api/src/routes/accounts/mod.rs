@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::version::Feature;
 use cluster_api::{AccountRole, Grant, GroupInfo, GroupRequest, PasswordRequest, Problem, UserInfo, UserRequest};
 use ecconfigd_replica::entry::{AccountRecord, Author, GrantRecord, Limits, Role, UserRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
@@ -228,7 +227,7 @@ async fn put_group(
         return Err(invalid("a group cannot be administrators: give the role to accounts"));
     }
     let record = GrantRecord { role: stored_role(role), limits: Limits { paths, read, control } };
-    check_grant(&record, app.core.version().version)?;
+    check_grant(&record)?;
     app.core.accounts().put_group(&caller.actor(), &name, record).await?;
     tracing::info!(by = caller.name(), group = name, "a group was changed");
     Ok(StatusCode::NO_CONTENT)
@@ -340,7 +339,7 @@ fn changed(
         }
         account.groups = groups;
     }
-    check_grant(&GrantRecord { role: user.role, limits: account.limits.clone() }, app.core.version().version)?;
+    check_grant(&GrantRecord { role: user.role, limits: account.limits.clone() })?;
     Ok((user, account))
 }
 
@@ -349,15 +348,11 @@ fn is_unsafe_in_signature(character: char) -> bool {
     character.is_control() || matches!(character, '<' | '>')
 }
 
-/// Refuses limits that would not do what they say at this cluster version.
-pub(crate) fn check_grant(record: &GrantRecord, version: u32) -> Result<(), ApiError> {
+/// Refuses limits that would not do what they say.
+pub(crate) fn check_grant(record: &GrantRecord) -> Result<(), ApiError> {
     let Limits { paths, read, control } = &record.limits;
     if paths.len() + read.len() > MAX_PATTERNS {
         return Err(invalid(format!("more than {MAX_PATTERNS} patterns")));
-    }
-    let needed = Feature::NodeMoves.version();
-    if record.limits.has_no_files() && version < needed {
-        return Err(invalid(format!("the pattern none needs cluster version {needed}")));
     }
     match record.role {
         Role::Admin if !paths.is_empty() || !read.is_empty() => {
@@ -417,18 +412,12 @@ mod tests {
     fn limits_without_effect_are_refused() {
         let check = |role, paths: &[&str], control| {
             let paths = paths.iter().map(|path| (*path).to_owned()).collect();
-            check_grant(&GrantRecord { role, limits: Limits { paths, read: Vec::new(), control } }, 3).is_ok()
+            check_grant(&GrantRecord { role, limits: Limits { paths, read: Vec::new(), control } }).is_ok()
         };
         assert!(check(Role::Committer, &["default:web/**"], true) && check(Role::Admin, &[], true));
+        assert!(check(Role::Committer, &["none"], false));
         assert!(!check(Role::Admin, &["default:web/**"], false));
         assert!(!check(Role::Reader, &["default:web/**"], true));
         assert!(!check(Role::Reader, &["web/**"], false));
-    }
-
-    #[test]
-    fn pattern_none_waits_for_its_version() {
-        let limits = Limits { paths: vec!["none".to_owned()], ..Limits::default() };
-        let record = GrantRecord { role: Role::Committer, limits };
-        assert_eq!([3, 4].map(|version| check_grant(&record, version).is_ok()), [false, true]);
     }
 }

@@ -81,7 +81,7 @@ async fn create(
     }
     // Not atomic with the creation below, so concurrent requests may exceed the limit by a few.
     app.accounts.check_token_count(user)?;
-    let limit = match (limit(&request, app.core.version().version)?, &caller.principal) {
+    let limit = match (limit(&request)?, &caller.principal) {
         (Some(_), _) if !request.secrets.is_empty() => return Err(invalid("a token for secrets has no other limits")),
         (None, _) if !request.secrets.is_empty() => {
             Some(crate::routes::secrets::token_limit(&caller, &request.secrets)?)
@@ -184,7 +184,7 @@ fn account_name(caller: &Caller) -> Result<&str, ApiError> {
 }
 
 /// What a new token is limited to. Paths alone limit what it may write, and `read` alone makes it a reader.
-fn limit(request: &TokenRequest, version: u32) -> Result<Option<GrantRecord>, ApiError> {
+fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
     let role = match request.role {
         Some(role) => stored_role(role),
         None if !request.paths.is_empty() => Role::Committer,
@@ -198,7 +198,7 @@ fn limit(request: &TokenRequest, version: u32) -> Result<Option<GrantRecord>, Ap
     }
     let limits = Limits { paths: request.paths.clone(), read: request.read.clone(), control: false };
     let record = GrantRecord { role, limits };
-    check_grant(&record, version)?;
+    check_grant(&record)?;
     Ok(Some(record))
 }
 

@@ -33,7 +33,7 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Pa
 }
 
 /// Names the only accounts that may log in with a password. The sessions of the other local accounts end, and so do
-/// their tokens of `eccfg login`. Needs cluster version 5.
+/// their tokens of `eccfg login`.
 #[utoipa::path(put, path = "/api/v1/password-accounts", tag = "accounts", operation_id = "limitPasswords",
     request_body = PasswordAccountsRequest, responses(
     (status = 204, description = "Stored"),
@@ -53,7 +53,7 @@ async fn limit(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Lets all local accounts log in with a password. Needs cluster version 5.
+/// Lets all local accounts log in with a password.
 #[utoipa::path(delete, path = "/api/v1/password-accounts", tag = "accounts", operation_id = "allowAllPasswords", responses(
     (status = 204, description = "There is no limit"),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),

@@ -47,7 +47,6 @@ async fn trust(State(app): State<Arc<App>>, caller: Caller, headers: HeaderMap) 
     Ok(([(header::ETAG, Trusted::of(&present).tag())], JsonBody(present)).into_response())
 }
 
-/// Nodes of former releases report none.
 fn reported_programs(caller: &Caller, headers: &HeaderMap) -> Option<(NodeName, Vec<ProgramTrust>)> {
     let Authentication::Certificate { peer } = &caller.authentication else { return None };
     let programs = serde_json::from_slice(headers.get(X_PROGRAMS)?.as_bytes()).ok()?;
@@ -74,7 +73,7 @@ async fn rotation(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBod
     Ok(JsonBody(describe(&app, app.core.authority().view()).await?))
 }
 
-/// Begins to replace the CA and the key of the secrets, unless a rotation is running. Needs cluster version 4.
+/// Begins to replace the CA and the key of the secrets, unless a rotation is running.
 #[utoipa::path(post, path = "/api/v1/ca/rotation", tag = "trust", operation_id = "beginCaRotation", responses(
     (status = 200, description = "The running rotation", body = CaRotation),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),

@@ -10,15 +10,16 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use cluster_api::ANSWER_LIMIT_BYTES;
 use cluster_api::runs::is_run;
 use cluster_api::units::HumanDuration;
-use cluster_api::version::Feature;
 use cluster_api::{
     AccountRole, AnswerReceipt, CommandAnswer, CommandInfo, CommandRequest, CommandState, Problem, ProgramCommand,
     ProgramInfo,
 };
-use cluster_daemon::control::Failure;
-use cluster_daemon::delegation::{self, ANSWER_LIMIT_BYTES, Declaration, PROGRAMS, Program, programs};
+use cluster_daemon::control::programs::{self, PROGRAMS, Program};
+use cluster_daemon::control::{Declaration, Failure};
+use cluster_daemon::delegation;
 use cluster_documents::hint::nearest;
 use ecconfigd_replica::commands::Order;
 use ecconfigd_replica::delegation::{CommandId, OF_PAGE, collect};
@@ -325,7 +326,7 @@ impl App {
             self.may_discard(caller, &nodes)?;
         }
         if command.declaration.name == "adopting" {
-            self.may_override(caller, &nodes, Feature::HandWork, "run `eccfg adopt` on the node")?;
+            self.may_override(caller, &nodes)?;
         }
         if [&programs::cidr::BLOCK, &programs::cidr::UNBLOCK].contains(&command.declaration) {
             self.may_block(caller, &nodes)?;
@@ -334,17 +335,10 @@ impl App {
             self.may_maintain(caller, &nodes).await?;
         }
         if command.declaration == &programs::duravip::RECOVER {
-            self.may_override(caller, &nodes, Feature::DuravipRecovery, "run `duravip recover` as root on the member")?;
+            self.may_override(caller, &nodes)?;
         }
         if command.declaration == &programs::logd::ACCEPT_LOSS {
-            self.may_override(caller, &nodes, Feature::LogStorage, "run `logd accept-loss` as root on the manager")?;
-        }
-        if command.declaration == &programs::logd::TRACE {
-            self.core.rollouts().require_plans()?;
-        }
-        if command.declaration == &programs::logd::COUNT && !self.core.supports(Feature::LogCounts) {
-            let message = format!("this needs cluster version {}", Feature::LogCounts.version());
-            return Err(ApiError::new(Code::NotPossible, message).hint("run `logd count` on the manager"));
+            self.may_override(caller, &nodes)?;
         }
         let changes = command.declaration.changes;
         // A token or a limit may allow less than the account's role.
@@ -359,7 +353,6 @@ impl App {
 
     /// Dropping an edit changes what a service runs, as a commit of any of its files would.
     fn may_discard(&self, caller: &Caller, nodes: &[NodeName]) -> Result<(), ApiError> {
-        self.core.rollouts().require_plans()?;
         nodes.iter().try_for_each(|node| {
             let subcluster = &self.core.nodes().get(node)?.subcluster;
             authorize(caller, Action::Control(subcluster, node.as_str().as_bytes()))
@@ -368,7 +361,6 @@ impl App {
 
     /// A block changes the firewall of all nodes of a subcluster, as a commit of their `cidr.toml` could.
     fn may_block(&self, caller: &Caller, nodes: &[NodeName]) -> Result<(), ApiError> {
-        self.core.rollouts().require_plans()?;
         for node in nodes {
             let record = self.core.nodes().get(node)?;
             authorize(caller, Action::Control(&record.subcluster, programs::cidr::BLOCKING_DOCUMENT.as_bytes()))?;
@@ -376,13 +368,8 @@ impl App {
         Ok(())
     }
 
-    /// Overriding DuraVIP's quorum, or giving up an archive of logs, concerns a whole subcluster. The hint is for a
-    /// cluster that lacks the feature.
-    fn may_override(&self, caller: &Caller, nodes: &[NodeName], feature: Feature, hint: &str) -> Result<(), ApiError> {
-        if !self.core.supports(feature) {
-            let message = format!("this needs cluster version {}", feature.version());
-            return Err(ApiError::new(Code::NotPossible, message).hint(hint));
-        }
+    /// Overriding DuraVIP's quorum, or giving up an archive of logs, concerns a whole subcluster.
+    fn may_override(&self, caller: &Caller, nodes: &[NodeName]) -> Result<(), ApiError> {
         for node in nodes {
             // The empty path is the repository's root.
             authorize(caller, Action::Control(&self.core.nodes().get(node)?.subcluster, b""))?;

@@ -10,7 +10,6 @@ use axum::extract::State;
 use cluster_api::Problem;
 use cluster_api::hand_work::{HandFile, HandWork, HandWorkQuery};
 use cluster_api::text::shell_word;
-use cluster_api::version::Feature;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use utoipa_axum::router::OpenApiRouter;
 
@@ -34,7 +33,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Returns the files of a node that differ from the repository: edits by hand, and the machine's own files.
 ///
 /// The node's agent reads them now. It leaves out what `eccfg adopt` would not commit. The caller gets the files over
-/// which it has `control`. Needs cluster version 5.
+/// which it has `control`.
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/hand-work", tag = "commands", operation_id = "readHandWork", params(
     ("node" = String, Path, description = "The node"),
 ), request_body = HandWorkQuery, responses(
@@ -51,10 +50,6 @@ async fn read(
     authorize(&caller, Action::ReadReports(&node))?;
     let subcluster = app.core.nodes().get(&node)?.subcluster.clone();
     authorize(&caller, Action::Commit(&subcluster))?;
-    if !app.core.supports(Feature::HandWork) {
-        let message = format!("this needs cluster version {}", Feature::HandWork.version());
-        return Err(ApiError::new(Code::NotPossible, message).hint("run `eccfg adopt --dry-run` on the node"));
-    }
     let _permit = app.permits.watchers.acquire().await?;
     let mut all = ask(&app, &node, &query).await?;
 

@@ -28,21 +28,19 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 }
 
 /// Lists the one-time tokens that are neither used nor expired, and the tokens of pools, without their secrets.
-/// Needs cluster version 4.
 #[utoipa::path(get, path = "/api/v1/node-tokens", tag = "trust", operation_id = "listNodeTokens", responses(
     (status = 200, description = "The tokens", body = Vec<NodeTokenInfo>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<NodeTokenInfo>>, ApiError> {
     authorize(&caller, Action::ManageJoinTokens)?;
-    app.core.join_tokens().require()?;
     // After this write, the state here also has the tokens that other servers have just created.
     app.core.audit().record(vec![caller.actor().event("node.token.list", "")]).await?;
     let core = app.core.clone();
     app.blocking(move || infos(&core)).await.map(JsonBody)
 }
 
-/// Revokes a one-time token that is not used yet, or a token of a pool. Needs cluster version 4.
+/// Revokes a one-time token that is not used yet, or a token of a pool.
 #[utoipa::path(delete, path = "/api/v1/node-tokens/{id}", tag = "trust", operation_id = "revokeNodeToken", params(
     ("id" = String, Path, description = "The token's id"),
 ), responses(
@@ -62,7 +60,7 @@ async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<Stri
 }
 
 /// Returns the name that a one-time token is bound to, and leaves the token valid. Needs no credentials besides the
-/// token, and cluster version 6.
+/// token.
 #[utoipa::path(post, path = "/api/v1/join-name", tag = "trust", operation_id = "getJoinName", security(()),
     request_body = JoinNameRequest, responses(
     (status = 200, description = "The name, if the token has one", body = JoinName),
@@ -73,7 +71,6 @@ async fn join_name(
     State(app): State<Arc<App>>,
     Json(request): Json<JoinNameRequest>,
 ) -> Result<JsonBody<JoinName>, ApiError> {
-    app.core.accounts().require_invitations()?;
     let token: JoinToken = request.token.parse().map_err(|_| wrong_token())?;
     // Another server may have created the token a moment ago.
     if name_of(&app.core, &token)?.is_none() {

@@ -36,7 +36,6 @@ async fn clearance(
     Json(request): Json<ClearanceRequest>,
 ) -> Result<JsonBody<Clearance>, ApiError> {
     authorize(&caller, Action::ReadCluster)?;
-    app.core.rollouts().require_plans()?;
     // A server that lags would not know who has changed the files.
     app.core.catch_up().await?;
     let mut heads = BTreeMap::new();
@@ -66,7 +65,6 @@ async fn service_names(
     authorize(&caller, Action::ReadReports(&node))?;
     // A replaced server may still be reading the log.
     app.core.catch_up().await?;
-    app.core.rollouts().require_plans()?;
     app.core.nodes().get(&node)?;
     Ok(JsonBody(app.core.reported_services(&node)))
 }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
-use cluster_api::version::{Obstacle, Reached};
+use cluster_api::version;
 use cluster_api::{ClusterInfo, ClusterMember, ClusterVersion, MemberState, NodeHealth, NodeInfo, NodeRole, Problem};
 use cluster_documents::SearchPath;
 use cluster_documents::schema::cluster::{Cluster, Node};
@@ -89,18 +89,9 @@ async fn cluster_info(State(app): State<Arc<App>>, caller: Caller) -> Result<Jso
         members: members.collect(),
         read_only: app.core.read_only(),
         version: env!("CARGO_PKG_VERSION").into(),
-        cluster_version: Some(cluster_version(app.core.version())),
+        cluster_version: Some(ClusterVersion { reached: version::NEWEST, known: version::NEWEST }),
         epoch: app.core.epoch(),
     }))
-}
-
-fn cluster_version(Reached { version, obstacle }: Reached) -> ClusterVersion {
-    let held = obstacle == Some(Obstacle::Held);
-    let older = match obstacle {
-        Some(Obstacle::Programs(programs)) => programs,
-        _ => Vec::new(),
-    };
-    ClusterVersion { reached: version, known: cluster_api::version::known(), held, older }
 }
 
 /// Queries the present state of every member of the Raft group.
@@ -186,10 +177,6 @@ async fn retry(
             app.events.done(caller.actor().event("node.retry", node.as_str()));
             Ok(StatusCode::NO_CONTENT)
         }
-        Retried::Unsupported => {
-            Err(ApiError::new(Code::NotPossible, format!("the agent of {node} is too old for this request"))
-                .hint("restart the agent there; it tries a failed target again at its start"))
-        }
         Retried::NotConnected => {
             Err(ApiError::new(Code::NotPossible, format!("the agent of {node} is not connected to any server"))
                 .hint("its log on the node says why"))
@@ -227,7 +214,7 @@ async fn demote(
     caller: Caller,
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
-    app.may_remove_node(&caller, &node)?;
+    authorize(&caller, Action::RemoveNode(&node))?;
     app.set_voter(&caller, &node, false).await
 }
 
@@ -246,7 +233,6 @@ async fn leave_duravip(
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::RemoveNode(&node))?;
-    app.core.members().require_leaving()?;
     app.entries.leave_duravip(&app.core, &caller.actor(), &node).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -265,7 +251,7 @@ async fn remove(
     caller: Caller,
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
-    app.may_remove_node(&caller, &node)?;
+    authorize(&caller, Action::RemoveNode(&node))?;
     if app.core.pools().of_node(&node).is_some() {
         app.remove_from_pool(&caller, &node).await?;
     } else {
@@ -277,15 +263,6 @@ async fn remove(
 }
 
 impl App {
-    /// A node gets this right over itself with a cluster version, so that all servers give the same answer.
-    fn may_remove_node(&self, caller: &Caller, node: &NodeName) -> Result<(), ApiError> {
-        authorize(caller, Action::RemoveNode(node))?;
-        if matches!(caller.principal, Principal::Node { .. }) {
-            self.core.members().require_leaving()?;
-        }
-        Ok(())
-    }
-
     /// The leader removes the entry, together with those of other members.
     async fn remove_from_pool(&self, caller: &Caller, node: &NodeName) -> Result<(), ApiError> {
         let record = self.core.nodes().get(node)?;

@@ -45,7 +45,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(create_token)).routes(routes!(enroll))
 }
 
-/// Creates a token that admits many machines to a pool, and the pool if it is new. Needs cluster version 5.
+/// Creates a token that admits many machines to a pool, and the pool if it is new.
 #[utoipa::path(post, path = "/api/v1/pools/{pool}/tokens", tag = "trust", operation_id = "createPoolToken",
     params(("pool" = String, Path, description = "The pool")), request_body = PoolTokenRequest, responses(
     (status = 201, description = "The token, shown once", body = PoolTokenResponse),
@@ -58,7 +58,6 @@ async fn create_token(
     Json(request): Json<PoolTokenRequest>,
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::CreatePool)?;
-    app.core.pools().require()?;
     check_name(&pool)?;
     app.core.catch_up().await?;
     let present = app.core.pools().get(&pool).map(|present| present.terms.clone());

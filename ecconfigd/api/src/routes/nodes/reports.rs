@@ -77,7 +77,6 @@ async fn agent_report(
     Json(mut report): Json<Report>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::Report(&node))?;
-    app.core.require_typed_reports()?;
     app.core.nodes().get(&node)?;
     if report.progress.program != AGENT {
         return Err(ApiError::new(Code::Invalid, format!("progress.program must be {AGENT}")));
@@ -127,7 +126,6 @@ async fn specs(
 ) -> Result<JsonBody<NodeSpecs>, ApiError> {
     authorize(&caller, Action::ReadCluster)?;
     authorize(&caller, Action::Read(&repo))?;
-    app.core.require_typed_reports()?;
     app.core.repos().head(&repo)?;
     for node in app.core.nodes().all().iter().filter(|node| repo.is_global() || node.subcluster == repo) {
         authorize(&caller, Action::ReadReports(&node.name))?;

@@ -14,7 +14,6 @@ use axum::extract::State;
 use axum::response::Response;
 use cluster_api::name_lists::many_names;
 use cluster_api::runs::{self, OfferedCommand, RunCaller, RunOrder, RunRequest, RunStarted};
-use cluster_api::version::Feature;
 use cluster_api::{CommandInfo, Problem};
 use cluster_documents::hint::nearest;
 use ecconfigd_replica::commands::{Declared, Offer};
@@ -62,7 +61,7 @@ struct Selection<'a> {
 
 /// Lists the commands of the services that nodes run.
 ///
-/// A caller that may not read the repositories gets only the commands that it may run. Needs cluster version 6.
+/// A caller that may not read the repositories gets only the commands that it may run.
 #[utoipa::path(get, path = "/api/v1/service-commands", tag = "commands", operation_id = "listServiceCommands", params(ListQuery), responses(
     (status = 200, description = "The commands, by service and name", body = Vec<OfferedCommand>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
@@ -83,7 +82,7 @@ async fn list(
 /// Runs a command of a service on nodes.
 ///
 /// The caller needs `control` over the command's declaration, or a group that its `allow` names. Nodes without the
-/// service are left out. `restart` goes to one node per request. Needs cluster version 6.
+/// service are left out. `restart` goes to one node per request.
 #[utoipa::path(post, path = "/api/v1/runs", tag = "commands", operation_id = "startRun", request_body = RunRequest, responses(
     (status = 201, description = "Sent", body = RunStarted),
     (status = 200, description = "A dry run: it would be sent", body = RunStarted),
@@ -257,12 +256,6 @@ fn selection_of(request: &RunRequest) -> Result<Selection<'_>, ApiError> {
 
 impl App {
     async fn offers(&self, selection: &Selection<'_>, service: Option<String>) -> Result<Vec<Offer>, ApiError> {
-        if !self.core.supports(Feature::DeclaredCommands) {
-            let message = format!("this needs cluster version {}", Feature::DeclaredCommands.version());
-            return Err(
-                ApiError::new(Code::NotPossible, message).hint("`eccfg cluster version` shows what holds it back")
-            );
-        }
         let nodes = self.nodes_in(selection).await?;
         let core = self.core.clone();
         self.blocking(move || Ok(core.runs().offers(&nodes, service.as_deref())?)).await

@@ -18,7 +18,7 @@ use cluster_api::{
     EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, NodeTokenRequest, NodeTokenResponse, Problem,
     ReissueRequest, RenewRequest, RenewResponse,
 };
-use cluster_daemon::enroll::reissue::Claim;
+use cluster_daemon::enroll::reissue::{Claim, verify};
 use cluster_daemon::identity::{self, JoinToken, TokenScope};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{AuditEvent, JoinTokenTerms, NodeName, NodeTokenRecord, RepoName, rfc3339};
@@ -140,9 +140,7 @@ async fn replace(
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::ManageNodes)?;
     let subcluster = app.core.nodes().get(&node)?.subcluster.clone();
-    // A server of the first release would refuse a bound token.
-    let scope =
-        TokenScope { node: app.core.supports(version::Feature::Trust).then(|| node.as_str()), client_only: false };
+    let scope = TokenScope { node: Some(node.as_str()), client_only: false };
     let (token, record, terms) = new_token(&app, &caller, &subcluster, scope, NODE_TOKEN_TTL);
     app.core.join_tokens().create_replacing(&caller.actor(), &node, record, terms).await?;
     tracing::info!(by = caller.name(), id = token.id(), %node, "a node may be replaced");
@@ -169,10 +167,7 @@ async fn enroll(
 ) -> Result<Response, ApiError> {
     // A script that enrols a machine does not say what runs there.
     if program(&headers).starts_with("eccluster/") {
-        // A former release would refuse the answer with two CAs, after the token is used up.
-        let is_rotating = app.core.authority().view().rotation().is_some();
-        let enough = if is_rotating { version::Feature::Authority.version() } else { ENROLLING_VERSION };
-        check_known_version(&app, program(&headers), enough)?;
+        check_known_version(program(&headers), ENROLLING_VERSION)?;
     }
     let node = request.node.clone();
     let from = extract::connection(&extensions)?.remote.ip();
@@ -199,7 +194,7 @@ async fn join(
     extensions: Extensions,
     Json(request): Json<JoinRequest>,
 ) -> Result<Response, ApiError> {
-    check_known_version(&app, program(&headers), version::NEWEST)?;
+    check_known_version(program(&headers), version::NEWEST)?;
     let node = request.node.clone();
     let from = extract::connection(&extensions)?.remote.ip();
     match app.certify(&Actor::anonymous(from), CertificateRequest::Join(request)).await? {
@@ -212,22 +207,20 @@ async fn join(
     }
 }
 
-/// The cluster version that a machine has to know to enrol: every enrolled node gets the key `duravip` in
-/// `cluster.toml`. Later versions add no key to a document unasked.
-const ENROLLING_VERSION: u32 = version::Feature::DuravipKey.version();
+/// A machine of the previous release may still enrol, and is upgraded afterwards.
+const ENROLLING_VERSION: u32 = version::NEWEST - 1;
 
-/// Refuses a machine whose programs could not read the cluster's log or documents: it has to know the cluster's
-/// version, or at least the version `enough`. The request has no field for its version, because former releases
-/// refuse unknown fields; all builds name theirs in the user agent.
-fn check_known_version(app: &App, program: &str, enough: u32) -> Result<(), ApiError> {
-    let (known, version) = (version::known_by(program), app.core.version().version);
-    if known >= version.min(enough) {
+/// Refuses a machine whose programs know less than the cluster version `enough`. They name theirs in the user agent.
+fn check_known_version(program: &str, enough: u32) -> Result<(), ApiError> {
+    let known = version::known_by(program);
+    if known >= enough {
         return Ok(());
     }
-    // The former release does not print hints of the server here.
+    // Old releases do not print hints of the server here.
     let message = format!(
-        "the cluster is at version {version}, and the eccluster of this machine knows {known}: install the release \
+        "the cluster is at version {}, and the eccluster of this machine knows {known}: install the release \
          of the servers there, which is {}",
+        version::NEWEST,
         env!("CARGO_PKG_VERSION")
     );
     Err(ApiError::new(Code::Invalid, message))
@@ -253,16 +246,15 @@ async fn renew(
 }
 
 /// Returns the host names and addresses that a renewal would put into the certificate of the calling node, which runs
-/// no server. Needs cluster version 3.
+/// no server.
 #[utoipa::path(get, path = "/api/v1/certificate-names", tag = "trust", operation_id = "getCertificateNames", responses(
     (status = 200, description = "The names", body = Vec<String>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn certificate_names(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<String>>, ApiError> {
     let (node, role) = renewing_node(&caller)?;
-    // A voter of a former release would issue other names, and the node would renew again and again.
-    if role != NodeRole::Client || !app.core.supports(version::Feature::Trust) {
-        return Err(ApiError::new(Code::NotPossible, "this needs a node without a server, and cluster version 3"));
+    if role != NodeRole::Client {
+        return Err(ApiError::new(Code::NotPossible, "this needs a node without a server"));
     }
     let record = app.core.nodes().get(node)?;
     Ok(JsonBody(app.client_certificate(&record).await?.names))
@@ -289,7 +281,7 @@ async fn reissue(
     Json(request): Json<ReissueRequest>,
 ) -> Result<Response, ApiError> {
     let from = extract::connection(&extensions)?.remote.ip();
-    let claim = identity::reissue::verify(&request, app.identity.current().ca_pem());
+    let claim = verify(&request, app.identity.current().ca_pem());
     let claim = claim.map_err(|error| ApiError::new(Code::Forbidden, Chain(&error).to_string()).hint(ENROL_AGAIN))?;
     if claim.peer.has_expired() {
         return app.renew_expired(claim, request.csr_pem, from).await;

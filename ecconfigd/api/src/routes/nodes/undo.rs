@@ -68,7 +68,6 @@ async fn reverts(
     Query(range): Query<Range>,
 ) -> Result<JsonBody<Vec<Revert>>, ApiError> {
     authorize(&caller, Action::Read(&repo))?;
-    app.core.rollouts().require_plans()?;
     let known = app.core.repos().get_or_catch_up(&repo).await?.head.revision;
     if range.upto.is_some_and(|upto| upto > known) {
         app.core.catch_up().await?;
@@ -91,7 +90,6 @@ async fn stops(
     Path(repo): Path<RepoName>,
 ) -> Result<JsonBody<Vec<Stop>>, ApiError> {
     authorize(&caller, Action::Read(&repo))?;
-    app.core.rollouts().require_plans()?;
     app.core.repos().get_or_catch_up(&repo).await?;
     let core = app.core.clone();
     let reads_reports =
@@ -179,7 +177,6 @@ async fn abort(
             return Err(refusal);
         }
     }
-    app.core.rollouts().require_plans()?;
     app.core.repos().get_or_catch_up(&repo).await?;
     let aborted = app.core.rollouts().abort(&caller.actor(), &repo, request.revision, caller.name()).await?;
     let aborted = aborted.ok_or_else(|| match request.revision {
@@ -214,7 +211,6 @@ async fn skip_holds(
     Path((repo, revision)): Path<(RepoName, u64)>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::Control(&repo, rollout_policy::FILE.as_bytes()))?;
-    app.core.rollouts().require_plans()?;
     app.core.repos().get_or_catch_up(&repo).await?;
     app.core.rollouts().skip_holds(&caller.actor(), &repo, revision).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -235,7 +231,6 @@ async fn confirm_own(State(app): State<Arc<App>>, caller: Caller) -> Result<Json
     if repos.is_empty() {
         return Err(ApiError::new(Code::Forbidden, format!("{} may not commit to any repository", caller.name())));
     }
-    app.core.rollouts().require_plans()?;
     let confirmed = app.core.rollouts().confirm_among(&caller.actor(), repos).await?.ok_or_else(|| {
         ApiError::new(Code::NotPossible, "no commit waits for a confirmation")
             .hint("it was confirmed, or its time is over: see `eccfg rollout`")
@@ -260,7 +255,6 @@ async fn reach(
     Path(node): Path<NodeName>,
 ) -> Result<JsonBody<Reach>, ApiError> {
     authorize(&caller, Action::Report(&node))?;
-    app.core.rollouts().require_plans()?;
     // Only the address that Raft connects to anyway.
     let address =
         app.core.group().members.into_iter().find(|member| member.node == node.as_str()).map(|member| member.address);

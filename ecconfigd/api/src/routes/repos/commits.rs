@@ -135,7 +135,6 @@ async fn commit(
     let mut request = commit_request(app, caller, message, repos).await?;
     request.idempotency_key = key;
     if let Some(reason) = &delivery.emergency {
-        app.core.sources().require()?;
         let reason = checked_reason(reason)?;
         request.message = format!("{}\n\nEmergency: {reason}\n", request.message.trim_end());
         request.purpose = Purpose::Emergency { reason };

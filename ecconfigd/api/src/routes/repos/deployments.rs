@@ -9,7 +9,6 @@ use cluster_api::source::{DeployRequest, DeploymentPreview, MAX_ANCESTORS, Sourc
 use cluster_api::sync::blocking;
 use cluster_api::text::{names, printable_with};
 use cluster_api::units::HumanDuration;
-use cluster_api::version::Feature;
 use cluster_api::{ChangeEffect, CommitResponse, Finding, Problem, RepoChanges};
 use ecconfigd_replica::commit::{
     CommitRequest, Deployment, DeploymentExtension, Purpose, RepoChange, TriedDeployment, TriedTrees,
@@ -176,15 +175,7 @@ async fn commit_request(
     request: DeployRequest,
 ) -> Result<CommitRequest, ApiError> {
     app.core.catch_up().await?;
-    app.core.sources().require()?;
-    let mut deployment = deployment(&request)?;
-    if request.allow_absent {
-        app.core.sources().require_absence()?;
-    }
-    if app.core.supports(Feature::TeamDeployments) {
-        deployment.extension =
-            DeploymentExtension { committed_s: request.committed_s, allows_absent: request.allow_absent };
-    }
+    let deployment = deployment(&request)?;
     if let Some(earlier) = &deployment.after {
         authorize(caller, Action::Read(earlier))?;
         app.core.sources().check(earlier).await?;
@@ -219,7 +210,7 @@ fn deployment(request: &DeployRequest) -> Result<Deployment, ApiError> {
         after: after.map_err(|error: BadName| invalid(error.to_string()))?,
         retries: request.retry,
         is_forced: request.force,
-        extension: DeploymentExtension::default(),
+        extension: DeploymentExtension { committed_s: request.committed_s, allows_absent: request.allow_absent },
     })
 }
 

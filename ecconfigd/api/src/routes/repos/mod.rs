@@ -98,10 +98,9 @@ async fn create(
     let head = if request.empty {
         app.core.subclusters().create_empty(&caller.actor(), &name).await?
     } else {
-        let version = app.core.version().version;
-        let mut files = first_files::subcluster_with_rules(version);
+        let mut files = first_files::subcluster_with_rules();
         if global_refuses_keys(&app).await? {
-            files.extend(first_files::refusing_private_keys(version));
+            files.push(first_files::refusing_private_keys());
         }
         app.core.subclusters().create(&caller.actor(), &name, &author, files, key).await?
     };

@@ -19,7 +19,6 @@ use bytes::Bytes;
 use cluster_api::Timers;
 use cluster_api::changes::Assignment;
 use cluster_api::epoch::X_EPOCH;
-use cluster_api::version::Feature;
 use cluster_api::{Problem, RevisionSpec, Target, WatchEvent, X_REVISION};
 use cluster_daemon::client::X_HEARTBEAT;
 use ecconfigd_replica::applied::AGENT;
@@ -224,7 +223,7 @@ struct TargetQuery {
 
 /// Returns a node's target, numbered by the node's own serial; with the same waiting and streaming as watch.
 ///
-/// From cluster version 3 on, the program `agent` also gets `unconfirmed`, `in_rings` and `hold_ms`. Its stream begins
+/// The program `agent` also gets `unconfirmed`, `in_rings` and `hold_ms`. Its stream begins
 /// with the present target, and repeats a target whenever these change.
 #[utoipa::path(get, path = "/api/v1/nodes/{node}/target", tag = "watch", operation_id = "getTarget", params(
     ("node" = String, Path, description = "The node"),
@@ -254,7 +253,8 @@ async fn target(
     let mut now = app.core.watches().target_at_least(&node, after).await?;
     let is_timed = query.program.as_deref() == Some(AGENT);
     let wants_stream = accepts(&headers, EVENT_STREAM);
-    if caller.is_node(&node) && query.program.as_deref() == Some(AGENT) {
+    let is_agent = is_timed && caller.is_node(&node);
+    if is_agent {
         // It polls while it has no stream.
         app.core.agents().heard(&node);
     }
@@ -279,15 +279,10 @@ async fn target(
     }
     if wants_stream {
         let targets = app.core.watches().watch_target(&node, after.unwrap_or(0))?;
-        // Programs of the first release do not name themselves.
-        let agent = caller.is_node(&node) && query.program.as_deref().is_none_or(|program| program == AGENT);
         let poll = query.poll.map(|seconds| Duration::from_secs(seconds.min(MAX_POLL_S)));
-        let agent = agent.then(|| app.core.agents().open_watch(&node, query.program.is_some(), poll));
+        let agent = is_agent.then(|| app.core.agents().open_watch(&node, poll));
         let answers = agent.as_ref().map(|agent| FollowAnswers(agent.stream()));
-        let timed = is_timed.then(|| {
-            let sent = after.filter(|_| known && !app.core.supports(Feature::Plans));
-            Timed { core: app.core.clone(), node, sent: sent.map(|serial| (serial, Timers::default())) }
-        });
+        let timed = is_timed.then(|| Timed { core: app.core.clone(), node, sent: None });
         let mut response = event_stream(app, caller, now.record.serial, target_events(targets, timed, agent), permit);
         if let Some(answers) = answers {
             response.extensions_mut().insert(answers);
