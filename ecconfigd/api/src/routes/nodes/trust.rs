@@ -19,7 +19,7 @@ use cluster_api::{
     ReissueRequest, RenewRequest, RenewResponse,
 };
 use cluster_daemon::enroll::reissue::{Claim, verify};
-use cluster_daemon::identity::{self, JoinToken, TokenScope};
+use cluster_daemon::identity::{JoinToken, TokenScope};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{AuditEvent, JoinTokenTerms, NodeName, NodeTokenRecord, RepoName, rfc3339};
 use ecconfigd_replica::environment::now_ms;
