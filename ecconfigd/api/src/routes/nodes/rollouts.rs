@@ -234,17 +234,25 @@ impl Progress {
     }
 }
 
-/// Whether a client wants to know. It does not for the time since a node was heard, or for that of a hold.
+/// Whether a client wants to know. It does not for the time since a node was heard, or for what is left of a hold.
 fn differs(known: &Rollout, now: &Rollout) -> bool {
     let same = |(known, now): (&RolloutNode, &RolloutNode)| RolloutNode { heard: now.heard, ..known.clone() } == *now;
-    let untimed =
-        |stage: &SubclusterRollout| SubclusterRollout { hold_left: None, ahead_hold_left: None, ..stage.clone() };
     known.state != now.state
         || known.paused != now.paused
         || known.confirm_within.is_some() != now.confirm_within.is_some()
         || !known.subclusters.iter().map(untimed).eq(now.subclusters.iter().map(untimed))
         || !known.nodes.keys().eq(now.nodes.keys())
         || !known.nodes.values().zip(now.nodes.values()).all(same)
+}
+
+/// Keeps of each hold only that there is one.
+fn untimed(stage: &SubclusterRollout) -> SubclusterRollout {
+    let any_time = |_| cluster_api::units::HumanDuration::from_secs(0);
+    SubclusterRollout {
+        hold_left: stage.hold_left.map(any_time),
+        ahead_hold_left: stage.ahead_hold_left.map(any_time),
+        ..stage.clone()
+    }
 }
 
 /// The nodes that follow the repository, have an agent, and have got the revision or never will. Blocks.
@@ -438,4 +446,24 @@ async fn confirm(
     let revisions: BTreeMap<String, u64> =
         confirmed.revisions.into_iter().map(|(repo, revision)| (repo.to_string(), revision)).collect();
     Ok(JsonBody(ConfirmResponse { revisions, to_come: confirmed.to_come.iter().map(ToString::to_string).collect() }))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    fn with_hold(left: Option<&str>) -> Rollout {
+        let stage = json!({"subcluster": "default", "state": "running", "rings": [], "hold_left": left});
+        let rollout = json!({"repo": "default", "revision": 2, "state": "done", "nodes": {}, "subclusters": [stage]});
+        serde_json::from_value(rollout).unwrap()
+    }
+
+    #[test]
+    fn beginning_of_a_hold_is_an_event() {
+        assert!(differs(&with_hold(None), &with_hold(Some("1h"))));
+        assert!(!differs(&with_hold(Some("1h")), &with_hold(Some("59m"))));
+    }
 }
