@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
-use cluster_daemon::control::{self, Failure, Router};
+use cluster_daemon::control::{self, Failure, Router, programs};
 use cluster_daemon::delegation::configuration::{self, ConfigArgs};
-use cluster_daemon::delegation::{Delegate, programs};
+use cluster_daemon::delegation::Delegate;
 use cluster_daemon::os::shutdown::Shutdown;
 use cluster_documents::{Document, Effective, KeyPath};
 use ecconfigd_api::app::App;

@@ -6,9 +6,7 @@
 
 pub mod cli;
 mod control;
-mod former_paths;
 pub mod server;
 pub mod setup;
 
 pub use cli::main;
-pub use former_paths::*;

@@ -7,6 +7,7 @@
 mod own_certificate;
 mod renewal;
 mod trust;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -149,8 +150,11 @@ impl Server {
             app.draining.clone(),
         ));
         acceptor.tasks.spawn(own_certificate::watch(app.core.clone(), app.identity.clone(), app.draining.clone()));
-        acceptor.tasks.spawn(ecconfigd_api::diagnosis::run(app.clone()));
-        acceptor.tasks.spawn(ecconfigd_api::alerts::run(app.clone()));
+        acceptor.tasks.spawn(upgrade::run(app.core.clone(), app.draining.clone()));
+        let diagnosis = ecconfigd_api::diagnosis::run(app.clone());
+        acceptor.tasks.spawn(upgrade::afterwards(app.core.clone(), app.draining.clone(), diagnosis));
+        let alerts = ecconfigd_api::alerts::run(app.clone());
+        acceptor.tasks.spawn(upgrade::afterwards(app.core.clone(), app.draining.clone(), alerts));
         acceptor.tasks.spawn(renew(app.clone(), certificate_names(&listen_on, &in_force)));
         acceptor.tasks.spawn(trust::run(app.clone()));
         app.spawn_tasks(&acceptor.tasks);

@@ -163,6 +163,7 @@ impl Core {
             Readiness::Ready => Ok(()),
             Readiness::Starting(why)
             | Readiness::NotReady(why)
+            | Readiness::Upgrading(why)
             | Readiness::ReadOnly(why)
             | Readiness::DiskFull(why)
             | Readiness::OutOfService(why)
@@ -290,9 +291,10 @@ impl Core {
         }
     }
 
-    /// An error if this node is out of service or its disk is full or hangs.
+    /// An error if this node is out of service or waits for an upgrade, or if its disk is full or hangs.
     pub fn ensure_writable(&self) -> Result<()> {
         self.out_of_service()
+            .or_else(|| self.upgrade().refusal())
             .or_else(|| self.read_only())
             .or_else(|| self.stuck())
             .map_or(Ok(()), |why| Err(Error::NotDone(why)))

@@ -227,14 +227,13 @@ async fn state(
         port: advertise.port,
         subcluster: options.subcluster.clone(),
     };
-    let version = cluster_api::version::known();
     let mut repos = vec![
-        (names.subcluster.clone(), first_files::subcluster_with_rules(version)),
+        (names.subcluster.clone(), first_files::subcluster_with_rules()),
         (RepoName::global(), first_files::global(&first_node)),
     ];
     if options.refuses_private_keys {
         for (_, files) in &mut repos {
-            files.extend(first_files::refusing_private_keys(version));
+            files.push(first_files::refusing_private_keys());
         }
     }
     let first =

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use cluster_api::error::Chain;
-use cluster_daemon::command_line::shell_word;
+use cluster_api::text::shell_word;
 use cluster_daemon::enroll::installed_units;
 use cluster_daemon::identity::{self, Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, NodeRole};
 use cluster_daemon::os::{files, node_files};

@@ -162,7 +162,7 @@ impl Metrics {
         self.pushes.set(used(2 * limits.pushes, permits.pushes.available() + permits.small_pushes.available()));
         self.ready.set(i64::from(app.core.readiness() == ecconfigd_replica::core::Readiness::Ready));
         self.applied.set(app.core.group().applied as i64);
-        let backup = app.backups.status(&app.core);
+        let backup = app.core.backups().record();
         self.backup_age.set((backup.age_ms(app.core.clock_ms()) / 1000) as i64);
         self.backup_failed.set(i64::from(!backup.failure.is_empty()));
     }

@@ -3,35 +3,30 @@
 //! The servers agree through the log which of them makes the next one, so a cluster has one backup per
 //! interval, wherever the leader is, and another server takes over from one that fails or is off. Their
 //! places and keys are settings of each machine: the right to commit is not the right to read a backup.
-//!
-//! While the cluster has programs of the first release, whose servers do not know these log entries, every
-//! server makes its own backups.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
-use cluster_api::version::Feature;
+use cluster_api::sync::blocking;
 use cluster_daemon::backup::{BadKey, Encryption};
 use cluster_daemon::os::files;
 use cluster_documents::schema::ecconfigd::BackupSchedule;
 use ecconfigd_replica::core::{Core, Readiness};
-use ecconfigd_replica::entry::{BackupRecord, rfc3339};
+use ecconfigd_replica::entry::rfc3339;
 use ecconfigd_replica::environment::now_ms;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::careful::Careful;
 use super::write::{WriteError, write};
 
 /// How often a server checks whether a backup is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How much is written between two syncs. A gigabyte at once would hold up the syncs of commits for seconds.
-const SYNC_BYTES: usize = 8 << 20;
 /// The names of our files in the directory; others are left alone.
 const PREFIX: &str = "eccluster-";
 /// So much of the cluster's id ends a name, since several clusters may share the directory.
@@ -55,13 +50,11 @@ enum ScheduleError {
 /// The schedule in force, and how the backups are doing.
 pub struct Schedule {
     settings: watch::Sender<Option<BackupSchedule>>,
-    /// This server's own backups, as long as the cluster cannot agree on one.
-    own: Mutex<BackupRecord>,
 }
 
 impl Schedule {
     pub fn new(settings: Option<BackupSchedule>) -> Self {
-        Self { settings: watch::Sender::new(settings), own: Mutex::default() }
+        Self { settings: watch::Sender::new(settings) }
     }
 
     pub fn set(&self, settings: Option<BackupSchedule>) {
@@ -70,44 +63,6 @@ impl Schedule {
             *present = settings;
             is_new
         });
-    }
-
-    /// The newest scheduled backup, as this server knows it. Empty as long as no server has a schedule.
-    pub fn status(&self, core: &Core) -> BackupRecord {
-        if core.supports(Feature::BackupSchedule) { core.backups().record() } else { locked(&self.own).clone() }
-    }
-
-    /// Lets the other servers know whether this one has a schedule: without any, no backup is missing.
-    async fn announce(&self, core: &Core, has_schedule: bool) {
-        if core.supports(Feature::BackupSchedule) {
-            core.backups().announce_schedule(has_schedule).await;
-        } else if !has_schedule {
-            *locked(&self.own) = BackupRecord::default();
-        }
-    }
-
-    /// Whether this server is to make a backup now.
-    async fn begin(&self, core: &Core, every_ms: u64, retry: bool) -> bool {
-        let (node, clock_ms) = (core.node_name(), core.clock_ms());
-        let status = self.status(core);
-        // Only voters hold the CA's key.
-        let votes = || core.group().members.iter().any(|member| member.voter && member.node == node.as_str());
-        if !status.is_due(node, every_ms, retry, clock_ms) || !votes() {
-            return false;
-        }
-        if core.supports(Feature::BackupSchedule) {
-            return core.backups().begin(every_ms, retry).await;
-        }
-        *locked(&self.own) = status.begun(node, every_ms, clock_ms);
-        true
-    }
-
-    async fn end(&self, core: &Core, failure: &str) {
-        let ended = locked(&self.own).ended(failure, now_ms());
-        *locked(&self.own) = ended;
-        if core.supports(Feature::BackupSchedule) {
-            core.backups().end(failure).await;
-        }
     }
 
     /// Waits until backups no longer go to this directory.
@@ -131,9 +86,10 @@ impl Schedule {
             if core.readiness() != Readiness::Ready {
                 continue;
             }
-            self.announce(&core, schedule.is_some()).await;
+            // Without a schedule on any server, no backup is missing.
+            core.backups().announce_schedule(schedule.is_some()).await;
             let Some(schedule) = schedule else { continue };
-            if !self.begin(&core, schedule.every.as_millis(), is_new).await {
+            if !begin(&core, schedule.every.as_millis(), is_new).await {
                 continue;
             }
             core.audit().complete().await;
@@ -146,7 +102,7 @@ impl Schedule {
             let made = tokio::select! {
                 made = blocking(move || make(&making, &schedule, &of_servers, &stop)) => made,
                 () = self.moved_from(&directory) => {
-                    self.end(&core, &format!("the backup to {} was given up for new settings", directory.display())).await;
+                    core.backups().end(&format!("the backup to {} was given up for new settings", directory.display())).await;
                     continue;
                 }
             };
@@ -161,9 +117,20 @@ impl Schedule {
             if !failure.is_empty() {
                 tracing::error!(error = failure, "the scheduled backup failed; it is tried again");
             }
-            self.end(&core, &failure).await;
+            core.backups().end(&failure).await;
         }
     }
+}
+
+/// Whether this server is to make a backup now.
+async fn begin(core: &Core, every_ms: u64, retry: bool) -> bool {
+    let node = core.node_name();
+    // Only voters hold the CA's key.
+    let votes = || core.group().members.iter().any(|member| member.voter && member.node == node.as_str());
+    if !core.backups().record().is_due(node, every_ms, retry, core.clock_ms()) || !votes() {
+        return false;
+    }
+    core.backups().begin(every_ms, retry).await
 }
 
 /// Writes a backup into the directory, and removes the oldest ones there. Blocks.
@@ -190,7 +157,7 @@ fn make(
     remove_unfinished(directory, &unfinished).map_err(io)?;
     // Readable by its owner only, and removed again unless the backup is complete.
     let file = tempfile::Builder::new().prefix(&unfinished).tempfile_in(directory).map_err(io)?;
-    let mut out = Careful { file: file.as_file(), unsynced: 0, core, stop };
+    let mut out = Careful::new(file.as_file(), core, stop);
     let about = write(core, &mut out, &encryption, settings, None, |_| ())?;
     about.notes().iter().for_each(|note| tracing::warn!("the scheduled backup is not complete: {note}"));
     file.as_file().sync_all().map_err(io)?;
@@ -237,37 +204,6 @@ fn remove_oldest(directory: &Path, suffix: &str, new: &Path, keep: usize) -> io:
     backups.rotate_left(earlier);
     let surplus = backups.len().saturating_sub(keep.saturating_sub(1));
     backups[..surplus].iter().try_for_each(fs::remove_file)
-}
-
-/// Writes to a file until the server stops, or until the file would take the disk space that the server needs.
-struct Careful<'a> {
-    file: &'a File,
-    /// Bytes written since the last sync.
-    unsynced: usize,
-    core: &'a Core,
-    stop: &'a CancellationToken,
-}
-
-impl Write for Careful<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.stop.is_cancelled() {
-            return Err(io::Error::other("the server stops"));
-        }
-        if let Some(why) = self.core.read_only() {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
-        }
-        let written = self.file.write(bytes)?;
-        self.unsynced += written;
-        if self.unsynced >= SYNC_BYTES {
-            self.file.sync_data()?;
-            self.unsynced = 0;
-        }
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
 }
 
 #[cfg(test)]

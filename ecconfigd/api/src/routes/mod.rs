@@ -130,13 +130,16 @@ async fn limit_requests(State(app): State<Arc<App>>, request: Request, next: Nex
 const AVAILABLE_OUT_OF_SERVICE: [&str; 5] =
     ["/api/v1/cluster", "/api/v1/cluster/members", "/api/v1/nodes", "/api/v1/doctor", "/api/v1/findings"];
 
-/// A node that has taken itself out of service returns none of its replicated data, which may be wrong.
+/// A node that has taken itself out of service returns none of its replicated data, which may be wrong. One that waits
+/// for an upgrade returns nothing at all, because its endpoints know only the newest formats.
 async fn refuse_out_of_service(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
-    match app.core.out_of_service() {
-        Some(why) if !AVAILABLE_OUT_OF_SERVICE.contains(&request.uri().path()) => {
-            ApiError::new(Code::Unavailable, why).hint("ask another server").not_done().into_response()
-        }
-        _ => next.run(request).await,
+    let why = match app.core.out_of_service() {
+        Some(why) if !AVAILABLE_OUT_OF_SERVICE.contains(&request.uri().path()) => Some(why),
+        _ => app.core.upgrade().refusal(),
+    };
+    match why {
+        Some(why) => ApiError::new(Code::Unavailable, why).hint("ask another server").not_done().into_response(),
+        None => next.run(request).await,
     }
 }
 

@@ -48,7 +48,7 @@ async fn readyz(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
         }
         Readiness::Ready | Readiness::Stopping => "the server is stopping".to_owned(),
         Readiness::Starting(why) => format!("starting: {why}"),
-        Readiness::NotReady(why) => format!("not ready: {why}"),
+        Readiness::NotReady(why) | Readiness::Upgrading(why) => format!("not ready: {why}"),
         Readiness::ReadOnly(why) | Readiness::DiskFull(why) => format!("read-only: {why}"),
         Readiness::OutOfService(why) => why,
         Readiness::Failed(why) => format!("failed: {why}"),

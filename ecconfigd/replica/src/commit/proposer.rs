@@ -40,8 +40,13 @@ impl<C: RaftTypes> Proposer<C> {
         if let Some(why) = self.election.obstacle() {
             return Err(Error::NotDone(why.into()));
         }
+        let view = self.state.view();
+        // This release would write records that the servers of a lower version cannot read.
+        if view.needs_upgrade() && !ops.iter().all(|op| matches!(op, Op::Tick | Op::RaiseVersion { .. })) {
+            return Err(Error::NotDone("the cluster is being upgraded".into()));
+        }
         let expected = ops.len();
-        let proposal = Proposal { clock_ms: self.state.view().clock_now_ms(), time_ms, ops, attachments };
+        let proposal = Proposal { clock_ms: view.clock_now_ms(), time_ms, ops, attachments };
         let Applied(outcomes) = match self.raft.client_write(proposal.encode()).await {
             Ok(response) => response.data,
             Err(error) => return Err(unavailable(error)),

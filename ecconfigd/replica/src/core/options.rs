@@ -158,6 +158,8 @@ pub enum Readiness {
     Starting(String),
     /// It has started, but is cut off or does not keep up.
     NotReady(String),
+    /// The cluster has a lower version, and something keeps it there. The node only replicates.
+    Upgrading(String),
     /// It serves reads only: free space is below the reserve.
     ReadOnly(String),
     /// A write failed on a full disk. The node serves reads from what it has; the core has to be opened again
@@ -177,7 +179,7 @@ impl Readiness {
         match self {
             Readiness::Ready => None,
             Readiness::Starting(why) => Some(ServerTrouble::Starting.text(why)),
-            Readiness::NotReady(why) => Some(ServerTrouble::NotReady.text(why)),
+            Readiness::NotReady(why) | Readiness::Upgrading(why) => Some(ServerTrouble::NotReady.text(why)),
             Readiness::ReadOnly(why) | Readiness::DiskFull(why) => Some(ServerTrouble::ReadOnly.text(why)),
             Readiness::OutOfService(why) => Some(why.clone()),
             Readiness::Failed(why) => Some(ServerTrouble::Failed.text(why)),

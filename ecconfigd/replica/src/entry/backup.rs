@@ -95,6 +95,14 @@ impl RestoreRecord {
     pub(crate) const NO_BACKUP: u64 = u64::MAX;
 }
 
+/// When the cluster version last rose. The leader of that term has a backup from just before, for as long as this record
+/// exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WayBackRecord {
+    pub term: u64,
+    pub clock_ms: u64,
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -6,7 +6,8 @@ pub(crate) mod members;
 pub(crate) mod readiness;
 pub(crate) mod reconciler;
 pub(crate) mod start;
-pub(crate) mod version;
+pub(crate) mod upgrade;
 
 pub use self::members::{JoinMember, Members};
 pub use self::start::FIRST_RAFT_ID;
+pub use self::upgrade::{Due, Upgrade};

@@ -58,6 +58,7 @@ pub(crate) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
         let next = match (out_of_service, read_only, caught_up, core.check_keeping_up().or(isolation)) {
             (Some(why), ..) => Readiness::OutOfService(why),
             (None, Some(why), ..) => Readiness::ReadOnly(why),
+            (None, None, ..) if let Some(upgrading) = core.upgrade().readiness() => upgrading,
             (None, None, false, _) => Readiness::Starting("catching up with the log".into()),
             (None, None, true, Some(why)) => Readiness::NotReady(why),
             (None, None, true, None) => Readiness::Ready,

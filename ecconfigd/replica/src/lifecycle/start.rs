@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::sync::{blocking, locked};
-use cluster_api::version::Feature;
 use cluster_daemon::identity::ReloadingIdentity;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -15,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{disk_probe, maintenance, readiness, reconciler, version};
+use super::{disk_probe, maintenance, readiness, reconciler, upgrade};
 use crate::access::audit;
 use crate::access::login_codes::CodeBook;
 use crate::access::review::KnownReview;
@@ -68,7 +67,6 @@ pub(crate) struct Tasks {
     objects: JoinHandle<()>,
     contacts: JoinHandle<()>,
     continuity: JoinHandle<()>,
-    version: JoinHandle<()>,
     rollouts: JoinHandle<()>,
     audit: JoinHandle<()>,
 }
@@ -130,10 +128,8 @@ impl Core {
             };
             batch.ops.push(Op::RegisterNode { record, token: None });
             batch.ops.push(Op::PutMember(member));
-            // No older program can be part of a new cluster yet.
-            let members = std::collections::BTreeSet::from([FIRST_RAFT_ID]);
-            let raise = |version| Op::RaiseVersion { version, members: members.clone(), global };
-            batch.ops.extend((cluster_api::version::FIRST + 1..=cluster_api::version::known()).map(raise));
+            // Even a new cluster's log begins at the first version.
+            batch.ops.extend(upgrade::raises(cluster_api::version::FIRST, &[FIRST_RAFT_ID].into(), global));
             Ok(batch)
         });
         let batch = built.await.map_err(Error::internal)??;
@@ -224,8 +220,7 @@ impl Core {
             disk_full.subscribe(),
             leader_contact.clone(),
         );
-        let knows_pulses = move || state.view().version >= Feature::Pulses.version();
-        let pacemaker = pacemaker::run(raft, election, network, knows_pulses);
+        let pacemaker = pacemaker::run(raft, election, network);
         let (queue, committer) = CommitQueue::new(proposer.clone(), limits.gate, limits.commit_queue);
         let (report_queue, queued_reports) = ReportQueue::new(limits.report_queue);
         let (readiness, _) = watch::channel(Readiness::Starting("reading the log".into()));
@@ -256,6 +251,7 @@ impl Core {
                 Box::<contacts::ContactBook>::default(),
                 Box::<CodeBook>::default(),
                 Box::<delegation::Delegation>::default(),
+                Box::<upgrade::Obstacle>::default(),
                 Box::<RunningTasks>::default(),
             ],
         });
@@ -284,7 +280,6 @@ impl Core {
             objects: spawn(health::objects::run(core.clone()).boxed()),
             contacts: spawn(contacts::run(core.clone()).boxed()),
             continuity: spawn(continuity::run(core.clone()).boxed()),
-            version: spawn(version::run(core.clone()).boxed()),
             rollouts: spawn(rollout_task::run(core.clone()).boxed()),
             audit: spawn(audit::run(core.clone()).boxed()),
         };
@@ -352,7 +347,6 @@ impl Core {
             ("objects", tasks.objects),
             ("contacts", tasks.contacts),
             ("the comparison of histories", tasks.continuity),
-            ("the cluster version", tasks.version),
             ("rollouts", tasks.rollouts),
             ("the audit log", tasks.audit),
         ];
@@ -387,7 +381,7 @@ impl Core {
         {
             let _ = task.await;
         }
-        let _ = (tasks.health.await, tasks.objects.await, tasks.contacts.await, tasks.version.await);
+        let _ = (tasks.health.await, tasks.objects.await, tasks.contacts.await);
         tasks.pacemaker.abort();
         let _ = (tasks.probe.await, tasks.pacemaker.await);
         let _ = tasks.continuity.await;

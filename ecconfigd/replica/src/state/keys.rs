@@ -109,6 +109,8 @@ pub(super) const BACKUP: &[u8] = b"m/backup";
 pub(super) const BACKUP_SERVERS: &[u8] = b"m/backup-servers";
 /// When a client last received a backup.
 pub(super) const BACKUP_TAKEN: &[u8] = b"m/backup-taken";
+/// When the cluster version last rose, until a secret is destroyed or the CA is replaced.
+pub(super) const WAY_BACK: &[u8] = b"m/way-back";
 /// The newest rebuild of each server that had one.
 pub(super) const REBUILDS: &[u8] = b"m/rebuilds";
 /// The restores from backups, in order.

@@ -300,6 +300,10 @@ impl State {
         self.get(keys::BACKUP_TAKEN)
     }
 
+    pub(crate) fn way_back(&self) -> Result<Option<crate::entry::WayBackRecord>, StateError> {
+        self.get(keys::WAY_BACK)
+    }
+
     /// All alerts that have not ended.
     pub fn alerts(&self) -> Result<Vec<AlertRecord>, StateError> {
         self.scan(keys::ALERTS)

@@ -6,8 +6,6 @@
 //!   member is taken for one of the new group.
 //! * Other servers become nodes without a server: their agents and daemons go on, and they can join again.
 //! * Targets get serials of a new [epoch](cluster_api::epoch), which every node takes for newer than its own.
-//!   Programs of the first release do not know epochs. A cluster that has some continues at higher revisions
-//!   and serials instead, [`GAP`] above those of the backup.
 //! * One-time tokens are removed: some may have been used since the backup.
 //! * The cluster clock continues where the backup has it, as after a shutdown. Tokens end by their dates. Advancing it
 //!   by a wall clock that is ahead would remove them for good.
@@ -20,7 +18,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter};
 
-use cluster_api::version::Feature;
 use cluster_api::{AuditEntry, AuditResult, epoch};
 
 use super::apply::AuditState;
@@ -30,13 +27,10 @@ use super::snapshot::{Checksummed, RecordsError, read_records, write_end, write_
 use super::{keys, load};
 use crate::entry::{
     CertificateRecord, MemberRecord, NodeKind, NodeName, NodeRecord, PoolRecord, RepoName, RepoRecord, RestoreRecord,
-    RevertsRecord, RevisionRecord, RolloutRecord, TargetRecord, rfc3339,
+    RevertsRecord, RolloutRecord, TargetRecord, rfc3339, versions,
 };
 use crate::raft::{LogId, RaftNode, SnapshotMeta, StoredMembership, log_id};
 use crate::secret_key::Key;
-
-/// Larger than the number of commits that are lost with a cluster, and easy to tell from usual revisions.
-const GAP: u64 = 1_000_000;
 
 /// The state in a backup, as far as the new server needs to know it.
 pub struct OldState {
@@ -188,7 +182,6 @@ impl OldState {
             Change::Keep => write(key, value),
             Change::Drop => Ok(()),
             Change::To(value) => write(key, &value),
-            Change::Add(new_key, new_value) => write(key, value).and_then(|()| write(&new_key, &new_value)),
         })?;
         let restore = RestoreRecord { epoch, backup_time_ms, restored_time_ms: now_ms, revisions: self.heads.clone() };
         let restores: Vec<&RestoreRecord> = self.restores.iter().chain([&restore]).collect();
@@ -199,10 +192,10 @@ impl OldState {
         write(keys::RESTORES, &encode(&restores))?;
         write(&keys::member(&server.name), &encode(&member(server, raft_id)))?;
         write(&keys::node(&server.name), &encode(&self.node(server, raft_id, now_ms)))?;
-        if self.version >= Feature::Diagnosis.version() && self.new_ca.is_none() {
+        if self.new_ca.is_none() {
             write(keys::BACKUP_TAKEN, &encode(&backup_time_ms))?;
         }
-        if self.version >= Feature::Accounts.version() {
+        if self.version >= versions::ACCOUNTS {
             let mut audit = self.audit.clone();
             let mut entry = entry(server, backup_time_ms, now_ms);
             if self.new_ca.is_some() {
@@ -245,12 +238,7 @@ impl OldState {
         }
         if key.starts_with(keys::TARGETS) {
             let mut target: TargetRecord = decode(key, value)?;
-            target.serial = if self.knows_epochs() {
-                epoch::renewed(target.serial, epoch)
-            } else {
-                self.continued(target.serial.max(1))
-            };
-            target.repos.values_mut().for_each(|head| head.revision = self.continued(head.revision));
+            target.serial = epoch::renewed(target.serial, epoch);
             return Ok(Change::To(encode(&target)));
         }
         if key.starts_with(keys::ROLLOUTS) {
@@ -262,42 +250,6 @@ impl OldState {
             let mut record: RevertsRecord = decode(key, value)?;
             record.pause();
             return Ok(Change::To(encode(&record)));
-        }
-        if !self.knows_epochs() {
-            return self.renumbered(key, value);
-        }
-        Ok(Change::Keep)
-    }
-
-    fn knows_epochs(&self) -> bool {
-        self.version >= Feature::Epochs.version()
-    }
-
-    /// The number at which a revision or serial of the backup continues.
-    fn continued(&self, number: u64) -> u64 {
-        if self.knows_epochs() || number == 0 { number } else { number + GAP }
-    }
-
-    /// Gives the newest revision of every repository its new number, besides the old one.
-    fn renumbered(&self, key: &[u8], value: &[u8]) -> Result<Change, StateError> {
-        if key.starts_with(keys::REPOS) {
-            let mut record: RepoRecord = decode(key, value)?;
-            record.head.revision = self.continued(record.head.revision);
-            return Ok(Change::To(encode(&record)));
-        }
-        if let Some(rest) = key.strip_prefix(keys::COMMITS) {
-            let repo = rest.split(|byte| *byte == b'/').next().unwrap_or_default();
-            let head = self.heads.iter().find(|(name, _)| name.as_str().as_bytes() == repo).map(|(_, head)| *head);
-            let revision: u64 = decode(key, value)?;
-            let is_head = head == Some(revision);
-            return Ok(if is_head { Change::To(encode(&self.continued(revision))) } else { Change::Keep });
-        }
-        if key.starts_with(keys::REVISIONS) {
-            let record: RevisionRecord = decode(key, value)?;
-            if self.heads.get(&record.repo) == Some(&record.revision) {
-                let record = RevisionRecord { revision: self.continued(record.revision), ..record };
-                return Ok(Change::Add(keys::revision(&record.repo, record.revision), encode(&record)));
-            }
         }
         Ok(Change::Keep)
     }
@@ -335,8 +287,6 @@ enum Change {
     Keep,
     Drop,
     To(Vec<u8>),
-    /// It stays, and this one follows.
-    Add(Vec<u8>, Vec<u8>),
 }
 
 /// The entry of the audit log about the restore.

@@ -12,6 +12,7 @@ mod lines;
 mod maintenance;
 mod nodes;
 mod pools;
+mod releases;
 mod secrets;
 mod servers;
 mod tokens;
@@ -40,6 +41,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     maintenance::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
     daemons::judge(facts, &mut verdicts);
+    releases::judge(facts, &mut verdicts);
     pools::judge(facts, &mut verdicts);
     maintenance::excuse_drain(&facts.maintenance, &mut verdicts);
     clocks::correct_remedies(facts, &mut verdicts);

@@ -2,7 +2,6 @@
 
 use cluster_api::clock::is_of_the_future;
 use cluster_api::released_texts::ServerTrouble;
-use cluster_api::version::Obstacle;
 use cluster_api::{Checkup, MemberState};
 use ecconfigd_replica::entry::rfc3339;
 
@@ -29,7 +28,6 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     }
     hardware::judge(&facts.group.members, &facts.survey.measured, verdicts);
     voters(facts, verdicts);
-    version(facts, verdicts);
     backups(facts, verdicts);
     leaders_duty(facts, |stored| stored.has_webhook, &codes::WEBHOOK_MISSING, ["webhook", "alert"], verdicts);
     leaders_duty(facts, |stored| stored.has_heartbeat, &codes::HEARTBEAT_MISSING, ["heartbeat", "heartbeat"], verdicts);
@@ -129,17 +127,6 @@ fn voters(facts: &Facts, verdicts: &mut Verdicts) {
             verdicts.add(Found::new(&codes::SINGLE_VOTER, message));
         }
         several => verdicts.pass(&facts.own, "voters", format!("{} of {servers} servers vote", several.len())),
-    }
-}
-
-/// Holding the version back is an operator's decision. Programs that stay behind are forgotten ones.
-fn version(facts: &Facts, verdicts: &mut Verdicts) {
-    let obstacle = facts.version.obstacle.as_ref();
-    let why = obstacle.map(|obstacle| format!("; {obstacle}")).unwrap_or_default();
-    let message = format!("the cluster is at version {}{why}", facts.version.version);
-    match obstacle {
-        Some(Obstacle::Programs(_)) => verdicts.add(Found::new(&codes::VERSION_HELD_BACK, message)),
-        _ => verdicts.pass(&facts.own, "version", message),
     }
 }
 

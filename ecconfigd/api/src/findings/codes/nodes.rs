@@ -18,6 +18,11 @@ kinds! {
         "No program of an enrolled node has ever reported",
         "Run `systemctl enable --now eccfg-agent` on {NODE}, or `eccfg node remove {NODE}`.")
         .sent_after(60);
+    RELEASE_OLD = warn(cluster_api::version::OLD_CODE, topic::VERSION,
+        "A program has an older release than the servers",
+        "Install the servers' package on {NODE}. If it has that already, restart {SUBJECT} there.")
+        .reported()
+        .sent_after(24 * 3600);
     NODE_BEHIND = warn("node-behind", topic::TARGET,
         "A program has made no progress towards its target for five minutes",
         "`eccfg status --node {NODE}` shows the program's progress. Read its log on the node.")

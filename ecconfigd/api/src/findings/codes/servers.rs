@@ -79,10 +79,6 @@ kinds! {
         "Only one of several servers votes",
         "Give three servers a vote with `eccfg node promote NODE`. The cluster then survives the loss of one.")
         .sent_after(60);
-    VERSION_HELD_BACK = warn("version-held-back", topic::VERSION,
-        "Old programs hold the cluster version back",
-        "Upgrade and restart them. For a node that is gone, run `eccfg cluster version --ignore NODE`.")
-        .sent_after(60);
     NO_BACKUP = warn("no-backup", topic::BACKUP,
         "There is no backup schedule, and no backup was taken within a week",
         "Add `[backup]` to `ecconfigd.toml` of the voters and reload them, or run `eccfg backup` regularly.");

@@ -121,7 +121,7 @@ impl HashesResponse {
             applied: state.view().applied_index(),
             out_of_service,
             lost_quorum: None,
-            known_version: Some(cluster_api::version::known()),
+            known_version: Some(cluster_api::version::NEWEST),
             hashes: known(&request.hashes, &|index| state.hash_at(index)),
             digests: known(&request.digests, &|index| state.digest_at(index)),
         }

@@ -78,6 +78,7 @@ impl Applying<'_, '_> {
         let ended = record.ended.iter().copied().chain([record.ca.subject]).collect();
         // They have the fingerprint of the old CA.
         self.end_all_join_tokens()?;
+        self.end_way_back()?;
         let finished_time_ms = self.proposal.time_ms;
         self.put_authority(AuthorityRecord { ca: rotation.next, rotation: None, ended, finished_time_ms })
     }

@@ -17,6 +17,7 @@ impl Applying<'_, '_> {
                     return Ok(Outcome::NotFound);
                 }
                 self.table.remove(&keys::secret(keys::SEALED, id))?;
+                self.end_way_back()?;
             }
             SecretChange::Approve { node, joined_time_ms } => {
                 if self.view.nodes.get(node).is_none_or(|record| record.joined_time_ms != *joined_time_ms) {

@@ -1,0 +1,118 @@
+//! The way back from an upgrade: an ordinary backup with its key, which the leader saves just before it raises the
+//! cluster version. It has the old formats, so the old release restores it.
+//!
+//! ```text
+//! before-upgrade/backup.age
+//! before-upgrade/key          the backup's private key
+//! before-upgrade/term         the Raft term in which it was saved, in decimal; written last
+//! ```
+//!
+//! The key lies beside the backup, because the data directory has the same secrets anyway.
+//!
+//! Invariant: a server keeps the directory only if the version rose in that term, and only while the replicated state
+//! has a [`WayBackRecord`]. So one server has it, it lacks no commit, and it outlives no secret and no CA.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cluster_daemon::backup::{BadKey, Encryption, new_key};
+use cluster_daemon::os::files;
+use ecconfigd_replica::core::Core;
+use ecconfigd_replica::entry::WayBackRecord;
+use tokio_util::sync::CancellationToken;
+
+use super::careful::Careful;
+use super::write::{WriteError, write};
+
+const DIRECTORY: &str = "before-upgrade";
+const BACKUP_FILE: &str = "backup.age";
+const KEY_FILE: &str = "key";
+const TERM_FILE: &str = "term";
+/// By the cluster clock, so that a wall clock which jumps ahead deletes nothing.
+const KEPT_MS: u64 = 30 * 24 * 3600 * 1000;
+
+/// Why the way back was not saved.
+#[derive(Debug, thiserror::Error)]
+pub enum SaveError {
+    #[error("its key cannot be used")]
+    Key(#[from] BadKey),
+    #[error("cannot write to {}", path.display())]
+    Directory { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error(transparent)]
+    Files(#[from] files::FileError),
+}
+
+pub fn directory(core: &Core) -> PathBuf {
+    core.data_dir().join(DIRECTORY)
+}
+
+/// Saves what this server has applied, in place of an earlier way back. Blocks.
+pub fn save(
+    core: &Core,
+    term: u64,
+    settings: &BTreeMap<String, String>,
+    stop: &CancellationToken,
+) -> Result<(), SaveError> {
+    let directory = directory(core);
+    let io = |source| SaveError::Directory { path: directory.clone(), source };
+    remove(&directory).map_err(io)?;
+    files::create_dirs(&directory, 0o700)?;
+
+    let (key, public) = new_key();
+    files::write_new(&directory.join(KEY_FILE), key.as_bytes(), 0o600)?;
+    // Readable by its owner only, and removed again unless the backup is complete.
+    let file = tempfile::NamedTempFile::new_in(&directory).map_err(io)?;
+    let mut out = Careful::new(file.as_file(), core, stop);
+    let about = write(core, &mut out, &Encryption::new(&[public], None)?, settings, None, |_| ())?;
+    about.notes().iter().for_each(|note| tracing::warn!("the backup before the upgrade is not complete: {note}"));
+    file.as_file().sync_all().map_err(io)?;
+    file.persist(directory.join(BACKUP_FILE)).map_err(|error| io(error.error))?;
+
+    files::write_new(&directory.join(TERM_FILE), term.to_string().as_bytes(), 0o600)?;
+    Ok(files::sync_dir(core.data_dir())?)
+}
+
+/// Whether the directory holds the way back from the raise on record, and is not too old. Blocks.
+pub fn is_kept(directory: &Path, record: Option<WayBackRecord>, clock_ms: u64) -> io::Result<bool> {
+    let Some(record) = record else { return Ok(false) };
+    if clock_ms >= record.clock_ms + KEPT_MS {
+        return Ok(false);
+    }
+    match files::read_text(&directory.join(TERM_FILE)) {
+        Ok(term) => Ok(term == record.term.to_string()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Idempotent. Blocks.
+pub fn remove(directory: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn only_the_recorded_raise_is_kept_for_thirty_days() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = WayBackRecord { term: 4, clock_ms: 1000 };
+        let is_kept = |record, clock_ms| is_kept(dir.path(), record, clock_ms).unwrap();
+        assert!(!is_kept(Some(record), 1000), "it is unfinished");
+
+        fs::write(dir.path().join(TERM_FILE), "4").unwrap();
+        assert!(is_kept(Some(record), 2_592_000_999));
+        assert!(!is_kept(Some(record), 2_592_001_000));
+        assert!(!is_kept(Some(WayBackRecord { term: 6, ..record }), 1000), "another leader has raised the version");
+        assert!(!is_kept(None, 1000));
+    }
+}
