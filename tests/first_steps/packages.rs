@@ -25,6 +25,12 @@ input = "journald"
 logfile = "/var/log/eccluster/%{l}"
 END
 printf '[series.spam]\n' > default/cidr.toml
+mkdir default/motd; echo Welcome > default/motd/text
+cat > default/services.toml <<'END'
+[service.motd]
+install = [{ from = "motd", to = "/etc/motd.d" }]
+reload = ["sh", "-c", "echo reloaded >> /root/reloads"]
+END
 printf '[topology."10.78.0.0/24"]\ninterface = "eth0"\n[vip."10.78.0.100"]\n' > default/duravip.toml
 "#;
 
@@ -205,14 +211,14 @@ fn unit_settings(unit: &str, settings: &str) -> String {
     )
 }
 
-/// Sets up three servers with the package of the previous release.
-fn previous_cluster() -> Machines {
+/// Sets up three servers with the package of the previous release. A cluster of a lower version is held there.
+fn previous_cluster(version: u32) -> Machines {
     let dir = tempfile::tempdir().unwrap();
     let machines = Machines::boot(&SERVERS, PACKAGES);
     install(&machines, &SERVERS, &previous_package(dir.path()));
     let servers = "[\"https://n1.example:2027\", \"https://n2.example:2027\", \"https://n3.example:2027\"]";
     let start = format!(
-        "echo 'servers = {servers}' > /etc/eccluster/boot.toml\nsystemctl enable --now ecconfigd eccfg-agent\n\
+        "printf 'managed = true\\nservers = {servers}\\n' > /etc/eccluster/boot.toml\nsystemctl enable --now ecconfigd eccfg-agent\n\
          curl --silent --retry 100 --retry-all-errors --retry-delay 1 --insecure --fail https://localhost:2027/readyz"
     );
     let arguments = |name: &str| {
@@ -220,11 +226,21 @@ fn previous_cluster() -> Machines {
             "--data /var/lib/eccluster/ecconfigd --node {name} --listen 0.0.0.0:2027 --advertise {name}.example:2027"
         )
     };
-    machines.run("n1", &format!("mkdir -p /etc/eccluster\necconfigd init {}\n{start}", arguments("n1")));
+    // Debug builds of that release read this variable.
+    let init = format!("mkdir -p /etc/eccluster\nECCLUSTER_AS_VERSION={version} ecconfigd init {}", arguments("n1"));
+    let is_held = version < released::CLUSTER_VERSION;
+    if is_held {
+        machines.run("n1", &unit_settings("ecconfigd", &format!("Environment=ECCLUSTER_AS_VERSION={version}")));
+    }
+    machines.run("n1", &format!("{init}\n{start}"));
     let login = "mkdir -p ~/.config/eccluster; cat > ~/.config/eccluster/eccfg.toml <<END\nserver = SERVERS\n\
                  ca = \"/var/lib/eccluster/ecconfigd/ca.pem\"\nusername = \"admin\"\n\
                  password_file = \"/var/lib/eccluster/ecconfigd/admin-password\"\nEND";
     machines.run("n1", &login.replace("SERVERS", servers));
+    if is_held {
+        machines.run("n1", "eccfg cluster version --hold; rm -r /run/systemd/system/ecconfigd.service.d");
+        machines.run("n1", "systemctl daemon-reload; systemctl restart ecconfigd");
+    }
     for name in ["n2", "n3"] {
         let token = machines.run("n1", "eccfg node token");
         let join = format!("--server https://n1.example:2027 --token {}", token.trim());
@@ -236,21 +252,23 @@ fn previous_cluster() -> Machines {
     machines.run("n1", &format!("eccfg bootstrap --clustername default --wc ~/conf; cd ~/conf\n{change}"));
     for name in SERVERS {
         machines.wait(name, "test -e /etc/eccluster/conf/default/duravip.toml");
-        machines.run(name, "systemctl enable --now logd duravip");
+        machines.wait(name, "test -e /root/reloads");
+        machines.run(name, "systemctl enable --now logd duravip cidr");
     }
+    machines.run("n1", &format!("eccfg cluster version | grep 'at version {version}'"));
     machines
 }
 
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
 /// Where the manual's way back moves the data of a server.
-const UPGRADED: &str = "/var/lib/eccluster/upgraded";
+const LOST: &str = "/var/lib/eccluster/lost";
 /// How long the address may be silent while its owner is upgraded: an election takes less than a second.
 const LONGEST_SILENCE: Duration = Duration::from_secs(5);
 
 #[test]
 #[ignore = "release tier"]
 fn upgrade_guide_leads_forth_and_back() {
-    let machines = previous_cluster();
+    let machines = previous_cluster(released::CLUSTER_VERSION);
     super::place_package(&machines, &SERVERS);
     let mut blocks = super::blocks_of(&super::manual::list("upgrade"));
     let restore = blocks.pop().unwrap();
@@ -264,7 +282,7 @@ fn upgrade_guide_leads_forth_and_back() {
     super::run_blocks(&machines, &SERVERS, vec![Block { machine: name, commands }]);
 
     let eccfg = format!(
-        "eccfg --server https://{address}:2027 --ca {UPGRADED}/ca.pem --password-file {UPGRADED}/admin-password"
+        "eccfg --server https://{address}:2027 --ca {LOST}/ca.pem --password-file {LOST}/admin-password"
     );
     machines.wait("n1", &format!("{eccfg} cluster version | grep 'at version {}'", released::CLUSTER_VERSION));
     machines.run("n1", &format!("{eccfg} log --repo default | grep Daemons"));
@@ -272,16 +290,25 @@ fn upgrade_guide_leads_forth_and_back() {
 
 /// Returns the number of the server that has saved the backup before the upgrade.
 fn server_with_backup(machines: &Machines) -> usize {
-    let has_backup = |name: &&str| machines.run(name, &format!("ls {UPGRADED}")).contains("before-upgrade");
+    let has_backup = |name: &&str| machines.run(name, "ls /var/lib/eccluster/ecconfigd").contains("before-upgrade");
     SERVERS.iter().position(has_backup).expect("a server has saved a backup") + 1
 }
 
-/// Commits, log lines and the virtual address survive.
 #[test]
 #[ignore = "release tier"]
 fn upgrade_under_load_loses_nothing() {
+    upgrade_under_load(&previous_cluster(released::CLUSTER_VERSION));
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgrade_of_held_cluster_loses_nothing() {
+    upgrade_under_load(&previous_cluster(5));
+}
+
+/// Commits, log lines and the virtual address survive, and no service is reloaded.
+fn upgrade_under_load(machines: &Machines) {
     let package = package();
-    let machines = &previous_cluster();
     eventually("the address answers", || answers(machines).then_some(()));
     machines.run("n1", LOAD);
 
@@ -299,7 +326,7 @@ fn upgrade_under_load_loses_nothing() {
         });
         for name in SERVERS {
             install(machines, &[name], &package);
-            machines.run(name, "systemctl is-active ecconfigd eccfg-agent logd duravip");
+            machines.run(name, "systemctl is-active ecconfigd eccfg-agent logd duravip cidr");
             machines.run(name, "test $(systemctl is-enabled ecconfigd eccfg-agent logd duravip | grep -c enabled) = 4");
         }
         is_done.store(true, Ordering::Relaxed);
@@ -309,5 +336,9 @@ fn upgrade_under_load_loses_nothing() {
     machines.run("n1", NOTHING_LOST);
     let reached = format!("eccfg --json cluster version | grep '\"reached\": {}'", cluster_api::version::NEWEST);
     machines.wait("n1", &reached);
+    machines.wait("n1", "eccfg cluster version | grep 'All programs'; eccfg wait --repo default");
+    for name in SERVERS {
+        assert_eq!(machines.run(name, "cat /root/reloads"), "reloaded\n", "{name} has only installed the service");
+    }
     machines.run("n1", "test $(stat -c %U /var/lib/eccluster/ecconfigd/ca-key.pem) = eccluster");
 }

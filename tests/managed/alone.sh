@@ -1229,6 +1229,49 @@ upgraded_agent_ends_a_begun_rollback() {
   eventually "cat a/{,conf/default/}mail/conf | xargs | has 'one one'"
 }
 
+upgraded_agent_waits_for_its_servers() {
+  use_previous_release
+  web_and_mail
+  stop a
+  E=$NEW agent a
+  eventually "eccfg doctor | has 'this node keeps its files until the servers are upgraded'"
+  is a healthy
+  put default/web/conf two
+  fails eccfg wait --timeout 3s | has 'pending'
+  has one < a/web/conf
+  reloaded a
+
+  upgrade_server
+  eccfg wait
+  has two < a/web/conf
+  reloaded a web
+  eventually "! eccfg doctor | grep 'keeps its files'"
+}
+
+upgraded_server_lists_old_programs() {
+  use_previous_release
+  web_and_mail
+  ECCLUSTER_CONFIG=$D/a/etc ECCLUSTER_RUN=$D/a/run "$E" logd run --conf "$D/a/conf" --data "$D/a/logd" 2> a/logd.log &
+  echo $! > logd.pid
+  upgrade_server
+  eventually "eccfg cluster version | has 'release:
+  agent of a'"
+  eccfg doctor --json > findings || :
+  has release-old < findings
+
+  # The old agent still follows.
+  put default/web/conf two --wait
+  reloaded a web
+
+  stop a
+  agent a
+  eventually "eccfg cluster version | tail -n +3 | xargs | grep -x 'logd of a'"
+  kill "$(cat logd.pid)"
+  eventually "eccfg cluster version | has 'All programs have this release'"
+  is a healthy
+  reloaded a
+}
+
 upgraded_agent_follows_a_confirmation() {
   use_previous_release
   web_and_mail

@@ -471,6 +471,18 @@ fn upgraded_declarations_wait_for_control() {
     play_upgrade("upgraded_declarations_wait_for_control");
 }
 
+#[test]
+#[ignore = "release tier"]
+fn upgraded_agent_waits_for_its_servers() {
+    play_upgrade("upgraded_agent_waits_for_its_servers");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgraded_server_lists_old_programs() {
+    play_upgrade("upgraded_server_lists_old_programs");
+}
+
 fn play_upgrade(story: &str) {
     play(&format!("RELEASED='{}'; {story}", lab::released::program().display()));
 }

@@ -8,9 +8,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use lab::Need::{Root, Tool};
-use lab::released::{self, Release};
-use lab::{binary, needs, ok};
+use lab::{binary, needs, ok, released};
 use serde_json::Value;
+
+const FIRST: &str = "775c8bc";
+const SECOND: &str = "f418dec9";
+const THIRD: &str = "69845c69";
+const FOURTH: &str = "a4b17069";
+const FIFTH: &str = "6fb209cc";
+const SIXTH: &str = "a406114b";
+
+/// Without this file, a server rebuilds its state from its snapshot and its log.
+const STATE: &str = "ecconfigd/state.redb";
 
 /// Fields whose value depends on the time, or on the build that runs now. They must still exist.
 ///
@@ -108,14 +117,14 @@ fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(name)
 }
 
-/// Opens the data of a release with each of these programs in turn. The last one has to answer as the release did.
-fn check_answers(release: Release, programs: &[&Path]) {
-    needs(&[Root, Tool("ip"), Tool("curl")]);
+/// Opens the data of a release, without the `lost` files. The program has to answer as the release did.
+fn check_answers(release: &str, program: &Path, lost: &[&str]) {
+    needs(&[Root, Tool("ip"), Tool("curl"), Tool("apt-get"), Tool("useradd")]);
     lab::faketime();
-    let output = Command::new(script("client")).arg(release.commit).args(programs).output().unwrap();
+    let output = Command::new(script("client")).arg(release).arg(program).args(lost).output().unwrap();
     let (now, errors) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{errors}\n{now}");
-    let then = std::fs::read_to_string(release.recorded().join("answers")).unwrap();
+    let then = std::fs::read_to_string(released::recorded(release).join("answers")).unwrap();
     let then = in_present_words(then);
     let now = in_present_words(now);
     let (then, now) = (parse(&then), parse(&now));
@@ -131,19 +140,19 @@ fn check_answers(release: Release, programs: &[&Path]) {
 #[test]
 #[ignore = "system tier"]
 fn data_of_first_release_give_same_answers() {
-    check_answers(released::FIRST, &[binary().as_ref()]);
+    check_answers(FIRST, binary().as_ref(), &[]);
 }
 
 #[test]
 #[ignore = "release tier"]
 fn data_of_second_release_give_same_answers() {
-    check_answers(released::SECOND, &[binary().as_ref()]);
+    check_answers(SECOND, binary().as_ref(), &[]);
 }
 
 #[test]
 #[ignore = "release tier"]
 fn data_of_third_release_give_same_answers() {
-    check_answers(released::THIRD, &[binary().as_ref()]);
+    check_answers(THIRD, binary().as_ref(), &[]);
 }
 
 /// Also continues what the data have in progress: prerequisites, deployments from a source, a partial update, a
@@ -151,16 +160,14 @@ fn data_of_third_release_give_same_answers() {
 #[test]
 #[ignore = "release tier"]
 fn data_of_fourth_release_give_same_answers() {
-    needs(&[Tool("apt-get"), Tool("useradd")]);
-    check_answers(released::FOURTH, &[binary().as_ref()]);
+    check_answers(FOURTH, binary().as_ref(), &[]);
 }
 
 /// Also continues a pool, a login through a provider, a paused rollout, and a node that waits with a file of its own.
 #[test]
 #[ignore = "release tier"]
 fn data_of_fifth_release_give_same_answers() {
-    needs(&[Tool("apt-get"), Tool("useradd")]);
-    check_answers(released::FIFTH, &[binary().as_ref()]);
+    check_answers(FIFTH, binary().as_ref(), &[]);
 }
 
 /// Also completes an interrupted installation, starts a restored server, undoes edits, links and a release, and uses an
@@ -168,8 +175,7 @@ fn data_of_fifth_release_give_same_answers() {
 #[test]
 #[ignore = "system tier"]
 fn data_of_sixth_release_give_same_answers() {
-    needs(&[Tool("apt-get"), Tool("useradd")]);
-    check_answers(released::SIXTH, &[binary().as_ref()]);
+    check_answers(SIXTH, binary().as_ref(), &[]);
 }
 
 /// The scripts mount over `/tmp`, where a checkout with its programs may be.
@@ -179,53 +185,66 @@ fn program_below_tmp_gives_same_answers() {
     let dir = tempfile::tempdir_in("/tmp").unwrap();
     let program = dir.path().join("eccluster");
     std::fs::copy(binary(), &program).unwrap();
-    check_answers(released::SECOND, &[&program]);
-}
-
-/// While the cluster version is held back, every program of this build leaves its files readable for the release.
-#[test]
-#[ignore = "release tier"]
-fn first_release_opens_its_data_again() {
-    check_answers(released::FIRST, &[binary().as_ref(), &released::FIRST.program()]);
+    check_answers(SECOND, &program, &[]);
 }
 
 #[test]
 #[ignore = "release tier"]
-fn second_release_opens_its_data_again() {
-    check_answers(released::SECOND, &[binary().as_ref(), &released::SECOND.program()]);
+fn log_of_first_release_gives_same_answers() {
+    check_answers(FIRST, binary().as_ref(), &[STATE]);
 }
 
 #[test]
 #[ignore = "release tier"]
-fn third_release_opens_its_data_again() {
-    check_answers(released::THIRD, &[binary().as_ref(), &released::THIRD.program()]);
+fn log_of_second_release_gives_same_answers() {
+    check_answers(SECOND, binary().as_ref(), &[STATE]);
 }
 
 #[test]
 #[ignore = "release tier"]
-fn fourth_release_opens_its_data_again() {
-    needs(&[Tool("apt-get"), Tool("useradd")]);
-    check_answers(released::FOURTH, &[binary().as_ref(), &released::FOURTH.program()]);
+fn log_of_third_release_gives_same_answers() {
+    check_answers(THIRD, binary().as_ref(), &[STATE]);
 }
 
 #[test]
 #[ignore = "release tier"]
-fn fifth_release_opens_its_data_again() {
-    needs(&[Tool("apt-get"), Tool("useradd")]);
-    check_answers(released::FIFTH, &[binary().as_ref(), &released::FIFTH.program()]);
+fn log_of_fourth_release_gives_same_answers() {
+    check_answers(FOURTH, binary().as_ref(), &[STATE]);
 }
 
 #[test]
 #[ignore = "release tier"]
-fn sixth_release_opens_its_data_again() {
-    needs(&[Tool("apt-get"), Tool("useradd")]);
-    check_answers(released::SIXTH, &[binary().as_ref(), &released::SIXTH.program()]);
+fn log_of_fifth_release_gives_same_answers() {
+    check_answers(FIFTH, binary().as_ref(), &[STATE]);
 }
 
 #[test]
 #[ignore = "release tier"]
-fn cidr_of_each_release_works_with_this_one() {
-    for release in released::ALL {
-        ok(Command::new(script("mixed")).arg(release.program()).arg(binary()));
-    }
+fn log_of_sixth_release_gives_same_answers() {
+    check_answers(SIXTH, binary().as_ref(), &[STATE]);
+}
+
+/// See the script for what it checks.
+fn check_backups(release: &str) {
+    needs(&[Root, Tool("ip"), Tool("curl")]);
+    lab::faketime();
+    ok(Command::new(script("backups")).arg(release).arg(binary()).arg(cluster_api::version::NEWEST.to_string()));
+}
+
+#[test]
+#[ignore = "system tier"]
+fn backups_of_first_and_sixth_release_are_upgraded() {
+    [FIRST, SIXTH].into_iter().for_each(check_backups);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn backups_of_other_releases_are_upgraded() {
+    [SECOND, THIRD, FOURTH, FIFTH].into_iter().for_each(check_backups);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn cidr_of_previous_release_works_with_this_one() {
+    ok(Command::new(script("mixed")).arg(released::program()).arg(binary()));
 }
