@@ -71,7 +71,8 @@ fn upgrade(mut lab: Lab, from: u32) {
 fn wait_for_refusal(lab: &Lab, name: &str, old: &str) {
     for path in ["/readyz", "/api/v1/cluster", "/api/v1/repos/default/head"] {
         eventually(&format!("{path} of {name} names {old}"), || {
-            let error = lab.with_client(&[name], |client| async move { client.get_bytes(path, 1 << 16).await }).err()?;
+            let error =
+                lab.with_client(&[name], |client| async move { client.get_bytes(path, 1 << 16).await }).err()?;
             let is_named = error.to_string().ends_with(&format!("waits for the upgrade of {old}"));
             (error.status() == Some(503) && is_named).then_some(())
         });
@@ -145,7 +146,8 @@ fn failed_backup_leaves_the_old_version() {
     std::fs::write(&obstacle, "").unwrap();
     lab.install("n1", Build::This);
     eventually("the reason", || {
-        let error = lab.with_client(&["n1"], |client| async move { client.get_bytes("/readyz", 1 << 16).await }).err()?;
+        let error =
+            lab.with_client(&["n1"], |client| async move { client.get_bytes("/readyz", 1 << 16).await }).err()?;
         error.to_string().contains("the backup before it has failed: cannot write to").then_some(())
     });
     lab.install("n1", Build::Previous);

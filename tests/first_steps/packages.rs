@@ -281,9 +281,8 @@ fn upgrade_guide_leads_forth_and_back() {
     let commands = restore.commands.replace("n3", &name).replace("10.78.0.3", &address);
     super::run_blocks(&machines, &SERVERS, vec![Block { machine: name, commands }]);
 
-    let eccfg = format!(
-        "eccfg --server https://{address}:2027 --ca {LOST}/ca.pem --password-file {LOST}/admin-password"
-    );
+    let eccfg =
+        format!("eccfg --server https://{address}:2027 --ca {LOST}/ca.pem --password-file {LOST}/admin-password");
     machines.wait("n1", &format!("{eccfg} cluster version | grep 'at version {}'", released::CLUSTER_VERSION));
     machines.run("n1", &format!("{eccfg} log --repo default | grep Daemons"));
 }

@@ -50,7 +50,8 @@ pub async fn run(_: &VersionArgs, cx: &mut Context<'_>) -> Result<u8, CommandErr
     }
     cx.ui.line(format!("The cluster is at version {reached}"))?;
     if known < NEWEST {
-        cx.ui.line(format!("It rises to {NEWEST} once all servers are upgraded. These still have an older release:"))?;
+        cx.ui
+            .line(format!("It rises to {NEWEST} once all servers are upgraded. These still have an older release:"))?;
     } else if older.is_empty() {
         cx.ui.line("All programs have this release")?;
     } else {

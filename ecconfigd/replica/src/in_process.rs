@@ -234,8 +234,6 @@ impl Leader {
 /// version. `members` are the ids of the Raft group.
 pub(crate) fn founding_ops(members: &BTreeSet<u64>) -> Vec<Op> {
     let mut ops = vec![Op::InitCluster { cluster: "c".into() }];
-    for version in version::FIRST + 1..=version::NEWEST {
-        ops.push(Op::RaiseVersion { version, members: members.clone(), global: 0 });
-    }
+    ops.extend(crate::lifecycle::upgrade::raises(version::FIRST, members, 0));
     ops
 }

@@ -214,7 +214,8 @@ mod tests {
 
     fn awaited_of(voters: &[Release], learners: &[Release]) -> Vec<String> {
         let all = voters.iter().map(|release| (true, *release)).chain(learners.iter().map(|release| (false, *release)));
-        let server = |(raft_id, (is_voter, release))| Server { raft_id, name: format!("n{raft_id}"), is_voter, release };
+        let server =
+            |(raft_id, (is_voter, release))| Server { raft_id, name: format!("n{raft_id}"), is_voter, release };
         awaited(&(1..).zip(all).map(server).collect::<Vec<_>>())
     }
 

@@ -160,7 +160,7 @@ impl Node {
         let calls = links.clone();
         let raft = Raft::<SimConfig>::new(id, config, links, log.clone(), StateMachine::new(state.clone())).await;
         let raft = raft.context("raft does not start")?;
-        scope.spawn(pacemaker::run(raft.clone(), election.clone(), calls, || true));
+        scope.spawn(pacemaker::run(raft.clone(), election.clone(), calls));
         let proposer = Proposer { raft: raft.clone(), state: state.clone(), election };
         let (queue, committer) = CommitQueue::new(proposer.clone(), Default::default(), 64);
         scope.spawn(committer);
