@@ -160,7 +160,7 @@ fn prometheus_rules_fire_on_our_metrics() {
         assert_success(&Command::new("promtool").args([what, "rules"]).arg(file).output().unwrap());
     }
     let mut sources = String::new();
-    for dir in ["ecconfigd/api", "ecconfigd/replica", "eccfg/agent", "duravip", "logd", "cidr", "cluster/daemon"] {
+    for dir in ["ecconfigd/api", "ecconfigd/replica", "agent", "duravip", "logd", "cidr", "libs/daemon"] {
         read_sources(&here.join(dir).join("src"), &mut sources);
     }
     let text = std::fs::read_to_string(rules).unwrap();

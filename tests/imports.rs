@@ -11,10 +11,10 @@ use crate::layout::{crates, read, sources};
 /// The rings that exist, by the directory of their crate. Remove one when it is opened; add none.
 const KNOWN_RINGS: [(&str, &str); 11] = [
     ("cidr/engine", "key segment"),
-    ("cluster/documents", "effective layers parse recipes schema text"),
-    ("cluster/documents", "location print tree"),
-    ("cluster/templates", "ansible engine inputs"),
-    ("cluster/templates", "file_rules install reads worker"),
+    ("config/documents", "effective layers parse recipes schema text"),
+    ("config/documents", "location print tree"),
+    ("config/templates", "ansible engine inputs"),
+    ("config/templates", "file_rules install reads worker"),
     ("duravip/core", "member partition"),
     ("ecconfigd/console", "login submission"),
     ("ecconfigd/replica", "state watch"),

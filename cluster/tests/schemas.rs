@@ -14,7 +14,7 @@ use cluster_documents::schema::logd::{Input, Logd};
 use cluster_documents::{ConfError, DocumentKind, MemoryFiles, NodeConf, conf};
 
 fn sample(kind: DocumentKind) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("samples").join(kind.file_name());
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/documents/samples").join(kind.file_name());
     std::fs::read_to_string(path).unwrap()
 }
 

@@ -56,7 +56,7 @@ fn of_server_and_agent() -> (Vec<Metric>, Vec<Metric>) {
         let body = runtime.block_on(client.get_bytes("/metrics", 1 << 20)).ok()?;
         Some(String::from_utf8_lossy(&body).into_owned())
     });
-    let of_agent = scrape(&["eccfg/agent/src/control/metrics.rs"], "eccfg_agent_", || get_metrics(&address));
+    let of_agent = scrape(&["agent/src/control/metrics.rs"], "eccfg_agent_", || get_metrics(&address));
     (of_server, of_agent)
 }
 

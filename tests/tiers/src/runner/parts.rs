@@ -43,7 +43,7 @@ const RULES: &[(Part, &[&str])] = &[
     (Part::Recipes, &["recipes::"]),
     (Part::Manual, &["first_steps::"]),
     (Part::Machines, &["managed::booted::"]),
-    (Part::Simulations, &["duravip/core ", "eccfg/agent", "ecconfigd/replica "]),
+    (Part::Simulations, &["duravip/core ", "agent ", "agent/", "ecconfigd/replica "]),
     (Part::Interfaces, &["ansible_import::", "api_clients::", "console::", "release_checks::", "tests/compat "]),
     (Part::Agent, &["ageing::", "agent::", "plan::", "services::", "steps::"]),
     (Part::Rollouts, &["managed::", "pools::", "source::", "undo::"]),

@@ -10,7 +10,7 @@ use eccfg_agent_core::work::files::Undone;
 use eccfg_agent_core::{InstallEntry, MachinePath, Migration, ServiceRevert, TreePath};
 
 use super::InstallError;
-use super::former::Former;
+use super::originals::Former;
 use super::inventory::Inventory;
 
 /// The services whose plans differ, each with what that would mean in a revert.

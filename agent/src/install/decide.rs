@@ -25,7 +25,7 @@ use eccfg_agent_core::{InstallEntry, MachinePath, Revisions};
 
 use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
-use super::former::Former;
+use super::originals::Former;
 use super::inventory::{InstalledFile, Inventory, above, below};
 use super::kept::KeptContents;
 use super::origins::{Digest, Origins};

@@ -22,7 +22,7 @@ mod change;
 mod decide;
 mod declared;
 mod edits;
-mod former;
+mod originals;
 mod hand_work;
 mod inventory;
 mod journal;

@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn sample_is_accepted() {
-        let policy = RolloutPolicy::parse(include_bytes!("../../../samples/rollout.toml")).unwrap();
+        let policy = RolloutPolicy::parse(include_bytes!("../../samples/rollout.toml")).unwrap();
         let names: Vec<&str> = policy.rings.iter().map(|ring| ring.name.as_str()).collect();
         assert_eq!(names, ["canary", "tenth", "rack-a", "others"]);
         assert_eq!(policy.rings[0].hold, HumanDuration::from_secs(120));

@@ -13,7 +13,7 @@ use nix::unistd::{getegid, geteuid};
 
 use super::InstallError;
 use super::access::{FileState, Kind, hash};
-use super::former::Former;
+use super::originals::Former;
 use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
 use super::lines::{EditedFile, Rule};
 use super::plan::NotInstallable;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::install::Installer;
 use super::os::packages::{self, Database, Manager};
 use super::recipe_steps::{is_down, run_program, spool_shortage};
-use super::releases::Inspector;
+use super::downloads::Inspector;
 
 /// Each look may start a few programs.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -21,7 +21,7 @@ use super::driver::Servers;
 use super::error::UpdaterError;
 use crate::install::{InstallError, cause};
 use crate::mask;
-use crate::releases::{self, FetchError, Progress, Purpose, Settings, State};
+use crate::downloads::{self, FetchError, Progress, Purpose, Settings, State};
 
 /// How long one step waits for a download. Each report of its progress is a write on the servers.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,7 +62,7 @@ impl Effects {
     async fn provide(&mut self, order: &Order, servers: &impl Servers) -> Result<Event, UpdaterError> {
         if self.downloads.transfer.as_ref().is_none_or(|transfer| transfer.download != order.download) {
             let download = order.download.clone();
-            let inspect = move || (releases::state(&download), releases::knows_url(&download));
+            let inspect = move || (downloads::state(&download), downloads::knows_url(&download));
             let (state, knows_url) = blocking(inspect).await.map_err(UpdateError::Died)?;
             let purpose = match state {
                 State::Absent => Purpose::Install,
@@ -140,7 +140,7 @@ impl Downloads {
         let task = tokio::spawn(async move {
             let token = token.as_ref().map(|token| token.0.as_slice());
             let note = move |progress| sender.send_modify(|known| *known = progress);
-            releases::fetch(&fetched, purpose, token, &settings, note).await
+            downloads::fetch(&fetched, purpose, token, &settings, note).await
         });
         self.transfer = Some(Transfer { download, purpose, progress, task });
     }
@@ -176,7 +176,7 @@ impl Downloads {
         self.pruned = lists;
         let prune = move || {
             for download in running {
-                if let Err(error) = releases::prune(&download, &wanted) {
+                if let Err(error) = downloads::prune(&download, &wanted) {
                     tracing::warn!(to = download.to, error = %Chain(&error), "old releases are not removed");
                 }
             }

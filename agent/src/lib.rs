@@ -30,7 +30,7 @@ mod os;
 mod output;
 mod pool;
 pub mod recipe_steps;
-mod releases;
+mod downloads;
 mod renewal;
 mod report;
 mod rescue;

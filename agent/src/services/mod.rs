@@ -21,7 +21,7 @@ use eccfg_agent_core::{InstallEntry, OwnKeys, Service};
 use self::systemd::UnitCommand;
 use crate::install::declared_entry;
 use crate::recipe_steps::has_proof;
-use crate::releases;
+use crate::downloads;
 
 /// Returns a service of `agent.toml`. `used` is its key `use`.
 /// `own` has the keys that an entry of `install` sets itself, by its position.
@@ -39,7 +39,7 @@ pub(crate) fn service_of_entry(Entry { service: document, written }: &Entry, dec
     let mut service = service_of(document, declaration, written.r#use.as_deref(), own);
     let mut declared_files = document.declared_files.clone();
     for download in &document.prerequisites.fetch {
-        declared_files.links.insert(download.to.clone(), releases::target(download).display().to_string());
+        declared_files.links.insert(download.to.clone(), downloads::target(download).display().to_string());
     }
     service.install.extend(declared_files.paths().into_iter().map(|path| declared_entry(&document.name, path)));
     Service {

@@ -35,7 +35,7 @@ use super::report::Reporter;
 use super::servers::Cluster;
 use super::services::systemd;
 
-use super::{AgentError, Options, fault, follow, releases, verify_node};
+use super::{AgentError, Options, fault, downloads, follow, verify_node};
 
 /// The bounds of the pause between two runs of `verify` during a hold; it is a tenth of the hold.
 const HOLD_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
@@ -405,7 +405,7 @@ impl EventLoop {
         let boot = &self.config.boot;
         driver.effects.only_unchanged = boot.autoupdate == Autoupdate::IfUnchanged;
         driver.effects.package_time = boot.package_time.get();
-        driver.effects.downloads.settings = releases::Settings::of(boot, &self.options.config);
+        driver.effects.downloads.settings = downloads::Settings::of(boot, &self.options.config);
         let settings = Settings {
             node: self.node.clone(),
             boot_id: dir_lock::boot_id(),

@@ -13,7 +13,7 @@ use eccfg_agent_core::{InstallEntry, MachinePath, TreePath};
 use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, NewDirectory};
-use super::former::Former;
+use super::originals::Former;
 use super::lines::EditedFile;
 use crate::with_spare;
 
