@@ -68,7 +68,7 @@ fn decisions() {
 
 fn client(server: &lab::Server, address: IpAddr) -> Client {
     let ca = std::fs::read_to_string(server.ca()).unwrap();
-    let tls = cluster_daemon::identity::tls::client_config(&ca, None).unwrap();
+    let tls = ec_daemon::identity::tls::client_config(&ca, None).unwrap();
     let builder = Client::builder().tls_backend_preconfigured(tls).no_proxy().local_address(address);
     builder.timeout(Duration::from_secs(30)).build().unwrap()
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 use lab::{Agent, Server, eventually, ok, process_figure, voters};
 
 /// The commits change this many files in turn, so that only the history grows.

@@ -15,8 +15,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse, Head, ReportState};
-use cluster_daemon::client::{ApiClient, Incoming};
+use ec_daemon::client::{ApiClient, Incoming};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, Head, ReportState};
 use lab::{Agent, Server, eventually};
 use tokio::task::JoinSet;
 

@@ -12,9 +12,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cluster_api::{CommandInfo, CommandRequest, CommandState};
-use cluster_daemon::client::{ApiClient, Call};
-use cluster_daemon::control::Router;
+use ec_daemon::client::{ApiClient, Call};
+use ec_daemon::control::Router;
+use ec_wire::{CommandInfo, CommandRequest, CommandState};
 use lab::agents::{Servers, execute_commands};
 use lab::voters::Ecconfigd;
 use lab::{Program, assert_success, eventually, ok};

@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse};
-use cluster_daemon::client::{ApiClient, Call, Credentials};
+use ec_daemon::client::{ApiClient, Call, Credentials};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse};
 use lab::agents::Servers;
 use lab::voters::{Ecconfigd, commit, head};
 

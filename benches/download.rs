@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 use lab::{Agent, Server, eventually, ok};
 
 /// Half of a release is one large file, and the rest are files of this size.

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_daemon::client::ApiClient;
+use ec_daemon::client::ApiClient;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use lab::servers::Lab;

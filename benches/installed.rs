@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse, ReportState};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, ReportState};
 use lab::{Agent, Server};
 
 const PER_DIRECTORY: usize = 100;

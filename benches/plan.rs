@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 use lab::{Agent, Server, eventually, ok};
 
 const ROUNDS: u32 = 10;

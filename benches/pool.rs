@@ -9,10 +9,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cluster_api::pools::{PoolTokenRequest, PoolTokenResponse};
-use cluster_api::{Head, NodeInfo};
-use cluster_daemon::client::{ApiClient, ServerUrl};
-use cluster_daemon::identity::ReloadingIdentity;
+use ec_daemon::client::{ApiClient, ServerUrl};
+use ec_daemon::identity::ReloadingIdentity;
+use ec_wire::pools::{PoolTokenRequest, PoolTokenResponse};
+use ec_wire::{Head, NodeInfo};
 use eccfg::pool::Application;
 use lab::voters::Ecconfigd;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_api::{
+use ec_daemon::client::{ApiClient, Call};
+use ec_wire::{
     ChangeRequest, CommitRequest, CommitResponse, MultiCommitRequest, MultiCommitResponse, NodeReport, RepoChanges,
     ReportState, StepReport,
 };
-use cluster_daemon::client::{ApiClient, Call};
 use futures::StreamExt as _;
 use lab::agents::Servers;
 use lab::voters::{Ecconfigd, head};
@@ -92,8 +92,8 @@ async fn describe(client: &ApiClient, nodes: &[String]) {
         .map(|node| ChangeRequest::put(format!("{node}/vars.toml"), format!("name = \"{node}\"\n").into_bytes()));
     let shared = ChangeRequest::put("default/vars.toml", b"port = 8080\nname = \"app\"\nworkers = 4\n".to_vec());
     let revision = |repo: &str| format!("/api/v1/repos/{repo}/head");
-    let global: cluster_api::Head = client.get_json(&revision("global")).await.unwrap();
-    let default: cluster_api::Head = client.get_json(&revision("default")).await.unwrap();
+    let global: ec_wire::Head = client.get_json(&revision("global")).await.unwrap();
+    let default: ec_wire::Head = client.get_json(&revision("default")).await.unwrap();
     let text = cluster.to_string();
     let request = MultiCommitRequest {
         message: "the fleet".into(),
@@ -125,7 +125,7 @@ async fn report(client: &ApiClient, node: &String) {
         detail: String::new(),
         steps: StepReport::installs(["app"]).map(|step| step.with_commands(["app"])).into_iter().collect(),
         search_path: None,
-        version: cluster_api::version::of_program(),
+        version: ec_wire::version::of_program(),
         time: None,
     };
     let call = Call::post(&format!("/api/v1/nodes/{node}/report")).json(&report).unwrap();

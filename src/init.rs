@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use cluster_api::NodeTokenRequest;
-use cluster_daemon::client::{ApiClient, Credentials};
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::identity::Identity;
-use cluster_daemon::invitation::Invitation;
-use cluster_daemon::os::{files, node_files};
-use cluster_daemon::own_address;
+use ec_daemon::client::{ApiClient, Credentials};
+use ec_daemon::command_line::Failure;
+use ec_daemon::identity::Identity;
+use ec_daemon::invitation::Invitation;
+use ec_daemon::os::{files, node_files};
+use ec_daemon::own_address;
+use ec_wire::NodeTokenRequest;
 use eccfg::client::ConfigClient;
 use ecconfigd::setup::init::{self, ADMIN, Report};
 use serde_json::json;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use clap::CommandFactory as _;
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 use eccfg::manual::{self, Shell};
 
 use crate::{Arguments, PROGRAMS, links};
@@ -98,7 +98,7 @@ fn install(options: &Options) -> Result<Vec<PathBuf>, Failure> {
         let path = root.join(name);
         let text = text.replace(PREFIX, &prefix.to_string_lossy());
         let written = create_parent(&path).and_then(|()| {
-            let written = cluster_daemon::os::files::write_atomic(&path, text.as_bytes(), 0o644);
+            let written = ec_daemon::os::files::write_atomic(&path, text.as_bytes(), 0o644);
             written.map_err(|error| io::Error::other(Chain(&error).to_string()))
         });
         written.map_err(|cause| (path.clone(), cause))?;

@@ -5,13 +5,13 @@ mod pool;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use cluster_api::invitations::{JoinName, JoinNameRequest};
-use cluster_api::{ClientError, NodeRole, ServerUrl};
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::identity::JoinToken;
-use cluster_daemon::invitation::{Invitation, candidates};
-use cluster_daemon::{own_address, user_invitation};
+use ec_daemon::client::ApiClient;
+use ec_daemon::command_line::Failure;
+use ec_daemon::identity::JoinToken;
+use ec_daemon::invitation::{Invitation, candidates};
+use ec_daemon::{own_address, user_invitation};
+use ec_wire::invitations::{JoinName, JoinNameRequest};
+use ec_wire::{ClientError, NodeRole, ServerUrl};
 use eccfg::Enrolment;
 use eccfg::client::ConfigClient;
 use eccfg::error::CommandError;
@@ -155,7 +155,7 @@ async fn bound_name(invitation: &Invitation, client: &ApiClient) -> Option<Strin
 
 fn not_reached(error: ClientError) -> Failure {
     let mut hints = vec!["the token was not used".to_owned()];
-    hints.extend(cluster_daemon::proxy::option_hint_of_process(&error));
+    hints.extend(ec_daemon::proxy::option_hint_of_process(&error));
     hints.extend(error.enrolment_hint());
     if !error.is_about_certificate() {
         hints.push("if this machine reaches a server at another address, add --server ADDRESS".to_owned());

@@ -14,9 +14,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use cluster_daemon::control::record_panics;
-use cluster_daemon::{command_line, relocation};
-use cluster_plan::templates;
+use config_plan::templates;
+use ec_daemon::control::record_panics;
+use ec_daemon::{command_line, relocation};
 
 /// A program in this binary. `main` takes the arguments, beginning with the program's name.
 pub(crate) struct Program {
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     if arguments.get(1).is_some_and(|first| first == templates::WORKER_ARGUMENT) && chosen_program(&arguments).is_none()
     {
-        return cluster_plan::worker_main(arguments.get(2));
+        return config_plan::worker_main(arguments.get(2));
     }
     templates::use_workers();
     if let Some((program, rest)) = chosen_program(&arguments) {
@@ -106,7 +106,7 @@ fn main() -> ExitCode {
 /// Returns a hint if the first argument resembles a program. clap knows only the other commands.
 fn misspelt_program(arguments: &[OsString]) -> Option<String> {
     let names: Vec<&str> = PROGRAMS.iter().map(|program| program.name).collect();
-    cluster_daemon::usage::suggestion(arguments.get(1)?.to_str()?, &names)
+    ec_daemon::usage::suggestion(arguments.get(1)?.to_str()?, &names)
 }
 
 /// The program that the arguments select, and its own arguments, beginning with its name.

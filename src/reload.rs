@@ -1,8 +1,8 @@
 //! `eccluster reload`: what `systemctl reload` runs. A signal would return before the daemon has read anything.
 
-use cluster_api::units::HumanDuration;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control::{self, programs};
+use ec_daemon::command_line::Failure;
+use ec_daemon::control::{self, programs};
+use ec_wire::units::HumanDuration;
 use serde_json::json;
 
 /// Make a daemon read its configuration again, wait for it, and fail if it is refused

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 use lab::{Agent, Server, eventually, kept_dir, process_figure, voters};
 
 /// A log entry and its file's times are one page each. A checkpoint alone writes more than this.

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::{ChangeRequest, MultiCommitRequest, MultiCommitResponse, RepoChanges};
-use cluster_daemon::client::{ApiClient, Call, ClientError};
+use ec_daemon::client::{ApiClient, Call, ClientError};
+use ec_wire::{ChangeRequest, MultiCommitRequest, MultiCommitResponse, RepoChanges};
 use lab::{Random, Server, ok};
 
 const COMMITS: u64 = 500;

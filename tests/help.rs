@@ -16,7 +16,7 @@ fn examples_are_valid_command_lines() {
         let lines = examples(&program());
         assert!(!lines.is_empty(), "{} has no example", program().get_name());
         for line in lines {
-            let mut words = cluster_daemon::delegation::split(&line).unwrap();
+            let mut words = ec_daemon::delegation::split(&line).unwrap();
             words.truncate(words.iter().position(|word| word == "<" || word == ">").unwrap_or(words.len()));
             if let Err(error) = program().try_get_matches_from(words) {
                 panic!("{line}: {error}");

@@ -177,8 +177,8 @@ fn plans_and_templates_have_only_these_importers() {
         found.sort();
         found
     };
-    assert_eq!(importers("cluster-templates"), ["cluster-plan"]);
+    assert_eq!(importers("config-templates"), ["config-plan"]);
     assert_eq!(importers("cluster"), ["compat"]);
-    let planners = ["eccfg", "eccfg-agent", "eccluster", "ecconfigd", "ecconfigd-api", "ecconfigd-replica"];
-    assert_eq!(importers("cluster-plan"), planners);
+    let planners = ["ec-agent", "eccfg", "eccluster", "ecconfigd", "ecconfigd-api", "ecconfigd-replica"];
+    assert_eq!(importers("config-plan"), planners);
 }

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use cluster_daemon::invitation::Invitation;
+use ec_daemon::invitation::Invitation;
 use lab::{Server, binary, eccluster, fails, ok};
 use tempfile::tempdir;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::recipes::Recipes;
-use cluster_documents::schema::rollout_policy::RolloutPolicy;
-use cluster_documents::services::NodeServices;
-use cluster_documents::{Findings, MemoryFiles, SearchPath, services};
+use config_documents::recipes::Recipes;
+use config_documents::schema::rollout_policy::RolloutPolicy;
+use config_documents::services::NodeServices;
+use config_documents::{Findings, MemoryFiles, SearchPath, services};
 use serde_json::{Value, json};
 
 const SERVICES: &str = include_str!("../packaging/schemas/services.schema.json");

@@ -1,7 +1,7 @@
 //! The services of `agent.toml` on a machine with systemd: the documented example, services that cannot use their
 //! new files, and what becomes of those that do not run.
 
-use cluster_api::{NodeInfo, NodeReport, ReportState};
+use ec_wire::{NodeInfo, NodeReport, ReportState};
 use lab::machines::{Machines, PACKAGES};
 
 /// A machine with a server and an agent, whose configuration is edited in `~/conf`.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse, WatchEvent};
-use cluster_daemon::client::{ApiClient, Call, Incoming};
+use ec_daemon::client::{ApiClient, Call, Incoming};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, WatchEvent};
 use lab::{Server, eventually};
 
 /// A running `eccfg watch`, in the server's directory.
@@ -144,7 +144,7 @@ fn killed_watch_resumes_from_its_state_file() {
 
 /// Commits a file on top of the head of `default`. Returns the revision.
 async fn put(client: &ApiClient, path: String, content: String) -> u64 {
-    let base: cluster_api::Head = client.get_json("/api/v1/repos/default/head").await.unwrap();
+    let base: ec_wire::Head = client.get_json("/api/v1/repos/default/head").await.unwrap();
     let changes = vec![ChangeRequest::put(path, content.into_bytes())];
     let request = CommitRequest { base: base.revision.into(), message: "Change".into(), changes };
     let response: CommitResponse = client.post_json("/api/v1/repos/default/commits", &request).await.unwrap();

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::blocking;
-use cluster_daemon::own_address;
-use cluster_documents::schema::values::Host;
-use cluster_documents::{MemoryFiles, conf};
+use config_documents::schema::values::Host;
+use config_documents::{MemoryFiles, conf};
+use ec_daemon::own_address;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::blocking;
 
 const DOCUMENT: &str = "global/cluster.toml";
 /// Listing the interfaces takes long on a machine with thousands of virtual addresses.

@@ -9,20 +9,20 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cluster_api::ClientError;
-use cluster_api::backoff::Backoff;
-use cluster_api::clock::{self, X_CLOCK};
-use cluster_api::diagnosis::Condition;
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::{blocking, locked};
-use cluster_api::version;
-use cluster_daemon::client::{ApiClient, Call, escape};
-use cluster_daemon::control::{self, probe::Probe};
+use ec_daemon::client::{ApiClient, Call, escape};
+use ec_daemon::control::{self, probe::Probe};
+use ec_wire::ClientError;
+use ec_wire::backoff::Backoff;
+use ec_wire::clock::{self, X_CLOCK};
+use ec_wire::diagnosis::Condition;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::{blocking, locked};
+use ec_wire::version;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::address::AddressCheck;
 use crate::install::lost_secrets::LostSecrets;
-use eccfg_base::client::random_key;
+use ec_client::client::random_key;
 
 const DAEMONS: [&str; 3] = ["duravip", "logd", "cidr"];
 const PROGRAMS: [&str; 4] = [super::PROGRAM, DAEMONS[0], DAEMONS[1], DAEMONS[2]];

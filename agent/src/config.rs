@@ -3,19 +3,19 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_api::ServerUrl;
-use cluster_api::spec::{Declarations, NodeSpec};
-use cluster_daemon::proxy::ProxySetting;
-use cluster_documents::recipes::system;
-use cluster_documents::schema::agent::{self, Agent, Existing};
-use cluster_documents::schema::boot::Boot;
-use cluster_documents::{Document, Files, KeyPath, LocalError, Value, load_local};
-use cluster_plan::{Planner, templates};
-use eccfg_agent_core::{OwnKeys, Service};
+use agent_core::{OwnKeys, Service};
+use config_documents::recipes::system;
+use config_documents::schema::agent::{self, Agent, Existing};
+use config_documents::schema::boot::Boot;
+use config_documents::{Document, Files, KeyPath, LocalError, Value, load_local};
+use config_plan::{Planner, templates};
+use ec_daemon::proxy::ProxySetting;
+use ec_wire::ServerUrl;
+use ec_wire::spec::{Declarations, NodeSpec};
 use repos::worktree::Ownership;
 
 use super::services::local_service;
-use eccfg_base::ownership::{self, OwnershipError};
+use ec_client::ownership::{self, OwnershipError};
 
 /// The node-local files, by name.
 pub(crate) const FILES: &[&str] = &[BOOT, AGENT];

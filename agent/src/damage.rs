@@ -9,14 +9,14 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use cluster_api::Target;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use ec_wire::Target;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use repos::worktree::WorkingCopy;
 use repos::{Oid, ProblemKind, Store};
 
 use super::servers::Cluster;
-use eccfg_base::update::{self, UpdateError};
+use ec_client::update::{self, UpdateError};
 
 const QUARANTINE: &str = "damaged";
 /// The shortest time between two readings of all objects. Most errors have another cause.

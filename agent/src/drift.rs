@@ -3,16 +3,16 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::{blocking, locked};
-use cluster_documents::schema::prerequisites::Package;
-use eccfg_agent_core::work::node::Expected;
+use agent_core::work::node::Expected;
+use config_documents::schema::prerequisites::Package;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::{blocking, locked};
 use tokio::sync::watch;
 
+use super::downloads::Inspector;
 use super::install::Installer;
 use super::os::packages::{self, Database, Manager};
 use super::recipe_steps::{is_down, run_program, spool_shortage};
-use super::downloads::Inspector;
 
 /// Each look may start a few programs.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! The newest [epoch](cluster_api::epoch) that this node has seen of its cluster.
+//! The newest [epoch](ec_wire::epoch) that this node has seen of its cluster.
 //!
 //! After a restore from a backup, a server of the lost cluster may still run. An agent that starts and reaches
 //! that server first would take its node back to the lost history. So the epoch is in a file of its own,
@@ -7,9 +7,9 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_api::{Target, epoch};
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
+use ec_wire::{Target, epoch};
 
 pub(super) const FILE: &str = "epoch";
 
@@ -43,8 +43,7 @@ impl SeenEpoch {
         if found > self.epoch {
             self.epoch = found;
             let (path, text) = (self.path.clone(), format!("{} {found}\n", self.cluster_id));
-            let written =
-                blocking(move || cluster_daemon::os::files::write_atomic(&path, text.as_bytes(), 0o600)).await;
+            let written = blocking(move || ec_daemon::os::files::write_atomic(&path, text.as_bytes(), 0o600)).await;
             if let Ok(Err(error)) = written {
                 tracing::warn!(error = %Chain(&error), "the cluster's epoch is not recorded");
             }

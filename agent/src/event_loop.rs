@@ -3,21 +3,21 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_api::{ReportState, Target};
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_daemon::os::service_manager;
-use cluster_daemon::os::watch_dir::DirWatch;
-use cluster_documents::schema::boot::Autoupdate;
-use eccfg_agent_core::{Agent, Settings, Situation};
+use agent_core::{Agent, Settings, Situation};
+use config_documents::schema::boot::Autoupdate;
+use ec_daemon::identity::ReloadingIdentity;
+use ec_daemon::os::service_manager;
+use ec_daemon::os::watch_dir::DirWatch;
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
+use ec_wire::{ReportState, Target};
 use repos::worktree::{CreateOptions, Scan, WorkingCopy, WorktreeError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use eccfg_base::local_agent::AgentStatus;
-use eccfg_base::metadata::CopyMetadata;
+use ec_client::local_agent::AgentStatus;
+use ec_client::metadata::CopyMetadata;
 
 use super::config::{Config, ConfigError};
 use super::control::hand_work::{Inspection, Inspections};
@@ -35,7 +35,7 @@ use super::report::Reporter;
 use super::servers::Cluster;
 use super::services::systemd;
 
-use super::{AgentError, Options, fault, downloads, follow, verify_node};
+use super::{AgentError, Options, downloads, fault, follow, verify_node};
 
 /// The bounds of the pause between two runs of `verify` during a hold; it is a tenth of the hold.
 const HOLD_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
@@ -397,7 +397,7 @@ impl EventLoop {
             None => None,
         };
         self.cluster.client.api().set_servers(servers).map_err(AgentError::Client)?;
-        cluster_daemon::proxy::set(proxy);
+        ec_daemon::proxy::set(proxy);
         Ok(config)
     }
 
@@ -408,7 +408,7 @@ impl EventLoop {
         driver.effects.downloads.settings = downloads::Settings::of(boot, &self.options.config);
         let settings = Settings {
             node: self.node.clone(),
-            boot_id: dir_lock::boot_id(),
+            boot_id: ec_lock::boot_id(),
             is_managed: boot.managed,
             is_manual: boot.autoupdate == Autoupdate::Never,
             keeps_own_files: self.config.keeps_own_files,
@@ -437,7 +437,7 @@ impl EventLoop {
     /// that names its repositories. `None` if the agent is stopped before that.
     async fn open_or_create(&mut self, files: &mut LedgerFiles) -> Result<Option<WorkingCopy>, AgentError> {
         if let Some(above) = self.options.wc.parent() {
-            cluster_daemon::os::files::create_dirs(above, 0o755).map_err(|error| AgentError::Start(Box::new(error)))?;
+            ec_daemon::os::files::create_dirs(above, 0o755).map_err(|error| AgentError::Start(Box::new(error)))?;
         }
         match WorkingCopy::open(&self.options.wc) {
             Err(WorktreeError::NotAWorkingCopy(_)) => {}
@@ -481,7 +481,7 @@ impl EventLoop {
 
     fn create(&self, target: &Target) -> Result<WorkingCopy, AgentError> {
         let repos = target.repos.keys().map(String::as_str);
-        let mounts = eccfg_base::update::mounts(repos, &self.cluster.client.preferred_server());
+        let mounts = ec_client::update::mounts(repos, &self.cluster.client.preferred_server());
         let wc = WorkingCopy::create(&self.options.wc, CreateOptions { mounts, ownership: self.config.ownership })?;
         fault::point("agent.created");
         self.write_metadata(&wc);
@@ -495,8 +495,8 @@ impl EventLoop {
         if metadata.subcluster == self.subcluster {
             return;
         }
-        let mounts = eccfg_base::update::mounts([self.subcluster.as_str()], &self.cluster.client.preferred_server());
-        if let Err(error) = eccfg_base::update::connect_git(wc, &mounts) {
+        let mounts = ec_client::update::mounts([self.subcluster.as_str()], &self.cluster.client.preferred_server());
+        if let Err(error) = ec_client::update::connect_git(wc, &mounts) {
             tracing::warn!(error = %Chain(&error), "plain git in the working copy still uses the previous subcluster");
         }
         metadata.subcluster.clone_from(&self.subcluster);
@@ -508,7 +508,7 @@ impl EventLoop {
     /// Updates the servers in the metadata of a working copy that the agent made, so that `eccfg` in it uses
     /// them, too. One that an operator made with `bootstrap` keeps the servers that were chosen then.
     fn refresh_metadata(&self, wc: &WorkingCopy) {
-        if let Err(error) = eccfg_base::update::share_proxy_with_git(wc) {
+        if let Err(error) = ec_client::update::share_proxy_with_git(wc) {
             tracing::warn!(error = %Chain(&error), "plain git in the working copy does not know the proxy");
         }
         if let Ok(mut metadata) = CopyMetadata::load(wc)
@@ -538,7 +538,7 @@ impl EventLoop {
         }
         // One by one: a repository that fails must not keep the others from it.
         for mount in wc.mounts() {
-            if let Err(error) = eccfg_base::update::connect_git(wc, std::slice::from_ref(mount)) {
+            if let Err(error) = ec_client::update::connect_git(wc, std::slice::from_ref(mount)) {
                 tracing::warn!(error = %Chain(&error), "plain git in the working copy does not trust the servers");
             }
         }

@@ -10,12 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::changes::Assignment;
-use cluster_api::error::Chain;
-use cluster_api::{AgentTarget, ClientError};
-use cluster_daemon::client::{ApiClient, Call, Incoming, escape};
-use cluster_daemon::proxy;
-use eccfg_agent_core::Followed;
+use agent_core::Followed;
+use ec_daemon::client::{ApiClient, Call, Incoming, escape};
+use ec_daemon::proxy;
+use ec_wire::changes::Assignment;
+use ec_wire::error::Chain;
+use ec_wire::{AgentTarget, ClientError};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -261,7 +261,7 @@ mod tests {
         let (targets, receiver) = watch::channel(None);
         let mut sender = Publisher { targets, seen: SeenEpoch::open(dir.path(), "a") };
         for serial in [3, 2, 4, 4] {
-            let target = cluster_api::Target { serial, repos: Default::default(), frozen: Vec::new() };
+            let target = ec_wire::Target { serial, repos: Default::default(), frozen: Vec::new() };
             let timed = AgentTarget { target, timers: Default::default() };
             sender.publish(Assignment { timed, staying: Default::default() }).await;
         }

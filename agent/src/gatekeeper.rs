@@ -1,16 +1,16 @@
-//! Holds back the targets of servers that [went back in time](cluster_daemon::continuity), and says so in the node's reports.
+//! Holds back the targets of servers that [went back in time](ec_daemon::continuity), and says so in the node's reports.
 //! Drops the new targets of [older servers](crate::older_servers).
 //! Ignores the targets of another subcluster: after a move, the agent renews its certificate and
-//! [starts anew](cluster_daemon::relocation).
+//! [starts anew](ec_daemon::relocation).
 
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use cluster_api::GLOBAL;
-use cluster_api::changes::Assignment;
-use cluster_api::error::Chain;
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::continuity::{TargetGuard, Withheld};
+use ec_daemon::client::ApiClient;
+use ec_daemon::continuity::{TargetGuard, Withheld};
+use ec_wire::GLOBAL;
+use ec_wire::changes::Assignment;
+use ec_wire::error::Chain;
 use tokio::time::Instant;
 
 use super::older_servers::OlderServers;

@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use cluster_api::spec::Declarations;
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::spec::Declarations;
 
 use crate::AgentError;
 use crate::config::Config;

@@ -6,7 +6,7 @@
 //! repository may declare services too.
 //!
 //! One loop ([`event_loop`]) handles every event: a new target, a signal, a changed file, a timer. After each,
-//! [`eccfg_agent_core`] decides what is due, and [`effects`] does it. That runs the commands of [`services`], and has
+//! [`agent_core`] decides what is due, and [`effects`] does it. That runs the commands of [`services`], and has
 //! [`install`] put their files in place. [`control`] answers the requests of operators.
 
 mod address;
@@ -14,6 +14,7 @@ mod condition;
 mod config;
 mod control;
 mod damage;
+mod downloads;
 mod drift;
 mod effects;
 mod epoch;
@@ -30,7 +31,6 @@ mod os;
 mod output;
 mod pool;
 pub mod recipe_steps;
-mod downloads;
 mod renewal;
 mod report;
 mod rescue;
@@ -48,24 +48,24 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::error::Chain;
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::continuity::TargetGuard;
-use cluster_daemon::delegation::{ApiUplink, Delegate};
-use cluster_daemon::http_server::{MetricsError, MetricsOptions, serve_metrics};
-use cluster_daemon::identity::{IdentityError, ReloadingIdentity};
-use cluster_daemon::os::service_manager;
-use cluster_daemon::os::shutdown::Shutdown;
-use cluster_daemon::os::watch_dir::{DirWatch, WatchError};
-use cluster_daemon::proxy::{self, ProxyError, ProxySetting};
-use cluster_daemon::relocation;
-use dir_lock::{DirLock, LockError, Owner};
+use ec_daemon::client::ApiClient;
+use ec_daemon::continuity::TargetGuard;
+use ec_daemon::delegation::{ApiUplink, Delegate};
+use ec_daemon::http_server::{MetricsError, MetricsOptions, serve_metrics};
+use ec_daemon::identity::{IdentityError, ReloadingIdentity};
+use ec_daemon::os::service_manager;
+use ec_daemon::os::shutdown::Shutdown;
+use ec_daemon::os::watch_dir::{DirWatch, WatchError};
+use ec_daemon::proxy::{self, ProxyError, ProxySetting};
+use ec_daemon::relocation;
+use ec_lock::{DirLock, LockError, Owner};
+use ec_wire::error::Chain;
 use repos::worktree::WorktreeError;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use eccfg_base::client::ConfigClient;
-use eccfg_base::local_agent::AgentStatus;
+use ec_client::client::ConfigClient;
+use ec_client::local_agent::AgentStatus;
 
 use config::Config;
 use control::revert::{self};
@@ -125,7 +125,7 @@ pub enum AgentError {
     #[error("boot.toml says that this node is in subcluster {configured}, its certificate says {certified}")]
     OtherSubcluster { configured: String, certified: String },
     #[error("cannot create a client for the servers")]
-    Client(#[source] cluster_api::ClientError),
+    Client(#[source] ec_wire::ClientError),
     /// The working copy cannot be used, and a retry would not change that.
     #[error(transparent)]
     Worktree(#[from] WorktreeError),
@@ -147,7 +147,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let identity = ReloadingIdentity::load(&options.identity)?;
     let node = verify_node(&options, &config, &identity)?;
     let data = options.data.clone().unwrap_or_else(|| PathBuf::from("/var/lib/eccluster/agent").join(&node));
-    cluster_daemon::os::files::create_dirs(&data, 0o700).map_err(|error| AgentError::Start(Box::new(error)))?;
+    ec_daemon::os::files::create_dirs(&data, 0o700).map_err(|error| AgentError::Start(Box::new(error)))?;
     let _lock = acquire(&data, &node).await?;
     left::make_way(&options.wc).map_err(|error| AgentError::Start(Box::new(error)))?;
     leftover::end(&data, &options.wc, TERM_GRACE).await;
@@ -169,8 +169,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let client = ApiClient::as_node(config.servers(&options.servers, &options.config)?, Arc::clone(&identity))
         .map_err(AgentError::Client)?;
     // The second file is for `eccfg` on this machine.
-    let client = client
-        .learning_servers([&data, &options.identity].map(|dir| dir.join(cluster_daemon::client::SERVERS_FILE)).into());
+    let client =
+        client.learning_servers([&data, &options.identity].map(|dir| dir.join(ec_daemon::client::SERVERS_FILE)).into());
 
     let stop = shutdown.token();
     config.template_limits().apply();
@@ -201,7 +201,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     }
     shutdown.spawn(reporting);
     shutdown.spawn(announce_stop(reporter.clone(), stop.clone()));
-    shutdown.spawn(cluster_daemon::program_trust::follow(PROGRAM.into(), Arc::clone(&identity), stop.clone()));
+    shutdown.spawn(ec_daemon::program_trust::follow(PROGRAM.into(), Arc::clone(&identity), stop.clone()));
     if let Some(report) = &ledger.record().report {
         // The last run may have ended before a server received it.
         reporter.send(report.clone(), ledger.ledger().reported_partial());
@@ -220,10 +220,10 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     };
     let status = Arc::new(Mutex::new(status));
     let updates = Arc::new(Notify::new());
-    let socket = cluster_daemon::control::Server::bind(&cluster_daemon::control::ServerOptions::new(PROGRAM, &node))
+    let socket = ec_daemon::control::Server::bind(&ec_daemon::control::ServerOptions::new(PROGRAM, &node))
         .map_err(|error| AgentError::Start(Box::new(error)))?;
     let metrics = metrics::Metrics::new(&node, Arc::clone(&status), outage.clone());
-    let order = cluster_daemon::os::node_orders::Order::metrics(&options.config, &node, PROGRAM);
+    let order = ec_daemon::os::node_orders::Order::metrics(&options.config, &node, PROGRAM);
     shutdown.spawn(serve_metrics(options.metrics.bind().await?, order, move || metrics.render(), stop.clone()));
     let facts = Arc::new(facts::Gatherer {
         node: node.clone(),

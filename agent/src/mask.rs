@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 pub(crate) const WINDOW: usize = 8;
 /// Shorter lines of a longer text, such as a brace, say nothing.

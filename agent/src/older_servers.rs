@@ -3,10 +3,10 @@
 //! Older servers may validate and plan a commit by other rules, so the [gatekeeper](crate::gatekeeper) admits no new target
 //! of theirs. An upgrade restarts a server, so one question for each connection is enough, and no update waits for it.
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::version::{FIRST, NEWEST};
-use cluster_api::{ClientError, ClusterInfo};
-use cluster_daemon::client::ApiClient;
+use ec_daemon::client::ApiClient;
+use ec_wire::symptoms::Symptom;
+use ec_wire::version::{FIRST, NEWEST};
+use ec_wire::{ClientError, ClusterInfo};
 
 /// Servers of 0.6.0 do not know this code. They make a `program-warning` of it, whose remedy is to upgrade them.
 const CODE: &str = "servers-outdated";

@@ -7,15 +7,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::enroll::installed_units;
-use cluster_daemon::identity::{Identity, JoinToken};
-use cluster_daemon::os::files;
-use cluster_daemon::os::shutdown::Shutdown;
-use cluster_daemon::relocation;
-use eccfg_base::pool::{Application, TOKEN_FILE};
+use ec_client::pool::{Application, TOKEN_FILE};
+use ec_daemon::client::ApiClient;
+use ec_daemon::enroll::installed_units;
+use ec_daemon::identity::{Identity, JoinToken};
+use ec_daemon::os::files;
+use ec_daemon::os::shutdown::Shutdown;
+use ec_daemon::relocation;
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
 use tokio::sync::oneshot;
 
 use crate::follow::Outage;

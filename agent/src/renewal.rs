@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cluster_api::sync::blocking;
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::enroll::Renewer;
-use cluster_daemon::identity::ReloadingIdentity;
+use ec_daemon::client::ApiClient;
+use ec_daemon::enroll::Renewer;
+use ec_daemon::identity::ReloadingIdentity;
+use ec_wire::sync::blocking;
 use repos::worktree::WorkingCopy;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,7 @@ pub(super) async fn share_ca(identity: Arc<ReloadingIdentity>, wc: PathBuf, stop
             continue;
         }
         let root = wc.clone();
-        let share = move || WorkingCopy::open(&root).map(|wc| eccfg_base::metadata::follow_ca(&wc, current.ca_pem()));
+        let share = move || WorkingCopy::open(&root).map(|wc| ec_client::metadata::follow_ca(&wc, current.ca_pem()));
         // A working copy that does not exist yet gets the CA when it is created.
         drop(blocking(share).await);
     }

@@ -14,23 +14,23 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::actions::Update;
-use cluster_api::backoff::Backoff;
-use cluster_api::report::{Partial, Report};
-use cluster_api::spec::Declarations;
-use cluster_api::sync::locked;
-use cluster_api::uptime::Uptime;
-use cluster_api::version;
-use cluster_api::{ClientError, FailureCause, NodeReport, ReportState};
-use cluster_daemon::client::{ApiClient, Call, escape};
-use cluster_daemon::continuity::Withheld;
-use eccfg_agent_core::{AgentReport, Heads, Unverified};
+use agent_core::{AgentReport, Heads, Unverified};
+use ec_daemon::client::{ApiClient, Call, escape};
+use ec_daemon::continuity::Withheld;
+use ec_wire::actions::Update;
+use ec_wire::backoff::Backoff;
+use ec_wire::report::{Partial, Report};
+use ec_wire::spec::Declarations;
+use ec_wire::sync::locked;
+use ec_wire::uptime::Uptime;
+use ec_wire::version;
+use ec_wire::{ClientError, FailureCause, NodeReport, ReportState};
 use tokio::sync::watch;
 
 use self::daemons::Daemons;
 use crate::older_servers::OlderServers;
 use crate::states::{FailedWrite, States, StatesFile};
-use eccfg_base::client::random_key;
+use ec_client::client::random_key;
 
 /// Takes reports for delivery.
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ impl Reporter {
 
     pub(crate) fn without_delivery(data: &Path) -> (Reporter, watch::Receiver<Outbox>) {
         let file = StatesFile::open(data);
-        let uptime = Uptime { boot: dir_lock::boot_id(), ..Uptime::default() };
+        let uptime = Uptime { boot: ec_lock::boot_id(), ..Uptime::default() };
         let (outbox, receiver) = watch::channel(Outbox { states: file.stored.clone(), uptime, ..Outbox::default() });
         (Reporter { outbox, file: Arc::new(Mutex::new(file)), stored: watch::Sender::new(None) }, receiver)
     }

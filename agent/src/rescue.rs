@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
-use cluster_api::{ClientError, HeldSecret, LostSecretsRequest, epoch};
-use cluster_daemon::client::{Call, Reply, escape};
-use cluster_daemon::os::files::{self, FileError};
-use eccfg_agent_core::Followed;
+use agent_core::Followed;
+use ec_daemon::client::{Call, Reply, escape};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
+use ec_wire::{ClientError, HeldSecret, LostSecretsRequest, epoch};
 
 use super::install::Installer;
 use super::servers::Cluster;
 use crate::install::lost_secrets::LostSecrets;
-use eccfg_base::client::{ConfigClient, random_key};
+use ec_client::client::{ConfigClient, random_key};
 
 const EPOCH_FILE: &str = "rescue-epoch";
 /// An update waits this long for the servers to say which values are lost.

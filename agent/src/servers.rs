@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::changes::{ChangesRequest, NodeChanges};
-use cluster_api::error::Chain;
-use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
-use cluster_api::{ClientError, Revert, RevisionSpec, SecretBytes, SecretFetch, Target};
-use cluster_daemon::client::escape;
-use eccfg_agent_core::{GRACE, is_owed};
+use agent_core::{GRACE, is_owed};
+use ec_daemon::client::escape;
+use ec_wire::changes::{ChangesRequest, NodeChanges};
+use ec_wire::error::Chain;
+use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
+use ec_wire::{ClientError, Revert, RevisionSpec, SecretBytes, SecretFetch, Target};
 use repos::worktree::{Targets, WorkingCopy};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -16,8 +16,8 @@ use super::effects::driver::Servers;
 use super::effects::uplink::Uplink;
 use super::follow;
 use crate::report::Reporter;
-use eccfg_base::client::{ConfigClient, random_key};
-use eccfg_base::update::{self, UpdateError};
+use ec_client::client::{ConfigClient, random_key};
+use ec_client::update::{self, UpdateError};
 
 /// Between two questions for the leader, once a deadline has passed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use cluster_daemon::os::shutdown::Shutdown;
+use ec_daemon::os::shutdown::Shutdown;
 use tokio_util::sync::CancellationToken;
 
 /// How long a running update may take after the stop was requested. Service managers wait 90 s by default

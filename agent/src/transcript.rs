@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use cluster_api::runs::OUTPUT_LIMIT_BYTES;
-use cluster_api::sync::locked;
+use ec_wire::runs::OUTPUT_LIMIT_BYTES;
+use ec_wire::sync::locked;
 use tokio::sync::Notify;
 
 use crate::mask;

@@ -10,7 +10,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::os::files::{self, FileError};
 use nix::unistd::{Uid, geteuid};
 use rustix::fs::StatVfs;
 use serde::Serialize;

@@ -3,8 +3,8 @@
 use std::io::Write as _;
 
 use aws_lc_rs::rand::SecureRandom as _;
-use cluster_api::BackupRequest;
-use cluster_daemon::client::{ApiClient, Call};
+use ec_daemon::client::{ApiClient, Call};
+use ec_wire::BackupRequest;
 use lab::voters::{Ecconfigd, commit, head};
 
 use crate::{CLIENTS, commits_in_a_second};
@@ -53,7 +53,7 @@ pub async fn measure(ecconfigd: &Ecconfigd) {
 
 /// Writes a backup to a file on the disk that the servers use.
 async fn save(client: ApiClient) -> usize {
-    let (_, recipient) = cluster_daemon::backup::new_key();
+    let (_, recipient) = ec_daemon::backup::new_key();
     let request = BackupRequest { recipients: vec![recipient], ..BackupRequest::default() };
     let call = Call::post("/api/v1/backup").json(&request).unwrap().streaming(lab::DEADLINE);
     let (mut reply, mut file) = (client.send(call).await.unwrap(), tempfile::tempfile().unwrap());

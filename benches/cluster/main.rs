@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_daemon::client::{ApiClient, Incoming};
+use ec_daemon::client::{ApiClient, Incoming};
 use etcd::{Endpoint, Etcd};
 use lab::voters::{Ecconfigd, commit, head};
 use tokio::sync::mpsc;

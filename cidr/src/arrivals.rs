@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 /// The header of an answer over HTTP that has the result of [`Arrivals::lacks`].
 pub const HEADER: &str = "x-counts-missing";

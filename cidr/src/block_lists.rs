@@ -13,8 +13,8 @@ use std::time::UNIX_EPOCH;
 
 use cidr_engine::Timestamp;
 use cidr_engine::lists::{List, Lists, ParsedList};
-use cluster_api::error::Chain;
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
 use serde::Serialize;
 
 /// Below the daemon's data directory.

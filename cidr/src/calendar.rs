@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use cidr_engine::Timestamp;
 use cidr_engine::language::{Calendar, ParseError, Statement, parse_with};
-use cluster_daemon::typed_time::Moment;
+use ec_daemon::typed_time::Moment;
 
 const SECOND_US: u64 = 1_000_000;
 

@@ -12,8 +12,8 @@ use std::sync::Mutex;
 
 use cidr_engine::language::Statement;
 use cidr_engine::{Store, Timestamp, compact_timestamp};
-use cluster_api::sync::locked;
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::sync::locked;
 use serde::{Deserialize, Serialize};
 
 /// The header of an answer over HTTP that has the result of [`complete_since`].

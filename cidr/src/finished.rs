@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use tokio::sync::Notify;
 
 use crate::counters::FinishedWindow;

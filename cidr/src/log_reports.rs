@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use serde::Serialize;
 
 /// Characters of a quoted text.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use cidr_engine::{Address, Block, GroupBy, Networks};
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use maxminddb::{LookupResult, PathElement, Reader, WithinOptions, path};
 
 /// Where the programs that fetch the databases keep them.

@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use logd_journal::{Batch, Durability, Event, Item, Journal, JournalError, Options, Reader, Reserve};
 use tokio::sync::watch;
 

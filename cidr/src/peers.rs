@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cidr_engine::{Address, Block};
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::client::silence::Activity;
-use cluster_daemon::client::{Body, escape, node_connection};
-use cluster_daemon::identity::{Peer, ReloadingIdentity};
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::client::silence::Activity;
+use ec_daemon::client::{Body, escape, node_connection};
+use ec_daemon::identity::{Peer, ReloadingIdentity};
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use futures::future::join_all;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use cidr_engine::lists::List;
 use cidr_engine::{Address, Block, RetentionPolicy, Timestamp};
-use cluster_api::pools::pool_in_name;
-use cluster_api::units::HumanDuration;
-use cluster_daemon::subscription::{Snapshot, Wanted, WantedError};
-use cluster_documents::ConfError;
-use cluster_documents::schema::cidr::{Alarm, AsLogger, Blocked, Cidr, IncludeDefault, Maintain, Series};
-use cluster_documents::schema::cluster::{Node, Ports};
-use cluster_documents::schema::values::{Host, HostPort};
-use cluster_documents::{Document, DocumentKind, KeyPath, Value};
+use config_documents::ConfError;
+use config_documents::schema::cidr::{Alarm, AsLogger, Blocked, Cidr, IncludeDefault, Maintain, Series};
+use config_documents::schema::cluster::{Node, Ports};
+use config_documents::schema::values::{Host, HostPort};
+use config_documents::{Document, DocumentKind, KeyPath, Value};
+use ec_daemon::subscription::{Snapshot, Wanted, WantedError};
+use ec_wire::pools::pool_in_name;
+use ec_wire::units::HumanDuration;
 
 use crate::block_lists::BlockLists;
 use crate::block_set::BlockSet;

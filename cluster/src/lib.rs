@@ -4,11 +4,11 @@
 //!
 //! Non-goals: an interface that stays the same from one release to the next.
 
-pub use cluster_api::error;
-pub use cluster_daemon::{control, subscription, telemetry};
-pub use cluster_documents as documents;
+pub use config_documents as documents;
+pub use ec_daemon::{control, subscription, telemetry};
+pub use ec_wire::error;
 
 /// The machine below a daemon.
 pub mod os {
-    pub use cluster_daemon::os::shutdown;
+    pub use ec_daemon::os::shutdown;
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_documents::{DocumentKind, Files, MemoryFiles};
-use cluster_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report};
+use config_documents::{DocumentKind, Files, MemoryFiles};
+use config_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report};
 
 use crate::common::gate::check;
 
@@ -54,11 +54,11 @@ fn document_reads_alike_however_it_is_saved() {
         ("empty rows", format!("\n\n{plain}\n\n\n")),
         ("indented", plain.replace("text", "\ttext")),
     ];
-    let expected = cluster_documents::Document::parse("f", plain.as_bytes()).unwrap().root;
+    let expected = config_documents::Document::parse("f", plain.as_bytes()).unwrap().root;
     for (how, text) in same {
-        let document = cluster_documents::Document::parse("f", text.as_bytes());
-        let text_at = |root: &cluster_documents::Table| {
-            let path = cluster_documents::location::KeyPath::keys(["log", "mainlog", "text"]);
+        let document = config_documents::Document::parse("f", text.as_bytes());
+        let text_at = |root: &config_documents::Table| {
+            let path = config_documents::location::KeyPath::keys(["log", "mainlog", "text"]);
             root.get(&path).map(|item| item.value.clone())
         };
         assert_eq!(document.map(|document| text_at(&document.root)), Ok(text_at(&expected)), "{how}");
@@ -214,7 +214,7 @@ fn documents_that_no_node_reads_get_a_note() {
 #[test]
 fn names_with_dots_need_quotes() {
     let text = "[node.web4.example.com]\naddress = \"10.0.0.4\"\n";
-    let document = cluster_documents::Document::parse("global/cluster.toml", text.as_bytes()).unwrap();
+    let document = config_documents::Document::parse("global/cluster.toml", text.as_bytes()).unwrap();
     let findings = DocumentKind::Cluster.check_layer(&document).to_string();
     assert_eq!(
         findings,

@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Failure;
-use cluster_daemon::control::{Client, ControlError, Router, Server, ServerOptions};
+use ec_daemon::control::{Client, ControlError, Router, Server, ServerOptions};
+use ec_wire::error::Failure;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;

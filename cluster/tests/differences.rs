@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::spec::{Declarations, DeclaredBy, DeclaredService, NodeSpec};
-use cluster_documents::MemoryFiles;
-use cluster_plan::{CLUSTER_FILE, Change};
+use config_documents::MemoryFiles;
+use config_plan::{CLUSTER_FILE, Change};
+use ec_wire::spec::{Declarations, DeclaredBy, DeclaredService, NodeSpec};
 
 const TREE: [(&str, &str); 7] = [
     (CLUSTER_FILE, "[node.n1]\n[node.n2]\n"),

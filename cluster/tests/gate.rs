@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use cluster_documents::{DirFiles, Files, FilesError, MemoryFiles};
-use cluster_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, Tree};
+use config_documents::{DirFiles, Files, FilesError, MemoryFiles};
+use config_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, Tree};
 
 use crate::common::gate::{check, check_tree};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_documents::{Document, DocumentKind, Effective};
-use cluster_plan::gate::check_syntax;
+use config_documents::{Document, DocumentKind, Effective};
+use config_plan::gate::check_syntax;
 use proptest::prelude::*;
 
 /// Far more than a slow machine needs for the slowest input, and far less than quadratic work takes.
@@ -153,8 +153,8 @@ proptest! {
             if let Ok(document) = Document::parse(kind.file_name(), text.as_bytes()) {
                 kind.check_layer(&document);
                 let effective = Effective::from_document(document);
-                let cluster = cluster_documents::schema::cluster::Cluster::default();
-                let context = cluster_documents::schema::Context { cluster: &cluster, subcluster: "default", node: Some("n1") };
+                let cluster = config_documents::schema::cluster::Cluster::default();
+                let context = config_documents::schema::Context { cluster: &cluster, subcluster: "default", node: Some("n1") };
                 kind.check_effective(&effective, &context);
             }
         }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use cluster_api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
-use cluster_daemon::client::{ApiClient, Credentials};
-use cluster_daemon::enroll::{Renewer, enroll, renew};
-use cluster_daemon::identity::{
+use ec_daemon::client::{ApiClient, Credentials};
+use ec_daemon::enroll::{Renewer, enroll, renew};
+use ec_daemon::identity::{
     Ca, DEFAULT_VALIDITY, Identity, IdentityError, JoinToken, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity,
     tls,
 };
+use ec_wire::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
 use rustls::{HandshakeKind, NamedGroup};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -129,9 +129,9 @@ async fn impostor(
 ) -> (String, tokio::task::JoinHandle<Result<Vec<u8>, String>>) {
     // Unlike a real server, this does not check that certificate and key match.
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).unwrap();
-    let key = cluster_daemon::identity::tls::provider().key_provider.load_private_key(key).unwrap();
+    let key = ec_daemon::identity::tls::provider().key_provider.load_private_key(key).unwrap();
     let certified = rustls::sign::CertifiedKey::new(chain, key);
-    let mut config = rustls::ServerConfig::builder_with_provider(cluster_daemon::identity::tls::provider())
+    let mut config = rustls::ServerConfig::builder_with_provider(ec_daemon::identity::tls::provider())
         .with_protocol_versions(versions)
         .unwrap()
         .with_no_client_auth()
@@ -207,7 +207,7 @@ async fn token_is_sent_only_to_authenticated_server() {
 
 async fn request_whoami(
     trust: &Trust,
-    url: &cluster_api::ServerUrl,
+    url: &ec_wire::ServerUrl,
     client: Arc<ReloadingIdentity>,
 ) -> Result<Who, String> {
     let client = ApiClient::new(vec![url.clone()], trust.ca.certificate_pem(), Credentials::Identity(client)).unwrap();
@@ -244,7 +244,7 @@ async fn only_valid_certificates_of_own_ca_are_accepted() {
 }
 
 async fn certificate_of(trust: &Trust, address: std::net::SocketAddr) -> Peer {
-    let config = cluster_daemon::identity::tls::client_config(trust.ca.certificate_pem(), None).unwrap();
+    let config = ec_daemon::identity::tls::client_config(trust.ca.certificate_pem(), None).unwrap();
     let stream = tokio::net::TcpStream::connect(address).await.unwrap();
     let name = rustls_pki_types::ServerName::from(address.ip());
     let stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap();
@@ -324,7 +324,7 @@ async fn identity_follows_its_path_through_replaced_directories() {
 
 #[tokio::test]
 async fn connections_to_a_server_end_with_its_ca() {
-    use cluster_daemon::client::Incoming;
+    use ec_daemon::client::Incoming;
     let trust = Trust::new();
     let silent = || futures::stream::pending::<Result<String, std::io::Error>>();
     let events = async move || ([("content-type", "text/event-stream")], axum::body::Body::from_stream(silent()));
@@ -486,7 +486,7 @@ fn only_the_key_of_a_request_is_used() {
 #[test]
 fn certificate_covers_only_its_names() {
     let trust = Trust::new();
-    let key = cluster_daemon::identity::KeyRequest::generate("n1").unwrap();
+    let key = ec_daemon::identity::KeyRequest::generate("n1").unwrap();
     let cert =
         NodeCert::new("n1", "default", NodeRole::Voter).with_address("Web1.example:2027").with_address("[fe80::1]:5");
     let chain = trust.ca.issue(key.csr_pem(), &cert, DEFAULT_VALIDITY).unwrap();
@@ -508,14 +508,12 @@ async fn client_certificate_is_refused_as_a_server() {
         let trusting = ApiClient::new(vec![server.url()], ca, Credentials::None).unwrap();
         let (pinned, _) = ApiClient::pinned(vec![server.url()], trust.ca.fingerprint()).unwrap();
         for client in [trusting, pinned] {
-            let refusal =
-                client.get_bytes("/", 10).await.err().map(|error| cluster_api::error::Chain(&error).to_string());
+            let refusal = client.get_bytes("/", 10).await.err().map(|error| ec_wire::error::Chain(&error).to_string());
             assert_eq!(refusal.is_none(), is_server, "{refusal:?}");
             assert!(refusal.as_ref().is_none_or(|why| why.contains("not a server's")), "{refusal:?}");
         }
         let address = server.address.to_string();
-        let peer =
-            cluster_daemon::client::node_connection::connect_to_server(&server.identity, "n1", &address, b"h2").await;
+        let peer = ec_daemon::client::node_connection::connect_to_server(&server.identity, "n1", &address, b"h2").await;
         assert_eq!(peer.is_ok(), is_server);
         ApiClient::of_daemon(server.url(), ca, Credentials::None).unwrap().get_bytes("/", 10).await.unwrap();
     }
@@ -523,9 +521,9 @@ async fn client_certificate_is_refused_as_a_server() {
 
 /// Knows one key.
 #[derive(Debug)]
-struct OneKey(cluster_daemon::identity::Fingerprint);
+struct OneKey(ec_daemon::identity::Fingerprint);
 
-impl cluster_daemon::identity::KnownKeys for OneKey {
+impl ec_daemon::identity::KnownKeys for OneKey {
     fn knows(&self, peer: &Peer) -> bool {
         peer.key == self.0
     }
@@ -533,7 +531,7 @@ impl cluster_daemon::identity::KnownKeys for OneKey {
 
 #[tokio::test]
 async fn dates_count_unless_the_key_is_known() {
-    use cluster_daemon::identity::{Admission, tls};
+    use ec_daemon::identity::{Admission, tls};
     let trust = Trust::new();
     let server = trust.serve("n1", Router::new()).await;
     let expired = trust.issue("n1", DAY, OffsetDateTime::now_utc() - 10 * DAY);
@@ -542,9 +540,7 @@ async fn dates_count_unless_the_key_is_known() {
     let connects = async |known: &Identity| {
         let admission = Admission::AlsoKnown(Arc::new(OneKey(known.peer().key)));
         let config = tls::node_client_config(client.clone(), admission).unwrap();
-        cluster_daemon::client::node_connection::connect_with(config, "n1", &server.address.to_string(), b"h2")
-            .await
-            .is_ok()
+        ec_daemon::client::node_connection::connect_with(config, "n1", &server.address.to_string(), b"h2").await.is_ok()
     };
     assert!(connects(&expired).await);
     assert!(!connects(&client.current()).await);

@@ -1,7 +1,7 @@
 //! Tests of layers and origins: tables of layers with the effective document and the location of every value.
 
-use cluster_documents::effective::{document, effective};
-use cluster_documents::{EffectiveError, EffectiveFile, KeyPath, MemoryFiles, SearchPath};
+use config_documents::effective::{document, effective};
+use config_documents::{EffectiveError, EffectiveFile, KeyPath, MemoryFiles, SearchPath};
 use proptest::prelude::*;
 
 /// Compares the effective document with its origins to the expected lines, ignoring white space.
@@ -199,7 +199,7 @@ fn toml_text() -> impl Strategy<Value = String> {
         any::<i64>().prop_map(|number| number.to_string()),
         any::<bool>().prop_map(|boolean| boolean.to_string()),
         any::<f64>().prop_map(|number| if number.is_nan() { "nan".into() } else { toml_float(number) }),
-        "[ -~äß\n\t\"\\\\\u{7f}]{0,6}".prop_map(|text| cluster_documents::print::quoted(&text)),
+        "[ -~äß\n\t\"\\\\\u{7f}]{0,6}".prop_map(|text| config_documents::print::quoted(&text)),
         Just("1979-05-27T07:32:00Z".to_owned()),
         Just("07:32:00".to_owned()),
     ];
@@ -234,8 +234,8 @@ proptest! {
     /// The order in which adjacent layers are merged does not matter.
     #[test]
     fn merge_is_associative(texts in proptest::collection::vec(toml_text(), 3)) {
-        use cluster_documents::layers::merge;
-        let parse = |text: &String| cluster_documents::Document::parse("x.toml", text.as_bytes()).unwrap().root;
+        use config_documents::layers::merge;
+        let parse = |text: &String| config_documents::Document::parse("x.toml", text.as_bytes()).unwrap().root;
         let [a, b, c] = [parse(&texts[0]), parse(&texts[1]), parse(&texts[2])];
         let mut from_below = a.clone();
         merge(&mut from_below, &b);
@@ -244,7 +244,7 @@ proptest! {
         merge(&mut upper, &c);
         let mut from_above = a;
         merge(&mut from_above, &upper);
-        let json = cluster_documents::print::json;
+        let json = config_documents::print::json;
         prop_assert_eq!(sorted(json(&from_below)), sorted(json(&from_above)));
     }
 
@@ -254,9 +254,9 @@ proptest! {
         let files = MemoryFiles::from_texts([("default/x.toml", texts[0].as_str()), ("n1/x.toml", texts[1].as_str())]);
         let document = document(&files, &SearchPath::of_node("n1", &[]), "x.toml").unwrap();
         let printed = document.to_toml(origins);
-        let again = cluster_documents::Document::parse("again.toml", printed.as_bytes());
+        let again = config_documents::Document::parse("again.toml", printed.as_bytes());
         let again = again.unwrap_or_else(|findings| panic!("{findings}\n{printed}"));
-        let again = cluster_documents::Effective::from_document(again);
+        let again = config_documents::Effective::from_document(again);
         prop_assert_eq!(sorted(again.to_json()), sorted(document.to_json()), "{}", printed);
     }
 }

@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use cluster_documents::local::parse_local;
-use cluster_documents::schema::agent::Agent;
-use cluster_documents::schema::boot::{Autoupdate, Boot};
-use cluster_documents::schema::cidr::Cidr;
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::schema::duravip::{Duravip, NoQuorum, Placement, Probe};
-use cluster_documents::schema::eccfg::Eccfg;
-use cluster_documents::schema::ecconfigd::{Ecconfigd, Limits};
-use cluster_documents::schema::logd::{Input, Logd};
-use cluster_documents::{ConfError, DocumentKind, MemoryFiles, NodeConf, conf};
+use config_documents::local::parse_local;
+use config_documents::schema::agent::Agent;
+use config_documents::schema::boot::{Autoupdate, Boot};
+use config_documents::schema::cidr::Cidr;
+use config_documents::schema::cluster::Cluster;
+use config_documents::schema::duravip::{Duravip, NoQuorum, Placement, Probe};
+use config_documents::schema::eccfg::Eccfg;
+use config_documents::schema::ecconfigd::{Ecconfigd, Limits};
+use config_documents::schema::logd::{Input, Logd};
+use config_documents::{ConfError, DocumentKind, MemoryFiles, NodeConf, conf};
 
 fn sample(kind: DocumentKind) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/documents/samples").join(kind.file_name());
@@ -547,7 +547,7 @@ fn findings_about_node_local_files() {
 #[test]
 fn layer_may_be_incomplete_but_not_invalid() {
     let layer = |text: &str| {
-        let document = cluster_documents::Document::parse("n1/duravip.toml", text.as_bytes()).unwrap();
+        let document = config_documents::Document::parse("n1/duravip.toml", text.as_bytes()).unwrap();
         DocumentKind::Duravip.check_layer(&document).to_string()
     };
     assert_eq!(layer("[vip.\"10.1.1.1\"]\nfollow = \"mx-9\"\n[check.x]\nrise = 3"), "", "other layers may complete it");
@@ -615,7 +615,7 @@ fn configuration_hash_depends_on_effective_documents() {
 /// The valid keys of a document's table, from the hint for an unknown key.
 fn known_keys(kind: DocumentKind, table: &str) -> Vec<String> {
     let text = format!("{table}\nqqqqqqqqqqqq = 1\n");
-    let document = cluster_documents::Document::parse(kind.file_name(), text.as_bytes()).unwrap();
+    let document = config_documents::Document::parse(kind.file_name(), text.as_bytes()).unwrap();
     let findings = kind.check_layer(&document);
     let hint = findings.iter().find_map(|finding| finding.hint.clone()).unwrap_or_default();
     let names = hint.strip_prefix("known here: ").unwrap_or_else(|| panic!("{kind} {table}: {hint:?}"));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::SecretValue;
-use cluster_documents::{FileKind, MemoryFiles};
-use cluster_templates::{LayerFile, Renderer};
+use config_documents::{FileKind, MemoryFiles};
+use config_templates::{LayerFile, Renderer};
+use ec_wire::SecretValue;
 
 const REFERENCE: &str = "version = \"0123456789abcdef\"\nservices = [\"app\"]\ngroups = [\"all\"]\n";
 const TEMPLATE: &str = "default/app/a.j2";

@@ -1,10 +1,10 @@
 //! `secret()` by both sets of rules: what a plan shows, what a node gets, and what is refused.
 
-use cluster_api::SecretBytes;
-use cluster_api::SecretValue;
-use cluster_documents::secrets::{Reference, private_key_line};
-use cluster_documents::{FileKind, MemoryFiles};
-use cluster_templates::{LayerFile, Renderer};
+use config_documents::secrets::{Reference, private_key_line};
+use config_documents::{FileKind, MemoryFiles};
+use config_templates::{LayerFile, Renderer};
+use ec_wire::SecretBytes;
+use ec_wire::SecretValue;
 
 const REFERENCE: &str = "version = \"0123456789abcdef\"\nservices = [\"app\"]\ngroups = [\"all\"]\n";
 const RULES: [&str; 2] = ["rules = \"basic\"", "rules = \"ansible\""];

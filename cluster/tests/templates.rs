@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
-use cluster_documents::{Files, FilesError, MemoryFiles};
-use cluster_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report};
+use config_documents::{Files, FilesError, MemoryFiles};
+use config_plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report};
+use ec_wire::spec::{Declarations, DeclaredService, NodeSpec};
 
 use crate::common::gate::check_for;
 

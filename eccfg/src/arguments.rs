@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_documents::conf::read_cluster;
-use cluster_documents::{Files, hint};
+use config_documents::conf::read_cluster;
+use config_documents::{Files, hint};
 use repos::worktree::WorkingCopy;
 use repos::{LogOptions, RepoPath};
 

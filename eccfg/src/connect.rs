@@ -8,11 +8,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_api::{ClientError, ServerUrl};
-use cluster_daemon::client::{ApiClient, Credentials};
-use cluster_daemon::identity::{
+use ec_daemon::client::{ApiClient, Credentials};
+use ec_daemon::identity::{
     Fingerprint, Identity, Peer, ReloadingIdentity, are_later_cas_of_cluster, are_other_cas_of_cluster,
 };
+use ec_wire::{ClientError, ServerUrl};
 use repos::worktree::WorkingCopy;
 use zeroize::Zeroizing;
 
@@ -164,7 +164,7 @@ fn learning(client: ApiClient, settings: &Settings, environment: &Environment, c
     let is_node = read_ca(&identity.join("ca.pem")).is_ok_and(|pem| Fingerprint::of_pem_bundle(&pem).contains(ca));
     let is_writable = is_node && nix::unistd::access(identity.as_path(), nix::unistd::AccessFlags::W_OK).is_ok();
     let of_user = of_user.filter(|_| !is_writable);
-    let of_node = is_node.then(|| identity.join(cluster_daemon::client::SERVERS_FILE));
+    let of_node = is_node.then(|| identity.join(ec_daemon::client::SERVERS_FILE));
     client.learning_servers(of_user.into_iter().chain(of_node).collect())
 }
 
@@ -268,6 +268,5 @@ fn wrong_cluster(environment: &Environment) -> CommandError {
 }
 
 fn read_ca(file: &Path) -> Result<String, CommandError> {
-    cluster_daemon::os::files::read_text(file)
-        .map_err(|source| CommandError::io("read the CA certificate", file, source))
+    ec_daemon::os::files::read_text(file).map_err(|source| CommandError::io("read the CA certificate", file, source))
 }

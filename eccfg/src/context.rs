@@ -1,9 +1,9 @@
 //! What a command runs with: the environment, the common options, the output, and the settings and the working copy
 //! that follow from them. [`crate::connect`] adds the client.
 
-use cluster_api::ServerUrl;
-use cluster_api::error::Chain;
-use cluster_api::sync;
+use ec_wire::ServerUrl;
+use ec_wire::error::Chain;
+use ec_wire::sync;
 use repos::RepoPath;
 use repos::worktree::{SavedEdit, WorkingCopy, WorktreeError};
 

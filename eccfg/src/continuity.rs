@@ -1,8 +1,8 @@
 //! Asks the servers whether they still have a revision that this client has seen.
 
-use cluster_api::continuity::RevisionContinuity;
-use cluster_api::{ClientError, Head};
-use cluster_daemon::client::{Call, escape};
+use ec_daemon::client::{Call, escape};
+use ec_wire::continuity::RevisionContinuity;
+use ec_wire::{ClientError, Head};
 
 use crate::client::ConfigClient;
 

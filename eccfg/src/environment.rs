@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
 
-use cluster_daemon::os::node_files;
+use ec_daemon::os::node_files;
 
 /// The environment of one run.
 #[derive(Clone, Debug, Default)]

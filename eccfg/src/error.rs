@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_api::{ApiError, ClientError};
-use cluster_documents::{Finding, Findings, LocalError};
+use config_documents::{Finding, Findings, LocalError};
+use ec_wire::error::Chain;
+use ec_wire::{ApiError, ClientError};
 use repos::worktree::WorktreeError;
 
-use eccfg_base::metadata::MetadataError;
-pub use eccfg_base::update::UpdateError;
+use ec_client::metadata::MetadataError;
+pub use ec_client::update::UpdateError;
 
 use crate::choices::choices;
 use crate::output::{OutputError, Style, Ui};
@@ -105,7 +105,7 @@ impl From<MetadataError> for CommandError {
     fn from(error: MetadataError) -> CommandError {
         match error {
             MetadataError::Read { path, source } => CommandError::io("read", &path, source),
-            other => CommandError::failed(cluster_api::error::Chain(&other).to_string()),
+            other => CommandError::failed(ec_wire::error::Chain(&other).to_string()),
         }
     }
 }
@@ -162,23 +162,22 @@ impl CommandError {
     /// findings.
     pub(crate) fn of_findings(
         message: &str,
-        findings: &[cluster_api::Finding],
+        findings: &[ec_wire::Finding],
         hint: Option<String>,
         shown: impl Fn(&str, &str) -> String,
     ) -> CommandError {
-        let location = |finding: &cluster_api::Finding| {
+        let location = |finding: &ec_wire::Finding| {
             let file = if finding.repo.is_empty() { finding.file.clone() } else { shown(&finding.repo, &finding.file) };
             place(&file, finding)
         };
-        let line = |finding: &cluster_api::Finding| match finding.file.as_str() {
+        let line = |finding: &ec_wire::Finding| match finding.file.as_str() {
             "" => finding.message.clone(),
             _ => format!("{}: {}", location(finding), finding.message),
         };
         let hints: BTreeSet<&String> = findings.iter().filter_map(|finding| finding.hint.as_ref()).collect();
         let is_common = hints.len() <= 1;
-        let hint_below = |finding: &cluster_api::Finding| {
-            finding.hint.as_ref().filter(|_| !is_common).map(|hint| format!("  {hint}"))
-        };
+        let hint_below =
+            |finding: &ec_wire::Finding| finding.hint.as_ref().filter(|_| !is_common).map(|hint| format!("  {hint}"));
         let lines = findings.iter().flat_map(|finding| std::iter::once(line(finding)).chain(hint_below(finding)));
         let common = hints.first().filter(|_| is_common).map(|hint| (*hint).clone());
         CommandError::Refused { message: message.to_owned(), findings: lines.collect(), hint: hint.or(common) }
@@ -302,12 +301,12 @@ fn worktree_diagnostic(error: &WorktreeError) -> Diagnostic {
 
 /// Formats a finding as `file:line: message`.
 pub fn finding_line(finding: &Finding) -> String {
-    let finding = cluster_api::Finding::from(finding.clone());
+    let finding = ec_wire::Finding::from(finding.clone());
     format!("{}: {}", place(&finding.file, &finding), finding.message)
 }
 
 /// A line of a template may have many expressions, so there the column is shown too.
-fn place(file: &str, finding: &cluster_api::Finding) -> String {
+fn place(file: &str, finding: &ec_wire::Finding) -> String {
     match finding.line {
         0 => file.to_owned(),
         line if file.ends_with(".j2") || file.ends_with("/vars.yml") => format!("{file}:{line}:{}", finding.column),

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::Level;
-use cluster_api::diagnosis::ClusterFinding;
-use cluster_api::name_lists::many_names;
-use cluster_api::text::printable;
-use cluster_api::timeline::{TimelineCommit, TimelineEntry, TimelineFinding};
+use ec_wire::Level;
+use ec_wire::diagnosis::ClusterFinding;
+use ec_wire::name_lists::many_names;
+use ec_wire::text::printable;
+use ec_wire::timeline::{TimelineCommit, TimelineEntry, TimelineFinding};
 
 use crate::choices::choices;
 use crate::output::{Style, Ui};

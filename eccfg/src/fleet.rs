@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::units::HumanDuration;
-use cluster_api::verdict::with_reason;
-use cluster_api::{Head, NodeHealth, NodeInfo, revision_ranges};
+use ec_wire::units::HumanDuration;
+use ec_wire::verdict::with_reason;
+use ec_wire::{Head, NodeHealth, NodeInfo, revision_ranges};
 
 /// Shorter silence means nothing: it is the time that a lost connection takes to return.
 const NOW: HumanDuration = HumanDuration::from_secs(5);
@@ -57,7 +57,7 @@ pub fn summary(node: &NodeInfo) -> Option<String> {
 
 /// The first line of a text, without control characters: it may be the output of a command.
 pub fn one_line(text: &str) -> String {
-    cluster_api::text::printable(text.trim().lines().next().unwrap_or_default())
+    ec_wire::text::printable(text.trim().lines().next().unwrap_or_default())
 }
 
 #[cfg(test)]

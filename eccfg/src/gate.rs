@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use cluster_documents::{Checkout, FileKind, Files, FilesError, Finding, MemoryFiles, Overlay, services};
-use cluster_plan::gate::{self, Change, ChangeKind, GateLimits, RegisteredNode, Report, Tree, check_tree};
-use cluster_plan::templates::rendered_name;
-use cluster_plan::{Comparison, NodeSpec, secrets};
-use eccfg_base::leftovers;
+use config_documents::{Checkout, FileKind, Files, FilesError, Finding, MemoryFiles, Overlay, services};
+use config_plan::gate::{self, Change, ChangeKind, GateLimits, RegisteredNode, Report, Tree, check_tree};
+use config_plan::templates::rendered_name;
+use config_plan::{Comparison, NodeSpec, secrets};
+use ec_client::leftovers;
 use repos::worktree::{DirectoryFile, WorkingCopy, check_directory};
 use repos::{Mode, TreeRules, Violation};
 

@@ -1,8 +1,8 @@
 //! Where local edits meet installed files that were edited by hand on a node.
 
-use cluster_documents::Finding;
-use cluster_plan::Comparison;
-use cluster_plan::hand_edits::collisions;
+use config_documents::Finding;
+use config_plan::Comparison;
+use config_plan::hand_edits::collisions;
 use repos::worktree::WorkingCopy;
 
 use crate::context::blocking;

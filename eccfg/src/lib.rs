@@ -1,4 +1,4 @@
-//! The command line `eccfg`. It also starts the node agent, which is [`eccfg_agent`].
+//! The command line `eccfg`. It also starts the node agent, which is [`ec_agent`].
 //!
 //! Everything that people and scripts do to the configuration goes through here. A working copy is an
 //! ordinary git working tree, which `eccfg` moves from one revision to the next atomically. Every change to
@@ -50,12 +50,12 @@ pub mod working_copy;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use cluster_daemon::proxy::{IGNORED_VARIABLES, argument_warning};
 pub use commands::cli;
 pub use commands::node::enroll::Enrolment;
-pub use eccfg_agent as agent;
-use eccfg_base::trees;
-pub use eccfg_base::{client, local_agent, ownership, pool, selinux};
+pub use ec_agent as agent;
+use ec_client::trees;
+pub use ec_client::{client, local_agent, ownership, pool, selinux};
+use ec_daemon::proxy::{IGNORED_VARIABLES, argument_warning};
 pub use environment::Environment;
 pub use output::Ui;
 
@@ -68,7 +68,7 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
 }
 
 /// Returns a client with the user's stored login, for the other programs of this binary. It never prompts.
-pub async fn stored_login() -> Result<cluster_daemon::client::ApiClient, cluster_daemon::command_line::Failure> {
+pub async fn stored_login() -> Result<ec_daemon::client::ApiClient, ec_daemon::command_line::Failure> {
     let environment = Environment::from_process();
     let mut ui = Ui::from_process(&environment);
     let mut cx = context::Context::new(environment, options::CommonOptions::default(), &mut ui);
@@ -78,7 +78,7 @@ pub async fn stored_login() -> Result<cluster_daemon::client::ApiClient, cluster
     };
     connected.map(|client| client.api().clone()).map_err(|error| {
         let error::Diagnostic { status, message, hint, .. } = error::diagnose(&error);
-        cluster_daemon::command_line::Failure { status, message, hint }
+        ec_daemon::command_line::Failure { status, message, hint }
     })
 }
 

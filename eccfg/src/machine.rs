@@ -9,12 +9,12 @@ use std::fs::File;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use cluster_api::ServerUrl;
-use cluster_daemon::identity::Fingerprint;
-use cluster_daemon::os::files;
-use cluster_daemon::os::node_files::{BOOT, ECCFG};
-use cluster_documents::load_local;
-use cluster_documents::schema::boot::Boot;
+use config_documents::load_local;
+use config_documents::schema::boot::Boot;
+use ec_daemon::identity::Fingerprint;
+use ec_daemon::os::files;
+use ec_daemon::os::node_files::{BOOT, ECCFG};
+use ec_wire::ServerUrl;
 
 use crate::environment::Environment;
 use crate::error::{CommandError, LOST_PASSWORD};

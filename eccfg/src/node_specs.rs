@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::NodeInfo;
-use cluster_api::report::Partial;
-use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
-use cluster_documents::conf::read_cluster;
-use cluster_documents::{Checkout, ConfError, Files, services};
-use cluster_plan::templates::rendered_name;
+use config_documents::conf::read_cluster;
+use config_documents::{Checkout, ConfError, Files, services};
+use config_plan::templates::rendered_name;
+use ec_wire::NodeInfo;
+use ec_wire::report::Partial;
+use ec_wire::spec::{Declarations, DeclaredService, NodeSpec};
 use repos::worktree::WorkingCopy;
 
 use crate::client::ConfigClient;
@@ -124,7 +124,7 @@ pub fn assumed(files: &dyn Files, subcluster: &str) -> Result<Vec<NodeSpec>, Con
 
 #[cfg(test)]
 mod tests {
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     use super::*;
 

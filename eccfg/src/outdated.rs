@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use cluster_api::Head;
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::report::Partial;
-use cluster_plan::{Change, NodeSpec};
+use config_plan::{Change, NodeSpec};
+use ec_wire::Head;
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::report::Partial;
 use repos::Oid;
 use repos::worktree::WorkingCopy;
 

@@ -3,7 +3,7 @@
 //!
 //! All of it is advice, so a server that does not answer only costs the notes.
 
-use cluster_api::redo::{self, OwnRevert};
+use ec_wire::redo::{self, OwnRevert};
 use repos::worktree::WorkingCopy;
 
 use crate::client::ConfigClient;

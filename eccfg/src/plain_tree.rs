@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use cluster_documents::{Checkout, MemoryFiles, Overlay};
-use cluster_plan::templates::{NEWEST_RULES, RULES_FILE};
+use config_documents::{Checkout, MemoryFiles, Overlay};
+use config_plan::templates::{NEWEST_RULES, RULES_FILE};
 use repos::worktree::WorkingCopy;
 
 /// The files of the directory. One that is no checkout of any repository has the rules of a new repository, unless it

@@ -89,7 +89,7 @@ fn read_answer() -> io::Result<String> {
 /// The first line of standard input, for a secret that a program passes through a pipe.
 pub fn secret_from_stdin(what: &'static str) -> Result<Secret, SettingsError> {
     let path = || "standard input".into();
-    let line = cluster_daemon::os::files::read_first_line(&mut io::stdin().lock());
+    let line = ec_daemon::os::files::read_first_line(&mut io::stdin().lock());
     let line = line.map_err(|source| SettingsError::Read { path: path(), source })?;
     if line.is_empty() { Err(SettingsError::EmptySecret { path: path(), what }) } else { Ok(Secret::new(line)) }
 }

@@ -4,9 +4,9 @@
 
 use std::path::Path;
 
-use cluster_api::ClientError;
-use cluster_daemon::identity::IdentityError;
-use cluster_daemon::proxy::{self, ProxyError, ProxySetting};
+use ec_daemon::identity::IdentityError;
+use ec_daemon::proxy::{self, ProxyError, ProxySetting};
+use ec_wire::ClientError;
 
 use crate::context::Context;
 use crate::error::{CommandError, diagnose};

@@ -3,7 +3,7 @@
 //! Invariant: a command that commits or drops local edits measures them from the newest commit of the cluster that the
 //! branch contains. Updates do that by themselves.
 
-use cluster_api::RevisionSpec;
+use ec_wire::RevisionSpec;
 use repos::worktree::{StageOptions, Target, Targets, WorkingCopy};
 
 use crate::connect::Access;

@@ -3,8 +3,8 @@
 
 use std::io::Write;
 
-use cluster_api::released_texts::{PushMessage, is_refused_with_others};
-use cluster_daemon::client::{Payload, upload_pipe};
+use ec_daemon::client::{Payload, upload_pipe};
+use ec_wire::released_texts::{PushMessage, is_refused_with_others};
 use repos::protocol::push::{PushReport, read_report, write_commands};
 use repos::protocol::receive_pack::RefCommand;
 
@@ -27,7 +27,7 @@ where
     P: FnOnce(&mut dyn Write) -> Result<(), repos::protocol::Error> + Send + 'static,
 {
     let (mut writer, body) = upload_pipe(PIPE_BYTES);
-    let writing = cluster_api::sync::blocking(move || {
+    let writing = ec_wire::sync::blocking(move || {
         write_commands(&commands, &mut writer)?;
         pack.map_or(Ok(()), |pack| pack(&mut writer))
     });

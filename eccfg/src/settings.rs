@@ -9,10 +9,10 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use cluster_api::{ClientError, ServerUrl};
-use cluster_daemon::proxy::{self, ProxySetting};
-use cluster_documents::schema::eccfg::Eccfg;
-use cluster_documents::{LocalError, load_local};
+use config_documents::schema::eccfg::Eccfg;
+use config_documents::{LocalError, load_local};
+use ec_daemon::proxy::{self, ProxySetting};
+use ec_wire::{ClientError, ServerUrl};
 
 use crate::environment::Environment;
 use crate::options::CommonOptions;
@@ -330,7 +330,7 @@ fn combine(sources: Vec<Source>) -> Result<Settings, SettingsError> {
 }
 
 fn read(path: &Path) -> Result<String, SettingsError> {
-    cluster_daemon::os::files::read_text(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })
+    ec_daemon::os::files::read_text(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })
 }
 
 /// The first line of a file that contains a secret.

@@ -1,10 +1,10 @@
-//! Creates a working copy and pulls: the steps of [`eccfg_base::update`] in a row, with a summary for the user.
+//! Creates a working copy and pulls: the steps of [`ec_client::update`] in a row, with a summary for the user.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cluster_api::sync::blocking;
-pub use eccfg_base::update::*;
+pub use ec_client::update::*;
+use ec_wire::sync::blocking;
 use repos::worktree::{
     ConflictState, CreateOptions, Ownership, SavedEdit, StageOptions, Staged, Target, Targets, WorkingCopy,
     WorktreeError,

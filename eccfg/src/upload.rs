@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use std::io::Write;
 
 use bytes::Bytes;
-use cluster_api::released_texts::PushMessage;
-use cluster_api::units::HumanSize;
+use ec_wire::released_texts::PushMessage;
+use ec_wire::units::HumanSize;
 use repos::protocol::push::{PushReport, TOO_LARGE};
 use repos::protocol::receive_pack::RefCommand;
 use repos::{Content, Draft, Mode, NewCommit, Oid, RefName, RepoPath, Signature, Store, TreeChange};

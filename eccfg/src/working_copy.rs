@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-pub use eccfg_base::metadata::{CopyMetadata, ca_file, follow_ca};
+pub use ec_client::metadata::{CopyMetadata, ca_file, follow_ca};
 use repos::RepoPath;
 use repos::worktree::{WorkingCopy, WorktreeError};
 

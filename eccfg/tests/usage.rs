@@ -303,7 +303,7 @@ fn without_a_working_copy() {
 fn without_a_server() {
     let mut session = Session::new();
     session.write("token", "not-a-real-token\n");
-    session.write("ca.pem", cluster_daemon::identity::Ca::create("test").expect("a CA").certificate_pem());
+    session.write("ca.pem", ec_daemon::identity::Ca::create("test").expect("a CA").certificate_pem());
     // Nothing listens on port 1 of the loopback address.
     session.set("ECCFG_SERVER", "127.0.0.1:1");
     session.run(&["node", "list"]);
@@ -336,7 +336,7 @@ fn without_a_server() {
 #[test]
 fn credentials_are_prompted_for_only_on_a_terminal() {
     let mut session = Session::new();
-    session.write("ca.pem", cluster_daemon::identity::Ca::create("test").expect("a CA").certificate_pem());
+    session.write("ca.pem", ec_daemon::identity::Ca::create("test").expect("a CA").certificate_pem());
     session.set("ECCFG_SERVER", "127.0.0.1:1");
     session.set("ECCFG_CA", session.dir().join("ca.pem"));
     let silent = session.run(&["log"]);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use cluster_api::RevisionSpec;
+use ec_wire::RevisionSpec;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::commit::{CommitRequest, RepoChange};
 use ecconfigd_replica::core::{Bootstrap, Core, CoreLimits, CoreOptions, TemplateFile};

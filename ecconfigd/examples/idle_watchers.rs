@@ -81,7 +81,7 @@ async fn open(from: IpAddr, address: SocketAddr, ca: &str, authorization: &str, 
 }
 
 async fn open_http1(from: IpAddr, address: SocketAddr, ca: &str, authorization: &str, sse: bool) -> Connection {
-    let mut tls = cluster_daemon::identity::tls::client_config(ca, None).unwrap();
+    let mut tls = ec_daemon::identity::tls::client_config(ca, None).unwrap();
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((from, 0).into()).unwrap();
@@ -102,7 +102,7 @@ async fn open_http1(from: IpAddr, address: SocketAddr, ca: &str, authorization: 
 }
 
 async fn open_http2(from: IpAddr, address: SocketAddr, ca: &str, authorization: &str, sse: bool) -> Connection {
-    let mut tls = cluster_daemon::identity::tls::client_config(ca, None).unwrap();
+    let mut tls = ec_daemon::identity::tls::client_config(ca, None).unwrap();
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let client = reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().local_address(from);
     let client = client.build().unwrap();

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use cluster_api::error::Chain;
-use cluster_daemon::command_line::{self, Failure};
-use cluster_daemon::telemetry::{self, TelemetryOptions};
+use ec_daemon::command_line::{self, Failure};
+use ec_daemon::telemetry::{self, TelemetryOptions};
+use ec_wire::error::Chain;
 
 /// The configuration server: git repositories, JSON API and watch streams for a cluster of nodes.
 #[derive(Debug, Parser)]
@@ -58,7 +58,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn dispatch(cli: Cli) -> Result<(), Failure> {
     telemetry::init(&cli.telemetry).map_err(|error| Failure::new(Chain(&error).to_string()).usage())?;
     // The working memory of a password's hash counts as a large block. zlib's does not, because every commit needs it.
-    cluster_daemon::os::heap::limit(4, 1 << 20);
+    ec_daemon::os::heap::limit(4, 1 << 20);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(format!("cannot start threads: {error}")))?;
     match cli.command {

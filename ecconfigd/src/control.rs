@@ -1,17 +1,17 @@
-//! The control socket of the server, whose commands other nodes may send, too: see [`cluster_daemon::delegation`].
+//! The control socket of the server, whose commands other nodes may send, too: see [`ec_daemon::delegation`].
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::control::{self, Failure, Router, programs};
-use cluster_daemon::delegation::Delegate;
-use cluster_daemon::delegation::configuration::{self, ConfigArgs};
-use cluster_daemon::os::shutdown::Shutdown;
-use cluster_documents::{Document, Effective, KeyPath};
+use config_documents::{Document, Effective, KeyPath};
+use ec_daemon::control::{self, Failure, Router, programs};
+use ec_daemon::delegation::Delegate;
+use ec_daemon::delegation::configuration::{self, ConfigArgs};
+use ec_daemon::os::shutdown::Shutdown;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use ecconfigd_api::app::App;
 use ecconfigd_replica::commands::CoreUplink;
 use ecconfigd_replica::core::Readiness;

@@ -14,15 +14,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::identity::{IdentityError, ReloadingIdentity};
-use cluster_daemon::os::shutdown::Drained;
-use cluster_documents::schema::ecconfigd::{Ecconfigd, Limits as Settings};
-use cluster_documents::schema::values::{Host, HostPort};
-use cluster_documents::{LocalError, load_local};
-use cluster_plan::templates;
-use dir_lock::{DirLock, LockError, Owner};
+use config_documents::schema::ecconfigd::{Ecconfigd, Limits as Settings};
+use config_documents::schema::values::{Host, HostPort};
+use config_documents::{LocalError, load_local};
+use config_plan::templates;
+use ec_daemon::identity::{IdentityError, ReloadingIdentity};
+use ec_daemon::os::shutdown::Drained;
+use ec_lock::{DirLock, LockError, Owner};
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use ecconfigd_api::accounts::password::PasswordError;
 use ecconfigd_api::app::App;
 use ecconfigd_api::transport::connection::Acceptor;
@@ -144,7 +144,7 @@ impl Server {
             Web::spawn_listener(acceptor.clone(), listener);
         }
         // Tracked, so that nothing holds the state open after shutdown.
-        acceptor.tasks.spawn(cluster_daemon::program_trust::follow(
+        acceptor.tasks.spawn(ec_daemon::program_trust::follow(
             "ecconfigd".into(),
             app.identity.clone(),
             app.draining.clone(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use cluster_api::StepReport;
+use ec_wire::StepReport;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
@@ -235,7 +235,7 @@ async fn check_confirming(server: &TestServer, rows: &[Row], file: &str, index: 
 /// The form of the console commits what the API would.
 async fn check_console(caller: &Caller<'_>) {
     let (server, name) = (caller.server, caller.row.name);
-    let tls = cluster_daemon::identity::tls::client_config(&server.ca_pem, None).unwrap();
+    let tls = ec_daemon::identity::tls::client_config(&server.ca_pem, None).unwrap();
     let browser = Client::builder().tls_backend_preconfigured(tls).redirect(Policy::none()).no_proxy().build().unwrap();
     let post = |path: &str, fields: &[(&str, &str)]| {
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();

@@ -498,7 +498,7 @@ async fn http1_http2_and_plain_http_are_answered() {
         assert_eq!((response.version(), response.status().as_u16()), (version, 200));
     }
     let plain = reqwest::Client::builder()
-        .tls_backend_preconfigured(cluster_daemon::identity::tls::client_config(&server.ca_pem, None).unwrap());
+        .tls_backend_preconfigured(ec_daemon::identity::tls::client_config(&server.ca_pem, None).unwrap());
     let plain = plain.no_proxy().build().unwrap();
     let response = plain.get(format!("http://{}/healthz", server.address)).send().await.unwrap();
     assert_eq!(response.status(), 400);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::audit;
+use ec_wire::audit;
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_daemon::client::{ApiClient, ClientError, Credentials};
-use cluster_daemon::identity::{KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
-use cluster_documents::schema::ecconfigd::Limits as Settings;
+use config_documents::schema::ecconfigd::Limits as Settings;
+use ec_daemon::client::{ApiClient, ClientError, Credentials};
+use ec_daemon::identity::{KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::CertificateRecord;
 use reqwest::{Client, Method};
@@ -282,7 +282,7 @@ async fn reconnecting_clients_cost_one_password_verification() {
 async fn node_of_another_cluster_gets_certificate_error() {
     let (server, other) = (TestServer::start().await, TestServer::start().await);
     let stranger = other.enroll("web1").await;
-    let url: cluster_daemon::client::ServerUrl = server.url("").parse().unwrap();
+    let url: ec_daemon::client::ServerUrl = server.url("").parse().unwrap();
     for round in 0..20 {
         let credentials = Credentials::Identity(stranger.clone());
         let client = ApiClient::new(vec![url.clone()], &server.ca_pem, credentials).unwrap();
@@ -301,7 +301,7 @@ async fn short_lived(server: &TestServer, node: &str, life: Duration) -> Arc<Rel
     let key = KeyRequest::generate(node).unwrap();
     let wanted = NodeCert::new(node, "default", NodeRole::Client);
     let chain =
-        cluster_daemon::identity::Ca::load(app.core.data_dir()).unwrap().issue(key.csr_pem(), &wanted, life).unwrap();
+        ec_daemon::identity::Ca::load(app.core.data_dir()).unwrap().issue(key.csr_pem(), &wanted, life).unwrap();
     let identity = key.into_identity(&chain.pem, &chain.ca_pem).unwrap();
     let record = CertificateRecord {
         serial: String::new(),
@@ -352,7 +352,7 @@ async fn superseded_certificate_is_refused_and_its_connection_closed() {
         let events = events.send().await.unwrap();
         assert_eq!((events.status().as_u16(), events.headers()["x-revision"].to_str().unwrap()), (200, "1"));
         let node = ApiClient::as_node(vec![server.url("").parse().unwrap()], identity.clone()).unwrap();
-        let renewed = cluster_daemon::enroll::renew(&node, &identity.current()).await.unwrap();
+        let renewed = ec_daemon::enroll::renew(&node, &identity.current()).await.unwrap();
         server.server.app().core.authority().record_use(renewed.peer()).await.unwrap();
         for number in 0..4 {
             let record = CertificateRecord {

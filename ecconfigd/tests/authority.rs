@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::authority::{CaRotation, RotationStep, X_PROGRAMS};
-use cluster_api::error::Chain;
-use cluster_daemon::client::{ApiClient, Call, node_connection};
-use cluster_daemon::enroll::reissue::reissue;
-use cluster_daemon::enroll::{fetch_trust, refusal_hint, renew};
-use cluster_daemon::identity::{Ca, Identity, IdentityError, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+use ec_daemon::client::{ApiClient, Call, node_connection};
+use ec_daemon::enroll::reissue::reissue;
+use ec_daemon::enroll::{fetch_trust, refusal_hint, renew};
+use ec_daemon::identity::{Ca, Identity, IdentityError, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+use ec_wire::authority::{CaRotation, RotationStep, X_PROGRAMS};
+use ec_wire::error::Chain;
 use ecconfigd::server::renew_now;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::certificate_record;
@@ -224,7 +224,7 @@ async fn old_key_forges_nothing_once_a_rotation_begins() {
     assert!(!is_peer(&server, &forged(&server, &stolen, "n1", NodeRole::Voter, &both)).await);
     assert!(!is_accepted(&server, &forged(&server, &stolen, "web1", NodeRole::Client, &both)).await);
     let token = token["token"].as_str().unwrap().parse().unwrap();
-    assert!(cluster_daemon::enroll::enroll(vec![server.url("").parse().unwrap()], &token, "web3").await.is_err());
+    assert!(ec_daemon::enroll::enroll(vec![server.url("").parse().unwrap()], &token, "web3").await.is_err());
 
     until("the new certificate of the server", async || rotation(&server).await.lacking == ["web1", "web2"]).await;
     assert!(is_accepted(&server, &off).await, "a node that knows only the old CA still works");

@@ -30,7 +30,7 @@ struct Page {
 
 impl<'a> Browser<'a> {
     fn new(server: &'a TestServer) -> Self {
-        let tls = cluster_daemon::identity::tls::client_config(&server.ca_pem, None).unwrap();
+        let tls = ec_daemon::identity::tls::client_config(&server.ca_pem, None).unwrap();
         let client = Client::builder().tls_backend_preconfigured(tls).redirect(Policy::none()).no_proxy();
         Self { server, client: client.timeout(DEADLINE).build().unwrap(), cookie: None }
     }
@@ -295,7 +295,7 @@ async fn text_from_everywhere_stays_text() {
     });
     assert_eq!(server.post("/api/v1/nodes/n1/report", &report).await.status(), 204);
     let mut browser = Browser::logged_in(&server).await;
-    let escaped = cluster_daemon::client::escape_path(path.as_bytes());
+    let escaped = ec_daemon::client::escape_path(path.as_bytes());
     for address in [
         "/".to_owned(),
         "/nodes".to_owned(),
@@ -311,8 +311,8 @@ async fn text_from_everywhere_stays_text() {
         format!("/configuration/default/history?path={escaped}"),
         "/configuration/default/commit/2".to_owned(),
         "/configuration/default/compare?from=1&to=2".to_owned(),
-        format!("/configuration/default?find={}", cluster_daemon::client::escape(SCRIPT)),
-        format!("/nodes?find={}", cluster_daemon::client::escape(SCRIPT)),
+        format!("/configuration/default?find={}", ec_daemon::client::escape(SCRIPT)),
+        format!("/nodes?find={}", ec_daemon::client::escape(SCRIPT)),
     ] {
         let page = browser.get(&address).await;
         assert_eq!(page.status, 200, "{address}: {}", page.text);

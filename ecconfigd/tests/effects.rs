@@ -5,7 +5,7 @@ mod reverts;
 
 use std::collections::BTreeSet;
 
-use cluster_api::{ServiceDeclaration, StepReport};
+use ec_wire::{ServiceDeclaration, StepReport};
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use cluster_api::error::Chain;
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::enroll::{enroll_with_names, renew};
-use cluster_daemon::identity::{Identity, JoinToken, NodeRole, ReloadingIdentity};
-use cluster_documents::schema::ecconfigd::Limits as Settings;
+use config_documents::schema::ecconfigd::Limits as Settings;
+use ec_daemon::client::ApiClient;
+use ec_daemon::enroll::{enroll_with_names, renew};
+use ec_daemon::identity::{Identity, JoinToken, NodeRole, ReloadingIdentity};
+use ec_wire::error::Chain;
 use ecconfigd::setup::init;
 use ecconfigd::setup::join::join;
 use reqwest::Method;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
-use cluster_api::units::HumanSize;
-use cluster_documents::schema::ecconfigd::Limits;
+use config_documents::schema::ecconfigd::Limits;
+use ec_wire::units::HumanSize;
 use futures::StreamExt as _;
 use lab::Need::Tool;
 use lab::needs;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
-use cluster_documents::schema::ecconfigd::Limits as Settings;
+use config_documents::schema::ecconfigd::Limits as Settings;
+use ec_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd::server::{Options, Server, StartError};
 use ecconfigd::setup::SetupError;
 use ecconfigd::setup::init::init;
@@ -25,7 +25,7 @@ async fn init_writes_the_documented_files() {
     assert_eq!((mode("admin-password"), mode("ca-key.pem"), mode("identity/key.pem")), (0o600, 0o600, 0o600));
     assert_eq!(["raft", "repos", "uploads", "state.redb"].map(mode), [0o700, 0o700, 0o700, 0o600]);
     assert_eq!(mode("ca.pem"), 0o644, "the CA's certificate is public");
-    assert_eq!(cluster_daemon::identity::Identity::load(&data.join("identity")).unwrap().node(), "n1");
+    assert_eq!(ec_daemon::identity::Identity::load(&data.join("identity")).unwrap().node(), "n1");
 
     let again = init(&init_options(&data)).await;
     assert!(matches!(again, Err(SetupError::Done { .. })), "{again:?}");

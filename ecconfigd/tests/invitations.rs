@@ -1,6 +1,6 @@
 //! Invitations of people: who creates them, and what ends them. The name that a join token's holder may ask for.
 
-use cluster_daemon::identity::JoinToken;
+use ec_daemon::identity::JoinToken;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
@@ -230,9 +230,9 @@ async fn only_the_holder_learns_a_tokens_name() {
     assert_eq!(ask(&new_token(json!({})).await.expose()).await, json!({}));
     assert_eq!(ask(&with_other_secret(&bound)).await["status"], 403);
 
-    let enroll = async |node| cluster_daemon::enroll::enroll(vec![server.url("").parse().unwrap()], &bound, node).await;
+    let enroll = async |node| ec_daemon::enroll::enroll(vec![server.url("").parse().unwrap()], &bound, node).await;
     let refused = enroll("web5").await.map(drop).unwrap_err();
-    assert!(cluster_api::error::Chain(&refused).to_string().contains("it admits only web4"), "{refused:?}");
+    assert!(ec_wire::error::Chain(&refused).to_string().contains("it admits only web4"), "{refused:?}");
     enroll("web4").await.unwrap();
     assert_eq!(ask(&bound.expose()).await["status"], 403);
 }

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use cluster_daemon::identity::JoinToken;
-use cluster_documents::schema::ecconfigd::Limits as Settings;
+use config_documents::schema::ecconfigd::Limits as Settings;
+use ec_daemon::identity::JoinToken;
 use ecconfigd::server::{Options, Server};
 use ecconfigd::setup::SetupError;
 use ecconfigd::setup::join;
@@ -116,12 +116,12 @@ async fn learner_forwards_certificate_requests_to_a_voter() {
 
     // A client enrols and renews through the learner.
     let token_web = token(&first).await;
-    let web = cluster_daemon::enroll::enroll(vec![url.parse().unwrap()], &token_web, "web1").await.unwrap();
+    let web = ec_daemon::enroll::enroll(vec![url.parse().unwrap()], &token_web, "web1").await.unwrap();
     let dir = first.dir.path().join("web1");
     web.store(&dir).unwrap();
-    let web = cluster_daemon::identity::ReloadingIdentity::load(dir).unwrap();
+    let web = ec_daemon::identity::ReloadingIdentity::load(dir).unwrap();
     let client = support::client(&first.ca_pem, Some(web.clone()), None);
-    let key = cluster_daemon::identity::KeyRequest::generate("web1").unwrap();
+    let key = ec_daemon::identity::KeyRequest::generate("web1").unwrap();
     let body = json!({"csr_pem": key.csr_pem()});
     let (code, answer) = status(client.post(format!("{url}/api/v1/renew")).json(&body).send().await.unwrap()).await;
     assert_eq!(code, 200, "{answer}");
@@ -137,8 +137,8 @@ async fn learner_forwards_certificate_requests_to_a_voter() {
         "the learner has the forwarded renewal's certificate on record: {who}"
     );
     // The voter's refusal is passed on unchanged.
-    let again = cluster_daemon::enroll::enroll(vec![url.parse().unwrap()], &token_web, "web2").await.unwrap_err();
-    let again = cluster_api::error::Chain(&again).to_string();
+    let again = ec_daemon::enroll::enroll(vec![url.parse().unwrap()], &token_web, "web2").await.unwrap_err();
+    let again = ec_wire::error::Chain(&again).to_string();
     assert!(again.contains("used already"), "{again}");
 
     // A server joins through the learner.
@@ -155,7 +155,7 @@ async fn learner_forwards_certificate_requests_to_a_voter() {
         assert!(tokio::time::Instant::now() < deadline, "the learner's certificate is never renewed");
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
-    assert_eq!(identity.current().peer().role, cluster_api::NodeRole::Learner);
+    assert_eq!(identity.current().peer().role, ec_wire::NodeRole::Learner);
     let revision = first.commit("default", &[("default/y.txt", "y")]).await;
     let repo = "default".parse().unwrap();
     for server in [&learner, &third] {
@@ -246,7 +246,7 @@ async fn join_is_idempotent_and_names_are_exclusive() {
     // Killed after the cluster's response: only the last file is missing, and the key is still in its file.
     let key = dir.path().join("join.key");
     std::fs::create_dir_all(dir.path()).unwrap();
-    cluster_daemon::identity::KeyRequest::load_or_generate(&key, "n2").unwrap();
+    ec_daemon::identity::KeyRequest::load_or_generate(&key, "n2").unwrap();
     let kept = std::fs::read(&key).unwrap();
     let before = join::join(&options_one).await.unwrap();
     assert!(!key.exists());
@@ -258,16 +258,16 @@ async fn join_is_idempotent_and_names_are_exclusive() {
     // No other node can use the token, and another token does not release the name …
     let refused = join::join(&options(&first, other.path(), "n4", &token_one)).await.unwrap_err();
     assert!(
-        cluster_api::error::Chain(&refused).to_string().contains("used already"),
+        ec_wire::error::Chain(&refused).to_string().contains("used already"),
         "{}",
-        cluster_api::error::Chain(&refused)
+        ec_wire::error::Chain(&refused)
     );
     let fresh = token(&first).await;
     let refused = join::join(&options(&first, other.path(), "n2", &fresh)).await.unwrap_err();
     assert!(
-        cluster_api::error::Chain(&refused).to_string().contains("member already"),
+        ec_wire::error::Chain(&refused).to_string().contains("member already"),
         "{}",
-        cluster_api::error::Chain(&refused)
+        ec_wire::error::Chain(&refused)
     );
     assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0, "a refused join leaves nothing");
     // … but a replacement token does, under a new member id.

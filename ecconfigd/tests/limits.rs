@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use cluster_api::units::{HumanDuration, HumanSize};
-use cluster_documents::schema::ecconfigd::Limits as Settings;
+use config_documents::schema::ecconfigd::Limits as Settings;
+use ec_wire::units::{HumanDuration, HumanSize};
 use lab::Need::Tool;
 use lab::needs;
 use repos::protocol::client::{FetchRequest, fetch_request};

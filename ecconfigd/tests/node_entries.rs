@@ -1,7 +1,7 @@
 //! The servers' own commits to `global/cluster.toml`.
 
-use cluster_daemon::enroll::enroll_with_note;
-use cluster_daemon::identity::{JoinToken, KeyRequest};
+use ec_daemon::enroll::enroll_with_note;
+use ec_daemon::identity::{JoinToken, KeyRequest};
 use ecconfigd::setup::join;
 use ecconfigd_replica::actor::Actor;
 use reqwest::Method;
@@ -223,5 +223,5 @@ async fn repeated_join_completes_the_entry() {
 }
 
 fn agent() -> String {
-    format!("eccluster/{}", cluster_api::version::of_program())
+    format!("eccluster/{}", ec_wire::version::of_program())
 }

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::enroll::Renewer;
-use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+use ec_daemon::client::ApiClient;
+use ec_daemon::enroll::Renewer;
+use ec_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd::server::{Options, Server};
 use ecconfigd::setup::join;
 use ecconfigd_replica::actor::Actor;
@@ -79,13 +79,13 @@ async fn client_replaces_certificate_of_the_future() {
     assert_eq!(refused["status"], 403, "{refused}");
     assert!(refused["detail"].as_str().unwrap().contains("not signed with the certificate's key"), "{refused}");
     let servers = || vec![server.url("").parse().unwrap()];
-    let refused = cluster_daemon::enroll::reissue::reissue(servers(), &identity.current()).await.unwrap_err();
-    let refused = cluster_api::error::Chain(&refused).to_string();
+    let refused = ec_daemon::enroll::reissue::reissue(servers(), &identity.current()).await.unwrap_err();
+    let refused = ec_wire::error::Chain(&refused).to_string();
     assert!(refused.contains("is valid here since") && refused.contains("the clock of that machine"), "{refused}");
     // A removed node does not return this way.
     assert_eq!(server.request(Method::DELETE, "/api/v1/nodes/web1").send().await.unwrap().status(), 204);
-    let refused = cluster_daemon::enroll::reissue::reissue(servers(), &ahead).await.unwrap_err();
-    let refused = cluster_api::error::Chain(&refused).to_string();
+    let refused = ec_daemon::enroll::reissue::reissue(servers(), &ahead).await.unwrap_err();
+    let refused = ec_wire::error::Chain(&refused).to_string();
     assert!(refused.contains("was removed from this cluster"), "{refused}");
 }
 

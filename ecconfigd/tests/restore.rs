@@ -3,10 +3,10 @@
 use std::io::Cursor;
 use std::time::Duration;
 
-use cluster_daemon::backup::{Decryption, new_key};
-use cluster_daemon::enroll::{enroll, renew};
-use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole};
-use cluster_documents::schema::ecconfigd::Limits;
+use config_documents::schema::ecconfigd::Limits;
+use ec_daemon::backup::{Decryption, new_key};
+use ec_daemon::enroll::{enroll, renew};
+use ec_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole};
 use ecconfigd::setup::restore::{Options, RestoredCa, restore_with};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -69,7 +69,7 @@ async fn program_left_behind_needs_no_new_epoch() {
     assert!(!server.has_finding("servers-went-back", "web").await);
     assert!(server.has_finding("node-moved", "web").await);
     let report =
-        json!({"program": "agent", "serial": 1, "state": "healthy", "version": cluster_api::version::of_program()});
+        json!({"program": "agent", "serial": 1, "state": "healthy", "version": ec_wire::version::of_program()});
     assert_eq!(post("report", report).await.unwrap().status(), 204);
     assert!(!server.has_finding("node-moved", "web").await);
 }

@@ -44,7 +44,7 @@ async fn descendants_end_with_their_parent() {
     for (token, expected) in [(&child, 401), (&grandchild, 401), (&cousin, 200)] {
         assert_eq!(status(&server, token, "whoami").await, expected, "{}", token["name"]);
     }
-    let join: cluster_daemon::identity::JoinToken = join["token"].as_str().unwrap().parse().unwrap();
+    let join: ec_daemon::identity::JoinToken = join["token"].as_str().unwrap().parse().unwrap();
     assert!(server.server.app().core.nodes().token(&join.id()).unwrap().is_none());
     let left = server.json(TOKENS).await;
     let parents: Vec<&Value> = left.as_array().unwrap().iter().filter_map(|token| token.get("parent")).collect();
@@ -90,7 +90,7 @@ async fn revoked_login_ends_its_tokens() {
     for (token, expected) in [(&child, 401), (&grandchild, 401), (&cousin, 200)] {
         assert_eq!(status(&server, token, "whoami").await, expected, "{}", token["name"]);
     }
-    let join: cluster_daemon::identity::JoinToken = join["token"].as_str().unwrap().parse().unwrap();
+    let join: ec_daemon::identity::JoinToken = join["token"].as_str().unwrap().parse().unwrap();
     assert!(server.server.app().core.nodes().token(&join.id()).unwrap().is_none());
 }
 
@@ -176,7 +176,7 @@ async fn only_groups_that_widen_reading_warn() {
 async fn join_tokens_end_with_their_creators_rights() {
     let server = TestServer::start().await;
     let is_live = |token: &Value| {
-        let token: cluster_daemon::identity::JoinToken = token["token"].as_str().unwrap().parse().unwrap();
+        let token: ec_daemon::identity::JoinToken = token["token"].as_str().unwrap().parse().unwrap();
         server.server.app().core.nodes().token(&token.id()).unwrap().is_some()
     };
     let foreign = created(server.request(Method::POST, "/api/v1/node-tokens"), json!({})).await;
@@ -214,8 +214,7 @@ async fn readers_token_keeps_and_shows_its_paths() {
 async fn administrators_list_and_revoke_join_tokens() {
     const JOIN_TOKENS: &str = "/api/v1/node-tokens";
     let server = TestServer::start().await;
-    let parse =
-        |token: &Value| token["token"].as_str().unwrap().parse::<cluster_daemon::identity::JoinToken>().unwrap();
+    let parse = |token: &Value| token["token"].as_str().unwrap().parse::<ec_daemon::identity::JoinToken>().unwrap();
     let request = json!({"node": "web1", "client": true, "ttl": "1h"});
     let bound = created(server.request(Method::POST, JOIN_TOKENS), request).await;
     let replacing = created(server.request(Method::POST, "/api/v1/nodes/n1/replace"), json!({})).await;

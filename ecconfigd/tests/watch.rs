@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::units::HumanDuration;
-use cluster_daemon::os::shutdown::Drained;
-use cluster_documents::schema::ecconfigd::Limits as Settings;
+use config_documents::schema::ecconfigd::Limits as Settings;
+use ec_daemon::os::shutdown::Drained;
+use ec_wire::units::HumanDuration;
 use futures::StreamExt as _;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use cluster_daemon::command_line::{self, Failure};
-use cluster_daemon::telemetry::{self, TelemetryOptions};
+use ec_daemon::command_line::{self, Failure};
+use ec_daemon::telemetry::{self, TelemetryOptions};
 
 use crate::commands::{
     Login, accept_loss, check_mount, consume, count, former_files, grep, logs, read, send, subscriber, trace,
@@ -80,7 +80,7 @@ fn dispatch(cli: Cli, login: Login) -> Result<(), Failure> {
     let mut builder = match &cli.command {
         Command::Run(_) => {
             // Blocks of lines pass from thread to thread, and each heap would keep the memory of what has passed.
-            cluster_daemon::os::heap::limit(2, 256 << 10);
+            ec_daemon::os::heap::limit(2, 256 << 10);
             let mut builder = tokio::runtime::Builder::new_multi_thread();
             // Processing lines is cheap; more threads would only cost memory.
             builder.worker_threads(std::thread::available_parallelism().map_or(2, |cores| cores.get().clamp(2, 8)));

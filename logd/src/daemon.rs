@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use cluster_api::sync::blocking;
-use cluster_daemon::client::accounts::Accounts;
-use cluster_daemon::control::{ControlError, Server as ControlServer, ServerOptions};
-use cluster_daemon::os::data_owner::{self, OtherOwner};
-use cluster_daemon::os::files::FileError;
-use cluster_daemon::os::shutdown::Shutdown;
-use cluster_daemon::os::{fstab, service_manager};
-use cluster_daemon::subscription::{Daemon, DaemonError, DaemonOptions, Snapshot, Wanted};
-use cluster_documents::ConfError;
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::schema::logd::{Input, Log, Logd};
+use config_documents::ConfError;
+use config_documents::schema::cluster::Cluster;
+use config_documents::schema::logd::{Input, Log, Logd};
+use ec_daemon::client::accounts::Accounts;
+use ec_daemon::control::{ControlError, Server as ControlServer, ServerOptions};
+use ec_daemon::os::data_owner::{self, OtherOwner};
+use ec_daemon::os::files::FileError;
+use ec_daemon::os::shutdown::Shutdown;
+use ec_daemon::os::{fstab, service_manager};
+use ec_daemon::subscription::{Daemon, DaemonError, DaemonOptions, Snapshot, Wanted};
+use ec_wire::sync::blocking;
 use logd_journal::JournalError;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -73,7 +73,7 @@ pub enum RunError {
     #[error(transparent)]
     Daemon(#[from] DaemonError),
     #[error(transparent)]
-    Identity(#[from] cluster_daemon::identity::IdentityError),
+    Identity(#[from] ec_daemon::identity::IdentityError),
     #[error(transparent)]
     Journal(#[from] JournalError),
     #[error(transparent)]
@@ -125,7 +125,7 @@ impl Run {
         let shutdown = Shutdown::on_signals().map_err(RunError::Signals)?;
         let wanted = Wanted::documents(["logd.toml", "cluster.toml"]);
         let mut daemon = self.daemon.open(PROGRAM, wanted, &shutdown).await?;
-        cluster_daemon::relocation::stop_daemon_on_move(&daemon, &self.daemon, &shutdown);
+        ec_daemon::relocation::stop_daemon_on_move(&daemon, &self.daemon, &shutdown);
         data_owner::claim(&daemon.data, &daemon.node)?;
         // A data directory that is in use without its mount shows that /etc/fstab is outdated. A manager may have no
         // journal there.
@@ -136,7 +136,7 @@ impl Run {
         match blocking(move || mount::check(&data)).await {
             // Managers must be able to read the journals, or the disk would stay full.
             Ok(Err(error)) if error.is_full() => {
-                tracing::warn!(error = %cluster_api::error::Chain(&error), "the data directory was not checked");
+                tracing::warn!(error = %ec_wire::error::Chain(&error), "the data directory was not checked");
             }
             checked => checked.unwrap_or(Ok(()))?,
         }
@@ -147,7 +147,7 @@ impl Run {
         let listener = self.listen(&credentials).await?;
         let own = listener.as_ref().and_then(|listener| listener.local_addr().ok());
         if let (Some(path), Some(address)) = (&self.port_file, own) {
-            cluster_daemon::os::files::write_atomic(path, format!("{address}\n").as_bytes(), 0o644)?;
+            ec_daemon::os::files::write_atomic(path, format!("{address}\n").as_bytes(), 0o644)?;
         }
         service_manager::limit_start(START_TIMEOUT);
         let Some(first) = daemon.subscription.next().await else { return Ok(()) };
@@ -155,7 +155,7 @@ impl Run {
         let names = Names { log: String::new(), node: daemon.node.clone(), subcluster: subcluster.clone() };
         let logs = Logs::open(Context {
             data: daemon.data.clone(),
-            sockets: cluster_daemon::control::run_dir().join("log"),
+            sockets: ec_daemon::control::run_dir().join("log"),
             names: names.clone(),
             identity: daemon.identity.clone(),
         })?;
@@ -202,7 +202,7 @@ impl Run {
             // dropped.
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, serving).await;
         }
-        shutdown.trigger(cluster_daemon::os::shutdown::Reason::Requested);
+        shutdown.trigger(ec_daemon::os::shutdown::Reason::Requested);
         let _ = shutdown.drain(DRAIN_TIMEOUT).await;
         outcome
     }
@@ -212,7 +212,7 @@ impl Run {
             tracing::warn!("neither an identity nor a cluster key: managers cannot connect");
             return Ok(None);
         }
-        let port = cluster_documents::schema::cluster::Ports::default().logd;
+        let port = config_documents::schema::cluster::Ports::default().logd;
         let bound = match self.listen {
             Some(address) => (TcpListener::bind(address).await, address),
             None => {
@@ -287,7 +287,7 @@ impl Running {
                 if matches!(error, ApplyError::Journal(_) | ApplyError::Writer(_)) {
                     self.retry_at = Some(Instant::now() + RETRY_DELAY);
                 }
-                let message = cluster_api::error::Chain(&error).to_string();
+                let message = ec_wire::error::Chain(&error).to_string();
                 self.control.notes().set(CONFIGURATION, &format!("the configuration is refused: {message}"));
                 snapshot.refused(message).await;
             }

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::sync::{blocking, locked};
-use cluster_documents::schema::logd::Log as Settings;
+use config_documents::schema::logd::Log as Settings;
+use ec_wire::sync::{blocking, locked};
 use logd_journal::JournalError;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 /// What the note about a refused configuration is about.
 pub(crate) const CONFIGURATION: &str = "the configuration";

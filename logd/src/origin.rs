@@ -13,8 +13,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use cluster_api::daemons::logd::{FILE_ORIGIN, ORIGIN_END, UNIT_ORIGIN};
-use cluster_documents::schema::logd::FilePattern;
+use config_documents::schema::logd::FilePattern;
+use ec_wire::daemons::logd::{FILE_ORIGIN, ORIGIN_END, UNIT_ORIGIN};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b']').add(b'%');
@@ -113,7 +113,7 @@ fn split_name(text: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_api::daemons::logd::without_file_origin;
+    use ec_wire::daemons::logd::without_file_origin;
 
     use super::*;
 

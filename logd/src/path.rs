@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use cluster_daemon::local_time;
-pub use cluster_daemon::local_time::{local_time_of, rfc3339_local};
-use cluster_documents::schema::logd::{PathPattern, PathPiece};
+use config_documents::schema::logd::{PathPattern, PathPiece};
+use ec_daemon::local_time;
+pub use ec_daemon::local_time::{local_time_of, rfc3339_local};
 
 /// The values of the placeholders.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cluster_api::backoff::Backoff;
-use cluster_api::text::printable;
-use cluster_api::{ClientError, EnrollResponse, ServerUrl};
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::invitation::Invitation;
-use cluster_daemon::os::files;
+use ec_daemon::command_line::Failure;
+use ec_daemon::invitation::Invitation;
+use ec_daemon::os::files;
+use ec_wire::backoff::Backoff;
+use ec_wire::text::printable;
+use ec_wire::{ClientError, EnrollResponse, ServerUrl};
 use eccfg::pool::{Application, TOKEN_FILE};
 use serde_json::json;
 use tokio::time::Instant;
@@ -89,7 +89,7 @@ fn not_admitted(error: &ClientError) -> Failure {
     let failure = Failure::new(format!("this machine has not joined the pool: {error}"));
     let of_server = error.api().and_then(|answer| answer.problem.hint.clone());
     let of_ca = error.is_about_ca().then(|| "if the CA was replaced, the pool needs a new token".to_owned());
-    let of_proxy = cluster_daemon::proxy::option_hint_of_process(error);
+    let of_proxy = ec_daemon::proxy::option_hint_of_process(error);
     match of_server.or(of_ca).or(of_proxy).or_else(|| error.enrolment_hint()) {
         Some(hint) => failure.hint(hint),
         None => failure,

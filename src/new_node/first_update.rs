@@ -6,14 +6,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_api::pools::MemberStage;
-use cluster_api::sync::blocking;
-use cluster_api::text::{printable, shell_word};
-use cluster_api::{ClientError, NodeHealth, NodeInfo, NodeReport, NodeRole, ServerUrl};
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::enroll::installed_units;
-use cluster_daemon::identity::ReloadingIdentity;
+use ec_daemon::client::ApiClient;
+use ec_daemon::command_line::Failure;
+use ec_daemon::enroll::installed_units;
+use ec_daemon::identity::ReloadingIdentity;
+use ec_wire::pools::MemberStage;
+use ec_wire::sync::blocking;
+use ec_wire::text::{printable, shell_word};
+use ec_wire::{ClientError, NodeHealth, NodeInfo, NodeReport, NodeRole, ServerUrl};
 use eccfg::client::ConfigClient;
 use eccfg::local_agent::{self, AgentStatus, NOT_PROBED};
 

@@ -14,12 +14,12 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use cluster_api::text::printable;
-use cluster_api::units::HumanDuration;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control;
-use cluster_daemon::identity::{Identity, check_node_name};
-use cluster_daemon::os::node_files;
+use ec_daemon::command_line::Failure;
+use ec_daemon::control;
+use ec_daemon::identity::{Identity, check_node_name};
+use ec_daemon::os::node_files;
+use ec_wire::text::printable;
+use ec_wire::units::HumanDuration;
 
 // Not a doc comment, which would replace the help of the commands.
 #[derive(clap::Args)]

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::columns::columns;
-use cluster_api::remedies::{WOULD_LOAD, WOULD_START};
-use cluster_api::report::{HeldService, WARNING_MARK};
-use cluster_api::text::{printable, shell_word};
-use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ServiceHealth, ServiceState};
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::columns::columns;
+use ec_wire::remedies::{WOULD_LOAD, WOULD_START};
+use ec_wire::report::{HeldService, WARNING_MARK};
+use ec_wire::text::{printable, shell_word};
+use ec_wire::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ServiceHealth, ServiceState};
 use eccfg::local_agent::{AgentStatus, NO_FILES};
 use serde::Serialize;
 
@@ -198,7 +198,7 @@ fn indented(rows: &[Vec<String>]) -> impl Iterator<Item = String> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_api::remedies::WOULD_REPLACE;
+    use ec_wire::remedies::WOULD_REPLACE;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::proxy::{self, ProxySetting};
+use ec_daemon::command_line::Failure;
+use ec_daemon::proxy::{self, ProxySetting};
 
 use super::{NewNode, note};
 

@@ -6,9 +6,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::PathBuf;
 
-use cluster_api::ServerUrl;
-use cluster_daemon::command_line::Failure;
-use cluster_documents::schema::values::{Host, HostPort};
+use config_documents::schema::values::{Host, HostPort};
+use ec_daemon::command_line::Failure;
+use ec_wire::ServerUrl;
 use ecconfigd::setup::init::{CONFIG_FILE, IDENTITY_DIR, link_identity};
 
 use super::NewNode;

@@ -6,11 +6,11 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_api::ServerUrl;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::os::{files, node_files};
-use cluster_documents::load_local;
-use cluster_documents::schema::boot::Boot;
+use config_documents::load_local;
+use config_documents::schema::boot::Boot;
+use ec_daemon::command_line::Failure;
+use ec_daemon::os::{files, node_files};
+use ec_wire::ServerUrl;
 use toml::Value;
 use toml::de::DeTable;
 

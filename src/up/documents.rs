@@ -52,8 +52,8 @@ fn cidr() -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_documents::schema::{cidr::Cidr, duravip::Duravip, logd::Logd};
-    use cluster_documents::{MemoryFiles, NodeConf};
+    use config_documents::schema::{cidr::Cidr, duravip::Duravip, logd::Logd};
+    use config_documents::{MemoryFiles, NodeConf};
 
     use super::*;
 

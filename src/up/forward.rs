@@ -26,7 +26,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
-    let inherited = cluster_daemon::os::listen::inherited().context("cannot take the inherited socket")?;
+    let inherited = ec_daemon::os::listen::inherited().context("cannot take the inherited socket")?;
     let socket = inherited.into_iter().next().context("there is no inherited socket")?;
     let listener = TcpListener::from_std(socket)?;
     loop {

@@ -26,7 +26,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use cluster_daemon::os::files::write_atomic;
+use ec_daemon::os::files::write_atomic;
 use serde::{Deserialize, Serialize};
 
 /// The preferred ports of the first node's server (contract.md) and web service. Each further node has the
@@ -205,7 +205,7 @@ pub(crate) fn node_name(number: u8) -> String {
 
 /// Quotes a path for a shell.
 pub(crate) fn quoted(path: &Path) -> String {
-    cluster_api::text::shell_word(&path.display().to_string())
+    ec_wire::text::shell_word(&path.display().to_string())
 }
 
 fn default_dir() -> anyhow::Result<PathBuf> {

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse, Head};
-use cluster_daemon::client::ApiClient;
+use ec_daemon::client::ApiClient;
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, Head};
 
 const DOCUMENT: &str = "cluster.toml";
 /// The servers' own limit for a document is far below it.

@@ -26,8 +26,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use cluster_daemon::os::files::write_atomic;
-use dir_lock::{DirLock, Owner};
+use ec_daemon::os::files::write_atomic;
+use ec_lock::{DirLock, Owner};
 use tokio::process::Child;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;

@@ -10,8 +10,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use cluster_daemon::control::RUN_DIR_VARIABLE;
-use cluster_daemon::os::node_files::CONFIG_DIR_VARIABLE;
+use ec_daemon::control::RUN_DIR_VARIABLE;
+use ec_daemon::os::node_files::CONFIG_DIR_VARIABLE;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -211,9 +211,9 @@ impl Node {
 
     /// Takes a backup of the cluster, with a new key.
     pub(crate) async fn back_up(&self, layout: &Layout) -> anyhow::Result<()> {
-        let (key, recipient) = cluster_daemon::backup::new_key();
+        let (key, recipient) = ec_daemon::backup::new_key();
         self.run(self.as_admin(layout).args(["backup", "--recipient", &recipient]).arg(layout.backup())).await?;
-        Ok(cluster_daemon::os::files::write_atomic(&layout.backup_key(), key.as_bytes(), 0o600)?)
+        Ok(ec_daemon::os::files::write_atomic(&layout.backup_key(), key.as_bytes(), 0o600)?)
     }
 
     /// Creates the user's working copy, unless an earlier run has.
@@ -266,7 +266,7 @@ impl Node {
             token.arg(self.first.join("admin-password")).arg("--ca").arg(self.first.join("ca.pem"));
             token.args(server_options(&others));
             let printed = self.retry_until_served(&mut token).await?;
-            cluster_daemon::os::files::write_atomic(&kept, &printed, 0o600)?;
+            ec_daemon::os::files::write_atomic(&kept, &printed, 0o600)?;
         }
         let address = self.cluster_address.to_string();
         let mut join = self.tool(&["ecconfigd", "join", "--node", &self.name, "--listen", &address]);
@@ -329,7 +329,7 @@ impl Node {
         let addresses = toml::Value::from(urls(&self.servers));
         let rest: String =
             text.lines().filter(|line| !line.starts_with("console = ")).map(|line| format!("{line}\n")).collect();
-        Ok(cluster_daemon::os::files::write_atomic(&path, format!("console = {addresses}\n{rest}").as_bytes(), 0o644)?)
+        Ok(ec_daemon::os::files::write_atomic(&path, format!("console = {addresses}\n{rest}").as_bytes(), 0o644)?)
     }
 
     fn start(&self, role: Role) -> anyhow::Result<Child> {
@@ -436,11 +436,7 @@ impl Node {
         service.insert("timeout".into(), "10s".into());
         let mut document = toml::Table::new();
         document.insert("service".into(), vec![toml::Value::Table(service)].into());
-        cluster_daemon::os::files::write_atomic(
-            &etc.join("agent.toml"),
-            toml::to_string(&document)?.as_bytes(),
-            0o600,
-        )?;
+        ec_daemon::os::files::write_atomic(&etc.join("agent.toml"), toml::to_string(&document)?.as_bytes(), 0o600)?;
         Ok(())
     }
 }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cluster_api::diagnosis::ClusterFinding;
-use cluster_api::{
+use ec_daemon::client::{ApiClient, Credentials, ServerUrl, escape};
+use ec_wire::diagnosis::ClusterFinding;
+use ec_wire::{
     ChangeRequest, ClusterInfo, CommitRequest, CommitResponse, Head, LogEntry, LoginLink, NodeHealth, NodeInfo,
     NodeRole, RepoInfo, WatchEvent,
 };
-use cluster_daemon::client::{ApiClient, Credentials, ServerUrl, escape};
 use tokio::sync::mpsc;
 
 use super::documents::{self, FIRST_PAGE};

@@ -16,8 +16,8 @@ use anyhow::{Context as _, bail};
 use axum::extract::{ConnectInfo, State};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::Html;
-use cluster_daemon::control::{self, Failure, Router, ServerOptions};
-use cluster_documents::{DirFiles, EffectiveFile, NodeConf};
+use config_documents::{DirFiles, EffectiveFile, NodeConf};
+use ec_daemon::control::{self, Failure, Router, ServerOptions};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
@@ -200,7 +200,7 @@ async fn write_access_log(mut lines: mpsc::Receiver<String>) {
 /// The inherited socket, on which the host reaches the service, and the node's own address. Without a network
 /// namespace both are the same.
 fn listeners(listen: SocketAddr) -> anyhow::Result<Vec<TcpListener>> {
-    let inherited = cluster_daemon::os::listen::inherited().context("cannot take the inherited socket")?;
+    let inherited = ec_daemon::os::listen::inherited().context("cannot take the inherited socket")?;
     let mut all = inherited.into_iter().map(TcpListener::from_std).collect::<Result<Vec<_>, _>>()?;
     match std::net::TcpListener::bind(listen) {
         Ok(own) => {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ReportState, ServiceHealth};
+use ec_wire::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ReportState, ServiceHealth};
 use lab::Tmpfs;
 use tiers::Need::{Root, Tool};
 

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster_api::{EDITS_STEP, ReportState};
+use ec_wire::{EDITS_STEP, ReportState};
 
 use super::{Node, eccfg, eventually, fails, ok};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 
-use cluster_api::{ChangeRequest, MultiCommitRequest, MultiCommitResponse, RepoChanges, ReportState};
+use ec_wire::{ChangeRequest, MultiCommitRequest, MultiCommitResponse, RepoChanges, ReportState};
 use eccfg::agent::fault as agent;
 use lab::node::Node;
 use lab::{eventually, ok};

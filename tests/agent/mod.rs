@@ -15,7 +15,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 use lab::node::{Node, conf_path, service_section};
 use lab::{Server, eventually, fails, git, ok};
 use nix::sys::signal::Signal::SIGTERM;
@@ -234,7 +234,7 @@ fn local_edits_are_merged_or_block_updates() {
     // An edit of the same line blocks the update, and the report names the path.
     let blocked = node.server.commit("default", "Bottom", &[(&file, &lines("TOP", "theirs"))]).unwrap().revision;
     let report = node.wait_for(blocked, ReportState::Refused);
-    let has_run = report.steps.iter().any(cluster_api::StepReport::is_command);
+    let has_run = report.steps.iter().any(ec_wire::StepReport::is_command);
     assert!(report.detail.contains("default/web/conf") && !has_run, "{report:#?}");
     assert_eq!((node.read(&file), node.steps()), (lines("TOP", "local"), Vec::new()));
     // A retry with the edit still in place has the same result.
@@ -261,7 +261,7 @@ fn local_edits_are_merged_or_block_updates() {
     let blocked = node.server.commit("default", "Bottom", &[(&file, &lines("TOP", "newest"))]).unwrap().revision;
     eventually("the edit is reported", || {
         let report = node.wait_for(blocked, ReportState::Refused);
-        report.steps.iter().any(|step| step.step == cluster_api::EDITS_STEP).then_some(())
+        report.steps.iter().any(|step| step.step == ec_wire::EDITS_STEP).then_some(())
     });
     node.write(&file, &lines("TOP", "newer"));
     node.wait_recovered(blocked);

@@ -32,7 +32,7 @@ fn append(file: &Path, text: &str) {
 /// The findings for which a commit is refused.
 fn refusal(service: &Service, files: &[(&str, &str)]) -> String {
     let error = service.node.server.commit("default", "Change", files).unwrap_err();
-    let cluster_daemon::client::ClientError::Api(problem) = &error else { panic!("{error}") };
+    let ec_daemon::client::ClientError::Api(problem) = &error else { panic!("{error}") };
     assert_eq!(problem.status, 422, "{error}");
     format!("{error:?}")
 }
@@ -131,7 +131,7 @@ fn node_refuses_more_text_than_its_limit() {
     service.node.reload_config();
     let paths: Vec<String> = (0..40).map(|number| format!("default/app/{number}.txt.j2")).collect();
     let files: Vec<_> = paths.iter().map(|path| (path.as_str(), "{{ 'x' * 1000000 }}")).collect();
-    let report = service.node.wait_for(service.commit(&files), cluster_api::ReportState::Refused);
+    let report = service.node.wait_for(service.commit(&files), ec_wire::ReportState::Refused);
     assert!(report.detail.contains("more than 32MiB of text"), "{report:#?}");
     assert_eq!(service.read("main.conf"), "n1\n");
 }

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 
 use super::install::{Service, checked, successful};
 use super::{eventually, ok};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_api::{CommitResponse, CreateRepo, Head, RepoInfo, WatchEvent};
-use cluster_daemon::client::Incoming;
+use ec_daemon::client::Incoming;
+use ec_wire::{CommitResponse, CreateRepo, Head, RepoInfo, WatchEvent};
 use lab::eventually;
 use lab::servers::{Lab, is_temporary, retry};
 

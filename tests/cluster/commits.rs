@@ -1,6 +1,6 @@
 //! Commits of a single file to the repository `default`, and waiting for them.
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse, Head};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, Head};
 use lab::eventually;
 use lab::servers::Lab;
 

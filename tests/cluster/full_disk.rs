@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::{ClusterInfo, Head};
+use ec_wire::{ClusterInfo, Head};
 use lab::eventually;
 use lab::servers::Lab;
 

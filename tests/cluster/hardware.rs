@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::time::{Duration, Instant};
 
-use cluster_api::NodeRole;
+use ec_wire::NodeRole;
 use lab::servers::Lab;
 use lab::{Line, Program, eventually, ok, voters};
 use nix::sys::signal::Signal;
@@ -168,7 +168,7 @@ fn wait_takes_no_revision_from_a_stale_server() {
     let revision = commit(&lab, &leader, "default/new");
 
     let printed = lab::servers::retry("wait", || lab.eccfg_command(&[&stale, &leader], &wait));
-    let rollout: cluster_api::Rollout = serde_json::from_str(&printed).unwrap();
+    let rollout: ec_wire::Rollout = serde_json::from_str(&printed).unwrap();
     assert_eq!(rollout.revision, revision);
 }
 

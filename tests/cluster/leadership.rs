@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse};
 use lab::servers::{Access, Lab};
 use lab::{eventually, ok};
 use nix::sys::signal::Signal;

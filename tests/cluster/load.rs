@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse, Head, LogEntry, WatchEvent};
-use cluster_daemon::client::{ApiClient, ClientError, Incoming};
+use ec_daemon::client::{ApiClient, ClientError, Incoming};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, Head, LogEntry, WatchEvent};
 use lab::linear::{self, Interval};
 use lab::servers::{Access, Lab};
 use lab::{DEADLINE, eventually, ok};

@@ -1,6 +1,6 @@
 //! Joining, promoting, demoting, replacing and removing members.
 
-use cluster_api::NodeRole;
+use ec_wire::NodeRole;
 use lab::servers::Lab;
 use lab::{assert_success, eventually};
 

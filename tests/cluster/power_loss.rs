@@ -3,8 +3,8 @@
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use cluster_api::{NodeHealth, NodeInfo};
-use cluster_daemon::client::ApiClient;
+use ec_daemon::client::ApiClient;
+use ec_wire::{NodeHealth, NodeInfo};
 use lab::servers::Lab;
 use lab::{assert_success, eventually};
 

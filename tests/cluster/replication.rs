@@ -1,7 +1,7 @@
 //! Replication: a write through any server reaches all of them, and the loss of a minority changes nothing.
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse};
-use cluster_daemon::client::{Call, Payload};
+use ec_daemon::client::{Call, Payload};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse};
 use lab::servers::{Lab, retry};
 use lab::{eventually, ok};
 use nix::sys::signal::Signal;

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use cluster_api::{AgentTarget, Head, NodeHealth, NodeInfo, WatchEvent, Whoami};
-use cluster_daemon::client::{ApiClient, ClientError};
-use cluster_daemon::identity::ReloadingIdentity;
+use ec_daemon::client::{ApiClient, ClientError};
+use ec_daemon::identity::ReloadingIdentity;
+use ec_wire::{AgentTarget, Head, NodeHealth, NodeInfo, WatchEvent, Whoami};
 use lab::servers::{Lab, retry};
 use lab::{assert_success, eventually, git, ok};
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse, LogEntry};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, LogEntry};
 use lab::eventually;
 use lab::servers::Lab;
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use cluster_api::ClusterInfo;
+use ec_wire::ClusterInfo;
 use lab::servers::Lab;
 use lab::{assert_success, eventually, ok};
 use nix::sys::signal::Signal;

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cluster_api::Head;
-use cluster_api::diagnosis::ClusterFinding;
+use ec_wire::Head;
+use ec_wire::diagnosis::ClusterFinding;
 use lab::servers::Lab;
 use lab::{eventually, ok};
 use nix::sys::signal::Signal;

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use cluster_api::version::NEWEST;
+use ec_wire::version::NEWEST;
 use lab::servers::{Build, Lab};
 use lab::{eventually, ok, released};
 

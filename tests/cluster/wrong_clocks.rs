@@ -99,7 +99,7 @@ fn voter_returns_with_certificate_of_the_future() {
     lab.machine_mut("n3").clock_offset = Some("+70d");
     let identity = lab.machine("n3").data().join("identity");
     let is_valid = || {
-        let identity = cluster_daemon::identity::Identity::load(&identity).unwrap();
+        let identity = ec_daemon::identity::Identity::load(&identity).unwrap();
         identity.peer().not_before < std::time::SystemTime::now()
     };
     lab.start("n3");

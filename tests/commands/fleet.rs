@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_api::NodeInfo;
-use cluster_daemon::control::Router;
-use cluster_daemon::control::programs;
+use ec_daemon::control::Router;
+use ec_daemon::control::programs;
+use ec_wire::NodeInfo;
 use lab::agents::{Servers, execute_commands};
 use lab::voters::Ecconfigd;
 use lab::{DEADLINE, assert_success, eventually, fails, ok};

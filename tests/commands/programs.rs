@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use cluster_api::ReportState;
-use cluster_daemon::client::Call;
-use cluster_daemon::control::Client;
-use cluster_daemon::control::programs::PROGRAMS;
+use ec_daemon::client::Call;
+use ec_daemon::control::Client;
+use ec_daemon::control::programs::PROGRAMS;
+use ec_wire::ReportState;
 use lab::Need::Root;
 use lab::{Agent, Server, eccluster, eventually, fails, needs, ok};
 use nix::sys::signal::{Signal, kill};

@@ -1,7 +1,7 @@
 //! The grid of services with hundreds of nodes. Their agents only report.
 
-use cluster_api::Target;
-use cluster_daemon::client::{ApiClient, Call};
+use ec_daemon::client::{ApiClient, Call};
+use ec_wire::Target;
 use lab::agents::Servers;
 use lab::network::in_own_network;
 use lab::{Server, eventually};
@@ -69,7 +69,7 @@ async fn report_services(node: String, client: ApiClient, services: Value) {
     let mut targets = client.events(&format!("/api/v1/nodes/{node}/target?program=agent"), Some("0".into()));
     while let Ok(event) = targets.next_event().await {
         let Target { serial, repos, .. } = serde_json::from_str(&event.data).unwrap();
-        let version = cluster_api::version::of_program();
+        let version = ec_wire::version::of_program();
         let progress =
             json!({ "program": "agent", "serial": serial, "repos": repos, "state": "healthy", "version": version });
         let report = json!({ "progress": progress, "runs": repos, "services": services });

@@ -35,7 +35,7 @@ fn shown_lines_enable_the_daemons() {
         for (program, text) in documents {
             session.edit(&format!("a/default/{program}.toml"), text.as_str().unwrap());
             ok(session.command(&["commit", "--add-all", "-m", "Enable"]).current_dir(session.dir().join("a")));
-            let nodes: Vec<cluster_api::NodeInfo> =
+            let nodes: Vec<ec_wire::NodeInfo> =
                 serde_json::from_str(&ok(&mut session.command(&["node", "list", "--json"]))).unwrap();
             assert!(nodes[0].needs.iter().any(|needed| needed == program), "{program}: {nodes:?}");
         }

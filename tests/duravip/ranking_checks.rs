@@ -3,8 +3,8 @@
 use std::fs;
 use std::sync::{Arc, Mutex};
 
-use cluster_daemon::control::{Router, Server, ServerOptions};
-use cluster_daemon::os::node_orders::Order;
+use ec_daemon::control::{Router, Server, ServerOptions};
+use ec_daemon::os::node_orders::Order;
 use lab::addresses::Lab;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
-use cluster_daemon::identity::Identity;
+use ec_daemon::identity::Identity;
 use lab::{eccluster, eventually, fails, ok};
 
 use crate::eccfg::session::{Server, Session};

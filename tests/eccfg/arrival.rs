@@ -1,7 +1,7 @@
 //! Whether a commit has arrived: `wait`, `commit --wait`, `node retry`, and what the other commands show of
 //! nodes that are not healthy.
 
-use cluster_api::{NodeHealth, NodeInfo, ReportState};
+use ec_wire::{NodeHealth, NodeInfo, ReportState};
 use lab::agents::Servers;
 use lab::{Agent, eventually, ok};
 

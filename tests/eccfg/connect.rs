@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use cluster_daemon::user_invitation::UserInvitation;
+use ec_daemon::user_invitation::UserInvitation;
 use lab::{Server, eccluster, fails, git, ok};
 use nix::unistd::Uid;
 use serde_json::Value;

@@ -111,7 +111,7 @@ fn existing_repositories_become_subclusters() {
     command.env("GIT_SSL_CAINFO", server.ca());
     session.run_command("", &["subcluster", "create", "byhttps", "--from", "https://admin:[PASSWORD]@…"], command);
     let listed = ok(&mut session.command(&["log", "--repo", "packed", "-n", "5000", "--json"]));
-    let listed: Vec<cluster_api::LogEntry> = serde_json::from_str(&listed).expect("a log");
+    let listed: Vec<ec_wire::LogEntry> = serde_json::from_str(&listed).expect("a log");
     assert_eq!(listed.len(), 1_020, "the whole history, in pages");
     assert_eq!(listed[0].commit, ok(git(&packed).args(["rev-parse", "HEAD"])).trim());
     let listed = ok(&mut session.command(&["log", "--repo", "packed", "-n", "1010"]));

@@ -162,6 +162,6 @@ fn killed_bootstrap_can_be_completed() {
 /// The newest revision of `default`.
 fn head(session: &Session<'_>) -> u64 {
     let log = ok(&mut session.command(&["--json", "log", "-n", "1"]));
-    let entries: Vec<cluster_api::LogEntry> = serde_json::from_str(&log).expect("JSON");
+    let entries: Vec<ec_wire::LogEntry> = serde_json::from_str(&log).expect("JSON");
     entries[0].revision.expect("the head has a revision")
 }

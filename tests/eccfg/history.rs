@@ -1,6 +1,6 @@
 //! Reading the configuration: log, show, diff between revisions, effective documents.
 
-use cluster_api::Revert;
+use ec_wire::Revert;
 use lab::agents::Servers;
 
 use crate::eccfg::session::{Server, Session};
@@ -169,18 +169,18 @@ fn templates_show_what_a_node_gets() {
 
 /// n1's agent reports that its services install the directory `nginx`.
 fn install_nginx(server: &Server) {
-    let report = cluster_api::NodeReport {
+    let report = ec_wire::NodeReport {
         program: "agent".into(),
         serial: 1,
         repos: Default::default(),
-        state: cluster_api::ReportState::Healthy,
+        state: ec_wire::ReportState::Healthy,
         detail: String::new(),
-        steps: cluster_api::StepReport::installs(["nginx"]).into_iter().collect(),
+        steps: ec_wire::StepReport::installs(["nginx"]).into_iter().collect(),
         search_path: None,
-        version: cluster_api::version::of_program(),
+        version: ec_wire::version::of_program(),
         time: None,
     };
-    let call = cluster_daemon::client::Call::post("/api/v1/nodes/n1/report").json(&report).expect("a report");
+    let call = ec_daemon::client::Call::post("/api/v1/nodes/n1/report").json(&report).expect("a report");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(server.client().send(call.idempotency_key("report"))).expect("the report is accepted");
 }

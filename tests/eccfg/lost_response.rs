@@ -9,8 +9,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::Head;
-use cluster_daemon::client::ApiClient;
+use ec_daemon::client::ApiClient;
+use ec_wire::Head;
 
 use crate::eccfg::session::{DEADLINE, Server, Session};
 

@@ -1,6 +1,6 @@
 //! Enrolling machines as nodes, acting as a node, and the reports of nodes.
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 use lab::{eventually, ok};
 
 use crate::eccfg::session::{Server, Session};

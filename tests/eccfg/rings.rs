@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use cluster_api::ReportState;
-use cluster_daemon::client::Call;
+use ec_daemon::client::Call;
+use ec_wire::ReportState;
 use lab::agents::Servers;
 use lab::node::{Node, conf_path};
 use lab::{eventually, fails, ok};

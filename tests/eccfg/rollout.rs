@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::process::Output;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::{Head, LogEntry, NodeReport, ReportState, Target};
-use cluster_daemon::client::ApiClient;
+use ec_daemon::client::ApiClient;
+use ec_wire::{Head, LogEntry, NodeReport, ReportState, Target};
 use lab::agents::{Servers, send_report};
 use lab::{eventually, fails, ok};
 
@@ -28,7 +28,7 @@ async fn follow(node: String, client: ApiClient, seen: Seen) {
             detail: String::new(),
             steps: Vec::new(),
             search_path: None,
-            version: cluster_api::version::of_program(),
+            version: ec_wire::version::of_program(),
             time: None,
         };
         send_report(&node, &client, &report).await;

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster_api::authority::CaRotation;
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_daemon::program_trust::Record;
+use ec_daemon::identity::ReloadingIdentity;
+use ec_daemon::program_trust::Record;
+use ec_wire::authority::CaRotation;
 use lab::{Agent, Server, eccluster, eventually, fails, ok, signal};
 use nix::sys::signal::Signal;
 

@@ -37,7 +37,7 @@ impl Server {
     }
 
     /// A client that is logged in as `admin` and connects to the server directly.
-    pub fn client(&self) -> cluster_daemon::client::ApiClient {
+    pub fn client(&self) -> ec_daemon::client::ApiClient {
         self.inner.borrow().client()
     }
 
@@ -59,12 +59,12 @@ impl Server {
     }
 
     /// Waits until the agent reports `state` for this revision of `default`.
-    pub fn report(&self, revision: u64, state: cluster_api::ReportState) {
+    pub fn report(&self, revision: u64, state: ec_wire::ReportState) {
         self.inner.borrow().report("n1", revision, &[state]);
     }
 
     pub fn ca_fingerprint(&self) -> String {
-        let identity = cluster_daemon::identity::Identity::load(&self.inner.borrow().data().join("identity"));
+        let identity = ec_daemon::identity::Identity::load(&self.inner.borrow().data().join("identity"));
         identity.expect("init created an identity").ca_fingerprint().to_string()
     }
 

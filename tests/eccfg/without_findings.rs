@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
-use cluster_daemon::identity::{ReloadingIdentity, tls};
+use ec_daemon::identity::{ReloadingIdentity, tls};
 use lab::{Server, assert_success, ok};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 

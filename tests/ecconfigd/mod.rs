@@ -263,9 +263,8 @@ fn failed_command_leaves_directories_as_they_were() {
     }
     // Nothing listens there.
     let server = format!("https://{}", reserve_port(Ipv4Addr::LOCALHOST));
-    let token = cluster_daemon::identity::JoinToken::generate(cluster_daemon::identity::Fingerprint([7; 32]))
-        .expose()
-        .to_string();
+    let token =
+        ec_daemon::identity::JoinToken::generate(ec_daemon::identity::Fingerprint([7; 32])).expose().to_string();
     session.replace(&server, "https://127.0.0.1:[PORT]");
     session.replace(&token, "[TOKEN]");
     let before = content(session.dir.path());

@@ -333,7 +333,7 @@ fn upgrade_under_load(machines: &Machines) {
     });
     assert!(silence < LONGEST_SILENCE, "the address was silent for {silence:?}");
     machines.run("n1", NOTHING_LOST);
-    let reached = format!("eccfg --json cluster version | grep '\"reached\": {}'", cluster_api::version::NEWEST);
+    let reached = format!("eccfg --json cluster version | grep '\"reached\": {}'", ec_wire::version::NEWEST);
     machines.wait("n1", &reached);
     machines.wait("n1", "eccfg cluster version | grep 'All programs'; eccfg wait --repo default");
     for name in SERVERS {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 
-use cluster_daemon::identity::Ca;
+use ec_daemon::identity::Ca;
 use lab::logs::{Client, Lab, check_at_least_once, check_exactly_once, free_port, text};
 use lab::{Program, eventually};
 

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster_daemon::identity::Ca;
+use ec_daemon::identity::Ca;
 use lab::logs::{Client, Lab, check_at_least_once, free_port, text};
 use lab::{Program, eventually};
 use serde_json::{Value, json};

@@ -49,7 +49,7 @@ fn invitation_without_secret_leads_through_the_provider() {
     site.admin("provider map --claim /ops --admin");
     let line = site.admin("user invite --provider");
     let invitation = line.trim().strip_prefix("eccfg connect ").expect(&line);
-    assert!(invitation.parse::<cluster_daemon::user_invitation::UserInvitation>().unwrap().account.is_none());
+    assert!(invitation.parse::<ec_daemon::user_invitation::UserInvitation>().unwrap().account.is_none());
 
     let laptop = Laptop::new();
     let login = WaitingLogin::start(&mut laptop.eccfg(&format!("connect {invitation}")));

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster_daemon::client::Call;
+use ec_daemon::client::Call;
 use lab::{Program, eccluster, eventually, ok, reserve_port};
 use serde_json::json;
 

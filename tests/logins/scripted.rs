@@ -8,8 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
-use cluster_daemon::identity::{ReloadingIdentity, tls};
 use data_encoding::{BASE64, BASE64URL_NOPAD};
+use ec_daemon::identity::{ReloadingIdentity, tls};
 use reqwest::Url;
 use serde_json::{Value, json};
 use tempfile::TempDir;

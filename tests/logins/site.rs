@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, tls};
+use ec_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, tls};
 use lab::voters::Ecconfigd;
 use lab::{Server, eccluster, eventually, ok, signal};
 use nix::sys::signal::Signal;

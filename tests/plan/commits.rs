@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cluster_api::spec::Declarations;
-use cluster_documents::MemoryFiles;
-use cluster_plan::control::{Verdict, by_effect};
-use cluster_plan::gate::{self, ChangeKind, GateLimits, RegisteredNode};
-use cluster_plan::preview::Preview;
-use cluster_plan::{Change, Comparison, NodeSpec};
+use config_documents::MemoryFiles;
+use config_plan::control::{Verdict, by_effect};
+use config_plan::gate::{self, ChangeKind, GateLimits, RegisteredNode};
+use config_plan::preview::Preview;
+use config_plan::{Change, Comparison, NodeSpec};
+use ec_wire::spec::Declarations;
 
 /// Pairs of a path and a text. A later pair replaces an earlier one, and an empty text deletes the file.
 pub type Texts<'t> = &'t [(&'t str, &'t str)];

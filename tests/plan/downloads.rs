@@ -1,7 +1,7 @@
 //! Downloads and migrations in plans: the secret of a download needs a grant, and previews say what stays.
 
-use cluster_plan::preview::Content;
-use cluster_plan::{Planner, secrets};
+use config_plan::preview::Content;
+use config_plan::{Planner, secrets};
 
 use super::commits::{Commit, Texts, deadline, managed};
 use super::trees::{CLUSTER, SERVICES};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::SecretGrant;
-use cluster_api::spec::Declarations;
-use cluster_documents::MemoryFiles;
-use cluster_documents::secrets::{self, Reference};
-use cluster_plan::preview::Preview;
-use cluster_plan::templates::{ANSIBLE_RULES, RULES_FILE};
-use cluster_plan::{Change, Comparison, NodeSpec, Plan, PlanDiff, Planner};
+use config_documents::MemoryFiles;
+use config_documents::secrets::{self, Reference};
+use config_plan::preview::Preview;
+use config_plan::templates::{ANSIBLE_RULES, RULES_FILE};
+use config_plan::{Change, Comparison, NodeSpec, Plan, PlanDiff, Planner};
+use ec_wire::SecretGrant;
+use ec_wire::spec::Declarations;
 use lab::Random;
 
 use super::trees::{self, CLUSTER, SERVICES, Tree};

@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use cluster_api::{RenderedFile, ReportState};
-use cluster_documents::{DirFiles, Files as _};
-use cluster_plan::templates::RULES_FILE;
+use config_documents::{DirFiles, Files as _};
+use config_plan::templates::RULES_FILE;
+use ec_wire::{RenderedFile, ReportState};
 use lab::Random;
 use lab::{Agent, Server, eventually, ok};
 use regex::Regex;

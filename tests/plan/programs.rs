@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cluster_api::spec::Declarations;
-use cluster_documents::MemoryFiles;
-use cluster_plan::control::by_path::PathRules;
-use cluster_plan::control::{Verdict, by_effect};
-use cluster_plan::preview::Preview;
-use cluster_plan::{Change, Comparison, NodeSpec, Planner};
+use config_documents::MemoryFiles;
+use config_plan::control::by_path::PathRules;
+use config_plan::control::{Verdict, by_effect};
+use config_plan::preview::Preview;
+use config_plan::{Change, Comparison, NodeSpec, Planner};
+use ec_wire::spec::Declarations;
 
 const SERVICES: &str = r#"
     [service.web]

@@ -1,10 +1,10 @@
 //! `variables = true` in a `services.toml`. Each refused commit breaks one rule, and is accepted without that fault.
 
-use cluster_documents::schema::agent::Service;
-use cluster_plan::Planner;
-use cluster_plan::preview::Content;
-use cluster_plan::reading::{Reading, check_reading};
-use cluster_plan::templates::{NEWEST_RULES, RULES_FILE};
+use config_documents::schema::agent::Service;
+use config_plan::Planner;
+use config_plan::preview::Content;
+use config_plan::reading::{Reading, check_reading};
+use config_plan::templates::{NEWEST_RULES, RULES_FILE};
 
 use super::commits::{Commit, Texts, managed};
 use super::trees::{CLUSTER, SERVICES};

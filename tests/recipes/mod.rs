@@ -12,11 +12,11 @@ mod table;
 
 use std::path::Path;
 
-use cluster_api::text::shell_word;
-use cluster_documents::local::parse_local;
-use cluster_documents::schema::agent::Agent;
-use cluster_documents::services::NodeServices;
-use cluster_documents::{MemoryFiles, SearchPath};
+use config_documents::local::parse_local;
+use config_documents::schema::agent::Agent;
+use config_documents::services::NodeServices;
+use config_documents::{MemoryFiles, SearchPath};
+use ec_wire::text::shell_word;
 use lab::machines::{Debian, Machines, PACKAGES};
 use table::Case;
 
@@ -198,7 +198,7 @@ macro_rules! recipes {
 
         #[test]
         fn every_recipe_has_a_case() {
-            let names = cluster_documents::recipes::Recipes::of_machine(Path::new("/nonexistent")).names().unwrap();
+            let names = config_documents::recipes::Recipes::of_machine(Path::new("/nonexistent")).names().unwrap();
             let mut tested = [$(stringify!($name),)* $(stringify!($newer),)*];
             tested.sort_unstable();
             assert_eq!(tested.as_slice(), names);

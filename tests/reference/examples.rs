@@ -1,10 +1,10 @@
 //! The example that begins the page of each document is valid.
 
-use cluster_documents::local::parse_local;
-use cluster_documents::schema::agent::Agent;
-use cluster_documents::schema::boot::Boot;
-use cluster_documents::schema::eccfg::Eccfg;
-use cluster_documents::schema::ecconfigd::Ecconfigd;
+use config_documents::local::parse_local;
+use config_documents::schema::agent::Agent;
+use config_documents::schema::boot::Boot;
+use config_documents::schema::eccfg::Eccfg;
+use config_documents::schema::ecconfigd::Ecconfigd;
 
 use super::read;
 

@@ -1,9 +1,9 @@
 //! The page of the built-in recipes: an overview for Debian, and the text of each recipe.
 
-use cluster_documents::recipes::Recipes;
-use cluster_documents::schema::agent::Service;
-use cluster_documents::services::NodeServices;
-use cluster_documents::{MemoryFiles, SearchPath};
+use config_documents::recipes::Recipes;
+use config_documents::schema::agent::Service;
+use config_documents::services::NodeServices;
+use config_documents::{MemoryFiles, SearchPath};
 
 use super::{check_page, code_list, escaped, table};
 

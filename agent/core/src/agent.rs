@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::changes::{CommitEffect, WORKING_COPY};
-use cluster_api::{FailureCause, ReportState, StepReport, Target};
+use ec_wire::changes::{CommitEffect, WORKING_COPY};
+use ec_wire::{FailureCause, ReportState, StepReport, Target};
 
 use self::chores::Settled;
 use self::trial::Trial;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_api::report::HeldService;
-use cluster_api::{StepReport, Target, Timers, Unconfirmed};
+use ec_wire::report::HeldService;
+use ec_wire::{StepReport, Target, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
 use crate::ties::Split;

@@ -4,7 +4,7 @@
 //! Invariant: the guess only gives the services their declarations. Each has to load its files, and until it has, no report says
 //! that it runs the guessed revisions.
 
-use cluster_api::report::Partial;
+use ec_wire::report::Partial;
 
 use crate::{Heads, Ledger, NodeRevisions};
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::actions::Update;
-use cluster_api::report::RolledBack;
-use cluster_api::{NodeFailure, ReportState, StepReport, Target};
+use ec_wire::actions::Update;
+use ec_wire::report::RolledBack;
+use ec_wire::{NodeFailure, ReportState, StepReport, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::revisions::target_at;
@@ -197,7 +197,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::FailureCause;
+    use ec_wire::FailureCause;
 
     use super::*;
     use crate::revisions::heads;

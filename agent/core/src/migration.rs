@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::schema::prerequisites::{Prerequisites, Setup};
+use config_documents::schema::prerequisites::{Prerequisites, Setup};
 use serde::{Deserialize, Serialize};
 
 /// A command together with the releases of its service. If either changes, that is another migration.

@@ -1,4 +1,4 @@
-//! Paths in different coordinates. The third kind, a name in any layer, is `cluster_plan::LayerPath`.
+//! Paths in different coordinates. The third kind, a name in any layer, is `config_plan::LayerPath`.
 
 use std::borrow::Borrow;
 use std::fmt;

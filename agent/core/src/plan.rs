@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::spec::{DeclaredBy, DeclaredService};
-use cluster_documents::schema::agent::{Install, Watch};
-use cluster_documents::schema::declared_files::DeclaredFiles;
-use cluster_documents::schema::downloads::Download;
-use cluster_documents::schema::prerequisites::{Package, Prerequisites};
-use cluster_documents::schema::service_order;
-use cluster_documents::schema::values::PathGlob;
-use cluster_documents::services::{MaintenanceCommand, Metrics};
+use config_documents::schema::agent::{Install, Watch};
+use config_documents::schema::declared_files::DeclaredFiles;
+use config_documents::schema::downloads::Download;
+use config_documents::schema::prerequisites::{Package, Prerequisites};
+use config_documents::schema::service_order;
+use config_documents::schema::values::PathGlob;
+use config_documents::services::{MaintenanceCommand, Metrics};
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::spec::{DeclaredBy, DeclaredService};
 
 use crate::{MachinePath, TreePath};
 

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::StepReport;
-use cluster_api::report::HeldService;
+use ec_wire::StepReport;
+use ec_wire::report::HeldService;
 use serde::{Deserialize, Serialize};
 
 use crate::ties::{Split, Survey, Ties};

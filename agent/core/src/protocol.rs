@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use cluster_api::{Target, Timers};
+use ec_wire::{Target, Timers};
 
 use crate::{Heads, Now, Work};
 
@@ -32,7 +32,7 @@ pub enum Rest {
 pub enum TrialResult {
     Accepted {
         /// What would happen to the services that get other files.
-        actions: Vec<cluster_api::actions::Action>,
+        actions: Vec<ec_wire::actions::Action>,
         /// The services that fail, and hold back nothing that the edit changes.
         failed: Vec<String>,
     },

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cluster_api::changes::{CommitEffect, WORKING_COPY};
-use cluster_api::{ReportState, StepReport, Target, Timers};
+use ec_wire::changes::{CommitEffect, WORKING_COPY};
+use ec_wire::{ReportState, StepReport, Target, Timers};
 
 use crate::ties::{Refusals, Split, Survey, Ties};
 use crate::{Entry, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, Refusal, Reverted, is_owed};

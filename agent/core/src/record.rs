@@ -95,7 +95,7 @@ impl PendingUpdate {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_api::report::HeldService;
+    use ec_wire::report::HeldService;
 
     use super::*;
     use crate::revisions::heads;

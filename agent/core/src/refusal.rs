@@ -1,8 +1,8 @@
 //! Why an update has not reached its plan.
 
-use cluster_api::report::Report;
-use cluster_api::report::WARNING_MARK;
-use cluster_api::{Fact, FailureCause, NodeFailure, NodeReport, ReportState, StepReport};
+use ec_wire::report::Report;
+use ec_wire::report::WARNING_MARK;
+use ec_wire::{Fact, FailureCause, NodeFailure, NodeReport, ReportState, StepReport};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ impl Failure {
             return stated.clone();
         }
         let Some(step) = self.failed_command() else { return FailureCause::Other.into() };
-        let is_missing = step.exit == Some(cluster_api::NOT_FOUND_STATUS);
+        let is_missing = step.exit == Some(ec_wire::NOT_FOUND_STATUS);
         blame(&step.service, if is_missing { FailureCause::MissingProgram } else { FailureCause::Change })
     }
 

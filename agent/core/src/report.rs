@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::report::{Report, RolledBack};
-use cluster_api::{EDITS_STEP, MANUAL_STEP, NodeFailure, NodeReport, ReportState, StepReport};
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::report::{Report, RolledBack};
+use ec_wire::{EDITS_STEP, MANUAL_STEP, NodeFailure, NodeReport, ReportState, StepReport};
 use serde::{Deserialize, Serialize};
 
 use crate::{Failure, Heads};
@@ -107,7 +107,7 @@ fn take_step(steps: &mut Vec<StepReport>, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_api::FailureCause;
+    use ec_wire::FailureCause;
 
     use super::*;
     use crate::revisions::heads;

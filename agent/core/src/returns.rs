@@ -7,9 +7,9 @@
 //! newest or has changed what services or daemons read there. After a failure during a hold, only the failed service and its
 //! ties go back, if the servers have said what those are.
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::report::HeldService;
-use cluster_api::{FailureCause, Target};
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::report::HeldService;
+use ec_wire::{FailureCause, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::blame;

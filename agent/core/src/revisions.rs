@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::changes::{WORKING_COPY, is_later};
-use cluster_api::report::{HeldService, Partial};
-use cluster_api::{GLOBAL, Head, Target};
+use ec_wire::changes::{WORKING_COPY, is_later};
+use ec_wire::report::{HeldService, Partial};
+use ec_wire::{GLOBAL, Head, Target};
 use serde::{Deserialize, Serialize};
 
 /// Revision and commit by repository.

@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_api::FailureCause;
-use cluster_api::changes::{ChangesRequest, CommitEffect, NodeChanges, WORKING_COPY};
-use cluster_api::report::HeldService;
+use ec_wire::FailureCause;
+use ec_wire::changes::{ChangesRequest, CommitEffect, NodeChanges, WORKING_COPY};
+use ec_wire::report::HeldService;
 use serde::{Deserialize, Serialize};
 
 use crate::{Heads, NodeRevisions, Refusal, Service};
@@ -214,8 +214,8 @@ impl Ties<'_> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_api::NodeFailure;
-    use cluster_api::changes::{CommitPart, UndoneSpan};
+    use ec_wire::NodeFailure;
+    use ec_wire::changes::{CommitPart, UndoneSpan};
 
     use super::*;
     use crate::revisions::heads;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::Target;
+use ec_wire::Target;
 
 use crate::revisions::{target_at, with_entries_of};
 use crate::{Heads, MachinePath, Migration, NodeRevisions, Revisions, TreePath};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use cluster_api::{StepReport, Target, Timers, Unconfirmed};
+use ec_wire::{StepReport, Target, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Deadline, Entry, Plans, timer, verified_by};
@@ -260,7 +260,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::time::SystemTime;
 
-    use cluster_api::report::HeldService;
+    use ec_wire::report::HeldService;
 
     use super::*;
     use crate::revisions::heads;

@@ -1,8 +1,8 @@
 //! The command `hand-work`, with which a server reads what was done by hand here. It waits for the running update.
 
-use cluster_api::error::Failure;
-use cluster_api::hand_work::{HandWork, HandWorkQuery};
-use cluster_daemon::control::Router;
+use ec_daemon::control::Router;
+use ec_wire::error::Failure;
+use ec_wire::hand_work::{HandWork, HandWorkQuery};
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 

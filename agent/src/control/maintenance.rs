@@ -8,16 +8,16 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Failure;
-use cluster_api::maintenance::{MachineState, MaintenanceRun, RunState};
-use cluster_api::sync::{blocking, locked};
-use cluster_api::text::shell_word;
-use cluster_daemon::control::{Router, programs};
-use cluster_daemon::os::files;
-use cluster_documents::schema::prerequisites::Package;
-use cluster_documents::services::MaintenanceCommand;
-use dir_lock::boot_id;
+use config_documents::schema::prerequisites::Package;
+use config_documents::services::MaintenanceCommand;
+use ec_daemon::control::{Router, programs};
+use ec_daemon::os::files;
+use ec_lock::boot_id;
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Failure;
+use ec_wire::maintenance::{MachineState, MaintenanceRun, RunState};
+use ec_wire::sync::{blocking, locked};
+use ec_wire::text::shell_word;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ use crate::os::{self, packages};
 use crate::output::shown_output;
 use crate::recipe_steps::run_program;
 use crate::services::health::Prober;
-use eccfg_agent_core::work::node::Expected;
+use agent_core::work::node::Expected;
 
 /// In the data directory. Beside the record and the script it has the script's `pid`, `output` and `status`,
 /// and the `errors` of its start.

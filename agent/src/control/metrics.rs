@@ -2,15 +2,15 @@
 
 use std::sync::{Arc, Mutex};
 
-use cluster_api::ReportState;
-use cluster_api::sync::locked;
-use cluster_daemon::telemetry;
+use ec_daemon::telemetry;
+use ec_wire::ReportState;
+use ec_wire::sync::locked;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use crate::follow::Outage;
-use eccfg_base::local_agent::AgentStatus;
+use ec_client::local_agent::AgentStatus;
 
 #[derive(Clone)]
 pub(crate) struct Metrics {

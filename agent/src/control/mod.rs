@@ -1,5 +1,5 @@
 //! The commands of the agent's control socket, which `eccfg` on the same machine uses, and the servers as far
-//! as they are declared in [`cluster_daemon::delegation`].
+//! as they are declared in [`ec_daemon::delegation`].
 
 pub(super) mod hand_work;
 pub(super) mod maintenance;
@@ -12,19 +12,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use cluster_api::error::Failure;
-use cluster_api::symptoms::{self, Symptom};
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::control::{Declaration, Router, programs};
-use cluster_daemon::delegation::configuration::{self, ConfigArgs};
-use cluster_daemon::os::shutdown::Shutdown;
-use cluster_documents::{Checkout, Files as _, NodeConf};
+use config_documents::{Checkout, Files as _, NodeConf};
+use ec_daemon::control::{Declaration, Router, programs};
+use ec_daemon::delegation::configuration::{self, ConfigArgs};
+use ec_daemon::os::shutdown::Shutdown;
+use ec_wire::error::Failure;
+use ec_wire::symptoms::{self, Symptom};
+use ec_wire::sync::{blocking, locked};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 
 use super::report::Outbox;
 use super::{PROGRAM, follow};
-use eccfg_base::local_agent::AgentStatus;
+use ec_client::local_agent::AgentStatus;
 
 /// What the commands read, and whom they notify.
 pub(crate) struct Commands {
@@ -53,7 +53,7 @@ impl Commands {
                 status.last_error.or_else(|| outbox.borrow().older_servers.map(|older| older.to_string()));
             status.working_copy = root.canonicalize().ok();
             if outbox.borrow().is_held {
-                status.last_error = Some(cluster_daemon::continuity::Withheld::WentBack.to_string());
+                status.last_error = Some(ec_daemon::continuity::Withheld::WentBack.to_string());
                 status.held_copy = root.canonicalize().ok();
             }
             status.health.clone_from(&outbox.borrow().states.services);

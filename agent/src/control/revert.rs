@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::error::Failure;
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::control::{Router, programs};
+use ec_daemon::control::{Router, programs};
+use ec_wire::error::Failure;
+use ec_wire::sync::{blocking, locked};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -17,8 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::effects::edits::Discarded;
 use crate::install::Installer;
-use eccfg_agent_core::MachinePath;
-use eccfg_base::local_agent::RevertedFiles;
+use agent_core::MachinePath;
+use ec_client::local_agent::RevertedFiles;
 
 /// What the loop is asked to do before its next attempt.
 pub(crate) struct Restoration {

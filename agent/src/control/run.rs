@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use cluster_api::error::Failure;
-use cluster_api::runs::RunOrder;
-use cluster_daemon::control::{Parts, Router, programs};
+use ec_daemon::control::{Parts, Router, programs};
+use ec_wire::error::Failure;
+use ec_wire::runs::RunOrder;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 

@@ -8,11 +8,11 @@
 
 use std::pin::pin;
 
-use cluster_api::error::Failure;
-use cluster_api::{Head, StepReport};
-use cluster_daemon::control::{Parts, Router, programs};
-use cluster_daemon::delegation::trial::{Accepted, BadRevisions, REFUSED, Revisions};
-use eccfg_agent_core::{Heads, TrialResult};
+use agent_core::{Heads, TrialResult};
+use ec_daemon::control::{Parts, Router, programs};
+use ec_daemon::delegation::trial::{Accepted, BadRevisions, REFUSED, Revisions};
+use ec_wire::error::Failure;
+use ec_wire::{Head, StepReport};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -22,8 +22,8 @@ use crate::effects::driver::{Driver, Servers as _};
 use crate::effects::error::UpdaterError;
 use crate::servers::Cluster;
 use crate::stop::Stop;
-use eccfg_base::update;
-use eccfg_base::update::UpdateError;
+use ec_client::update;
+use ec_client::update::UpdateError;
 
 /// A request that waits for the agent's loop.
 pub(crate) struct Trial {

@@ -5,9 +5,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cluster_api::units::{HumanDuration, HumanSize};
-use cluster_daemon::proxy::ProxyError;
-use cluster_documents::schema::downloads::Download;
+use config_documents::schema::downloads::Download;
+use ec_daemon::proxy::ProxyError;
+use ec_wire::units::{HumanDuration, HumanSize};
 use reqwest::StatusCode;
 
 #[derive(Debug, thiserror::Error)]

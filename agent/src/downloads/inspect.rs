@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use cluster_api::error::Chain;
-use cluster_documents::schema::downloads::Download;
+use config_documents::schema::downloads::Download;
+use ec_wire::error::Chain;
 
 use super::manifest::{Found, Member, Stamp};
 use super::store::{Store, target};

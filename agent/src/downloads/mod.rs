@@ -25,11 +25,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
-use cluster_api::sync::blocking;
-use cluster_api::units::HumanSize;
-use cluster_daemon::proxy::ProxySetting;
-use cluster_documents::schema::boot::{Boot, Downloads};
-use cluster_documents::schema::downloads::Download;
+use config_documents::schema::boot::{Boot, Downloads};
+use config_documents::schema::downloads::Download;
+use ec_daemon::proxy::ProxySetting;
+use ec_wire::sync::blocking;
+use ec_wire::units::HumanSize;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use bytes::Bytes;
-use cluster_api::error::root_cause;
-use cluster_api::units::HumanDuration;
-use cluster_daemon::identity::tls;
-use cluster_daemon::proxy::{Proxy, ProxySetting};
+use ec_daemon::identity::tls;
+use ec_daemon::proxy::{Proxy, ProxySetting};
+use ec_wire::error::root_cause;
+use ec_wire::units::HumanDuration;
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue, LOCATION};
 use reqwest::{Response, StatusCode, Url};
 use rustls::{ClientConfig, RootCertStore};

@@ -15,7 +15,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use cluster_documents::schema::downloads::Download;
+use config_documents::schema::downloads::Download;
 use sha2::{Digest as _, Sha256};
 
 use super::anchor::Anchor;

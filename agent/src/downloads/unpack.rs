@@ -14,8 +14,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use cluster_documents::schema::boot::Downloads;
-use cluster_documents::schema::downloads::Download;
+use config_documents::schema::boot::Downloads;
+use config_documents::schema::downloads::Download;
 use tar::EntryType;
 
 use super::error::{ArchiveError, Cause};

@@ -1,8 +1,8 @@
 //! Users, groups and directories.
 
-use cluster_api::error::Chain;
-use eccfg_agent_core::Event;
-use eccfg_agent_core::work::prerequisites::{AccountWork, Obstacle};
+use agent_core::Event;
+use agent_core::work::prerequisites::{AccountWork, Obstacle};
+use ec_wire::error::Chain;
 
 use crate::os::{self, accounts, directories, tmpfiles};
 

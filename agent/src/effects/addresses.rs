@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_api::ClientError;
-use cluster_api::daemons::duravip::{Ownership, Vip};
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::client::{ApiClient, escape};
-use cluster_daemon::control;
-use cluster_daemon::os::node_orders::Order;
-use cluster_documents::NodeConf;
-use cluster_documents::schema::duravip::{Check, Duravip, Probe};
-use eccfg_agent_core::Service;
-use eccfg_agent_core::work::node::NodeWork;
+use agent_core::Service;
+use agent_core::work::node::NodeWork;
+use config_documents::NodeConf;
+use config_documents::schema::duravip::{Check, Duravip, Probe};
+use ec_daemon::client::{ApiClient, escape};
+use ec_daemon::control;
+use ec_daemon::os::node_orders::Order;
+use ec_wire::ClientError;
+use ec_wire::daemons::duravip::{Ownership, Vip};
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 
 use super::Effects;
 use super::stored::LedgerFiles;
@@ -180,7 +180,7 @@ fn is_handed_over(ownership: &Ownership, node: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     use super::*;
 

@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_api::actions::Verb;
-use cluster_api::{StepReport, Target};
-use cluster_daemon::os::service_manager;
-use eccfg_agent_core::work::commands::{Command, CommandKind, Ran};
-use eccfg_agent_core::{Event, Service};
+use agent_core::work::commands::{Command, CommandKind, Ran};
+use agent_core::{Event, Service};
+use ec_daemon::os::service_manager;
+use ec_wire::actions::Verb;
+use ec_wire::{StepReport, Target};
 
 use super::Effects;
 use super::error::UpdaterError;

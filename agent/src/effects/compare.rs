@@ -9,14 +9,14 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cluster_api::error::Chain;
-use cluster_api::spec::NodeSpec;
-use cluster_api::sync::{blocking, locked};
-use cluster_api::{ClientError, FailureCause, NodeFailure, SecretFetch};
-use cluster_documents::DocumentKind;
-use eccfg_agent_core::work::files::{Compared, Comparison, Desired, Layers};
-use eccfg_agent_core::{Event, Heads, InstallEntry, NodeRevisions, Plan, Refusal, Service, TreePath};
-use eccfg_base::update::UpdateError;
+use agent_core::work::files::{Compared, Comparison, Desired, Layers};
+use agent_core::{Event, Heads, InstallEntry, NodeRevisions, Plan, Refusal, Service, TreePath};
+use config_documents::DocumentKind;
+use ec_client::update::UpdateError;
+use ec_wire::error::Chain;
+use ec_wire::spec::NodeSpec;
+use ec_wire::sync::{blocking, locked};
+use ec_wire::{ClientError, FailureCause, NodeFailure, SecretFetch};
 
 use self::changed_paths::ChangedPaths;
 use super::Effects;

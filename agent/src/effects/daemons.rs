@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::error::Chain;
-use cluster_daemon::enroll::installed_units;
-use cluster_daemon::os::node_orders::Order;
-use cluster_documents::services::{FILE, Metrics};
-use cluster_documents::{ConfError, DocumentKind, FilesError, NodeConf};
-use cluster_plan::daemons::{DAEMONS, Tasks};
-use eccfg_agent_core::Heads;
+use agent_core::Heads;
+use config_documents::services::{FILE, Metrics};
+use config_documents::{ConfError, DocumentKind, FilesError, NodeConf};
+use config_plan::daemons::{DAEMONS, Tasks};
+use ec_daemon::enroll::installed_units;
+use ec_daemon::os::node_orders::Order;
+use ec_wire::error::Chain;
 
 use super::Effects;
 use super::units::{show, systemctl};

@@ -3,25 +3,25 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_api::{FailureCause, NodeFailure, SecretBytes, SecretFetch};
-use cluster_documents::schema::downloads::Download;
-use cluster_documents::secrets::Reference;
-use cluster_documents::{ConfError, services};
-use eccfg_agent_core::work::downloads::{DownloadWork, Order, Provided};
-use eccfg_agent_core::work::prerequisites::Obstacle;
-use eccfg_agent_core::{Event, Refusal};
-use eccfg_base::update::UpdateError;
+use agent_core::work::downloads::{DownloadWork, Order, Provided};
+use agent_core::work::prerequisites::Obstacle;
+use agent_core::{Event, Refusal};
+use config_documents::schema::downloads::Download;
+use config_documents::secrets::Reference;
+use config_documents::{ConfError, services};
+use ec_client::update::UpdateError;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
+use ec_wire::{FailureCause, NodeFailure, SecretBytes, SecretFetch};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::Effects;
 use super::driver::Servers;
 use super::error::UpdaterError;
+use crate::downloads::{self, FetchError, Progress, Purpose, Settings, State};
 use crate::install::{InstallError, cause};
 use crate::mask;
-use crate::downloads::{self, FetchError, Progress, Purpose, Settings, State};
 
 /// How long one step waits for a download. Each report of its progress is a write on the servers.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

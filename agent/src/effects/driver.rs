@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_api::changes::{ChangesRequest, NodeChanges};
-use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
-use cluster_api::sync::locked;
-use cluster_api::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, Target};
-use cluster_daemon::control::Parts;
-use eccfg_agent_core::{Action, Agent, Heads, Ledger, Now, Observed, Rest, Service, Settings, Situation, TrialResult};
-use eccfg_base::update::UpdateError;
+use agent_core::{Action, Agent, Heads, Ledger, Now, Observed, Rest, Service, Settings, Situation, TrialResult};
+use ec_client::update::UpdateError;
+use ec_daemon::control::Parts;
+use ec_wire::changes::{ChangesRequest, NodeChanges};
+use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
+use ec_wire::sync::locked;
+use ec_wire::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, Target};
 use repos::worktree::{Targets, WorkingCopy};
 
 use super::Effects;

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Failure;
-use cluster_api::sync::blocking;
-use eccfg_agent_core::{Agent, InstallEntry, MachinePath, Service, TreePath};
+use agent_core::{Agent, InstallEntry, MachinePath, Service, TreePath};
+use ec_wire::error::Failure;
+use ec_wire::sync::blocking;
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, Scan, Status, WorkingCopy};
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use super::driver::Driver;
 use super::error::UpdaterError;
 use super::{Effects, setup};
 use crate::install::{InstallError, Installer, Returned};
-use eccfg_base::update;
+use ec_client::update;
 
 /// What `eccfg node discard` has given up.
 #[derive(Default)]

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use cluster_api::error::Chain;
-use cluster_api::{ClientError, FailureCause, NodeFailure, SecretFetch};
+use ec_wire::error::Chain;
+use ec_wire::{ClientError, FailureCause, NodeFailure, SecretFetch};
 use repos::worktree::WorktreeError;
 
 use super::stored::RecordError;
 use crate::install::{InstallError, cause};
-use eccfg_base::update;
+use ec_client::update;
 
 /// The agent itself cannot go on with this update; it is tried again with a backoff.
 #[derive(Debug, thiserror::Error)]

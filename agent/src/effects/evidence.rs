@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::{blocking, locked};
-use eccfg_agent_core::Cause;
-use eccfg_agent_core::work::commands::Proof;
+use agent_core::Cause;
+use agent_core::work::commands::Proof;
+use ec_wire::sync::{blocking, locked};
 
 use super::commands::{CommandRunner, Interrupted};
 use crate::os;

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use eccfg_agent_core::MachinePath;
+use agent_core::MachinePath;
 
 use super::units::{run_systemctl, show, systemctl};
 use crate::os::enabled;

@@ -1,4 +1,4 @@
-//! Performs the [`Work`] of one step. [`eccfg_agent_core`] decides what is due, and the [`driver`] has it done here.
+//! Performs the [`Work`] of one step. [`agent_core`] decides what is due, and the [`driver`] has it done here.
 //!
 //! Between two steps the effects keep only caches, and the handles of the installation and the download that are under way.
 //!
@@ -41,11 +41,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::SecretFetch;
-use cluster_api::sync::{blocking, locked};
-use eccfg_agent_core::work::prerequisites::PackageWork;
-use eccfg_agent_core::{Event, Heads, InstallEntry, Work};
-use eccfg_base::update::UpdateError;
+use agent_core::work::prerequisites::PackageWork;
+use agent_core::{Event, Heads, InstallEntry, Work};
+use ec_client::update::UpdateError;
+use ec_wire::SecretFetch;
+use ec_wire::sync::{blocking, locked};
 use repos::worktree::{Settled, Staged, WorkingCopy};
 use tokio::sync::{OwnedMutexGuard, watch};
 

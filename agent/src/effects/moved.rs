@@ -8,9 +8,9 @@
 
 use std::path::Path;
 
-use cluster_api::{GLOBAL, Head};
-use cluster_daemon::os::files;
-use eccfg_agent_core::{Heads, NodeRevisions, Record, WayBack};
+use agent_core::{Heads, NodeRevisions, Record, WayBack};
+use ec_daemon::os::files;
+use ec_wire::{GLOBAL, Head};
 
 use super::stored::{LedgerFiles, RecordError};
 

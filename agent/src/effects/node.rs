@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::sync::locked;
-use cluster_daemon::os::files::write_atomic;
-use eccfg_agent_core::work::node::{self, Expected, NodeWork};
-use eccfg_agent_core::{Event, Plan, Service};
+use agent_core::work::node::{self, Expected, NodeWork};
+use agent_core::{Event, Plan, Service};
+use ec_daemon::os::files::write_atomic;
+use ec_wire::sync::locked;
 
 use super::Effects;
 use crate::drift::Watched;

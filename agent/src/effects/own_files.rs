@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use cluster_api::error::Failure;
-use cluster_api::hand_work::{HandWork, HandWorkQuery};
-use cluster_api::sync::{blocking, locked};
-use eccfg_agent_core::work::files::OwnSearch;
-use eccfg_agent_core::{Event, InstallEntry};
+use agent_core::work::files::OwnSearch;
+use agent_core::{Event, InstallEntry};
+use ec_wire::error::Failure;
+use ec_wire::hand_work::{HandWork, HandWorkQuery};
+use ec_wire::sync::{blocking, locked};
 
 use super::Effects;
 use super::compare::Planning;

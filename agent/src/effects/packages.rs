@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_documents::schema::prerequisites::Package;
-use eccfg_agent_core::work::prerequisites::{
+use agent_core::work::prerequisites::{
     Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,
 };
-use eccfg_agent_core::work::units::UnitState;
-use eccfg_agent_core::{Event, Installation};
+use agent_core::work::units::UnitState;
+use agent_core::{Event, Installation};
+use config_documents::schema::prerequisites::Package;
 
 use super::units::{daemon_reload, instances_of, show, states};
 use crate::os::packages::{self, Copies, Transaction};

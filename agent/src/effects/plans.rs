@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use cluster_api::FailureCause;
-use cluster_api::spec::{Declarations, DeclaredBy, NodeSpec};
-use cluster_api::sync::blocking;
-use cluster_documents::recipes::system;
-use cluster_documents::{Files, FilesError, services};
-use cluster_plan::{LayerPath, PlanError, Planner, ServicePlan};
-use eccfg_agent_core::{Event, Heads, NodeRevisions, Plan, Refusal, Service};
-use eccfg_base::update::UpdateError;
+use agent_core::{Event, Heads, NodeRevisions, Plan, Refusal, Service};
+use config_documents::recipes::system;
+use config_documents::{Files, FilesError, services};
+use config_plan::{LayerPath, PlanError, Planner, ServicePlan};
+use ec_client::update::UpdateError;
+use ec_wire::FailureCause;
+use ec_wire::spec::{Declarations, DeclaredBy, NodeSpec};
+use ec_wire::sync::blocking;
 
 use super::Effects;
 use super::error::UpdaterError;
@@ -174,7 +174,7 @@ fn plan_of(
 
 /// Returns `None` unless the tree declares the service.
 fn declared_service(planned: &ServicePlan<'_>, all: &[ServicePlan<'_>]) -> Option<Service> {
-    let cluster_plan::Service { declared, entry } = &*planned.service;
+    let config_plan::Service { declared, entry } = &*planned.service;
     let mut declarations = all.iter().map(|other| &other.service.declared);
     let sources = declarations.find(|other| other.origin == DeclaredBy::Sources && other.name == declared.name);
     Some(Service { sources: sources.cloned(), ..service_of_entry(entry.as_ref()?, declared.clone()) })
@@ -183,7 +183,7 @@ fn declared_service(planned: &ServicePlan<'_>, all: &[ServicePlan<'_>]) -> Optio
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     use super::*;
 

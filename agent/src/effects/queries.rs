@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::Target;
-use cluster_api::error::Chain;
-use cluster_api::managed::{ClearanceRequest, FirstFacts};
-use cluster_api::sync::blocking;
-use cluster_documents::recipes::system;
-use cluster_plan::{Change, PlanError, Planner};
-use eccfg_agent_core::work::queries::Query;
-use eccfg_agent_core::{Entry, Event, Heads, NodeRevisions};
-use eccfg_base::update::{self, UpdateError};
+use agent_core::work::queries::Query;
+use agent_core::{Entry, Event, Heads, NodeRevisions};
+use config_documents::recipes::system;
+use config_plan::{Change, PlanError, Planner};
+use ec_client::update::{self, UpdateError};
+use ec_wire::Target;
+use ec_wire::error::Chain;
+use ec_wire::managed::{ClearanceRequest, FirstFacts};
+use ec_wire::sync::blocking;
 
 use super::Effects;
 use super::driver::Servers;

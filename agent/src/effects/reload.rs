@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::actions::Verb;
-use cluster_api::report::WARNING_MARK;
-use cluster_api::{ServiceState, StepReport};
-use cluster_plan::reload::UnitReload;
-use eccfg_agent_core::work::commands::Past;
-use eccfg_agent_core::work::units::is_firewall;
+use agent_core::work::commands::Past;
+use agent_core::work::units::is_firewall;
+use config_plan::reload::UnitReload;
+use ec_wire::actions::Verb;
+use ec_wire::report::WARNING_MARK;
+use ec_wire::{ServiceState, StepReport};
 
 use super::commands::{CommandRunner, Interrupted};
 use crate::fault;

@@ -3,13 +3,13 @@
 //! The search goes back from some revisions, in the repository whose commit is the newer one. At a merge it follows a
 //! parent in which the service has no file either.
 
-use cluster_api::spec::NodeSpec;
-use cluster_api::sync::blocking;
-use cluster_api::{Head, Revert};
-use cluster_plan::{PlanError, Planner};
-use eccfg_agent_core::Heads;
-use eccfg_agent_core::work::queries::Removal;
-use eccfg_base::update::UpdateError;
+use agent_core::Heads;
+use agent_core::work::queries::Removal;
+use config_plan::{PlanError, Planner};
+use ec_client::update::UpdateError;
+use ec_wire::spec::NodeSpec;
+use ec_wire::sync::blocking;
+use ec_wire::{Head, Revert};
 use repos::CommitInfo;
 
 use super::Effects;

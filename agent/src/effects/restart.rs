@@ -11,12 +11,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Failure;
-use cluster_api::name_lists::with_commas;
-use cluster_api::runs::NO_SERVICE;
-use cluster_api::{ServiceHealth, Target};
-use eccfg_agent_core::work::commands::{Command, CommandKind, Past};
-use eccfg_agent_core::{Event, MachinePath, Service};
+use agent_core::work::commands::{Command, CommandKind, Past};
+use agent_core::{Event, MachinePath, Service};
+use ec_wire::error::Failure;
+use ec_wire::name_lists::with_commas;
+use ec_wire::runs::NO_SERVICE;
+use ec_wire::{ServiceHealth, Target};
 
 use super::addresses::await_checks;
 use super::commands::CHANGED;

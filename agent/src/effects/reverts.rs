@@ -8,11 +8,11 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::sync::blocking;
-use cluster_api::{Head, Revert};
-use eccfg_agent_core::{Entry, Heads, NodeRevisions, Reverted};
-use eccfg_base::update::UpdateError;
+use agent_core::{Entry, Heads, NodeRevisions, Reverted};
+use ec_client::update::UpdateError;
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::sync::blocking;
+use ec_wire::{Head, Revert};
 
 use super::Effects;
 use super::driver::Servers;

@@ -8,14 +8,14 @@ use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::NOT_FOUND_STATUS;
-use cluster_api::error::Failure;
-use cluster_api::runs::{NO_SERVICE, RunOrder};
-use cluster_api::sync::blocking;
-use cluster_documents::recipes::system;
-use cluster_documents::schema::commands::{self, Action, Command};
-use cluster_plan::services::Catalog;
-use eccfg_agent_core::{Heads, Service};
+use agent_core::{Heads, Service};
+use config_documents::recipes::system;
+use config_documents::schema::commands::{self, Action, Command};
+use config_plan::services::Catalog;
+use ec_wire::NOT_FOUND_STATUS;
+use ec_wire::error::Failure;
+use ec_wire::runs::{NO_SERVICE, RunOrder};
+use ec_wire::sync::blocking;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 

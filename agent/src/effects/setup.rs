@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use cluster_api::sync::blocking;
-use cluster_api::{NOT_FOUND_STATUS, StepReport};
-use cluster_documents::schema::prerequisites::Setup;
+use config_documents::schema::prerequisites::Setup;
+use ec_wire::sync::blocking;
+use ec_wire::{NOT_FOUND_STATUS, StepReport};
 use nix::unistd::User;
 
 use super::commands::CommandRunner;

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_api::error::Chain;
-use cluster_api::spec::NodeSpec;
-use cluster_daemon::os::files::{self, FileError};
-use eccfg_agent_core::work::prerequisites::{Obstacle, SourceFile, SourceWork};
-use eccfg_agent_core::{Event, Heads, MachinePath, Service};
+use agent_core::work::prerequisites::{Obstacle, SourceFile, SourceWork};
+use agent_core::{Event, Heads, MachinePath, Service};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::error::Chain;
+use ec_wire::spec::NodeSpec;
 use sha2::{Digest as _, Sha256};
 
 use super::Effects;

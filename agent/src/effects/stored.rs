@@ -8,8 +8,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use eccfg_agent_core::{Ledger, Now, Record};
+use agent_core::{Ledger, Now, Record};
+use ec_wire::error::Chain;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -209,7 +209,7 @@ fn has_commit_ids(record: &Record) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use eccfg_agent_core::NodeRevisions;
+    use agent_core::NodeRevisions;
 
     use super::*;
     use crate::effects::driver::system_clock;

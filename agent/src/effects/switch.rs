@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::FailureCause;
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use eccfg_agent_core::work::files::FileWork;
-use eccfg_agent_core::{Event, Heads, Refusal, TreePath};
-use eccfg_base::update;
+use agent_core::work::files::FileWork;
+use agent_core::{Event, Heads, Refusal, TreePath};
+use ec_client::update;
+use ec_wire::FailureCause;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use repos::worktree::{OnOverlap, Staged};
 
 use super::Effects;

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::Head;
-use cluster_documents::conf;
-use eccfg_agent_core::{Heads, TreePath};
+use agent_core::{Heads, TreePath};
+use config_documents::conf;
+use ec_wire::Head;
 use repos::Oid;
 use repos::worktree::{OnOverlap, Scan, Settled, StageOptions, Staged, Status, WorkingCopy, WorktreeError};
 use tokio::task::JoinHandle;
 
 use super::error::UpdaterError;
-use eccfg_base::trees::CommittedFiles;
-use eccfg_base::update;
+use ec_client::trees::CommittedFiles;
+use ec_client::update;
 
 /// The timeout for the lock of a git process. It is short because the log shall soon say what the agent waits
 /// for; the update is tried again.
@@ -153,7 +153,7 @@ fn release_memory(wc: &WorkingCopy) {
             tracing::debug!(%error, "the packs stay mapped");
         }
     }
-    cluster_daemon::os::heap::trim();
+    ec_daemon::os::heap::trim();
 }
 
 /// Logs what became of edits that were made during an update, or later through file handles from before it.

@@ -3,10 +3,10 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use cluster_api::sync::locked;
-use cluster_daemon::os::program_error::{ProgramError, succeeded};
-use eccfg_agent_core::Event;
-use eccfg_agent_core::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb};
+use agent_core::Event;
+use agent_core::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb};
+use ec_daemon::os::program_error::{ProgramError, succeeded};
+use ec_wire::sync::locked;
 
 use super::{Effects, links};
 use crate::os::firewall::FormerRules;

@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::error::Chain;
-use cluster_api::{ClientError, ClusterInfo, NodeRole, Reach, ServerUrl, StepReport, Target};
-use cluster_daemon::client::{ApiClient, escape};
-use cluster_daemon::identity::ReloadingIdentity;
+use ec_daemon::client::{ApiClient, escape};
+use ec_daemon::identity::ReloadingIdentity;
+use ec_wire::error::Chain;
+use ec_wire::{ClientError, ClusterInfo, NodeRole, Reach, ServerUrl, StepReport, Target};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 
 use crate::services::command::Role;
 use crate::stop::Stop;
-use eccfg_agent_core::Service;
+use agent_core::Service;
 
 /// For one attempt to connect. A dropped packet is sent again after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -107,7 +107,7 @@ impl Uplink {
         }
         let reached = Reached { serial, servers, peers, needed: connected };
         let text = serde_json::to_vec(&reached).expect("URLs are valid JSON");
-        if let Err(error) = cluster_daemon::os::files::write_atomic(&self.path, &text, 0o600) {
+        if let Err(error) = ec_daemon::os::files::write_atomic(&self.path, &text, 0o600) {
             tracing::warn!(error = %Chain(&error), "after a restart the agent cannot tell that the update cut it off");
         }
         reached
@@ -219,7 +219,7 @@ async fn reachable(servers: &[ServerUrl]) -> Vec<ServerUrl> {
 }
 
 async fn accepts_connection(server: &ServerUrl) -> bool {
-    match cluster_daemon::proxy::current() {
+    match ec_daemon::proxy::current() {
         Some(proxy) => proxy.probe(server).await.is_ok(),
         None => TcpStream::connect(server.authority()).await.is_ok(),
     }
@@ -230,8 +230,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::net::TcpListener;
 
-    use cluster_daemon::client::Credentials;
-    use cluster_daemon::identity::Ca;
+    use ec_daemon::client::Credentials;
+    use ec_daemon::identity::Ca;
 
     use super::*;
 

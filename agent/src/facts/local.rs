@@ -6,7 +6,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_plan::templates::facts::is_word;
+use config_plan::templates::facts::is_word;
 use serde_json::{Value, json};
 
 use super::Facts;

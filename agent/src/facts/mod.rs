@@ -14,16 +14,16 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::error::Failure;
-use cluster_api::spec::NodeSpec;
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::{blocking, locked};
-use cluster_api::{Head, ReportState};
-use cluster_daemon::control::{Router, programs};
-use cluster_documents::{Checkout, DocumentKind, Files as _, NodeConf};
-use cluster_plan::CLUSTER_FILE;
-use cluster_plan::templates::facts::{self, FILE};
-use eccfg_base::local_agent::AgentStatus;
+use config_documents::{Checkout, DocumentKind, Files as _, NodeConf};
+use config_plan::CLUSTER_FILE;
+use config_plan::templates::facts::{self, FILE};
+use ec_client::local_agent::AgentStatus;
+use ec_daemon::control::{Router, programs};
+use ec_wire::error::Failure;
+use ec_wire::spec::NodeSpec;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::{blocking, locked};
+use ec_wire::{Head, ReportState};
 use serde_json::{Map, Value};
 
 use self::outdated::Outdated;

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
-use cluster_documents::conf::read_cluster;
-use cluster_documents::{Files, MemoryFiles, Overlay};
-use cluster_plan::templates::facts::FILE;
-use cluster_plan::templates::rendered_name;
-use cluster_plan::{Change, FileDiff, PlanError, Usage};
+use config_documents::conf::read_cluster;
+use config_documents::{Files, MemoryFiles, Overlay};
+use config_plan::templates::facts::FILE;
+use config_plan::templates::rendered_name;
+use config_plan::{Change, FileDiff, PlanError, Usage};
+use ec_wire::spec::{Declarations, DeclaredService, NodeSpec};
 
 use super::Facts;
 

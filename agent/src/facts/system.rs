@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
-use cluster_plan::templates::facts::{is_path, is_word};
+use config_plan::templates::facts::{is_path, is_word};
 use serde_json::{Value, json};
 
 use super::{Facts, facts_of, read};

@@ -12,14 +12,14 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use eccfg_agent_core::MachinePath;
+use agent_core::MachinePath;
 use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid, XattrFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::fault;
-use eccfg_base::selinux::Label;
+use ec_client::selinux::Label;
 
 /// The largest file that is read, far above those of repositories. The user of a service could make one that
 /// does not fit into memory.

@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use eccfg_agent_core::{InstallEntry, MachinePath};
-use eccfg_base::leftovers::is_leftover;
+use agent_core::{InstallEntry, MachinePath};
+use ec_client::leftovers::is_leftover;
 use rustix::fs::{self, FileType};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -21,8 +21,8 @@ use super::change::is_within;
 use super::inventory::below;
 use super::origins::Listing;
 use super::wanted::WantedFile;
-use cluster_plan::preview::Content;
-use cluster_plan::stays_inside;
+use config_plan::preview::Content;
+use config_plan::stays_inside;
 
 /// What the agent knows about the files of a service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -424,7 +424,7 @@ impl Search<'_> {
             Kind::Link { target } => Content::Link(target.clone().into_bytes()),
             Kind::File { mode, .. } => Content::File { data, executable: mode & 0o100 != 0 },
         };
-        if name.ends_with(cluster_plan::templates::EXTENSION) {
+        if name.ends_with(config_plan::templates::EXTENSION) {
             self.leave_out(path, "the repository would take it for a template");
             return Ok(());
         }
@@ -513,7 +513,7 @@ fn has_private_key(data: &[u8]) -> bool {
     let is_begin =
         |line: &[u8]| line.starts_with(b"-----BEGIN ") && line.windows(11).any(|part| part == b"PRIVATE KEY");
     data.split(|byte| matches!(byte, b'\n' | b'\r')).any(is_begin)
-        || cluster_plan::private_keys::first_line(data).is_some()
+        || config_plan::private_keys::first_line(data).is_some()
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::io;
 use std::path::Path;
 
-use cluster_api::{FailureCause, NodeFailure};
-use cluster_daemon::os::files::FileError;
-use eccfg_agent_core::InstallEntry;
+use agent_core::InstallEntry;
+use ec_daemon::os::files::FileError;
+use ec_wire::{FailureCause, NodeFailure};
 
 use super::access::AccessError;
 use super::change::is_within;

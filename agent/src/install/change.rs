@@ -4,7 +4,7 @@
 //! neither state was edited meanwhile: it is saved before it is replaced. If the installation changes only some of its
 //! lines, those are changed in the file as it is now.
 
-use eccfg_agent_core::MachinePath;
+use agent_core::MachinePath;
 
 use super::access::{self, AccessError, FileState, Kind, Ownership};
 use super::decide::edits::with_content;

@@ -20,14 +20,14 @@ mod obstacles;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eccfg_agent_core::work::files::Undone;
-use eccfg_agent_core::{InstallEntry, MachinePath, Revisions};
+use agent_core::work::files::Undone;
+use agent_core::{InstallEntry, MachinePath, Revisions};
 
 use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
-use super::originals::Former;
 use super::inventory::{InstalledFile, Inventory, above, below};
 use super::kept::KeptContents;
+use super::originals::Former;
 use super::origins::{Digest, Origins};
 use super::plan::{Change, ChangeSet, NotInstallable};
 use super::saved::Saved;
@@ -152,7 +152,7 @@ impl<'a> Decision<'a> {
         let undone = self.facts.undone;
         let restores = undone.covers(path) && !undone.keeps_away(&entry.service, path);
         // The servers refuse such a deletion, but older commits have it.
-        if cluster_plan::is_essential(path) && !restores && !self.facts.wanted.absent.contains_key(path) {
+        if config_plan::is_essential(path) && !restores && !self.facts.wanted.absent.contains_key(path) {
             self.set_former(path, None);
             return Ok(());
         }

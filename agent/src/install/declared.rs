@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::schema::agent::Install;
-use cluster_documents::schema::declared_files::{Edit, Lines};
-use cluster_documents::schema::values::FileMode;
-use cluster_documents::services;
-use cluster_plan::{PlanError, Planner};
-use eccfg_agent_core::{InstallEntry, MachinePath, OwnKeys, Service, TreePath};
+use agent_core::{InstallEntry, MachinePath, OwnKeys, Service, TreePath};
+use config_documents::schema::agent::Install;
+use config_documents::schema::declared_files::{Edit, Lines};
+use config_documents::schema::values::FileMode;
+use config_documents::services;
+use config_plan::{PlanError, Planner};
 use nix::unistd::{getegid, geteuid};
 
 use super::access::{self, FileState, Kind};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use eccfg_agent_core::work::files::Clash;
-use eccfg_agent_core::{InstallEntry, MachinePath};
+use agent_core::work::files::Clash;
+use agent_core::{InstallEntry, MachinePath};
 
 use super::adopt::Known;
 use super::inventory::{Inventory, below};

@@ -4,14 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::error::Failure;
-use cluster_api::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
-use cluster_api::spec::NodeSpec;
-use cluster_documents::Files;
-use cluster_plan::preview::Content;
-use cluster_plan::templates::FILE_RULES;
-use eccfg_agent_core::work::files::Clash;
-use eccfg_agent_core::{InstallEntry, MachinePath, Plan, Service};
+use agent_core::work::files::Clash;
+use agent_core::{InstallEntry, MachinePath, Plan, Service};
+use config_documents::Files;
+use config_plan::preview::Content;
+use config_plan::templates::FILE_RULES;
+use ec_wire::error::Failure;
+use ec_wire::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
+use ec_wire::spec::NodeSpec;
 use repos::Mode;
 
 use super::Installer;

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::Path;
 
-use eccfg_agent_core::{InstallEntry, MachinePath, TreePath};
+use agent_core::{InstallEntry, MachinePath, TreePath};
 use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, NewDirectory};
-use super::originals::Former;
 use super::lines::EditedFile;
+use super::originals::Former;
 use crate::with_spare;
 
 pub(super) const FILE: &str = "installed.json";
@@ -142,7 +142,7 @@ impl Inventory {
             | replace(&mut self.displaced, &old.displaced, &new.displaced)
     }
 
-    pub(super) fn store(&self, data: &Path) -> Result<(), cluster_daemon::os::files::FileError> {
+    pub(super) fn store(&self, data: &Path) -> Result<(), ec_daemon::os::files::FileError> {
         with_spare::store(&data.join(FILE), self)
     }
 }

@@ -15,8 +15,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files::FileError;
-use eccfg_agent_core::MachinePath;
+use agent_core::MachinePath;
+use ec_daemon::os::files::FileError;
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, AccessError, FileState, Kind, hash};

@@ -5,9 +5,9 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files::{self, FileError};
-use eccfg_agent_core::work::files::Undone;
-use eccfg_agent_core::{InstallEntry, MachinePath, Revisions};
+use agent_core::work::files::Undone;
+use agent_core::{InstallEntry, MachinePath, Revisions};
+use ec_daemon::os::files::{self, FileError};
 
 use super::access::FileState;
 use super::journal::{Journal, JournalError};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::access::{FileState, Kind};
 use super::plan::ChangeSet;
-use eccfg_base::selinux::{self, Class, Label};
+use ec_client::selinux::{self, Class, Label};
 
 /// Empty where SELinux is off.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::{HeldSecret, SecretBytes};
-use cluster_daemon::os::files::{self, FileError};
-use cluster_documents::secrets::{name_error, version_error};
+use config_documents::secrets::{name_error, version_error};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::symptoms::Symptom;
+use ec_wire::{HeldSecret, SecretBytes};
 
 const DIRECTORY: &str = "rescued";
 

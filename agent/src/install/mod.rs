@@ -22,7 +22,6 @@ mod change;
 mod decide;
 mod declared;
 mod edits;
-mod originals;
 mod hand_work;
 mod inventory;
 mod journal;
@@ -31,6 +30,7 @@ mod labels;
 mod lines;
 pub(crate) mod lost_secrets;
 mod mounts;
+mod originals;
 pub(crate) mod origins;
 mod own;
 mod plan;
@@ -49,13 +49,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_api::spec::NodeSpec;
-use cluster_daemon::os::files::FileError;
-use cluster_documents::Files;
-use cluster_plan::{Change, PlanError, Planner};
-use eccfg_agent_core::work::files::{Layers, Share, Undone};
-pub use eccfg_agent_core::{InstallEntry, MachinePath, OwnKeys};
-use eccfg_agent_core::{Revisions, Service, TreePath};
+use agent_core::work::files::{Layers, Share, Undone};
+pub use agent_core::{InstallEntry, MachinePath, OwnKeys};
+use agent_core::{Revisions, Service, TreePath};
+use config_documents::Files;
+use config_plan::{Change, PlanError, Planner};
+use ec_daemon::os::files::FileError;
+use ec_wire::spec::NodeSpec;
 
 use super::{fault, with_spare};
 use access::{AccessError, Ownership, Stamp};
@@ -151,7 +151,7 @@ pub enum InstallError {
     #[error(transparent)]
     Template(PlanError),
     #[error("the values of secrets have to be fetched")]
-    MissingSecrets(Vec<cluster_api::SecretFetch>),
+    MissingSecrets(Vec<ec_wire::SecretFetch>),
 }
 
 /// Where a check finds the files that are about to be installed.
@@ -406,7 +406,7 @@ impl Installer {
         }
         let journal = Journal::new(ChangeSet { kept_as, ..plan }, wanted.files, restored)?;
         let preview = Preview { journal: self.data.join(NEXT), scratch: self.scratch()? };
-        cluster_daemon::os::files::write_atomic(&preview.journal, &journal.to_bytes(), 0o600)?;
+        ec_daemon::os::files::write_atomic(&preview.journal, &journal.to_bytes(), 0o600)?;
         self.next = Some(journal);
         Ok(Ok(Some(preview)))
     }
@@ -435,7 +435,7 @@ impl Installer {
     /// An empty directory on which a check that sees no preview can mount something, too.
     pub(crate) fn scratch(&self) -> Result<PathBuf, FileError> {
         let scratch = self.data.join(SCRATCH);
-        cluster_daemon::os::files::create_dirs(&scratch, 0o700)?;
+        ec_daemon::os::files::create_dirs(&scratch, 0o700)?;
         Ok(scratch)
     }
 
@@ -464,7 +464,7 @@ impl Installer {
         let Some(journal) = &self.next else {
             if self.has_unbegun_plan() {
                 // The mark of an abandoned plan would make the next start forget this update.
-                cluster_daemon::os::files::remove(&self.data.join(NEXT))?;
+                ec_daemon::os::files::remove(&self.data.join(NEXT))?;
             }
             return Ok(());
         };
@@ -472,7 +472,7 @@ impl Installer {
         for change in journal.plan.changes.iter().filter(|change| change.is_foreign) {
             saved.keep(&change.path, &change.path)?;
         }
-        cluster_daemon::os::files::rename(&self.data.join(NEXT), &self.data.join(BEGUN))?;
+        ec_daemon::os::files::rename(&self.data.join(NEXT), &self.data.join(BEGUN))?;
         with_spare::write_spare(&self.data.join(BEGUN), &journal.to_bytes());
         // Like the spare copy, it is not synced, and no update depends on it.
         let _ = std::fs::File::create(self.data.join(BEGUN_MARK));

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use cluster_daemon::os::mounts::{self, Mount};
+use ec_daemon::os::mounts::{self, Mount};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 
-pub(super) use cluster_daemon::os::mounts::TABLE;
+pub(super) use ec_daemon::os::mounts::TABLE;
 
 /// The beginnings of the types of file systems that depend on a server or a program, which may not answer.
 const SERVED: [&str; 7] = ["9p", "autofs", "ceph", "cifs", "fuse", "nfs", "smb"];

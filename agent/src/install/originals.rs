@@ -3,8 +3,8 @@
 //! Invariants: a revert of the commit that displaced such a file brings it back, with its owner and mode. Its
 //! successors are readable for no more users than it was, unless the service's own entry sets `mode`.
 
-use cluster_plan::executable_mode;
-use eccfg_agent_core::{InstallEntry, OwnKeys, Revisions};
+use agent_core::{InstallEntry, OwnKeys, Revisions};
+use config_plan::executable_mode;
 use nix::unistd::{Gid, getegid, geteuid, getgroups};
 use serde::{Deserialize, Serialize};
 

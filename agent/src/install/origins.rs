@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use cluster_api::error::Chain;
-use cluster_api::symptoms::Symptom;
-use eccfg_agent_core::work::files::{Clash, OwnFile};
-use eccfg_agent_core::{InstallEntry, MachinePath};
+use agent_core::work::files::{Clash, OwnFile};
+use agent_core::{InstallEntry, MachinePath};
+use ec_wire::error::Chain;
+use ec_wire::symptoms::Symptom;
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
 
@@ -214,7 +214,7 @@ impl Origins {
         }
         let mut symptoms = Vec::new();
         for (service, paths) in by_service {
-            let names = cluster_api::name_lists::many_names(&paths);
+            let names = ec_wire::name_lists::many_names(&paths);
             let message = format!("{service} has replaced this machine's own {names}");
             symptoms.push(Symptom::new("own-file-replaced", service, message));
         }
@@ -224,7 +224,7 @@ impl Origins {
     /// A full disk must not stop a revert, and a lost entry only makes the agent ask again.
     fn store(&self) {
         let text = serde_json::to_vec(self).expect("its keys are strings");
-        if let Err(error) = cluster_daemon::os::files::write_atomic(&self.data.join(FILE), &text, 0o600) {
+        if let Err(error) = ec_daemon::os::files::write_atomic(&self.data.join(FILE), &text, 0o600) {
             tracing::warn!(error = %Chain(&error), "the origins of files are not recorded");
         }
     }

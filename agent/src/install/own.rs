@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_documents::schema::databases::role_of_password;
-use cluster_plan::templates::EXTENSION;
-use eccfg_agent_core::work::files::{Clash, OwnFile, OwnSearch};
-use eccfg_agent_core::{Heads, InstallEntry, MachinePath, Plan, Service, TreePath};
+use agent_core::work::files::{Clash, OwnFile, OwnSearch};
+use agent_core::{Heads, InstallEntry, MachinePath, Plan, Service, TreePath};
+use config_documents::schema::databases::role_of_password;
+use config_plan::templates::EXTENSION;
 
 use super::inventory::above;
 use super::origins::{Collision, Collisions, Consents, Digest, Listing};

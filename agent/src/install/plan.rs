@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use eccfg_agent_core::MachinePath;
+use agent_core::MachinePath;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AccessError, FileState, NewDirectory};

@@ -21,7 +21,7 @@ use super::access::{self, AccessError, Ownership};
 use super::change::{Changer, Side, is_within};
 use super::journal::{Journal, JournalError};
 use super::mounts;
-use eccfg_base::selinux::Label;
+use ec_client::selinux::Label;
 
 const RUNTIME: &str = "/run";
 

@@ -85,7 +85,7 @@ impl Saved {
         let (above, name) = access::split(path);
         let parent = &self.directory(above);
         let first = parent.join(name);
-        cluster_daemon::os::files::create_dirs(parent, 0o700).map_err(io::Error::other)?;
+        ec_daemon::os::files::create_dirs(parent, 0o700).map_err(io::Error::other)?;
         let mut copy = first.clone();
         let mut number = 0;
         while copy.symlink_metadata().is_ok() {
@@ -100,14 +100,14 @@ impl Saved {
             copy = PathBuf::from(format!("{}.{number}", first.display()));
         }
         match &state.kind {
-            Kind::File { mode, .. } => cluster_daemon::os::files::write_new(&copy, data, *mode & 0o777)
+            Kind::File { mode, .. } => ec_daemon::os::files::write_new(&copy, data, *mode & 0o777)
                 .inspect_err(|_| drop(std::fs::remove_file(&copy)))
                 .map_err(io::Error::other)?,
             Kind::Link { target } => symlink(target, &copy)?,
         }
         // The copy is readable for the agent either way.
         let _ = lchown(&copy, Some(state.uid), Some(state.gid));
-        cluster_daemon::os::files::sync_dir(parent).map_err(io::Error::other)?;
+        ec_daemon::os::files::sync_dir(parent).map_err(io::Error::other)?;
         Ok(copy)
     }
 }

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_api::{HeldSecret, SecretBytes, SecretFetch};
-use cluster_daemon::os::files::{self, FileError};
-use eccfg_agent_core::MachinePath;
+use agent_core::MachinePath;
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::{HeldSecret, SecretBytes, SecretFetch};
 use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
@@ -205,7 +205,7 @@ impl Inventory {
         for (path, file) in plan.earlier.files.iter().filter(|(_, file)| !file.secrets.is_empty()) {
             let is_handled = self.files.contains_key(path) || plan.services.values().any(|paths| paths.contains(path));
             let former = plan.earlier.former.get(path).and_then(|former| content_of(&former.state.kind));
-            let must_stay = plan.given_back.contains(path) || cluster_plan::is_essential(path);
+            let must_stay = plan.given_back.contains(path) || config_plan::is_essential(path);
             if !is_handled && !must_stay && former != content_of(&file.state.kind) {
                 self.abandoned.insert(path.clone());
             }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eccfg_agent_core::work::files::Compared;
-use eccfg_agent_core::{InstallEntry, MachinePath};
+use agent_core::work::files::Compared;
+use agent_core::{InstallEntry, MachinePath};
 
 use super::change::is_within;
 use super::inventory::{InstalledFile, Inventory, above, below};

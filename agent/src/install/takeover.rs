@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eccfg_agent_core::work::files::{Clash, Takeover};
-use eccfg_agent_core::{MachinePath, Service};
+use agent_core::work::files::{Clash, Takeover};
+use agent_core::{MachinePath, Service};
 
 use super::change::is_within;
 use super::origins::{Collisions, Digest};

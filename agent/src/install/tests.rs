@@ -7,14 +7,14 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use cluster_api::error::Chain;
-use cluster_api::spec::{Declarations, DeclaredService};
-use cluster_documents::MemoryFiles;
-use cluster_documents::schema::agent::Install;
-use cluster_documents::schema::values::FileMode;
-use cluster_plan::declare_directory;
-use eccfg_agent_core::MachinePath;
-use eccfg_agent_core::work::files::Compared;
+use agent_core::MachinePath;
+use agent_core::work::files::Compared;
+use config_documents::MemoryFiles;
+use config_documents::schema::agent::Install;
+use config_documents::schema::values::FileMode;
+use config_plan::declare_directory;
+use ec_wire::error::Chain;
+use ec_wire::spec::{Declarations, DeclaredService};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -105,7 +105,7 @@ impl Machine {
             withdrawn: &[],
             limit: accepted.zip(changed.as_ref()).map(|(before, changed)| Limit { before, changed }),
             revisions: &[("default".to_owned(), self.revision)].into(),
-            layers: &eccfg_agent_core::work::files::Layers { undone: undone.clone(), ..Default::default() },
+            layers: &agent_core::work::files::Layers { undone: undone.clone(), ..Default::default() },
         };
         self.revision += 1;
         let preview = self.installer.plan(&request).unwrap()?;

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::spec::{DeclaredBy, InstalledDirectory, NodeSpec};
-use cluster_documents::Files;
-use cluster_documents::schema::prerequisites::Prerequisites;
-use cluster_plan::{Change, PlanError, PlannedFile, ServiceDiff, ServicePlan, Usage};
-use eccfg_agent_core::work::files::Undone;
-use eccfg_agent_core::{InstallEntry, MachinePath, Migration, ServiceRevert, TreePath};
+use agent_core::work::files::Undone;
+use agent_core::{InstallEntry, MachinePath, Migration, ServiceRevert, TreePath};
+use config_documents::Files;
+use config_documents::schema::prerequisites::Prerequisites;
+use config_plan::{Change, PlanError, PlannedFile, ServiceDiff, ServicePlan, Usage};
+use ec_wire::spec::{DeclaredBy, InstalledDirectory, NodeSpec};
 
 use super::InstallError;
-use super::originals::Former;
 use super::inventory::Inventory;
+use super::originals::Former;
 
 /// The services whose plans differ, each with what that would mean in a revert.
 pub(crate) type ChangedServices = BTreeMap<String, ServiceRevert>;

@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster_api::spec::NodeSpec;
-use cluster_documents::schema::agent::Install;
-use cluster_documents::{FileKind, Files};
-use cluster_plan::templates::EXTENSION;
-use cluster_plan::{Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, executable_mode};
-use eccfg_agent_core::{InstallEntry, MachinePath, OwnKeys, Service, TreePath};
+use agent_core::{InstallEntry, MachinePath, OwnKeys, Service, TreePath};
+use config_documents::schema::agent::Install;
+use config_documents::{FileKind, Files};
+use config_plan::templates::EXTENSION;
+use config_plan::{Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, executable_mode};
+use ec_wire::spec::NodeSpec;
 use nix::unistd::{getegid, geteuid};
 
 use super::InstallError;
 use super::access::{FileState, Kind, hash};
-use super::originals::Former;
 use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
 use super::lines::{EditedFile, Rule};
+use super::originals::Former;
 use super::plan::NotInstallable;
 use super::secrets;
-use eccfg_base::ownership::{self, OwnershipError};
+use ec_client::ownership::{self, OwnershipError};
 
 /// The desired plan, or a part of it.
 #[derive(Debug, Default)]
@@ -382,9 +382,9 @@ impl WantedFile {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_documents::MemoryFiles;
-    use cluster_documents::schema::agent::Install;
-    use cluster_documents::schema::values::FileMode;
+    use config_documents::MemoryFiles;
+    use config_documents::schema::agent::Install;
+    use config_documents::schema::values::FileMode;
 
     use super::{InstallEntry, Kind, Permissions};
     use crate::install::OwnKeys;

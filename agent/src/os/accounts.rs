@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cluster_documents::schema::prerequisites as declared;
+use config_documents::schema::prerequisites as declared;
 use nix::errno::Errno;
 use nix::unistd::{Gid, Group, User};
 

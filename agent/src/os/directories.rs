@@ -5,14 +5,14 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use cluster_documents::schema::prerequisites::Directory;
-use eccfg_agent_core::Permissions;
+use agent_core::Permissions;
+use config_documents::schema::prerequisites::Directory;
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 
 use super::Obstacle;
-use eccfg_base::ownership;
-use eccfg_base::selinux::{self, Class};
+use ec_client::ownership;
+use ec_client::selinux::{self, Class};
 
 /// That of the directories above it, and of one without `mode`.
 const DEFAULT_MODE: u32 = 0o755;

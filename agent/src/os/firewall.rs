@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

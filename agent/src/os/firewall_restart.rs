@@ -6,8 +6,8 @@
 
 use std::path::Path;
 
-use cluster_api::error::Chain;
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
 
 use super::Obstacle;
 use crate::recipe_steps::run_program;

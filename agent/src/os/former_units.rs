@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_api::maintenance::FailingServices;
+use ec_wire::maintenance::FailingServices;
 
 use super::firewall::{read_record, write_record};
 use super::{Obstacle, has_systemd};

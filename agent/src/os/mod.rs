@@ -17,9 +17,9 @@ pub(super) mod tmpfiles;
 
 use std::path::Path;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-pub(crate) use eccfg_agent_core::work::prerequisites::Obstacle;
+pub(crate) use agent_core::work::prerequisites::Obstacle;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 
 use super::recipe_steps::StepError;
 

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files::{self, FileError};
-use cluster_documents::schema::prerequisites::Directory;
+use config_documents::schema::prerequisites::Directory;
+use ec_daemon::os::files::{self, FileError};
 
 const DIRECTORY: &str = "/etc/tmpfiles.d";
 const HEADER: &str = "# Written by the agent of eccluster, from `directories` in services.toml.\n";

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use eccfg_agent_core::work::commands::TRY_AGAIN_STATUS;
+use agent_core::work::commands::TRY_AGAIN_STATUS;
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
 
@@ -16,7 +16,7 @@ pub(crate) enum Error {
     #[error("cannot {action} {path}")]
     File { action: &'static str, path: String, source: io::Error },
     #[error(transparent)]
-    Write(#[from] cluster_daemon::os::files::FileError),
+    Write(#[from] ec_daemon::os::files::FileError),
     #[error("no answer at {address}")]
     Silent { address: String, source: io::Error },
     /// What is wrong with the service or its files, if possible in the words of its own programs.

@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy};
 
 use super::error::{Error, Result};
 use super::machine::program::run;

@@ -34,7 +34,7 @@ mod web;
 
 use std::ffi::{OsStr, OsString};
 
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 
 pub(crate) use error::Error as StepError;
 use error::{Error, Result};
@@ -56,7 +56,7 @@ pub(crate) use systemd::decide::is_restartable;
 pub(crate) use systemd::{FSTAB, changed_since_start, failed_units, have_loaded, is_down, units_of_files};
 
 /// The hidden command of `eccfg`.
-pub const NAME: &str = cluster_plan::reload::RECIPE_STEP;
+pub const NAME: &str = config_plan::reload::RECIPE_STEP;
 
 /// True for a command line that begins with `eccfg recipe-step`.
 fn is_step(argv: &[impl AsRef<OsStr>]) -> bool {

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy};
 
 use super::error::{Error, Result, fail};
 use super::machine::files;
@@ -135,7 +135,7 @@ impl Daemon {
         // The agent may end this step before the daemon answers.
         note.remove();
         let result = talk();
-        let failure = result.as_ref().err().map(|error| cluster_api::error::Chain(error).to_string());
+        let failure = result.as_ref().err().map(|error| ec_wire::error::Chain(error).to_string());
         note.write(&Dialogue { begun, failure });
         result
     }

@@ -1,6 +1,6 @@
 //! Prometheus. It keeps its former files if it cannot use new ones, and has a metric for that.
 
-use eccfg_agent_core::Discrepancy;
+use agent_core::Discrepancy;
 
 use super::error::Result;
 use super::machine::program::run;

@@ -5,7 +5,7 @@
 
 use std::io::Write as _;
 
-use eccfg_agent_core::Discrepancy;
+use agent_core::Discrepancy;
 
 use super::error::{Error, Result};
 use super::machine::complaints;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy};
 
 use super::error::{Result, fail, fail_on};
 use super::machine::files;

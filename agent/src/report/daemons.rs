@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_api::ReportState;
-use cluster_api::daemon_report::{self, DaemonReport, Uptake};
-use cluster_api::report::Report;
-use cluster_daemon::control::{self, ControlError};
+use ec_daemon::control::{self, ControlError};
+use ec_wire::ReportState;
+use ec_wire::daemon_report::{self, DaemonReport, Uptake};
+use ec_wire::report::Report;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use cluster_api::{NOT_FOUND_STATUS, StepReport};
-use cluster_daemon::os::process_group::ProcessGroup;
+use ec_daemon::os::process_group::ProcessGroup;
+use ec_wire::{NOT_FOUND_STATUS, StepReport};
 use tokio::net::unix::pipe;
 use tokio::process::Command;
 

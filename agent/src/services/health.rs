@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::{blocking, locked};
-use cluster_api::{NOTHING_TO_PROBE, ServiceHealth, ServiceState, StepReport};
-use cluster_documents::schema::agent::Watch;
-use eccfg_agent_core::Service;
-use eccfg_base::local_agent::{NO_FILES, NOT_PROBED};
+use agent_core::Service;
+use config_documents::schema::agent::Watch;
+use ec_client::local_agent::{NO_FILES, NOT_PROBED};
+use ec_wire::sync::{blocking, locked};
+use ec_wire::{NOTHING_TO_PROBE, ServiceHealth, ServiceState, StepReport};
 use tokio::task::JoinSet;
 
 pub(crate) use self::prober::Prober;

@@ -13,9 +13,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use agent_core::work::commands::CANNOT_ISOLATE_STATUS;
 use clap::{Args as _, FromArgMatches as _};
-use cluster_api::error::Chain;
-use eccfg_agent_core::work::commands::CANNOT_ISOLATE_STATUS;
+use ec_wire::error::Chain;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{getgid, getuid};
@@ -24,11 +24,11 @@ use crate::install::Preview;
 use crate::install::preview::{self, PreviewError};
 use crate::install::sealed::{self, Tree};
 use crate::recipe_steps;
-use eccfg_base::selinux;
+use ec_client::selinux;
 
 /// The hidden command of `eccfg` that runs this module.
 pub const NAME: &str = "agent-isolate";
-/// [`cluster_api::NOT_FOUND_STATUS`].
+/// [`ec_wire::NOT_FOUND_STATUS`].
 const NOT_FOUND: u8 = 127;
 
 /// Internal: run a check with the staged tree bound over the working copy

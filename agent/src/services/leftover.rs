@@ -14,7 +14,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dir_lock::boot_id;
+use ec_lock::boot_id;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 

@@ -10,24 +10,24 @@ pub(super) mod systemd;
 pub(super) mod turns;
 pub(super) mod verify;
 
-use cluster_api::spec::{DeclaredBy, DeclaredService};
-use cluster_documents::schema::agent;
-use cluster_documents::schema::prerequisites::OnRemoval;
-use cluster_documents::services::Entry;
-use cluster_plan::reload::{managed_units, recipe_of};
-use eccfg_agent_core::work::commands::Proof;
-use eccfg_agent_core::{InstallEntry, OwnKeys, Service};
+use agent_core::work::commands::Proof;
+use agent_core::{InstallEntry, OwnKeys, Service};
+use config_documents::schema::agent;
+use config_documents::schema::prerequisites::OnRemoval;
+use config_documents::services::Entry;
+use config_plan::reload::{managed_units, recipe_of};
+use ec_wire::spec::{DeclaredBy, DeclaredService};
 
 use self::systemd::UnitCommand;
+use crate::downloads;
 use crate::install::declared_entry;
 use crate::recipe_steps::has_proof;
-use crate::downloads;
 
 /// Returns a service of `agent.toml`. `used` is its key `use`.
 /// `own` has the keys that an entry of `install` sets itself, by its position.
 pub(crate) fn local_service(document: &agent::Service, used: Option<&str>, own: impl Fn(usize) -> OwnKeys) -> Service {
     let explicit_modes: Vec<bool> = (0..document.install.len()).map(|at| own(at).mode).collect();
-    service_of(document, cluster_plan::declare(document, DeclaredBy::Machine, &explicit_modes), used, own)
+    service_of(document, config_plan::declare(document, DeclaredBy::Machine, &explicit_modes), used, own)
 }
 
 /// Returns a service of `services.toml`, as a plan has it.

@@ -9,11 +9,11 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::os::process_group;
-use eccfg_agent_core::work::commands::Proof;
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::work::commands::Proof;
+use agent_core::{Cause, Discrepancy};
+use ec_daemon::os::process_group;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::{blocking, locked};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::command::CREDENTIALS;

@@ -16,9 +16,9 @@ use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use cluster_api::{ServiceHealth, ServiceState};
-use cluster_plan::reload::UnitReload;
-use eccfg_agent_core::work::commands::Past;
+use agent_core::work::commands::Past;
+use config_plan::reload::UnitReload;
+use ec_wire::{ServiceHealth, ServiceState};
 
 use crate::os;
 use crate::stop::Stop;

@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::StepReport;
+use ec_wire::StepReport;
 
 use super::command::{CommandLine, NOT_HELD};
 use super::running::{Event, Units};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
 
-use cluster_api::ReportState;
-use cluster_documents::Files as _;
-use eccfg_agent_core::Heads;
+use agent_core::Heads;
+use config_documents::Files as _;
+use ec_wire::ReportState;
 use ecconfigd_replica::entry::{RepoName, Rollout};
 use ecconfigd_replica::in_process::Leader;
 use ecconfigd_replica::tree_files::TreeFiles;

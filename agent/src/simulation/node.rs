@@ -7,15 +7,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use cluster_api::changes::{ChangesRequest, NodeChanges};
-use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
-use cluster_api::report::Report;
-use cluster_api::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, ServiceState, Target};
-use cluster_daemon::client::{ApiClient, Credentials};
-use cluster_daemon::identity::Ca;
-use cluster_documents::local::parse_local;
-use cluster_documents::schema::agent::Agent;
-use eccfg_agent_core::{Followed, Now, Record, Settings, WayBack};
+use agent_core::{Followed, Now, Record, Settings, WayBack};
+use config_documents::local::parse_local;
+use config_documents::schema::agent::Agent;
+use ec_daemon::client::{ApiClient, Credentials};
+use ec_daemon::identity::Ca;
+use ec_wire::changes::{ChangesRequest, NodeChanges};
+use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
+use ec_wire::report::Report;
+use ec_wire::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, ServiceState, Target};
 use ecconfigd_replica::in_process::Leader;
 use repos::PackLimits;
 use repos::protocol::client::{FetchRequest, fetch_request, read_fetch_response};
@@ -33,7 +33,7 @@ use crate::report::{Outbox, Reporter};
 use crate::rescue::Rescue;
 use crate::services::local_service;
 use crate::stop::Stop;
-use eccfg_base::update::{self, UpdateError};
+use ec_client::update::{self, UpdateError};
 
 pub(super) const SERVICES: [&str; 3] = ["a", "b", "c"];
 /// The file that every machine has before its first installation, with its text and mode.

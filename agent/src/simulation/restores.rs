@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
 
-use cluster_api::HeldSecret;
+use ec_wire::HeldSecret;
 use ecconfigd_replica::in_process::Leader;
 
 use super::model::{at, is_lost, require, tree, version_in};

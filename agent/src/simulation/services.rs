@@ -1,8 +1,8 @@
 //! The promises about single services, checked after an attempt of a connected node.
 
-use cluster_api::ReportState;
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::report::Report;
+use ec_wire::ReportState;
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::report::Report;
 use ecconfigd_replica::in_process::Leader;
 
 use super::model::{At, Model, accepted_plan, at, of_service, plan, plan_of, remembers_lost, require, tree};

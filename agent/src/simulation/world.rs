@@ -8,13 +8,13 @@ mod teams;
 use std::net::TcpListener;
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_api::changes::Assignment;
-use cluster_api::report::Report;
-use cluster_api::spec::NodeSpec;
-use cluster_api::sync::locked;
-use cluster_api::{ReportState, ServiceHealth, Target, Timers, epoch};
-use cluster_daemon::client::ApiClient;
-use eccfg_agent_core::{Agent, Followed, GRACE, MachinePath, Now, Settings, Situation};
+use agent_core::{Agent, Followed, GRACE, MachinePath, Now, Settings, Situation};
+use ec_daemon::client::ApiClient;
+use ec_wire::changes::Assignment;
+use ec_wire::report::Report;
+use ec_wire::spec::NodeSpec;
+use ec_wire::sync::locked;
+use ec_wire::{ReportState, ServiceHealth, Target, Timers, epoch};
 use ecconfigd_replica::entry::{RepoName, Rollout};
 use ecconfigd_replica::in_process::Leader;
 use repos::{Content, RepoPath, TreeChange};
@@ -34,7 +34,7 @@ use crate::config::declarations;
 use crate::effects::error::UpdaterError;
 use crate::fault::crash;
 use crate::install::{Selection, find_all, wanted_files};
-use eccfg_base::trees::CommittedFiles;
+use ec_client::trees::CommittedFiles;
 
 const USERS: [&str; 2] = ["alice", "bob"];
 const POLICY: &str = "[[ring]]\nname = \"canary\"\nnodes = [\"w0\"]\nhold = \"1m\"\n";
@@ -706,7 +706,7 @@ impl World {
     }
 
     fn store(&mut self, index: usize, mut report: Report) {
-        report.progress.version = cluster_api::version::of_program();
+        report.progress.version = ec_wire::version::of_program();
         if let Some(uptime) = &mut report.uptime {
             uptime.boot = self.nodes[index].boots.to_string();
         }

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use cluster_api::error::Chain;
-use cluster_api::report::{HeldService, Partial, SKIPPED_HEALTH};
-use cluster_api::{FailureCause, NodeFailure, ReportState, ServiceHealth, ServiceState};
-use cluster_daemon::os::files::FileError;
-use eccfg_agent_core::{AgentReport, Unverified};
+use agent_core::{AgentReport, Unverified};
+use ec_daemon::os::files::FileError;
+use ec_wire::error::Chain;
+use ec_wire::report::{HeldService, Partial, SKIPPED_HEALTH};
+use ec_wire::{FailureCause, NodeFailure, ReportState, ServiceHealth, ServiceState};
 use serde::{Deserialize, Serialize};
 
 use self::probation::{Probation, Verdict};

@@ -10,9 +10,9 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::report;
-use cluster_api::{ServiceHealth, ServiceState};
-use eccfg_agent_core::Heads;
+use agent_core::Heads;
+use ec_wire::report;
+use ec_wire::{ServiceHealth, ServiceState};
 use serde::{Deserialize, Serialize};
 
 /// For so long after an update, a failing service may only be warming up.
@@ -81,8 +81,7 @@ mod tests {
 
     #[test]
     fn revision_that_returns_is_covered() {
-        let at =
-            |revision| Heads::from([("default".to_owned(), cluster_api::Head { revision, commit: String::new() })]);
+        let at = |revision| Heads::from([("default".to_owned(), ec_wire::Head { revision, commit: String::new() })]);
         let mut probation = Probation::new(at(5), true);
         probation.extend(&at(5), at(4));
         probation.extend(&at(4), at(5));

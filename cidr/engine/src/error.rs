@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Locked(#[from] dir_lock::LockError),
+    Locked(#[from] ec_lock::LockError),
     #[error("cannot {action} {}", path.display())]
     Io {
         /// Completes "cannot …".

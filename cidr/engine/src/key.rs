@@ -4,7 +4,7 @@
 //! neighbouring prefixes differ by one and pack into few bits. Cursors, codecs and merges are generic over
 //! [`Key`].
 
-use cidr_blocks::{Block, Family};
+use ec_blocks::{Block, Family};
 
 use crate::segment::bits;
 

@@ -22,9 +22,9 @@ mod segment;
 mod store;
 mod time;
 
-pub use dir_lock::{LockError, Owner};
+pub use ec_lock::{LockError, Owner};
 
-pub use cidr_blocks::{Address, Block, BlockError, Family};
+pub use ec_blocks::{Address, Block, BlockError, Family};
 pub use error::{Error, Result};
 pub use language::GroupBy;
 pub use names::is_valid_name;

@@ -1,4 +1,4 @@
-//! Lists of blocks with a longest-prefix match. [`cidr_blocks::list`] parses their files.
+//! Lists of blocks with a longest-prefix match. [`ec_blocks::list`] parses their files.
 //!
 //! Entries are sorted by first address and link to the smallest enclosing block. Two blocks are either nested
 //! or disjoint, so the last entry that starts at or before an address is inside every block that contains the
@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cidr_blocks::list::{self, ListError};
-use cidr_blocks::{Address, Block, Family};
+use ec_blocks::list::{self, ListError};
+use ec_blocks::{Address, Block, Family};
 
 use crate::key::Key;
 

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cidr_engine::{Block, Timestamp};
-use cluster_daemon::clock_leaps::LEAP_S;
+use ec_daemon::clock_leaps::LEAP_S;
 use serde::{Deserialize, Serialize};
 
 use super::NodeAddresses;

@@ -28,8 +28,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cidr_engine::{Address, Block, Family, Timestamp};
-use cluster_api::units::HumanDuration;
-use cluster_documents::schema::cidr::{Across, Alarm, Blocked};
+use config_documents::schema::cidr::{Across, Alarm, Blocked};
+use ec_wire::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use self::blocks::{BlockList, MEMORY_S};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cidr_engine::Timestamp;
-use cluster_documents::schema::cidr::Alarm;
+use config_documents::schema::cidr::Alarm;
 
 use super::tally::{Key, Reached};
 use super::{BlockedEntry, Outcome, Raised, seconds};

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 
 use clap::Args;
-use cluster_api::daemons::cidr::BlockInfo;
-use cluster_api::units::HumanDuration;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control;
+use ec_daemon::command_line::Failure;
+use ec_daemon::control;
+use ec_wire::daemons::cidr::BlockInfo;
+use ec_wire::units::HumanDuration;
 use serde::Deserialize as _;
 use serde_json::Value;
 

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_daemon::client::{ApiClient, Call, ClientError, Credentials, Payload, ServerUrl};
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control;
-use cluster_documents::schema::cluster::Ports;
+use config_documents::schema::cluster::Ports;
+use ec_daemon::client::{ApiClient, Call, ClientError, Credentials, Payload, ServerUrl};
+use ec_daemon::command_line::Failure;
+use ec_daemon::control;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
@@ -62,7 +62,7 @@ fn daemon_url(text: &str) -> Result<ServerUrl, ClientError> {
 }
 
 fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
-    let text = cluster_daemon::os::files::read_text(path);
+    let text = ec_daemon::os::files::read_text(path);
     let text = text.map_err(|error| Failure::new(format!("cannot read {}: {error}", path.display())).usage())?;
     Ok(Zeroizing::new(text.trim_end_matches(['\n', '\r']).to_owned()))
 }
@@ -80,7 +80,7 @@ impl ClientOptions {
 
     pub fn client(&self) -> Result<Client, Failure> {
         let (Some(server), Some(ca)) = (&self.server, &self.ca) else { return Ok(Client::Local(local_socket())) };
-        let ca = cluster_daemon::os::files::read_text(ca)
+        let ca = ec_daemon::os::files::read_text(ca)
             .map_err(|error| Failure::new(format!("cannot read {}: {error}", ca.display())).usage())?;
         let client = ApiClient::of_daemon(server.clone(), &ca, self.credentials()?).map_err(|error| failure(&error))?;
         Ok(Client::Remote(client))

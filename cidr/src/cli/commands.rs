@@ -2,12 +2,12 @@
 
 use std::io::{BufRead as _, IsTerminal as _, Read as _, Write as _};
 
-use cidr_blocks::{Block, find_address};
 use clap::Args;
-use cluster_api::daemons::cidr as answers;
-use cluster_api::units::HumanDuration;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control;
+use ec_blocks::{Block, find_address};
+use ec_daemon::command_line::Failure;
+use ec_daemon::control;
+use ec_wire::daemons::cidr as answers;
+use ec_wire::units::HumanDuration;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::io::{BufRead as _, Write as _};
 
 use clap::Args;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control;
+use ec_daemon::command_line::Failure;
+use ec_daemon::control;
 use serde::Deserialize;
 use serde_json::Value;
 

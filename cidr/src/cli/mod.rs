@@ -13,11 +13,11 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use cluster_api::error::Chain;
-use cluster_daemon::command_line::{self, Failure};
-use cluster_daemon::control::ControlError;
-use cluster_daemon::subscription::DaemonError;
-use cluster_daemon::telemetry::{self, TelemetryOptions};
+use ec_daemon::command_line::{self, Failure};
+use ec_daemon::control::ControlError;
+use ec_daemon::subscription::DaemonError;
+use ec_daemon::telemetry::{self, TelemetryOptions};
+use ec_wire::error::Chain;
 
 use crate::daemon::{self, RunOptions};
 

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 /// The size of a response's chunk.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -5,8 +5,8 @@
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 
-use cluster_api::daemons::cidr::Series;
-use cluster_daemon::command_line::{Failure, history_file};
+use ec_daemon::command_line::{Failure, history_file};
+use ec_wire::daemons::cidr::Series;
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;

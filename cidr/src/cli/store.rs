@@ -6,8 +6,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use cidr_engine::{Owner, RealDisk, RetentionPolicy, Store, StoreOptions};
 use clap::Args;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control;
+use ec_daemon::command_line::Failure;
+use ec_daemon::control;
 use serde_json::{Value, json};
 
 use super::commands::print_json;

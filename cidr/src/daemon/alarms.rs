@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::block_set::BlockSet;

@@ -7,9 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 use logd_journal::{JournalError, Space};
 use tokio_util::sync::CancellationToken;
 
@@ -59,7 +59,7 @@ pub enum ReceiveError {
     #[error(transparent)]
     Merge(#[from] cidr_engine::Error),
     #[error(transparent)]
-    Coverage(#[from] cluster_daemon::os::files::FileError),
+    Coverage(#[from] ec_daemon::os::files::FileError),
 }
 
 /// Runs one delivery task for every server in the settings.

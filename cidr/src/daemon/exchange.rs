@@ -10,9 +10,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_documents::schema::cidr::Across;
+use config_documents::schema::cidr::Across;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

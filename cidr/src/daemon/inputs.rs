@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cidr_engine::ingest::MAX_BATCH_BYTES;
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{UdpSocket, UnixListener};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cidr_engine::{MaintenanceReport, RetentionPolicy, Store};
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::clock_leaps::pauses_retention;
+use ec_daemon::clock_leaps::pauses_retention;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::service::{Service, default_retention};

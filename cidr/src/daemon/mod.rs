@@ -23,15 +23,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::client::accounts::Accounts;
-use cluster_daemon::control::Server as ControlServer;
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_daemon::os::shutdown::{Drained, Shutdown};
-use cluster_daemon::os::{data_owner, service_manager};
-use cluster_daemon::subscription::{Daemon, DaemonOptions, Snapshot};
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::client::accounts::Accounts;
+use ec_daemon::control::Server as ControlServer;
+use ec_daemon::identity::ReloadingIdentity;
+use ec_daemon::os::shutdown::{Drained, Shutdown};
+use ec_daemon::os::{data_owner, service_manager};
+use ec_daemon::subscription::{Daemon, DaemonOptions, Snapshot};
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -97,7 +97,7 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
     // First, since a large outbox takes time to open.
     service_manager::limit_start(START_TIMEOUT);
     let daemon = options.daemon.open(PROGRAM, settings::wanted()?, &shutdown).await?;
-    cluster_daemon::relocation::stop_daemon_on_move(&daemon, &options.daemon, &shutdown);
+    ec_daemon::relocation::stop_daemon_on_move(&daemon, &options.daemon, &shutdown);
     let Daemon { node, subcluster, data, identity, client, cluster_key, mut subscription, lock } = daemon;
     data_owner::claim(&data, &node)?;
     let identity = match (identity, &cluster_key) {
@@ -108,7 +108,7 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
         (identity, _) => identity,
     };
     // Before anything else is opened: the error names another daemon that serves this socket.
-    let control = ControlServer::bind(&cluster_daemon::control::ServerOptions::new(PROGRAM, &node))?;
+    let control = ControlServer::bind(&ec_daemon::control::ServerOptions::new(PROGRAM, &node))?;
     let outbox = Outbox::open(&data.join("outbox"), &node)?;
     let peers = Peers::new(identity.clone());
     let service = Service::new(node.clone(), data, options.limits, outbox, peers, Metrics::new(&node));
@@ -215,7 +215,7 @@ const DEFAULT_ADDRESS: (std::net::Ipv4Addr, u16) = (std::net::Ipv4Addr::LOCALHOS
 impl Sockets {
     async fn bind(options: &RunOptions, identity: Option<&Arc<ReloadingIdentity>>) -> Result<Self, BoxError> {
         let mut http = Vec::new();
-        for socket in cluster_daemon::os::listen::inherited()? {
+        for socket in ec_daemon::os::listen::inherited()? {
             http.push(http::Listener::new(tokio::net::TcpListener::from_std(socket)?, identity)?);
         }
         // Sockets inherited from systemd replace the default addresses, but not those that were given.
@@ -248,7 +248,7 @@ impl Sockets {
         let http = self.http.iter().map(|listener| listener.address().to_string());
         let udp = self.udp.iter().filter_map(|socket| Some(format!("udp:{}", socket.local_addr().ok()?)));
         let lines: Vec<String> = http.chain(udp).collect();
-        Ok(cluster_daemon::os::files::write_atomic(path, (lines.join("\n") + "\n").as_bytes(), 0o644)?)
+        Ok(ec_daemon::os::files::write_atomic(path, (lines.join("\n") + "\n").as_bytes(), 0o644)?)
     }
 
     /// Starts a task per socket. They end when the shutdown begins.
@@ -269,7 +269,7 @@ impl Sockets {
 }
 
 fn default_events_path() -> PathBuf {
-    cluster_daemon::control::run_dir().join("cidr-events.sock")
+    ec_daemon::control::run_dir().join("cidr-events.sock")
 }
 
 async fn resolve(addresses: &[HostPort]) -> Result<Vec<SocketAddr>, std::io::Error> {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::identity::ReloadingIdentity;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cidr_engine::language::Statement;
 use cidr_engine::{Format, Networks, QueryError, QueryOptions, Store};
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::control::Failure;
+use ec_daemon::control::Failure;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -120,7 +120,7 @@ pub async fn start(
 /// From when on this server has all counts, if the query begins before that.
 pub async fn complete_since(service: &Service, text: &str) -> Option<String> {
     let (store, text, now) = (service.store()?, text.to_owned(), service.wall_clock());
-    cluster_api::sync::blocking(move || crate::coverage::complete_since(&store, &text, now)).await.ok()?
+    ec_wire::sync::blocking(move || crate::coverage::complete_since(&store, &text, now)).await.ok()?
 }
 
 /// Why this server may lack the newest counts.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::service::{Service, saved};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cidr_engine::live::ClosedWindow;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use logd_journal::{Batch, JournalError};
 use tokio_util::sync::CancellationToken;
 

@@ -11,7 +11,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::process::{Command, Stdio};
 
 use cidr_engine::Family;
-use cluster_daemon::os::program_error::{ProgramError, succeeded};
+use ec_daemon::os::program_error::{ProgramError, succeeded};
 use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType};
 
 // From linux/netlink.h and linux/netfilter/nf_tables.h.

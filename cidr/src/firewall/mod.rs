@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cidr_engine::{Block, Timestamp};
-use cluster_documents::schema::cidr::Blocked;
+use config_documents::schema::cidr::Blocked;
 
 use self::kernel::KernelError;
 use self::ranges::Range;

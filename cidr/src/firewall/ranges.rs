@@ -53,7 +53,7 @@ pub fn of_lists<'a>(lists: impl Iterator<Item = &'a List>, never: &[Block]) -> V
         is_hole,
     };
     let listed = lists.flat_map(|list| topmost(list.blocks().map(layer).collect()));
-    union(listed, &[never, &cidr_blocks::private_networks(), &parse(&MULTICAST)].concat())
+    union(listed, &[never, &ec_blocks::private_networks(), &parse(&MULTICAST)].concat())
 }
 
 struct Layer {

@@ -2,7 +2,7 @@
 //!
 //! They use no syntax that is newer than nft 0.9.0, which knows neither `th dport` nor the names of priorities.
 
-use cluster_documents::schema::cidr::Blocked;
+use config_documents::schema::cidr::Blocked;
 
 use super::TABLE;
 

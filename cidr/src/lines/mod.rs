@@ -15,10 +15,10 @@ pub mod times;
 
 use std::collections::{HashMap, HashSet};
 
-use cidr_blocks::find_address;
 use cidr_engine::Address;
-use cluster_api::daemons::logd::{UNIT_ORIGIN, without_file_origin};
-use cluster_documents::schema::cidr::LogSource;
+use config_documents::schema::cidr::LogSource;
+use ec_blocks::find_address;
+use ec_wire::daemons::logd::{UNIT_ORIGIN, without_file_origin};
 use jiff::tz::TimeZone;
 use regex::Regex;
 

@@ -12,7 +12,7 @@
 
 use std::sync::LazyLock;
 
-use cluster_documents::schema::cidr::Ready;
+use config_documents::schema::cidr::Ready;
 use regex::Regex;
 
 use super::header::Line;

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-use cluster_documents::schema::cidr::Ready;
+use config_documents::schema::cidr::Ready;
 
 use super::*;
 

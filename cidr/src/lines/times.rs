@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
-use cidr_blocks::find_address;
 use cidr_engine::Timestamp;
+use ec_blocks::find_address;
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 use regex::{Captures, Regex};

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use cidr_engine::lists::{List, Lists};
 use cidr_engine::{Address, Block, Timestamp};
-use cluster_api::daemons::cidr::BlockInfo;
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::control::run_dir;
-use cluster_daemon::os::files;
-use cluster_documents::schema::cidr::Series;
+use config_documents::schema::cidr::Series;
+use ec_daemon::control::run_dir;
+use ec_daemon::os::files;
+use ec_wire::daemons::cidr::BlockInfo;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 
 use super::Service;
 use crate::alarms::{self, Alarms, BlockRefused, BlockedEntry, Outcome, Page, Raised};

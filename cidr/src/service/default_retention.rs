@@ -9,8 +9,8 @@
 use std::path::PathBuf;
 
 use cidr_engine::{Day, Store};
-use cluster_api::error::Chain;
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::error::Chain;
 use serde::{Deserialize, Serialize};
 
 use super::Service;
@@ -74,8 +74,8 @@ mod tests {
     use std::sync::Arc;
 
     use cidr_engine::{Counts, DAY_S, Window};
-    use cluster_api::units::HumanDuration;
-    use cluster_daemon::clock_leaps::pauses_retention;
+    use ec_daemon::clock_leaps::pauses_retention;
+    use ec_wire::units::HumanDuration;
 
     use super::*;
     use crate::daemon::maintenance::maintain;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use cluster_api::daemons::cidr::StatusFinding;
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::locked;
+use ec_wire::daemons::cidr::StatusFinding;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::locked;
 
 use super::Service;
 use crate::alarms::{Alarms, Usage};
@@ -142,7 +142,7 @@ impl Service {
 
     /// A block made by hand is intended, and no finding.
     fn private_block(&self) -> Option<Symptom> {
-        let private = BlockSet::from_iter(cidr_blocks::private_networks());
+        let private = BlockSet::from_iter(ec_blocks::private_networks());
         let alarms = locked(&self.alarms);
         let mut blocks =
             alarms.running(self.wall_clock()).filter(|(block, entry)| !entry.by_hand && private.covers(block));

@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cidr_engine::{Address, Block};
-use cluster_api::error::Chain;
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::locked;
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::locked;
 
 use super::Service;
 use super::findings::{ADDRESSES_EXEMPTED, ADDRESSES_UNPROTECTED};

@@ -22,9 +22,9 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use cidr_engine::language::nearest;
 use cidr_engine::live::Limits;
 use cidr_engine::{Address, Block, Store, Timestamp};
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::control::Failure;
+use ec_daemon::control::Failure;
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
 

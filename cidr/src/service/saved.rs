@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use cidr_engine::live::{MonitorSnapshot, PrefixSums};
 use cidr_engine::{Counts, Timestamp};
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 use tokio_util::sync::CancellationToken;
 
 use super::Service;
@@ -279,7 +279,7 @@ fn decode(bytes: &[u8]) -> Option<Monitors> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use cidr_engine::live::Limits;
-    use cluster_documents::schema::cidr::{Monitor, Series};
+    use config_documents::schema::cidr::{Monitor, Series};
 
     use super::*;
     use crate::counters::Counters;

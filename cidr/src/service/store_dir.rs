@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cidr_engine::{Owner, Store, StoreOptions};
-use cluster_daemon::os::files::{self, FileError};
-use cluster_daemon::os::fstab;
-use cluster_daemon::os::program_error::{ProgramError, succeeded};
-use dir_lock::{DirLock, LOCK_FILE, LockError};
+use ec_daemon::os::files::{self, FileError};
+use ec_daemon::os::fstab;
+use ec_daemon::os::program_error::{ProgramError, succeeded};
+use ec_lock::{DirLock, LOCK_FILE, LockError};
 
 use super::Service;
 use crate::settings::Settings;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::locked;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::locked;
 
 use super::Service;
 use super::findings::{

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use cluster_api::spec::{Declarations, DeclaredBy, DeclaredService, NodeSpec};
-use cluster_documents::MemoryFiles;
-use cluster_plan::Change;
-use cluster_templates::{ANSIBLE_RULES, RULES_FILE, Renderer, Rules};
+use config_documents::MemoryFiles;
+use config_plan::Change;
+use config_templates::{ANSIBLE_RULES, RULES_FILE, Renderer, Rules};
+use ec_wire::spec::{Declarations, DeclaredBy, DeclaredService, NodeSpec};
 
 const TEMPLATE: &str = "default/app/a.j2";
 const RULES: &str = "default/app/.files.toml";

@@ -1,7 +1,7 @@
 //! The gate for an author who may read everything.
 
-use cluster_api::spec::{Declarations, NodeSpec};
-use cluster_plan::gate::{self, Context, GateLimits, Proposal, Report, Tree};
+use config_plan::gate::{self, Context, GateLimits, Proposal, Report, Tree};
+use ec_wire::spec::{Declarations, NodeSpec};
 
 /// Checks a change for nodes without services.
 pub fn check(proposal: &Proposal<'_>, limits: &GateLimits) -> Report {

@@ -7,10 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::ServerUrl;
-use cluster_daemon::identity::{
-    Ca, DEFAULT_VALIDITY, Identity, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity,
-};
+use ec_daemon::identity::{Ca, DEFAULT_VALIDITY, Identity, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity};
+use ec_wire::ServerUrl;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use rustls::ServerConfig;
@@ -54,7 +52,7 @@ impl Trust {
     /// Serves a router as `node`.
     pub async fn serve(&self, node: &str, router: axum::Router) -> Served {
         let identity = self.identity(node);
-        let tls = cluster_daemon::identity::tls::server_config(identity.clone(), self.ca.certificate_pem()).unwrap();
+        let tls = ec_daemon::identity::tls::server_config(identity.clone(), self.ca.certificate_pem()).unwrap();
         Served::start(identity, tls, router).await
     }
 }

@@ -1,7 +1,7 @@
 //! A node's configuration as its daemons read it.
 //!
 //! ```
-//! # use cluster_documents::{MemoryFiles, NodeConf, schema::duravip::Duravip};
+//! # use config_documents::{MemoryFiles, NodeConf, schema::duravip::Duravip};
 //! let files = MemoryFiles::from_texts([
 //!     ("global/cluster.toml", "[node.n1]\naddress = \"10.0.0.11\"\ngroups = [\"relays\"]"),
 //!     ("default/duravip.toml", "dead_after = \"300ms\""),
@@ -11,7 +11,7 @@
 //! assert_eq!(conf.search_path().to_string(), "n1:relays:default:global");
 //! let duravip: Duravip = conf.load()?;
 //! assert_eq!(duravip.dead_after.to_string(), "500ms");
-//! # Ok::<(), cluster_documents::ConfError>(())
+//! # Ok::<(), config_documents::ConfError>(())
 //! ```
 
 mod cluster_cache;

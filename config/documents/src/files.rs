@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cluster_api::units::HumanSize;
+use ec_wire::units::HumanSize;
 
 /// The largest document. 10,240 addresses with all their settings need a fifth of it; the limit bounds the
 /// memory that a hostile commit can take.

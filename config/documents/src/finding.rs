@@ -118,7 +118,7 @@ impl fmt::Display for Finding {
     }
 }
 
-impl From<Finding> for cluster_api::Finding {
+impl From<Finding> for ec_wire::Finding {
     fn from(finding: Finding) -> Self {
         let message = finding.message_with_nodes();
         Self {

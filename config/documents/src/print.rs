@@ -121,7 +121,7 @@ impl Printer {
 
 /// A line break in a file's name must not end the comment.
 fn comment(text: &str) -> String {
-    cluster_api::text::printable_with(text, '?')
+    ec_wire::text::printable_with(text, '?')
 }
 
 /// True for values with their own header: tables, and arrays that have only tables.

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use cluster_api::names;
+use ec_wire::names;
 
 /// Overrides a node's search path: colon-separated directories, most specific first, with `{NODENAME}` for
 /// the node's name.

@@ -9,8 +9,8 @@ use serde::Deserialize;
 
 pub use super::secret_name::name_error;
 use super::{ConfError, Document, Effective, FileKind, Files, FilesError, Finding, Findings, NodeConf};
-use cluster_api::SecretGrant;
-use cluster_api::names::node_name_error;
+use ec_wire::SecretGrant;
+use ec_wire::names::node_name_error;
 
 const DIRECTORY: &str = ".secrets";
 const ENDING: &str = ".ref.toml";
@@ -98,7 +98,7 @@ impl Reference {
     pub fn refusal(&self, conf: &NodeConf<'_>, service: &str, template: &str) -> Option<Finding> {
         let Self { name, grant, .. } = self;
         let user = if !grant.services.iter().any(|granted| granted == service) {
-            format!("the service {}", cluster_api::text::printable(service))
+            format!("the service {}", ec_wire::text::printable(service))
         } else if !grant.covers(conf.node(), conf.cluster().groups_of(conf.node())) {
             "this node".to_owned()
         } else {

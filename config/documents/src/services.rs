@@ -9,7 +9,7 @@ pub mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 use serde::Deserialize;
 
 use self::command_sources::CommandSources;

@@ -7,7 +7,7 @@ use super::files::MAX_DOCUMENT_BYTES;
 use super::finding::{Finding, Findings};
 use super::location::Position;
 use super::parse::Lines;
-use cluster_api::text::encoding::is_utf16;
+use ec_wire::text::encoding::is_utf16;
 
 /// The text of a file; checks its length and that it is UTF-8.
 pub fn text_of<'a>(file: &str, bytes: &'a [u8]) -> Result<&'a str, Findings> {

@@ -2,10 +2,10 @@
 //!
 //! The commit has the operator's rights. So a node can propose no document, no template and no layer that it does not read.
 
-use cluster_api::hand_work::{FileVersion, HandFile, HandWork};
-use cluster_api::text::shell_word;
-use cluster_api::{GLOBAL, NodeInfo};
-use cluster_templates::EXTENSION;
+use config_templates::EXTENSION;
+use ec_wire::hand_work::{FileVersion, HandFile, HandWork};
+use ec_wire::text::shell_word;
+use ec_wire::{GLOBAL, NodeInfo};
 
 use crate::preview::{Content, Item};
 

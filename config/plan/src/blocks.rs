@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use cluster_documents::{FileKind, Finding};
-use cluster_templates::{EXTENSION, RULES_FILE};
+use config_documents::{FileKind, Finding};
+use config_templates::{EXTENSION, RULES_FILE};
 
 use crate::tree::{NodeTree, most_specific};
 use crate::{CLUSTER_FILE, FileKey, PlanError, PlannedFile, Usage};

@@ -8,9 +8,9 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_documents::services::is_source;
-use cluster_documents::{DocumentKind, Files, FilesError};
+use config_documents::services::is_source;
+use config_documents::{DocumentKind, Files, FilesError};
+use ec_wire::changes::WORKING_COPY;
 
 use crate::daemons::DAEMONS;
 use crate::planner::{Node, Part};

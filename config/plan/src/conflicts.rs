@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use cluster_documents::{FileKind, Finding};
+use config_documents::{FileKind, Finding};
 
 use crate::tree::with_parents;
 use crate::{PlannedFile, Service, ServicePlan, Usage};

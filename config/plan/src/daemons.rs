@@ -1,6 +1,6 @@
 //! Which daemons have work on a node.
 
-use cluster_documents::{DocumentKind, Table, Value};
+use config_documents::{DocumentKind, Table, Value};
 
 /// The documents of the daemons.
 pub const DAEMONS: [DocumentKind; 3] = [DocumentKind::Cidr, DocumentKind::Duravip, DocumentKind::Logd];

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster_documents::schema::declared_files::{DeclaredFiles, Edit};
-use cluster_documents::{DocumentKind, services};
+use config_documents::schema::declared_files::{DeclaredFiles, Edit};
+use config_documents::{DocumentKind, services};
 
 use crate::{DaemonPlan, FileKey, LayerPath, Plan, PlanError, PlannedFile, Service, ServicePlan, Usage, programs};
 

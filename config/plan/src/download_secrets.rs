@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use cluster_documents::secrets::{self, Reference};
-use cluster_documents::{FilesError, Finding, KeyPath};
+use config_documents::secrets::{self, Reference};
+use config_documents::{FilesError, Finding, KeyPath};
 
 use crate::change::{first_changed, may_redeclare};
 use crate::error::unless_mistake;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use cluster_documents::{Files, MemoryFiles, Overlay};
-use cluster_templates::{Dialect, Edition, RULES_FILE, Rules};
+use config_documents::{Files, MemoryFiles, Overlay};
+use config_templates::{Dialect, Edition, RULES_FILE, Rules};
 
 use crate::{Change, NodeSpec, PlanError, ServiceDiff, Usage};
 

@@ -1,7 +1,7 @@
 //! Why a part of a plan cannot be made.
 
-use cluster_api::error::Chain;
-use cluster_documents::{ConfError, FilesError, Finding, Findings};
+use config_documents::{ConfError, FilesError, Finding, Findings};
+use ec_wire::error::Chain;
 
 /// A plan keeps this in place of a service's files, or of a file's content.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -4,11 +4,11 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use cluster_api::SecretBytes;
-use cluster_api::spec::Destination;
-use cluster_documents::secrets::Reference;
-use cluster_documents::{FileKind, Finding};
-use cluster_templates::{LayerFile, PlannedContent, RevealedBytes};
+use config_documents::secrets::Reference;
+use config_documents::{FileKind, Finding};
+use config_templates::{LayerFile, PlannedContent, RevealedBytes};
+use ec_wire::SecretBytes;
+use ec_wire::spec::Destination;
 
 use crate::tree::NodeTree;
 use crate::{Patterns, PlanError, Service, generated_content};

@@ -5,11 +5,11 @@
 
 use std::rc::Rc;
 
-use cluster_api::spec::InstalledDirectory;
-use cluster_documents::schema::databases::{self, GENERATED, Generated};
-use cluster_documents::secrets::Reference;
-use cluster_documents::{Effective, FileKind, services};
-use cluster_templates::LayerFile;
+use config_documents::schema::databases::{self, GENERATED, Generated};
+use config_documents::secrets::Reference;
+use config_documents::{Effective, FileKind, services};
+use config_templates::LayerFile;
+use ec_wire::spec::InstalledDirectory;
 
 use crate::generated_content::Content;
 use crate::tree::NodeTree;

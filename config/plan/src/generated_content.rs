@@ -1,8 +1,8 @@
 //! The content of a file that a declaration generates.
 
-use cluster_documents::Finding;
-use cluster_documents::secrets::Reference;
-use cluster_templates::PlannedContent;
+use config_documents::Finding;
+use config_documents::secrets::Reference;
+use config_templates::PlannedContent;
 
 /// What a generated file has.
 #[derive(Debug, Clone, PartialEq, Eq)]

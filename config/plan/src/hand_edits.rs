@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::Finding;
+use config_documents::Finding;
 
 use crate::preview::Preview;
 use crate::{Change, Comparison};
@@ -26,7 +26,7 @@ pub fn collisions(comparison: Comparison<'_>, hand_edits: &BTreeMap<String, Vec<
 
 /// Returns the message of the note about a file that was edited on this node alone, as the API has it.
 pub fn message_about(node: &str, path: &str) -> String {
-    cluster_api::Finding::from(note("", path).on_nodes([node])).message
+    ec_wire::Finding::from(note("", path).on_nodes([node])).message
 }
 
 fn note(source: &str, path: &str) -> Finding {

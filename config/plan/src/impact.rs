@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::{DocumentKind, FilesError};
-use cluster_templates::rendered_name;
+use config_documents::{DocumentKind, FilesError};
+use config_templates::rendered_name;
 
 use crate::change::changed_names;
 use crate::daemons::Tasks;

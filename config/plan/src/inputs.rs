@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::spec::DeclaredService;
-use cluster_documents::{Files, FilesError, SearchPath};
-use cluster_templates::FILE_RULES;
+use config_documents::{Files, FilesError, SearchPath};
+use config_templates::FILE_RULES;
+use ec_wire::spec::DeclaredService;
 
 use crate::control::data::DataNames;
 use crate::control::working_copy::ReadPaths;

@@ -49,12 +49,12 @@ mod service;
 pub mod services;
 mod tree;
 
-pub use cluster_documents::reload;
+pub use config_documents::reload;
 
 pub use change::{Change, Comparison};
-pub use cluster_api::spec::NodeSpec;
 pub use conflicts::stays_inside;
 pub use diff::{DaemonDiff, FileDiff, PlanDiff, ServiceDiff};
+pub use ec_wire::spec::NodeSpec;
 pub use error::PlanError;
 pub use file::{FileKey, LayerPath, PlannedFile, Usage, executable_mode};
 pub use gate::essential::is_essential;
@@ -70,7 +70,7 @@ pub const CLUSTER_FILE: &str = "global/cluster.toml";
 
 /// What programs need to know about templates, apart from rendering them.
 pub mod templates {
-    pub use cluster_templates::{
+    pub use config_templates::{
         ANSIBLE_RULES, Dialect, EXTENSION, Edition, FILE_RULES, LayerFile, Limits, NEWEST_RULES, PlannedContent,
         ROLES_KEY, RULES_FILE, Rules, VARIABLES, WORKER_ARGUMENT, YAML_VARIABLES, end_idle_workers, facts,
         rendered_name, use_workers, yaml,
@@ -79,5 +79,5 @@ pub mod templates {
 
 /// Runs a worker for templates and large documents until its parent has gone. The argument is its memory in bytes.
 pub fn worker_main(memory_bytes: Option<&std::ffi::OsString>) -> std::process::ExitCode {
-    cluster_templates::worker_main(memory_bytes, gate::perform_job)
+    config_templates::worker_main(memory_bytes, gate::perform_job)
 }

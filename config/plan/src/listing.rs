@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
-use cluster_documents::{FileKind, Files, FilesError};
-use cluster_templates::{EXTENSION, FILE_RULES, LayerFile};
+use config_documents::{FileKind, Files, FilesError};
+use config_templates::{EXTENSION, FILE_RULES, LayerFile};
 
 use crate::scope::paths_below;
 use crate::tree::{NodeTree, with_parents};
@@ -78,7 +78,7 @@ impl Listings {
 
 /// Whether all nodes have a layer.
 pub(crate) fn is_shared(layer: &str) -> bool {
-    layer == "default" || layer == cluster_api::GLOBAL
+    layer == "default" || layer == ec_wire::GLOBAL
 }
 
 /// `ruled` are the names that `.files.toml` needs to give its results.

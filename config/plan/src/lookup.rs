@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use cluster_api::spec::InstalledDirectory;
-use cluster_documents::{EffectiveFile, FileKind};
-use cluster_templates::{LayerFile, rendered_name};
+use config_documents::{EffectiveFile, FileKind};
+use config_templates::{LayerFile, rendered_name};
+use ec_wire::spec::InstalledDirectory;
 
 use crate::tree::{NodeTree, below, most_specific, name_in_layer};
 use crate::{FileKey, Names, NodeSpec, PlanError, PlannedFile, Planner, Service, Usage, blocks};

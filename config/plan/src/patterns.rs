@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use cluster_documents::schema::values::PathGlob;
+use config_documents::schema::values::PathGlob;
 
 /// Compiles each pattern once, since hundreds of nodes have the same ones.
 #[derive(Default)]

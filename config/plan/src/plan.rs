@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use cluster_documents::services::{MaintenanceCommand, Metrics};
-use cluster_documents::{DocumentKind, Effective, SearchPath};
+use config_documents::services::{MaintenanceCommand, Metrics};
+use config_documents::{DocumentKind, Effective, SearchPath};
 
 use crate::tree::NodeTree;
 use crate::{FileKey, LayerPath, Patterns, PlanError, PlannedFile, Service, Usage, generated};

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
-use cluster_api::spec::{DeclaredBy, InstalledDirectory};
-use cluster_documents::services::NodeServices;
-use cluster_documents::{DocumentKind, Files, FilesError, SearchPath};
-use cluster_templates::{LayerFile, Renderer, facts};
+use config_documents::services::NodeServices;
+use config_documents::{DocumentKind, Files, FilesError, SearchPath};
+use config_templates::{LayerFile, Renderer, facts};
+use ec_wire::spec::{DeclaredBy, InstalledDirectory};
 
 use crate::daemons::DAEMONS;
 use crate::listing::{Listings, is_shared};

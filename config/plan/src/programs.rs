@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use cluster_api::spec::DeclaredService;
-use cluster_documents::recipes::Recipes;
+use config_documents::recipes::Recipes;
+use ec_wire::spec::DeclaredService;
 use serde::Deserialize;
 
 use crate::LayerPath;

@@ -13,8 +13,8 @@ use crate::error::unless_mistake;
 use crate::gate::GLOBAL;
 use crate::tree::{NodeTree, name_in_layer};
 use crate::{CLUSTER_FILE, Comparison, NodeSpec, Planner};
-use cluster_documents::{FileKind, Files, FilesError, services};
-use cluster_templates::{FILE_RULES, RULES_FILE, Renderer, rendered_name};
+use config_documents::{FileKind, Files, FilesError, services};
+use config_templates::{FILE_RULES, RULES_FILE, Renderer, rendered_name};
 
 /// What an author may learn from the templates that a change affects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -341,9 +341,9 @@ impl Files for Watched<'_> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::spec::DeclaredService;
-    use cluster_documents::MemoryFiles;
-    use cluster_templates::ANSIBLE_RULES;
+    use config_documents::MemoryFiles;
+    use config_templates::ANSIBLE_RULES;
+    use ec_wire::spec::DeclaredService;
 
     use super::*;
 

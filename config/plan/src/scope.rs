@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster_api::spec::InstalledDirectory;
-use cluster_templates::{FILE_RULES, RULES_FILE, rendered_name};
+use config_templates::{FILE_RULES, RULES_FILE, rendered_name};
+use ec_wire::spec::InstalledDirectory;
 
 use crate::tree::{NodeTree, below, is_within, name_in_layer};
 use crate::{PlanError, Service, blocks, generated};

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 
-use cluster_api::spec::{DeclaredService, InstalledDirectory};
-use cluster_documents::{Files, FilesError, Finding, secrets};
-use cluster_templates::{LayerFile, PlannedContent};
+use config_documents::{Files, FilesError, Finding, secrets};
+use config_templates::{LayerFile, PlannedContent};
+use ec_wire::spec::{DeclaredService, InstalledDirectory};
 
 use crate::error::unless_mistake;
 use crate::{Comparison, FileDiff, Names, NodeSpec, PlanError, PlannedFile, Planner, Usage, download_secrets};

@@ -1,10 +1,10 @@
 //! A service of a plan, apart from its files.
 
-use cluster_api::spec::{Declarations, DeclaredBy, DeclaredService, Destination, InstalledDirectory};
-use cluster_documents::recipes;
-use cluster_documents::schema::agent::{self, Install};
-use cluster_documents::schema::declared_files::DeclaredFiles;
-use cluster_documents::services::Entry;
+use config_documents::recipes;
+use config_documents::schema::agent::{self, Install};
+use config_documents::schema::declared_files::DeclaredFiles;
+use config_documents::services::Entry;
+use ec_wire::spec::{Declarations, DeclaredBy, DeclaredService, Destination, InstalledDirectory};
 
 /// What is known about a service.
 #[derive(Debug, Clone, PartialEq)]

@@ -4,8 +4,8 @@ use std::cell::{Ref, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use cluster_documents::{ConfError, FileKind, Files, SearchPath};
-use cluster_templates::{EXTENSION, LayerFile, RULES_FILE, Renderer};
+use config_documents::{ConfError, FileKind, Files, SearchPath};
+use config_templates::{EXTENSION, LayerFile, RULES_FILE, Renderer};
 
 use crate::PlanError;
 

@@ -13,8 +13,8 @@ use super::ansible::{Snippet, Subject};
 use super::inputs::Input;
 use super::worker::Work;
 use super::{RULES_FILE, Renderer, SWITCH_HINT, VARIABLES, YAML_VARIABLES, facts, refused};
-use cluster_documents::ConfError;
-use cluster_documents::services::variables::{Rendered, Template};
+use config_documents::ConfError;
+use config_documents::services::variables::{Rendered, Template};
 
 /// For the results of one node together. They are validated outside of any worker.
 const MAX_BYTES: usize = 256 << 10;

@@ -15,7 +15,7 @@ use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Va
 
 use super::inputs::Scope;
 use super::{filters, secrets};
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 /// What one template may cost: instructions, and 64 bytes of data each. A loop over 10,240 addresses with all
 /// their settings takes a third of it.

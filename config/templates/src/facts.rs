@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
-use cluster_documents::hint::nearest;
-use cluster_documents::{Document, Finding, Findings, Item, Table, Value, print};
+use config_documents::hint::nearest;
+use config_documents::{Document, Finding, Findings, Item, Table, Value, print};
 
 /// Its name in the directory of a node.
 pub const FILE: &str = "facts.toml";

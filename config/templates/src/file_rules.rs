@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::ansible::{Mentions, Snippet, Subject};
 use super::worker::Work;
 use super::{LayerFile, Renderer, refused, rendered_name};
-use cluster_api::names::is_path_component;
-use cluster_documents::schema::values::FileMode;
-use cluster_documents::{ConfError, Effective, FileKind, Finding, Findings, KeyPath};
+use config_documents::schema::values::FileMode;
+use config_documents::{ConfError, Effective, FileKind, Finding, Findings, KeyPath};
+use ec_wire::names::is_path_component;
 
 /// Its name in the directory.
 pub const FILE_RULES: &str = ".files.toml";
@@ -125,7 +125,7 @@ fn invalid_name(name: &str, origin: &Snippet) -> Option<Finding> {
     let is_plain = |part: &str| is_path_component(part) && part.len() <= 255 && part != FILE_RULES;
     let is_valid = name.len() <= MAX_NAME_BYTES && !name.contains(char::is_control) && name.split('/').all(is_plain);
     let message =
-        || format!("{:?} is no name of a file below this directory", cluster_documents::location::shortened(name));
+        || format!("{:?} is no name of a file below this directory", config_documents::location::shortened(name));
     (!is_valid)
         .then(|| origin.finding(message()).with_hint("a name is relative, and has no empty part, no . and no .."))
 }

@@ -5,7 +5,7 @@ use minijinja::{Environment, Error, ErrorKind, Value};
 use serde_json::Value as Json;
 
 use super::addresses;
-use cluster_api::text::shell_word;
+use ec_wire::text::shell_word;
 
 pub(super) fn add(environment: &mut Environment<'_>) {
     environment.add_filter("to_json", |value: Value| Ok(json(value)?.to_string()));

@@ -13,9 +13,9 @@ use serde_json::json;
 
 use super::ansible::variables::{Hosts, Parsed, Variables};
 use super::secrets::Printer;
-use cluster_api::sync::locked;
-use cluster_documents::schema::cluster::Node;
-use cluster_documents::{DocumentKind, NodeConf};
+use config_documents::schema::cluster::Node;
+use config_documents::{DocumentKind, NodeConf};
+use ec_wire::sync::locked;
 
 /// The document for values of the users' own. It has no schema.
 pub const VARIABLES: &str = "vars.toml";

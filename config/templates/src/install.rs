@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::{Item, rendered_name};
-use cluster_documents::{ConfError, FileKind, Files, Finding, SearchPath};
+use config_documents::{ConfError, FileKind, Files, Finding, SearchPath};
 
 /// Names that mean something to git alone.
 const GIT_FILES: [&str; 3] = [".gitattributes", ".gitignore", ".gitkeep"];
@@ -139,7 +139,7 @@ fn stays_inside(name: &str, target: &[u8]) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     fn set(paths: &[&str]) -> Result<Vec<(String, String)>, String> {
         let files = MemoryFiles::from_texts(paths.iter().map(|path| (*path, "")));

@@ -51,9 +51,9 @@ use self::inputs::{Input, Inputs, Scope, Used};
 use self::secrets::Printer;
 use self::shared::{Identity, Shared};
 use self::worker::{Node, Task, Work, WorkerError};
-use cluster_api::SecretBytes;
-use cluster_documents::secrets::Reference;
-use cluster_documents::{ConfError, DocumentKind, FileKind, Files, FilesError, Finding, NodeConf, Position};
+use config_documents::secrets::Reference;
+use config_documents::{ConfError, DocumentKind, FileKind, Files, FilesError, Finding, NodeConf, Position};
+use ec_wire::SecretBytes;
 
 /// The ending of a template's name.
 pub const EXTENSION: &str = ".j2";

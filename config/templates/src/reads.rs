@@ -11,7 +11,7 @@ use super::file_rules::Rule;
 use super::references::{included, secrets_in};
 use super::worker::Work;
 use super::{FILE_RULES, RULES_FILE, Renderer, VARIABLES, YAML_VARIABLES, facts};
-use cluster_documents::{ConfError, Document, DocumentKind, Effective, secrets};
+use config_documents::{ConfError, Document, DocumentKind, Effective, secrets};
 
 /// Among changed names: the variables or facts of another node. No name in a layer begins with `/`.
 const OTHER_NODES: &str = "/hostvars";
@@ -310,7 +310,7 @@ pub(super) fn file_rules_above(path: &str) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     use super::*;
     use crate::ANSIBLE_RULES;

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use super::engine::joined;
 use super::inputs::VARIABLES;
-use cluster_documents::DocumentKind;
-use cluster_documents::secrets::path_of;
+use config_documents::DocumentKind;
+use config_documents::secrets::path_of;
 
 /// Names in the layers; `None` if the template computes one.
 pub(super) type Names = Option<BTreeSet<String>>;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use indexmap::IndexMap;
 use serde::Deserialize;
 
-use cluster_documents::{ConfError, Document, Effective, FileKind, Files, Finding, Findings};
+use config_documents::{ConfError, Document, Effective, FileKind, Files, Finding, Findings};
 
 /// Its path in a working copy.
 pub const RULES_FILE: &str = ".templates.toml";

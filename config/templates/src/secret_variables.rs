@@ -12,7 +12,7 @@ use std::rc::Rc;
 use super::ansible::Mentions;
 use super::reads::{Role, Scan, file_rules_above};
 use super::{FILE_RULES, Renderer, rendered_name};
-use cluster_documents::{ConfError, secrets};
+use config_documents::{ConfError, secrets};
 
 const ITEM: &str = "item";
 

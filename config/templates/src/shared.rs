@@ -23,9 +23,9 @@ use super::references::References;
 use super::secrets::Rewriter;
 use super::worker::Session;
 use super::{Dialect, FILE_RULES, Rule, Rules, VARIABLES, YAML_VARIABLES, ansible, facts, rendered_name};
-use cluster_documents::schema::cluster::Node;
-use cluster_documents::services::variables::Rendered;
-use cluster_documents::{
+use config_documents::schema::cluster::Node;
+use config_documents::services::variables::Rendered;
+use config_documents::{
     ConfError, DocumentKind, EffectiveFile, FileKind, Files, FilesError, Finding, Findings, NodeConf, SearchPath,
     effective,
 };

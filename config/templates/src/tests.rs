@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use cluster_documents::MemoryFiles;
+use config_documents::MemoryFiles;
 
 const CLUSTER: &str = r#"
 [node.n1]

@@ -10,13 +10,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand, ValueEnum};
-use cluster_api::daemons::duravip::Simulation;
-use cluster_daemon::command_line::{self, Failure};
-use cluster_daemon::control;
-use cluster_daemon::http_server::MetricsOptions;
-use cluster_daemon::os::shutdown::Shutdown;
-use cluster_daemon::subscription::DaemonOptions;
-use cluster_daemon::telemetry::{self, TelemetryOptions};
+use ec_daemon::command_line::{self, Failure};
+use ec_daemon::control;
+use ec_daemon::http_server::MetricsOptions;
+use ec_daemon::os::shutdown::Shutdown;
+use ec_daemon::subscription::DaemonOptions;
+use ec_daemon::telemetry::{self, TelemetryOptions};
+use ec_wire::daemons::duravip::Simulation;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

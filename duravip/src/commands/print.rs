@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use cluster_api::columns::table;
-use cluster_api::daemons::duravip::{
+use ec_wire::columns::table;
+use ec_wire::daemons::duravip::{
     AddressState, Debugging, Done, Explanation, History, HistoryEntry, Host, Member, Membership, Move, Neighbours,
     Overview, Simulation, Status, Vip,
 };

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use cluster_api::error::Chain;
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::error::Chain;
 
 const FILE: &str = "subcluster";
 /// Those of the store, the roster and the resolver.

@@ -11,10 +11,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_daemon::os::files;
-use cluster_daemon::os::node_files;
-use cluster_daemon::os::node_orders::Order;
 use duravip_core::{AdminCommand, MemberId};
+use ec_daemon::os::files;
+use ec_daemon::os::node_files;
+use ec_daemon::os::node_orders::Order;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::task::block_in_place;

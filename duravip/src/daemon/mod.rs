@@ -37,14 +37,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use cluster_api::error::Chain;
-use cluster_daemon::control::{Server, ServerOptions};
-use cluster_daemon::http_server::MetricsOptions;
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_daemon::os::shutdown::Shutdown;
-use cluster_daemon::subscription::{Daemon, DaemonOptions, Reporter, Snapshot, Subscription, Version, Wanted};
 use duravip_core::envelope::{Envelope, Key};
 use duravip_core::{Event, Incarnation, Member, Startup};
+use ec_daemon::control::{Server, ServerOptions};
+use ec_daemon::http_server::MetricsOptions;
+use ec_daemon::identity::ReloadingIdentity;
+use ec_daemon::os::shutdown::Shutdown;
+use ec_daemon::subscription::{Daemon, DaemonOptions, Reporter, Snapshot, Subscription, Version, Wanted};
+use ec_wire::error::Chain;
 use time::OffsetDateTime;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -108,7 +108,7 @@ pub async fn run(
     // Includes the layers of other members: the leader must know every address.
     let wanted = Wanted::documents([node_config::DOCUMENT, "cluster.toml"]).of_all_nodes();
     let daemon = options.open(PROGRAM, wanted, shutdown).await?;
-    cluster_daemon::relocation::stop_daemon_on_move(&daemon, options, shutdown);
+    ec_daemon::relocation::stop_daemon_on_move(&daemon, options, shutdown);
     let Daemon { node, subcluster, data, identity, cluster_key, mut subscription, lock, .. } = daemon;
     if let Some(subcluster) = subcluster.filter(|_| votes_in.is_none()) {
         former_group::forget(&data, &subcluster);
@@ -125,7 +125,7 @@ pub async fn run(
     let control = Server::bind(&ServerOptions::new(PROGRAM, &node))?;
     let router = subscription.add_commands(status::control::router(&readiness), shutdown);
     shutdown.spawn(control.serve(router, shutdown.token()));
-    cluster_daemon::os::service_manager::notify_ready();
+    ec_daemon::os::service_manager::notify_ready();
     let reader = ConfigReader { votes_in };
     let Some(first) = reader.first_config(&mut subscription, &readiness).await else { return Ok(()) };
     let first = Arc::new(first);
@@ -133,9 +133,8 @@ pub async fn run(
     let mut running = start(&node, &data, credentials, first, subscription.reporter(), &readiness, shutdown).await?;
     readiness.finish(running.control_service.clone());
     let metrics = running.control_service.metrics.clone();
-    let order =
-        cluster_daemon::os::node_orders::Order::metrics(&cluster_daemon::os::node_files::config_dir(), &node, PROGRAM);
-    shutdown.spawn(cluster_daemon::http_server::serve_metrics(
+    let order = ec_daemon::os::node_orders::Order::metrics(&ec_daemon::os::node_files::config_dir(), &node, PROGRAM);
+    shutdown.spawn(ec_daemon::http_server::serve_metrics(
         metrics_server,
         order,
         move || metrics.render(),

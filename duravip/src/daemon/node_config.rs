@@ -6,16 +6,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::epoch;
-use cluster_daemon::subscription::Version;
-use cluster_documents::schema::cluster::Node;
-use cluster_documents::schema::duravip::{self as schema, Duravip, Plumb};
-use cluster_documents::schema::values::{Host, HostPort, Network};
-use cluster_documents::{ConfError, NodeConf};
+use config_documents::schema::cluster::Node;
+use config_documents::schema::duravip::{self as schema, Duravip, Plumb};
+use config_documents::schema::values::{Host, HostPort, Network};
+use config_documents::{ConfError, NodeConf};
 use duravip_core::{
     CheckRank, Config, ConfigError, ConfigId, MemberId, MemberSpec, NoQuorum, Placement, Rebalance, Spec, Timing,
     TimingError, VipSpec,
 };
+use ec_daemon::subscription::Version;
+use ec_wire::epoch;
 
 use crate::daemon::addresses::hooks::config as hooks;
 use crate::effects::address_manager::{Attachment, Mode};
@@ -374,7 +374,7 @@ fn attachments(duravip: &Duravip) -> BTreeMap<IpAddr, Attachment> {
 pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     /// The configuration of a node, from the text of `duravip.toml`.
     pub(crate) fn node_config_for(node: &str, duravip: &str) -> Result<NodeConfig, NodeConfigError> {
@@ -494,7 +494,7 @@ pub(super) mod tests {
     #[test]
     fn revisions_are_independent_of_target_serials() {
         let id = |serial: u64, revision: u64| {
-            let head = |revision| cluster_api::Head { revision, commit: format!("{revision:040}") };
+            let head = |revision| ec_wire::Head { revision, commit: format!("{revision:040}") };
             let heads = [("default".to_owned(), head(revision)), ("global".to_owned(), head(3))];
             config_id(&Version::of_target(serial, heads.into()))
         };

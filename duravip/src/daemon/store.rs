@@ -13,8 +13,8 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files::{self, FileError};
 use duravip_core::HardState;
+use ec_daemon::os::files::{self, FileError};
 use nix::fcntl::{AT_FDCWD, FallocateFlags, RenameFlags, fallocate, renameat2};
 
 const MAGIC: &[u8; 8] = b"ECVIPST1";

@@ -5,9 +5,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
 use duravip_core::{Event, HardState};
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 
 use super::inbox::Inbox;
 use super::status::history::History;

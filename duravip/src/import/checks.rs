@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 
 use super::commands::{command, note_keepalived};
 use super::notes::Notes;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
 
 use super::notes::{Notes, USER};
 use super::syntax::Statement;

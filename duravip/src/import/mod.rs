@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use cluster_api::units::HumanDuration;
-use cluster_documents::schema::duravip::MAX_VIPS;
+use config_documents::schema::duravip::MAX_VIPS;
+use ec_wire::units::HumanDuration;
 
 use crate::effects::address::longest_prefix;
 use checks::Checks;

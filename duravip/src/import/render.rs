@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use cluster_api::units::HumanDuration;
-use cluster_documents::schema::values::Network;
+use config_documents::schema::values::Network;
+use ec_wire::units::HumanDuration;
 
 use super::checks::Check;
 use super::{Address, Instance, Translation};

@@ -1,8 +1,8 @@
 //! Forms that people's configurations have. Each result must be a valid document.
 #![allow(clippy::unwrap_used)]
 
-use cluster_documents::schema::duravip::{Duravip, Placement, Probe};
-use cluster_documents::{MemoryFiles, NodeConf};
+use config_documents::schema::duravip::{Duravip, Placement, Probe};
+use config_documents::{MemoryFiles, NodeConf};
 
 use super::*;
 
@@ -74,7 +74,7 @@ fn groups_and_pinned_instances_stay_together() {
     assert_eq!(outside.placement, Placement::Follows(inside.address));
     assert!(inside.checks.contains("a"), "the unit has the checks of all: {document:?}");
     assert_eq!(document.checks["a"].interval.to_string(), "500ms");
-    assert_eq!(document.rebalance, cluster_documents::schema::duravip::Rebalance::Manual);
+    assert_eq!(document.rebalance, config_documents::schema::duravip::Rebalance::Manual);
     assert!(notes.iter().any(|note| note.contains("virtual_server") && note.contains("IPVS")), "{notes:?}");
 }
 

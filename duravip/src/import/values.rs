@@ -1,7 +1,7 @@
 //! keepalived's names and numbers in the forms that `duravip.toml` accepts.
 
-use cluster_api::names::MAX_NAME;
-use cluster_api::units::HumanDuration;
+use ec_wire::names::MAX_NAME;
+use ec_wire::units::HumanDuration;
 
 /// A valid name that resembles `name` and is not taken.
 pub(super) fn item_name(name: &str, is_taken: impl Fn(&str) -> bool) -> String {

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_daemon::http_server::MetricsOptions;
-use cluster_daemon::identity::default_dir;
-use cluster_daemon::os::shutdown::Shutdown;
-use cluster_daemon::os::{heap, node_files};
-use cluster_daemon::telemetry::{self, TelemetryOptions};
+use ec_daemon::http_server::MetricsOptions;
+use ec_daemon::identity::default_dir;
+use ec_daemon::os::shutdown::Shutdown;
+use ec_daemon::os::{heap, node_files};
+use ec_daemon::telemetry::{self, TelemetryOptions};
 
 use crate::agent::{self, AgentError, Options};
 use crate::context::Context;
@@ -64,7 +64,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let outcome = agent::run(options, shutdown.clone()).await;
     if !shutdown.token().is_cancelled() {
         // Not a second time: that would cut the drain short, and the last report is still on its way.
-        shutdown.trigger(cluster_daemon::os::shutdown::Reason::Requested);
+        shutdown.trigger(ec_daemon::os::shutdown::Reason::Requested);
     }
     let _ = shutdown.drain(DRAIN_DEADLINE).await;
     telemetry::flush();

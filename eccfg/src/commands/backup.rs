@@ -3,11 +3,11 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_api::units::HumanSize;
-use cluster_api::{BackupInfo, BackupRequest, X_BACKUP, missing_entries};
-use cluster_daemon::backup::{self, BackupError, Decryption, Encryption, Verified};
-use cluster_daemon::client::Reply;
+use ec_daemon::backup::{self, BackupError, Decryption, Encryption, Verified};
+use ec_daemon::client::Reply;
+use ec_wire::error::Chain;
+use ec_wire::units::HumanSize;
+use ec_wire::{BackupInfo, BackupRequest, X_BACKUP, missing_entries};
 use serde_json::json;
 
 use crate::client::ConfigClient;
@@ -232,7 +232,7 @@ fn failure(file: &Path, error: BackupError) -> CommandError {
 
 fn first_line(path: &Path, cx: &Context<'_>) -> Result<Secret, CommandError> {
     let path = cx.environment.absolute(path);
-    let text = cluster_daemon::os::files::read_text(&path).map_err(|error| CommandError::io("read", &path, error))?;
+    let text = ec_daemon::os::files::read_text(&path).map_err(|error| CommandError::io("read", &path, error))?;
     match text.lines().next().unwrap_or_default() {
         "" => Err(CommandError::failed(format!("{} has no passphrase in its first line", path.display()))),
         line => Ok(Secret::new(line.to_owned())),

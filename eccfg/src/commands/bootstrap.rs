@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cluster_api::ServerUrl;
+use ec_wire::ServerUrl;
 use repos::worktree::{Ownership, StageOptions, WorkingCopy};
 
 use crate::client::ConfigClient;
@@ -69,7 +69,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             "it is part of every working copy, below global/",
         ));
     }
-    cluster_daemon::identity::check_subcluster_name(subcluster).map_err(|_| {
+    ec_daemon::identity::check_subcluster_name(subcluster).map_err(|_| {
         CommandError::usage(format!("{subcluster:?} cannot be a subcluster"), "a name is a single lower-case word")
     })?;
     let client = cx.connect(None, Access::Read).await?;

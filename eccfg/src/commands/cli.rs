@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser};
-use cluster_daemon::usage;
+use ec_daemon::usage;
 
 use crate::commands::Command;
 use crate::error::{self, CommandError};
@@ -69,7 +69,7 @@ fn report_refusal(refusal: &clap::Error, args: &[OsString], ui: &mut Ui) -> u8 {
             print(&text, 0, ui)
         }
         // The status stays that of wrong usage, because a script with an empty variable gets here too.
-        _ if args.len() == 1 => print(&overview::short(&Cli::command()), cluster_daemon::command_line::USAGE, ui),
+        _ if args.len() == 1 => print(&overview::short(&Cli::command()), ec_daemon::command_line::USAGE, ui),
         _ if is_help_topic(args) => print(&overview::momentum(&Cli::command()), 0, ui),
         _ => error::report(&usage_error(refusal, args), ui),
     }
@@ -90,7 +90,7 @@ fn print(text: &str, status: u8, ui: &mut Ui) -> u8 {
 
 /// clap's message, shortened to one line, with the likeliest correction as the hint.
 fn usage_error(refusal: &clap::Error, args: &[OsString]) -> CommandError {
-    let message = cluster_daemon::command_line::usage_message(refusal);
+    let message = ec_daemon::command_line::usage_message(refusal);
     CommandError::Usage { message, hint: Some(usage::hint(Cli::command(), args, refusal)) }
 }
 

@@ -1,7 +1,7 @@
 //! `eccfg cluster new-epoch`.
 
-use cluster_api::continuity::NewEpoch;
-use cluster_daemon::client::Call;
+use ec_daemon::client::Call;
+use ec_wire::continuity::NewEpoch;
 
 use crate::connect::Access;
 use crate::context::Context;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_api::authority::{CaRotation, FinishRotationRequest, RotationStep};
-use cluster_daemon::client::{ApiClient, Call};
-use cluster_daemon::identity::Fingerprint;
+use ec_daemon::client::{ApiClient, Call};
+use ec_daemon::identity::Fingerprint;
+use ec_wire::authority::{CaRotation, FinishRotationRequest, RotationStep};
 use tokio::time::{Instant, sleep};
 
 use crate::client::{ConfigClient, random_key};
@@ -242,7 +242,7 @@ fn print_finished(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), Com
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::authority::{MadeMeanwhile, ProgramBehind};
+    use ec_wire::authority::{MadeMeanwhile, ProgramBehind};
 
     use super::*;
     use crate::error::{FAILED, diagnose};

@@ -1,6 +1,6 @@
 //! `eccfg cluster version`.
 
-use cluster_api::version::{self, FIRST, NEWEST};
+use ec_wire::version::{self, FIRST, NEWEST};
 use serde::Serialize;
 
 use crate::connect::Access;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::units::HumanDuration;
-use cluster_api::verdict;
-use cluster_api::{
+use ec_wire::units::HumanDuration;
+use ec_wire::verdict;
+use ec_wire::{
     ChangeRequest, Finding, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout, RolloutStage,
     SubclusterRollout,
 };
@@ -675,7 +675,7 @@ async fn follow(
     let heads = answer
         .repos
         .iter()
-        .map(|(repo, done)| (repo.clone(), cluster_api::Head { revision: done.revision, commit: done.commit.clone() }));
+        .map(|(repo, done)| (repo.clone(), ec_wire::Head { revision: done.revision, commit: done.commit.clone() }));
     let targets = update::targets_of(wc, &heads.collect())?;
     if targets.is_empty() {
         return Ok(());
@@ -712,7 +712,7 @@ async fn move_base(
 }
 
 /// Converts the server's refusal, with the paths as this working copy names them.
-pub(super) fn with_shown_paths(wc: Option<&WorkingCopy>, error: cluster_api::ClientError) -> CommandError {
+pub(super) fn with_shown_paths(wc: Option<&WorkingCopy>, error: ec_wire::ClientError) -> CommandError {
     let error = CommandError::from_client_error(error, |repo, path| working_copy::shown_path(wc, repo, path));
     match error {
         CommandError::Conflict { paths, .. } if !paths.is_empty() => CommandError::Conflict {

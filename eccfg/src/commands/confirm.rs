@@ -1,6 +1,6 @@
 //! `eccfg confirm`.
 
-use cluster_api::{ConfirmResponse, ConfirmedCommit};
+use ec_wire::{ConfirmResponse, ConfirmedCommit};
 
 use crate::connect::Access;
 use crate::context::Context;
@@ -48,11 +48,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let revisions = answer.revisions.iter().map(|(repo, revision)| format!("revision {revision} of {repo}"));
     let revisions = revisions.collect::<Vec<_>>().join(" and ");
-    let by = answer
-        .author
-        .as_deref()
-        .map(|author| format!(" by {}", cluster_api::text::printable(author)))
-        .unwrap_or_default();
+    let by =
+        answer.author.as_deref().map(|author| format!(" by {}", ec_wire::text::printable(author))).unwrap_or_default();
     if answer.to_come.is_empty() {
         cx.ui.progress(format!("Confirmed {revisions}{by}"))?;
     } else {

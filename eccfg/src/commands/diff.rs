@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use cluster_api::actions::Action;
-use cluster_api::name_lists::with_commas;
-use cluster_api::verdict;
-use cluster_documents::conf::read_cluster;
-use cluster_documents::{ConfError, Finding};
-use cluster_plan::preview::{self, Item, Preview};
-use cluster_plan::{Change, Comparison, NodeSpec};
+use config_documents::conf::read_cluster;
+use config_documents::{ConfError, Finding};
+use config_plan::preview::{self, Item, Preview};
+use config_plan::{Change, Comparison, NodeSpec};
+use ec_wire::actions::Action;
+use ec_wire::name_lists::with_commas;
+use ec_wire::verdict;
 use repos::worktree::WorkingCopy;
 use repos::{Content, Draft, Mode, Oid, PatchOptions, RepoPath, Store, TreeChange};
 use serde::Serialize;
@@ -156,7 +156,7 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
         cx.ui.note(format!("paths, owners and modes are not known for {nodes}: their agents have not reported them"));
     }
     if cx.ui.json() {
-        let failures: Vec<cluster_api::Finding> = failures.iter().cloned().map(Into::into).collect();
+        let failures: Vec<ec_wire::Finding> = failures.iter().cloned().map(Into::into).collect();
         cx.ui.json_document(&serde_json::json!({ "differences": shown, "findings": failures }))?;
     } else {
         for one in &shown {
@@ -290,7 +290,7 @@ impl Patches {
         let (before, after) = (self.tree(&path, before)?, self.tree(&path, after)?);
         let mut text = Vec::new();
         for remark in remarks {
-            let line = cluster_api::text::printable_with(&format!("# {file} {remark}"), '?');
+            let line = ec_wire::text::printable_with(&format!("# {file} {remark}"), '?');
             text.extend(format!("{line}\n").into_bytes());
         }
         text.extend(self.draft.patch(Some(before), after, &self.options)?.text);

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::diagnosis::{ClusterFinding, DoctorEvent, grouped};
-use cluster_api::error::Chain;
-use cluster_api::text::printable;
-use cluster_api::{DoctorLine, Level};
-use cluster_daemon::local_time::rfc3339_local;
-use cluster_daemon::typed_time::Moment;
+use ec_daemon::local_time::rfc3339_local;
+use ec_daemon::typed_time::Moment;
+use ec_wire::diagnosis::{ClusterFinding, DoctorEvent, grouped};
+use ec_wire::error::Chain;
+use ec_wire::text::printable;
+use ec_wire::{DoctorLine, Level};
 
 use crate::connect::Access;
 use crate::context::Context;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::{EffectiveDocument, Origin};
-use cluster_documents::location::Position;
-use cluster_documents::{
+use config_documents::location::Position;
+use config_documents::{
     self as documents, ConfError, DirFiles, EffectiveFile, Item, KeyPath, Location, NodeConf, SearchPath, Table,
     effective, print,
 };
+use ec_wire::{EffectiveDocument, Origin};
 use repos::worktree::WorkingCopy;
 use serde_json::{Map, Value};
 

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use cluster_api::RevisionSpec;
-use cluster_api::spec::NodeSpec;
-use cluster_documents::location::quoted_key;
-use cluster_documents::{ConfError, Document, Files, FilesError};
-use cluster_plan::Planner;
-use cluster_plan::templates::{Dialect, FILE_RULES, RULES_FILE, Rules, rendered_name};
+use config_documents::location::quoted_key;
+use config_documents::{ConfError, Document, Files, FilesError};
+use config_plan::Planner;
+use config_plan::templates::{Dialect, FILE_RULES, RULES_FILE, Rules, rendered_name};
+use ec_wire::RevisionSpec;
+use ec_wire::spec::NodeSpec;
 use repos::worktree::WorkingCopy;
 use repos::{Mode, RepoPath};
 

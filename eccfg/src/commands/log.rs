@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cluster_api::LogEntry;
+use ec_wire::LogEntry;
 use repos::LogOptions;
 use repos::worktree::WorkingCopy;
 

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use cluster_api::LOGIN_TOKEN_PREFIX;
-use cluster_daemon::identity::{Fingerprint, are_later_cas_of_cluster};
-use cluster_daemon::os::files;
+use ec_daemon::identity::{Fingerprint, are_later_cas_of_cluster};
+use ec_daemon::os::files;
+use ec_wire::LOGIN_TOKEN_PREFIX;
 
 use super::login::stored::issuer_file;
 use crate::client::ConfigClient;

@@ -60,8 +60,8 @@ mod validate;
 mod wait;
 mod watch;
 
-use cluster_api::RevisionSpec;
-use cluster_daemon::telemetry::{self, TelemetryOptions};
+use ec_daemon::telemetry::{self, TelemetryOptions};
+use ec_wire::RevisionSpec;
 
 use self::cli::Cli;
 pub use self::node::leave;
@@ -228,8 +228,7 @@ fn revision_number(text: &str) -> Result<u64, CommandError> {
 
 /// Parses a revision as users write it.
 fn revision(text: &str) -> Result<RevisionSpec, CommandError> {
-    text.parse()
-        .map_err(|error: cluster_api::BadRevision| CommandError::usage(error.to_string(), "`eccfg log` lists them"))
+    text.parse().map_err(|error: ec_wire::BadRevision| CommandError::usage(error.to_string(), "`eccfg log` lists them"))
 }
 
 /// Whether an argument that stands in place of a file has the form of a revision.

@@ -1,7 +1,7 @@
 //! `eccfg password`.
 
-use cluster_api::Whoami;
-use cluster_daemon::client::Credentials;
+use ec_daemon::client::Credentials;
+use ec_wire::Whoami;
 use repos::worktree::WorkingCopy;
 
 use crate::client::ConfigClient;

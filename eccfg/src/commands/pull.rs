@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::Head;
-use cluster_daemon::continuity::Withheld;
+use ec_daemon::continuity::Withheld;
+use ec_wire::Head;
 use repos::worktree::{OnOverlap, StageOptions, WorkingCopy};
 
 use crate::client::ConfigClient;

@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_api::RevisionSpec;
+use ec_wire::RevisionSpec;
 use repos::worktree::blob_oid;
 use repos::{Mode, RepoPath};
 

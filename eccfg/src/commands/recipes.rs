@@ -1,8 +1,8 @@
 //! `eccfg recipes`.
 
-use cluster_api::columns::columns;
-use cluster_documents::hint;
-use cluster_documents::recipes::{Recipe, RecipeError, Recipes};
+use config_documents::hint;
+use config_documents::recipes::{Recipe, RecipeError, Recipes};
+use ec_wire::columns::columns;
 use serde_json::json;
 
 use crate::context::Context;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::{CommitDetail, GLOBAL, RevisionSpec};
+use ec_wire::{CommitDetail, GLOBAL, RevisionSpec};
 use repos::worktree::{EditedFile, OnOverlap, StageOptions, WorkingCopy, WorktreeError};
 use repos::{Draft, MergeMode, Oid, RepoPath};
 

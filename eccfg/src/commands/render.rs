@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use cluster_documents::conf::read_cluster;
-use cluster_documents::{FileKind, Files};
-use cluster_plan::lookup::{Found, text_of};
-use cluster_plan::templates::{EXTENSION, RULES_FILE, rendered_name};
-use cluster_plan::{CLUSTER_FILE, NodeSpec, PlanError, PlannedFile, Planner, private_keys};
+use config_documents::conf::read_cluster;
+use config_documents::{FileKind, Files};
+use config_plan::lookup::{Found, text_of};
+use config_plan::templates::{EXTENSION, RULES_FILE, rendered_name};
+use config_plan::{CLUSTER_FILE, NodeSpec, PlanError, PlannedFile, Planner, private_keys};
 use repos::worktree::WorkingCopy;
 
 use super::effective::refused;

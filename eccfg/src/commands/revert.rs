@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use cluster_api::{CommitDetail, LogEntry, RevisionSpec};
-use cluster_daemon::control::ControlError;
-use cluster_plan::gate::GLOBAL;
-use cluster_plan::rollback::revert_message;
+use config_plan::gate::GLOBAL;
+use config_plan::rollback::revert_message;
+use ec_daemon::control::ControlError;
+use ec_wire::{CommitDetail, LogEntry, RevisionSpec};
 use repos::RepoPath;
 use repos::worktree::WorktreeError;
 

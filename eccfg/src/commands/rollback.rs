@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use cluster_api::{DiffEntry, RevisionSpec};
-use cluster_documents::secrets::{Reference, name_at};
-use cluster_plan::rollback::{DOCUMENT, Documents, Rollback, document_change, revert_message};
+use config_documents::secrets::{Reference, name_at};
+use config_plan::rollback::{DOCUMENT, Documents, Rollback, document_change, revert_message};
+use ec_wire::{DiffEntry, RevisionSpec};
 use repos::worktree::WorkingCopy;
 use repos::{Mode, RepoPath};
 

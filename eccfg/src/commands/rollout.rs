@@ -4,13 +4,13 @@ mod promote;
 
 use std::collections::BTreeMap;
 
-use cluster_api::units::HumanDuration;
-use cluster_api::verdict;
-use cluster_api::{
+use ec_daemon::usage;
+use ec_wire::units::HumanDuration;
+use ec_wire::verdict;
+use ec_wire::{
     GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState,
     Stop, SubclusterRollout,
 };
-use cluster_daemon::usage;
 use serde::Serialize;
 
 use crate::client::{ConfigClient, Extent};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::RevisionSpec;
-use cluster_daemon::control::programs::CONFIG_SHOW;
-use cluster_daemon::control::{Client, ControlError};
+use ec_daemon::control::programs::CONFIG_SHOW;
+use ec_daemon::control::{Client, ControlError};
+use ec_wire::RevisionSpec;
 use repos::worktree::blob_oid;
 use repos::{Mode, RepoPath};
 use serde_json::{Value, json};

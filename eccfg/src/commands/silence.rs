@@ -1,8 +1,8 @@
 //! `eccfg silence`.
 
-use cluster_api::columns::columns;
-use cluster_api::diagnosis::{Silence, SilenceRequest};
-use cluster_api::units::HumanDuration;
+use ec_wire::columns::columns;
+use ec_wire::diagnosis::{Silence, SilenceRequest};
+use ec_wire::units::HumanDuration;
 
 use crate::connect::Access;
 use crate::context::Context;

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_api::name_lists::with_commas;
-use cluster_api::redo::OwnRevert;
-use cluster_api::remedies::remedy_for;
-use cluster_api::source::SourceStatus;
-use cluster_api::verdict::{self, Lag};
-use cluster_api::{
+use ec_client::leftovers::is_untracked_leftover;
+use ec_wire::error::Chain;
+use ec_wire::name_lists::with_commas;
+use ec_wire::redo::OwnRevert;
+use ec_wire::remedies::remedy_for;
+use ec_wire::source::SourceStatus;
+use ec_wire::verdict::{self, Lag};
+use ec_wire::{
     GLOBAL, Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceHealth, ServiceState,
 };
-use eccfg_base::leftovers::is_untracked_leftover;
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy, WorktreeError};
 use serde::Serialize;

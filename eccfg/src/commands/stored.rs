@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bytes::Bytes;
-use cluster_api::{ChangeRequest, DiffEntry, DiffSide, EntryKind, RevisionSpec, TreeEntry};
+use ec_wire::{ChangeRequest, DiffEntry, DiffSide, EntryKind, RevisionSpec, TreeEntry};
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
 use tokio::task::JoinSet;

@@ -1,7 +1,7 @@
 //! `eccfg test-alert`.
 
-use cluster_api::alerts::TestAlert;
-use cluster_daemon::client::{Call, StatusCode};
+use ec_daemon::client::{Call, StatusCode};
+use ec_wire::alerts::TestAlert;
 
 use crate::connect::Access;
 use crate::context::Context;

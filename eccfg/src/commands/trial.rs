@@ -2,10 +2,10 @@
 
 use std::cell::RefCell;
 
-use cluster_api::units::HumanDuration;
-use cluster_api::{CommandEvent, TrialRequest, verdict};
-use cluster_daemon::delegation::trial;
-use cluster_plan::Change;
+use config_plan::Change;
+use ec_daemon::delegation::trial;
+use ec_wire::units::HumanDuration;
+use ec_wire::{CommandEvent, TrialRequest, verdict};
 use repos::worktree::WorkingCopy;
 
 use super::commit::{self, Choice, with_shown_paths};

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use cluster_documents::Finding;
-use cluster_plan::gate::Report;
+use config_documents::Finding;
+use config_plan::gate::Report;
 use repos::worktree::WorkingCopy;
 
 use crate::context::{Context, blocking};
@@ -76,7 +76,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     report.notes.extend(edit_notes);
     let count = error_count(&report);
     if cx.ui.json() {
-        let of = |findings: Vec<Finding>| findings.into_iter().map(Into::into).collect::<Vec<cluster_api::Finding>>();
+        let of = |findings: Vec<Finding>| findings.into_iter().map(Into::into).collect::<Vec<ec_wire::Finding>>();
         let (findings, notes) = (of(report.findings), of(report.notes));
         cx.ui.json_document(
             &serde_json::json!({ "valid": count == 0, "findings": findings, "more": report.more, "notes": notes }),

@@ -6,17 +6,17 @@ mod underway;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_api::backoff::Backoff;
-use cluster_api::name_lists::with_commas;
-use cluster_api::redo;
-use cluster_api::remedies::remedy_for;
-use cluster_api::units::HumanDuration;
-use cluster_api::verdict::{self, Tally};
-use cluster_api::{
+use ec_daemon::client::Incoming;
+use ec_wire::backoff::Backoff;
+use ec_wire::name_lists::with_commas;
+use ec_wire::redo;
+use ec_wire::remedies::remedy_for;
+use ec_wire::units::HumanDuration;
+use ec_wire::verdict::{self, Tally};
+use ec_wire::{
     ClientError, FailureCause, GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutNode, RolloutStage, RolloutState,
     SubclusterRollout,
 };
-use cluster_daemon::client::Incoming;
 use tokio::time::Instant;
 
 use self::activity::Activity;

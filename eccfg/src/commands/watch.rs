@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use cluster_api::continuity::RevisionContinuity;
-use cluster_api::error::Chain;
-use cluster_api::{ClientError, Head, WatchEvent};
-use cluster_daemon::client::{EventStream, Incoming};
+use ec_daemon::client::{EventStream, Incoming};
+use ec_wire::continuity::RevisionContinuity;
+use ec_wire::error::Chain;
+use ec_wire::{ClientError, Head, WatchEvent};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -315,7 +315,7 @@ fn load(file: &Path, repo: &str) -> Result<Option<State>, CommandError> {
 
 fn store(file: &Path, state: &State) -> Result<(), CommandError> {
     let text = serde_json::to_string(state).expect("a name and a number are JSON");
-    cluster_daemon::os::files::write_atomic(file, text.as_bytes(), 0o644)
+    ec_daemon::os::files::write_atomic(file, text.as_bytes(), 0o644)
         .map_err(|error| CommandError::caused_by("the state cannot be stored", error))
 }
 

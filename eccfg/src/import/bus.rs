@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::schema::cluster::RawNode;
+use config_documents::schema::cluster::RawNode;
 
 /// The file's name.
 pub const FILE: &str = "mbus.conf";

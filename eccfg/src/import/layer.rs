@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use cluster_api::units::HumanDuration;
-use cluster_documents::schema::cidr::{Days, IncludeDefault, RawAsLogger, RawCidr, RawMaintain, RawMaintainSeries};
-use cluster_documents::schema::duravip::{RawDuravip, RawTopology, RawVip};
-use cluster_documents::schema::logd::{RawLog, RawLogd, RawManager, RawManagerNode};
-use cluster_documents::schema::values::{Address, Network, Pattern};
+use config_documents::schema::cidr::{Days, IncludeDefault, RawAsLogger, RawCidr, RawMaintain, RawMaintainSeries};
+use config_documents::schema::duravip::{RawDuravip, RawTopology, RawVip};
+use config_documents::schema::logd::{RawLog, RawLogd, RawManager, RawManagerNode};
+use config_documents::schema::values::{Address, Network, Pattern};
+use ec_wire::units::HumanDuration;
 
 use super::syntax::{Statement, Value};
 use super::{is_true, text_of};

@@ -14,9 +14,9 @@ mod syntax;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_documents::schema::boot::{Autoupdate, RawBoot};
-use cluster_documents::schema::cluster::{RawCluster, RawNode};
-use cluster_documents::schema::values::Host;
+use config_documents::schema::boot::{Autoupdate, RawBoot};
+use config_documents::schema::cluster::{RawCluster, RawNode};
+use config_documents::schema::values::Host;
 use serde::Serialize;
 
 use bus::Bus;
@@ -129,7 +129,7 @@ struct Import {
 impl Import {
     /// A file that was named must be valid. Others may belong to programs with another syntax.
     fn read(&mut self, path: &Path, layer: String, was_named: bool) -> Result<(), ImportError> {
-        let text = cluster_daemon::os::files::read_text(path)
+        let text = ec_daemon::os::files::read_text(path)
             .map_err(|source| ImportError::Read { path: path.to_owned(), source })?;
         let is_called = |name: &str| path.file_name().is_some_and(|called| called == name);
         if is_called(bus::FILE) {

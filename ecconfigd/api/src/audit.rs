@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{ActorRecord, AuditEvent, AuditOutcome};

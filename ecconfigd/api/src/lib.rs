@@ -26,7 +26,7 @@ pub mod web;
 /// Names and values of the replica that appear in requests and answers.
 /// `text` compares and merges strings as commits do, and opens no repository.
 pub mod terms {
-    pub use cluster_plan::{adoption, rollback};
+    pub use config_plan::{adoption, rollback};
     pub use ecconfigd_replica::applied::{AGENT, coarse};
     pub use ecconfigd_replica::delegation::OF_PAGE;
     pub use ecconfigd_replica::entry::{NodeName, RepoName};

@@ -1,7 +1,7 @@
 //! Limits on what clients may ask of this server, and the permits and counters that enforce them.
 //!
 //! Every number is a setting under `[limits]` in `ecconfigd.toml`; keys, defaults and documentation are
-//! declared in [`cluster_documents::schema::ecconfigd`].
+//! declared in [`config_documents::schema::ecconfigd`].
 //!
 //! Invariants: every queue is bounded in length and in time; a refused client gets 429 (its own limit) or 503
 //! (the server's limit) with `Retry-After`. Idle watchers are counted apart from requests in progress, so
@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use cluster_api::sync::locked;
-use cluster_documents::schema::ecconfigd::Limits as Settings;
+use config_documents::schema::ecconfigd::Limits as Settings;
+use ec_wire::sync::locked;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::problem::{ApiError, Code};

@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
-use cluster_api::error::Chain;
-use cluster_api::released_texts::WriteRefusal;
-use cluster_api::{ConflictPath, Finding, PROBLEM_JSON, Problem};
+use ec_wire::error::Chain;
+use ec_wire::released_texts::WriteRefusal;
+use ec_wire::{ConflictPath, Finding, PROBLEM_JSON, Problem};
 use http::{HeaderValue, StatusCode, header};
 
 /// Declares [`Code`]: each variant with its HTTP status, its code in the document and its title.

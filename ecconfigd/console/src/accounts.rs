@@ -10,9 +10,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
-use cluster_api::logins::{MappingInfo, is_provider_account};
-use cluster_api::{AccountRights, GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::logins::{MappingInfo, is_provider_account};
+use ec_wire::{AccountRights, GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami};
 use ecconfigd_api::accounts::password::Secret;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
@@ -102,7 +102,7 @@ async fn revoke_token(Path(id): Path<String>, Submission { visit, fields }: Subm
             vec![format!("“{}” of {} stops working at once. You cannot undo this.", token.name, token.user)];
         let children = tokens.iter().filter(|other| other.parent.as_ref() == Some(&id));
         effects.extend(children.map(|child| format!("“{}” was created with that token, and ends too.", child.name)));
-        if token.name.starts_with(cluster_api::LOGIN_TOKEN_PREFIX) {
+        if token.name.starts_with(ec_wire::LOGIN_TOKEN_PREFIX) {
             effects.push("All tokens that were created with this login end too.".to_owned());
         }
         let question = Question { action: "Revoke the token".into(), effects, nodes: Vec::new(), difference: None };

@@ -8,9 +8,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use axum::response::Response;
-use cluster_api::daemons::duravip::{self as answers, AddressState, Overview};
-use cluster_api::{AccountRole, NodeInfo};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::daemons::duravip::{self as answers, AddressState, Overview};
+use ec_wire::{AccountRole, NodeInfo};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::NodeAnswer;
-use cluster_daemon::delegation::text::lines;
+use ec_daemon::delegation::text::lines;
+use ec_wire::NodeAnswer;
 use maud::{Html, html};
 use serde::Serialize;
 

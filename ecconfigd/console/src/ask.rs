@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::{AccountRole, CommandInfo, CommandRequest, NodeAnswer, NodeHealth, NodeInfo};
+use ec_wire::{AccountRole, CommandInfo, CommandRequest, NodeAnswer, NodeHealth, NodeInfo};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::OF_PAGE;

@@ -1,8 +1,8 @@
 //! The audit log: who did what, from where, and what was denied.
 
 use axum::response::Response;
-use cluster_api::{AuditEntry, AuditResult};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::{AuditEntry, AuditResult};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
 use maud::{Html, html};

@@ -4,11 +4,11 @@ mod lines;
 mod orders;
 
 use axum::response::Response;
-use cidr_blocks::Block;
-use cluster_api::AccountRole;
-use cluster_api::daemons::cidr::BlockInfo;
-use cluster_daemon::client::escape;
-use cluster_daemon::control::programs::cidr::BLOCKING_DOCUMENT;
+use ec_blocks::Block;
+use ec_daemon::client::escape;
+use ec_daemon::control::programs::cidr::BLOCKING_DOCUMENT;
+use ec_wire::AccountRole;
+use ec_wire::daemons::cidr::BlockInfo;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::{AccountRole, CommandInfo, CommandRequest, CommandState, NodeInfo, ProgramInfo};
-use cluster_daemon::client::escape;
-use cluster_daemon::delegation;
+use ec_daemon::client::escape;
+use ec_daemon::delegation;
+use ec_wire::{AccountRole, CommandInfo, CommandRequest, CommandState, NodeInfo, ProgramInfo};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::{Path, Query, work_on};
 use ecconfigd_api::problem::{ApiError, Code};

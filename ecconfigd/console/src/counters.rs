@@ -5,12 +5,12 @@ mod wanted;
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use cidr_blocks::Block;
-use cluster_api::daemons::cidr::{Counts, Listed, Lookup, Row, Series};
-use cluster_api::text::shell_word;
-use cluster_api::units::HumanDuration;
-use cluster_api::{EffectiveDocument, NodeInfo};
-use cluster_daemon::client::escape;
+use ec_blocks::Block;
+use ec_daemon::client::escape;
+use ec_wire::daemons::cidr::{Counts, Listed, Lookup, Row, Series};
+use ec_wire::text::shell_word;
+use ec_wire::units::HumanDuration;
+use ec_wire::{EffectiveDocument, NodeInfo};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Html, html};

@@ -7,10 +7,10 @@ mod discard;
 mod keep;
 
 use axum::response::Response;
-use cluster_api::hand_work::{HandWork, HandWorkQuery};
-use cluster_api::text::shell_word;
-use cluster_api::{FailureCause, Head, NodeInfo};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::hand_work::{HandWork, HandWorkQuery};
+use ec_wire::text::shell_word;
+use ec_wire::{FailureCause, Head, NodeInfo};
 use ecconfigd_api::extract::{Path, work_on};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::routes::patch_of;

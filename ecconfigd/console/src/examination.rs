@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
-use cluster_api::diagnosis::FindingDetails;
-use cluster_api::{DoctorLine, Level};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::diagnosis::FindingDetails;
+use ec_wire::{DoctorLine, Level};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::diagnosis;
 use ecconfigd_api::problem::ApiError;

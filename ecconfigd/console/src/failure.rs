@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts as _, Request};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::Problem;
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::Problem;
 use ecconfigd_api::extract::accepts;
 use ecconfigd_api::problem::{ApiError, ProblemBody};
 use http::request::Parts;

@@ -1,9 +1,9 @@
 //! Presents the findings of the diagnosis. No page decides by itself what is wrong.
 
-use cluster_api::Level;
-use cluster_api::diagnosis::{ClusterFinding, grouped};
-use cluster_api::remedies::offered_revert;
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::Level;
+use ec_wire::diagnosis::{ClusterFinding, grouped};
+use ec_wire::remedies::offered_revert;
 use ecconfigd_api::findings::codes::DAEMON_DOWN;
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Html, html};

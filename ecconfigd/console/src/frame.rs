@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::AccountRole;
+use ec_wire::AccountRole;
 use ecconfigd_api::accounts::{Action, authorize};
 use http::{HeaderValue, header};
 use maud::{DOCTYPE, Html, html};

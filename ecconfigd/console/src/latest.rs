@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use tokio::time::{Instant, timeout};
 
 /// How long a visitor waits for a newer answer. A page has 50 ms, and nodes that are well take less.

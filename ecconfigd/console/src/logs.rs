@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
-use cluster_api::daemons::logd::{NodeLogs, PastLag};
-use cluster_api::units::HumanSize;
-use cluster_api::{EffectiveDocument, NodeInfo};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::daemons::logd::{NodeLogs, PastLag};
+use ec_wire::units::HumanSize;
+use ec_wire::{EffectiveDocument, NodeInfo};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::coarse;
 use maud::{Html, html};

@@ -1,12 +1,12 @@
 //! One node: what it runs, why it does not, and its documents and files as it gets them.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::remedies::remedy_for;
-use cluster_api::{
+use ec_daemon::client::{escape, escape_path};
+use ec_wire::remedies::remedy_for;
+use ec_wire::{
     EffectiveDocument, FailureCause, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, StepReport,
     revision_ranges,
 };
-use cluster_daemon::client::{escape, escape_path};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;

@@ -1,9 +1,9 @@
 //! All nodes in a table.
 
 use axum::response::Response;
-use cluster_api::pools::{self, FoldedNodes};
-use cluster_api::{NodeHealth, NodeInfo, revision_ranges};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::pools::{self, FoldedNodes};
+use ec_wire::{NodeHealth, NodeInfo, revision_ranges};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::diagnosis::ClusterFinding;
-use cluster_api::source::SourceStatus;
-use cluster_api::{ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::diagnosis::ClusterFinding;
+use ec_wire::source::SourceStatus;
+use ec_wire::{ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::{RepoName, coarse};

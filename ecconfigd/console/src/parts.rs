@@ -12,19 +12,19 @@ mod syntax;
 
 use std::time::Duration;
 
-use cidr_blocks::Block;
-use cluster_api::units::HumanDuration;
-use cluster_api::verdict::{self, NodeOutcome};
-use cluster_api::{Head, LogEntry, NodeHealth, NodeInfo, Rollout, RolloutNode};
-use cluster_daemon::client::{escape, escape_path};
+use ec_blocks::Block;
+use ec_daemon::client::{escape, escape_path};
+use ec_wire::units::HumanDuration;
+use ec_wire::verdict::{self, NodeOutcome};
+use ec_wire::{Head, LogEntry, NodeHealth, NodeInfo, Rollout, RolloutNode};
 use maud::{Html, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 pub(super) use axes::{DAY, HOUR, utc};
-pub(super) use cluster_api::text::names;
 pub(super) use code::{command, with_code, without_backticks};
 pub(super) use concern::Concern;
+pub(super) use ec_wire::text::names;
 pub(super) use fields::{choice, search_field};
 pub(super) use invisible::revealed;
 pub(super) use patch::{differing_words, is_shown_whole, marked, patch, patch_among};
@@ -117,7 +117,7 @@ pub(super) fn ago(time: &str) -> Html {
     let Ok(then) = OffsetDateTime::parse(time, &Rfc3339) else { return html! { (time) } };
     let age = OffsetDateTime::now_utc() - then;
     // A time of the future would look new until its date.
-    if -age.whole_milliseconds() >= i128::from(cluster_api::clock::WRONG_MS) {
+    if -age.whole_milliseconds() >= i128::from(ec_wire::clock::WRONG_MS) {
         return html! { time datetime=(time) { (time) } };
     }
     let seconds = age.whole_seconds().max(0);

@@ -6,12 +6,12 @@ mod orders;
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
-use cluster_api::units::HumanDuration;
-use cluster_api::{
+use config_documents::schema::rollout_policy;
+use ec_daemon::client::escape;
+use ec_wire::units::HumanDuration;
+use ec_wire::{
     LogEntry, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutRing, RolloutStage, RolloutState, SubclusterRollout,
 };
-use cluster_daemon::client::escape;
-use cluster_documents::schema::rollout_policy;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -237,7 +237,7 @@ impl Progress {
                 "Subcluster " b { (subcluster.subcluster) } " " (stage_badge(subcluster))
                 @if let Some(reason) = &subcluster.reason { " " (with_code(reason)) }
             }
-            @if let Some(queue) = cluster_api::verdict::queue(subcluster) { p { "Note: " (queue) "." } }
+            @if let Some(queue) = ec_wire::verdict::queue(subcluster) { p { "Note: " (queue) "." } }
             @if subcluster.changes.iter().any(|change| *change != self.rollout.revision) {
                 p {
                     "This rollout brings "

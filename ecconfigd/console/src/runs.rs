@@ -5,9 +5,9 @@ mod progress;
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::NodeInfo;
-use cluster_api::runs::{OfferedCommand, RESTART, RunRequest, RunStarted};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::NodeInfo;
+use ec_wire::runs::{OfferedCommand, RESTART, RunRequest, RunStarted};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Html, html};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use axum::response::Response;
-use cluster_api::{SecretInfo, SecretUse, SecretVersion};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::{SecretInfo, SecretUse, SecretVersion};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
 use maud::{Html, html};

@@ -6,7 +6,7 @@ mod mark;
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use cluster_api::{NodeInfo, ServiceRevisions, ServiceState};
+use ec_wire::{NodeInfo, ServiceRevisions, ServiceState};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
 use maud::{Html, html};

@@ -1,11 +1,11 @@
 //! What has happened: findings, also those that have ended, beside the commits.
 
 use axum::response::Response;
-use cluster_api::Level;
-use cluster_api::timeline::{Timeline, TimelineCommit, TimelineEntry, TimelineFinding};
-use cluster_daemon::client::escape;
-use cluster_daemon::local_time::rfc3339_local;
-use cluster_daemon::typed_time::Moment;
+use ec_daemon::client::escape;
+use ec_daemon::local_time::rfc3339_local;
+use ec_daemon::typed_time::Moment;
+use ec_wire::Level;
+use ec_wire::timeline::{Timeline, TimelineCommit, TimelineEntry, TimelineFinding};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Html, html};

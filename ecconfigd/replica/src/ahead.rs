@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::Head;
+use ec_wire::Head;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::ReportRecord;

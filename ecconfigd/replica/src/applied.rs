@@ -9,12 +9,12 @@ mod evidence;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::actions::Update;
-use cluster_api::daemon_report::DaemonReport;
-use cluster_api::report::{HeldService, Probation, Report, WARNING_MARK};
-use cluster_api::units::HumanDuration;
-use cluster_api::uptime::Uptime;
-use cluster_api::{
+use ec_wire::actions::Update;
+use ec_wire::daemon_report::DaemonReport;
+use ec_wire::report::{HeldService, Probation, Report, WARNING_MARK};
+use ec_wire::units::HumanDuration;
+use ec_wire::uptime::Uptime;
+use ec_wire::{
     EDITS_STEP, FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeReport, ReportState, ServiceHealth,
     ServiceState, Target,
 };
@@ -23,8 +23,8 @@ use time::format_description::well_known::Rfc3339;
 
 use self::evidence::{Evidence, failed_step};
 use crate::entry::{NodeName, ReportRecord};
-pub use cluster_api::clock::coarse;
-pub use cluster_api::text::printable;
+pub use ec_wire::clock::coarse;
+pub use ec_wire::text::printable;
 
 /// A node whose agent was not heard for so long is silent. Agents keep a connection open, and find another
 /// server within seconds.
@@ -356,7 +356,7 @@ pub(crate) fn follow_uptime(report: &mut Report, previous: Option<&Report>, cloc
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_api::{Fact, NodeHealth};
+    use ec_wire::{Fact, NodeHealth};
 
     use super::*;
     use crate::verdict::health_with_target;

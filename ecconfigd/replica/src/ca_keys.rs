@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_daemon::identity::{Ca, CertChain, IdentityError, NodeCert};
-use cluster_daemon::os::files;
+use ec_daemon::identity::{Ca, CertChain, IdentityError, NodeCert};
+use ec_daemon::os::files;
 use zeroize::Zeroizing;
 
 use crate::entry::{AuthorityRecord, CaRecord};

@@ -1,6 +1,6 @@
 //! What the replicated state records of an issued certificate.
 
-use cluster_daemon::identity::{IdentityError, Peer};
+use ec_daemon::identity::{IdentityError, Peer};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, PEMError, X509Certificate, X509Error};
 
@@ -14,7 +14,7 @@ pub fn certificate_record(
 ) -> Result<CertificateRecord, UnreadableCertificate> {
     let (_, pem) = parse_x509_pem(pem.as_bytes())?;
     let (_, certificate) = X509Certificate::from_der(&pem.contents)?;
-    let fingerprint = cluster_daemon::identity::Fingerprint::of(&pem.contents.as_slice().into());
+    let fingerprint = ec_daemon::identity::Fingerprint::of(&pem.contents.as_slice().into());
     Ok(CertificateRecord {
         serial: hex::encode(certificate.raw_serial()),
         fingerprint: fingerprint.to_string(),

@@ -6,10 +6,10 @@
 
 use std::borrow::Cow;
 
-use cluster_api::error::Chain;
-use cluster_api::released_texts::WriteRefusal;
-use cluster_api::units::HumanSize;
-use cluster_api::{ConflictPath, Finding};
+use ec_wire::error::Chain;
+use ec_wire::released_texts::WriteRefusal;
+use ec_wire::units::HumanSize;
+use ec_wire::{ConflictPath, Finding};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entry::{NodeName, RepoName};

@@ -1,9 +1,9 @@
 //! The initial files of new repositories, compiled into the binary so that there is nothing else to install.
 
 use bytes::Bytes;
-use cluster_documents::location::KeyPath;
-use cluster_plan::gate;
-use cluster_plan::templates::{Edition, RULES_FILE};
+use config_documents::location::KeyPath;
+use config_plan::gate;
+use config_plan::templates::{Edition, RULES_FILE};
 use repos::Mode;
 
 use crate::cluster_toml::FIRST_REMARK;

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::changes::{Assignment, ChangesRequest, NodeChanges};
-use cluster_api::report::Report;
-use cluster_api::{Revert, RevisionSpec, version};
-use cluster_plan::gate::GateLimits;
+use config_plan::gate::GateLimits;
+use ec_wire::changes::{Assignment, ChangesRequest, NodeChanges};
+use ec_wire::report::Report;
+use ec_wire::{Revert, RevisionSpec, version};
 use openraft::EntryPayload;
 use repos::{RefName, TreeChange};
 

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use cluster_api::Revert;
-use cluster_plan::templates::{VARIABLES, YAML_VARIABLES, facts};
+use config_plan::templates::{VARIABLES, YAML_VARIABLES, facts};
+use ec_wire::Revert;
 use repos::{Conflict, ConflictKind, Content, Draft, Merge, MergeMode, Oid, Reader, RepoPath, TreeChange};
 
 use crate::cluster_toml;

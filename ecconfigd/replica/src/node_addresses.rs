@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_documents::{MemoryFiles, Mounted, conf};
+use config_documents::{MemoryFiles, Mounted, conf};
 use repos::{Oid, Reader};
 
 use crate::entry::NodeName;

@@ -25,11 +25,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cluster_api::RevisionSpec;
-use cluster_api::sync::{blocking, locked};
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::schema::values::HostPort;
-use cluster_documents::{ConfError, Files as _, MemoryFiles, Mounted, SearchPath, conf};
+use config_documents::schema::cluster::Cluster;
+use config_documents::schema::values::HostPort;
+use config_documents::{ConfError, Files as _, MemoryFiles, Mounted, SearchPath, conf};
+use ec_wire::RevisionSpec;
+use ec_wire::sync::{blocking, locked};
 use repos::{Content, TreeChange};
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::RevisionSpec;
+use ec_wire::RevisionSpec;
 use repos::{Content, Oid, TreeChange};
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +111,7 @@ pub struct RepoChange {
 /// `RevisionSpec` is a number or a string in JSON, which postcard cannot distinguish; as a string it is
 /// unambiguous.
 mod as_text {
-    use cluster_api::RevisionSpec;
+    use ec_wire::RevisionSpec;
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
 

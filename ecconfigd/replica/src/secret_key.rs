@@ -8,8 +8,8 @@
 
 use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
-use cluster_api::SecretBytes;
-use cluster_daemon::identity::Ca;
+use ec_daemon::identity::Ca;
+use ec_wire::SecretBytes;
 use zeroize::Zeroizing;
 
 use crate::entry::SecretId;

@@ -1,4 +1,4 @@
-//! Adapts a commit's tree to the [`Files`] trait of [`cluster_documents`], for the gate and for effective
+//! Adapts a commit's tree to the [`Files`] trait of [`config_documents`], for the gate and for effective
 //! documents.
 //!
 //! Symbolic links are listed without content: the gate refuses documents that are links, so none has to be
@@ -9,8 +9,8 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::{FileKind, Files, FilesError};
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::{FileKind, Files, FilesError};
 use repos::{Mode, Oid, Reader, RepoPath, Store};
 
 use crate::entry::RepoName;

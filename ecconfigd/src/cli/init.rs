@@ -1,7 +1,7 @@
 //! The command `ecconfigd init`.
 
 use clap::Args;
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 use super::new_server::{Consent, NewServer, print, print_end, print_notes, setup_failure, start_units};
 use crate::setup::{SetupError, init};
@@ -38,7 +38,7 @@ pub(super) async fn run(options: Init) -> Result<(), Failure> {
         advertise: options.new.advertise,
         subcluster: options.subcluster,
         cluster: options.cluster_name,
-        config: cluster_daemon::os::node_files::writable_config_dir(),
+        config: ec_daemon::os::node_files::writable_config_dir(),
         refuses_private_keys: false,
     };
     let mut report = init::init(&init_options).await.map_err(failure)?;

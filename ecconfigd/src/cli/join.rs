@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use cluster_api::error::Chain;
-use cluster_daemon::client::{ClientError, ServerUrl};
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::identity::{IdentityError, JoinToken};
-use cluster_daemon::os::shutdown::Shutdown;
+use ec_daemon::client::{ClientError, ServerUrl};
+use ec_daemon::command_line::Failure;
+use ec_daemon::identity::{IdentityError, JoinToken};
+use ec_daemon::os::shutdown::Shutdown;
+use ec_wire::error::Chain;
 
 use super::new_server::{Consent, NewServer, print, print_end, print_notes, setup_failure, start_units};
 use crate::setup::{SetupError, join};
@@ -52,7 +52,7 @@ pub(super) async fn run(options: Join) -> Result<(), Failure> {
         servers: options.server,
         token,
         learner: options.learner,
-        config: cluster_daemon::os::node_files::writable_config_dir(),
+        config: ec_daemon::os::node_files::writable_config_dir(),
     };
     let shutdown = Shutdown::on_signals().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
     let mut report = tokio::select! {
@@ -90,7 +90,7 @@ fn join_token(options: &Join) -> Result<JoinToken, Failure> {
         (None, Some(path)) => path,
         (None, None) => return Err(Failure::new("no token was given").usage()),
     };
-    let text = cluster_daemon::os::files::read_text(path)
+    let text = ec_daemon::os::files::read_text(path)
         .map_err(|error| Failure::new(format!("cannot read {}: {error}", path.display())))?;
     let token = text.lines().next().unwrap_or_default().trim().parse();
     token.map_err(|error: IdentityError| Failure::new(format!("{}: {}", path.display(), Chain(&error))).usage())

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::enroll::installed_units::{self, Started};
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::command_line::Failure;
+use ec_daemon::enroll::installed_units::{self, Started};
+use ec_wire::error::Chain;
 
 use crate::setup::SetupError;
 
@@ -39,7 +39,7 @@ pub(super) struct Consent {
 impl Consent {
     /// Returns a note for the user if that fails.
     pub(super) fn record(&self) -> Option<String> {
-        use cluster_daemon::os::node_files::{config_dir, set_managed};
+        use ec_daemon::os::node_files::{config_dir, set_managed};
         self.managed.then(|| set_managed(&config_dir())).flatten()
     }
 }
@@ -70,7 +70,7 @@ pub(super) fn in_the_way(message: String) -> Failure {
 
 /// Starts the programs of this machine where it has units for them.
 pub(super) fn start_units(data: &Path, node: &str, subcluster: &str) -> Option<Started> {
-    installed_units::start_server(&cluster_daemon::os::node_files::config_dir(), data, node, subcluster)
+    installed_units::start_server(&ec_daemon::os::node_files::config_dir(), data, node, subcluster)
 }
 
 /// Prints the whole report as JSON, or the end of its text.

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
 
-use cluster_api::error::Chain;
-use cluster_daemon::backup::{BackupError, Decryption};
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::os::shutdown::Shutdown;
+use ec_daemon::backup::{BackupError, Decryption};
+use ec_daemon::command_line::Failure;
+use ec_daemon::os::shutdown::Shutdown;
+use ec_wire::error::Chain;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::new_server::{NewServer, already_done, in_the_way, print, print_notes};
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
         advertise: args.new.advertise,
         subcluster: args.subcluster,
         decryption,
-        config: cluster_daemon::os::node_files::writable_config_dir(),
+        config: ec_daemon::os::node_files::writable_config_dir(),
     };
     let shutdown = Shutdown::on_signals().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
     let input = Interruptible { input, stop: shutdown.token() };
@@ -107,7 +107,7 @@ fn decryption(args: &Args) -> Result<Decryption, Failure> {
         return Decryption::from_key_file(path).map_err(|error| Failure::new(Chain(&error).to_string()));
     }
     let path = args.passphrase_file.as_ref().ok_or_else(|| Failure::new("no key was given").usage())?;
-    let text = cluster_daemon::os::files::read_text(path)
+    let text = ec_daemon::os::files::read_text(path)
         .map_err(|error| Failure::new(format!("cannot read {}: {error}", path.display())))?;
     Ok(Decryption::passphrase(text.lines().next().unwrap_or_default()))
 }

@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::identity::IdentityError;
-use cluster_daemon::os::heap;
-use cluster_daemon::os::shutdown::{Reason, Shutdown};
-use cluster_daemon::telemetry;
-use cluster_documents::schema::values::{HostPort, ValueError};
-use cluster_documents::{Findings, LocalError};
+use config_documents::schema::values::{HostPort, ValueError};
+use config_documents::{Findings, LocalError};
+use ec_daemon::command_line::Failure;
+use ec_daemon::identity::IdentityError;
+use ec_daemon::os::heap;
+use ec_daemon::os::shutdown::{Reason, Shutdown};
+use ec_daemon::telemetry;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use ecconfigd_replica::error::Error;
 use tokio::sync::watch;
 
@@ -62,7 +62,7 @@ enum BadPeer {
 /// Parses `NODE=HOST:PORT`.
 fn peer(text: &str) -> Result<(String, HostPort), BadPeer> {
     let (node, address) = text.split_once('=').ok_or(BadPeer::Form)?;
-    cluster_daemon::identity::check_node_name(node)?;
+    ec_daemon::identity::check_node_name(node)?;
     let parsed = address.parse().map_err(|error| BadPeer::Address(address.to_owned(), error))?;
     Ok((node.to_owned(), parsed))
 }
@@ -73,7 +73,7 @@ pub(super) async fn run(options: Run, log: &str) -> Result<(), Failure> {
     let failed = |message: String| Failure::new(message);
     let shutdown = Shutdown::on_signals().map_err(|error| failed(format!("cannot wait for signals: {error}")))?;
     let inherited =
-        cluster_daemon::os::listen::inherited().map_err(|error| failed(format!("inherited sockets: {error}")))?;
+        ec_daemon::os::listen::inherited().map_err(|error| failed(format!("inherited sockets: {error}")))?;
     // Subscribed before the settings are read for the first time, so that a SIGHUP during the start is not
     // lost.
     let mut reloads = shutdown.reloads();
@@ -90,9 +90,9 @@ pub(super) async fn run(options: Run, log: &str) -> Result<(), Failure> {
             Ok(server) => server,
             Err(error) if error.is_disk_full(&options.data).await => {
                 tracing::error!(error = %Chain(&error), "the disk is full: the server starts when there is free space");
-                cluster_daemon::os::service_manager::set_status("the disk is full: waiting for free space");
+                ec_daemon::os::service_manager::set_status("the disk is full: waiting for free space");
                 // Units that are ordered after this one, such as the agent's, need not wait.
-                cluster_daemon::os::service_manager::notify_ready();
+                ec_daemon::os::service_manager::notify_ready();
                 if wait_for_free_space(&options.data, 0, &shutdown).await { continue } else { return Ok(()) }
             }
             // Work of the previous run that exceeded the shutdown timeout may still hold the state open.
@@ -105,11 +105,11 @@ pub(super) async fn run(options: Run, log: &str) -> Result<(), Failure> {
         };
         if let Some(path) = &options.port_file {
             let lines: String = server.addresses().iter().map(|address| format!("{address}\n")).collect();
-            let written = cluster_daemon::os::files::write_atomic(path, lines.as_bytes(), 0o644);
+            let written = ec_daemon::os::files::write_atomic(path, lines.as_bytes(), 0o644);
             written.map_err(|error| failed(Chain(&error).to_string()))?;
         }
         let addresses: Vec<String> = server.addresses().iter().map(ToString::to_string).collect();
-        cluster_daemon::os::service_manager::set_status(&format!("listening on {}", addresses.join(", ")));
+        ec_daemon::os::service_manager::set_status(&format!("listening on {}", addresses.join(", ")));
         notify_when_ready(&server, &shutdown);
         let control = crate::control::serve(&server, &shutdown);
         use_filter(&server, log);
@@ -155,14 +155,14 @@ fn notify_when_ready(server: &Server, shutdown: &Shutdown) {
     let app = server.app().clone();
     shutdown.spawn(async move {
         let _ = app.core.wait_ready(NOTIFY_TIMEOUT).await;
-        cluster_daemon::os::service_manager::notify_ready();
+        ec_daemon::os::service_manager::notify_ready();
     });
 }
 
 /// Reloads `ecconfigd.toml` at every SIGHUP.
 async fn reload_on_sighup(server: &Server, reloads: &mut watch::Receiver<u64>, log: &str) {
     while reloads.changed().await.is_ok() {
-        let reload = cluster_daemon::os::service_manager::Reload::begin();
+        let reload = ec_daemon::os::service_manager::Reload::begin();
         match server.reload() {
             Ok(Reloaded { changed, after_restart }) => {
                 use_filter(server, log);

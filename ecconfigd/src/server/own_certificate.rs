@@ -6,19 +6,19 @@
 //! record, and the server renews it in the usual way as soon as the cluster accepts changes.
 //!
 //! A learner does not hold the key. It proves to a voter that it has the certificate's key
-//! (`cluster_daemon::enroll::reissue`).
+//! (`ec_daemon::enroll::reissue`).
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::client::ServerUrl;
-use cluster_daemon::enroll::reissue::reissue;
-use cluster_daemon::enroll::{lock_renewal, refusal_hint};
-use cluster_daemon::identity::{DEFAULT_VALIDITY, Identity, IdentityError, NodeCert, ReloadingIdentity};
+use ec_daemon::client::ServerUrl;
+use ec_daemon::enroll::reissue::reissue;
+use ec_daemon::enroll::{lock_renewal, refusal_hint};
+use ec_daemon::identity::{DEFAULT_VALIDITY, Identity, IdentityError, NodeCert, ReloadingIdentity};
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use ecconfigd_replica::ca_keys;
 use ecconfigd_replica::core::Core;
 use time::OffsetDateTime;

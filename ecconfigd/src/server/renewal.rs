@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::clock::WRONG_MS;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::enroll::lock_renewal;
-use cluster_daemon::identity::{Identity, IdentityError, KeyRequest};
-use cluster_documents::schema::ecconfigd::Ecconfigd;
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::ecconfigd::Ecconfigd;
+use config_documents::schema::values::HostPort;
+use ec_daemon::enroll::lock_renewal;
+use ec_daemon::identity::{Identity, IdentityError, KeyRequest};
+use ec_wire::clock::WRONG_MS;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use ecconfigd_api::accounts::issued_to;
 use ecconfigd_api::app::{App, CertificateRequest, Issued};
 use ecconfigd_replica::actor::Actor;

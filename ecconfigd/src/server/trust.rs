@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::authority::Trust;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::client::{ApiClient, Credentials};
-use cluster_daemon::identity::{IdentityError, Trusted};
-use cluster_daemon::os::files;
-use cluster_daemon::program_trust;
+use ec_daemon::client::{ApiClient, Credentials};
+use ec_daemon::identity::{IdentityError, Trusted};
+use ec_daemon::os::files;
+use ec_daemon::program_trust;
+use ec_wire::authority::Trust;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use ecconfigd_api::app::App;
 use ecconfigd_replica::access::Advanced;
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ enum TrustError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
-    Client(#[from] cluster_api::ClientError),
+    Client(#[from] ec_wire::ClientError),
     #[error(transparent)]
     Io(#[from] std::io::Error),
 }

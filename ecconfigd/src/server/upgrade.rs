@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use ecconfigd_api::backup::way_back;
 use ecconfigd_replica::core::{Core, Readiness};
 use ecconfigd_replica::lifecycle::Due;

@@ -6,10 +6,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::identity::{Ca, Identity};
-use cluster_daemon::os::files::{self, FileError};
-use cluster_daemon::os::new_files::NewFiles;
-use dir_lock::{DirLock, LOCK_FILE, LockError, Owner};
+use ec_daemon::identity::{Ca, Identity};
+use ec_daemon::os::files::{self, FileError};
+use ec_daemon::os::new_files::NewFiles;
+use ec_lock::{DirLock, LOCK_FILE, LockError, Owner};
 use ecconfigd_replica::core::{BOOTSTRAP_MARKER, Core};
 use ecconfigd_replica::state::has_state;
 

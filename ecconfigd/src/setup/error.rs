@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use cluster_daemon::client::ClientError;
-use cluster_daemon::identity::IdentityError;
-use cluster_daemon::os::files::FileError;
+use ec_daemon::client::ClientError;
+use ec_daemon::identity::IdentityError;
+use ec_daemon::os::files::FileError;
 use ecconfigd_api::accounts::password::PasswordError;
 use ecconfigd_replica::error::Error;
 
@@ -26,7 +26,7 @@ pub enum SetupError {
     File(#[from] FileError),
     /// Another process uses the data directory.
     #[error(transparent)]
-    Lock(#[from] dir_lock::LockError),
+    Lock(#[from] ec_lock::LockError),
     #[error("cannot create the node's identity")]
     Identity(#[from] IdentityError),
     #[error("cannot create the password of {user}")]

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use cluster_daemon::identity::{self, Ca, Identity, IdentityError};
-use cluster_daemon::os::{files, node_files};
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::identity::{self, Ca, Identity, IdentityError};
+use ec_daemon::os::{files, node_files};
 use ecconfigd_api::accounts::password;
 use ecconfigd_api::accounts::password::Secret;
 use ecconfigd_replica::actor::Actor;

@@ -11,11 +11,11 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use cluster_api::{JoinRequest, JoinResponse};
-use cluster_daemon::client::{ApiClient, ClientError, ServerUrl};
-use cluster_daemon::identity::{Fingerprint, JoinToken, KeyRequest};
-use cluster_daemon::os::files;
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::client::{ApiClient, ClientError, ServerUrl};
+use ec_daemon::identity::{Fingerprint, JoinToken, KeyRequest};
+use ec_daemon::os::files;
+use ec_wire::{JoinRequest, JoinResponse};
 use ecconfigd_replica::core::Core;
 use serde::Serialize;
 

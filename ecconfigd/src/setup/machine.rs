@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::{fs, io};
 
-use cluster_api::error::Chain;
-use cluster_api::text::shell_word;
-use cluster_daemon::enroll::installed_units;
-use cluster_daemon::identity::{self, Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, NodeRole};
-use cluster_daemon::os::{files, node_files};
-use cluster_documents::schema::values::{Host, HostPort};
+use config_documents::schema::values::{Host, HostPort};
+use ec_daemon::enroll::installed_units;
+use ec_daemon::identity::{self, Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, NodeRole};
+use ec_daemon::os::{files, node_files};
+use ec_wire::error::Chain;
+use ec_wire::text::shell_word;
 use ecconfigd_replica::entry::NodeName;
 
 use super::data_dir::{CONFIG_FILE, IDENTITY_DIR};

@@ -11,12 +11,12 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek as _};
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::backup::{About, BackupError, BackupReader, Decryption, Part};
-use cluster_daemon::identity::{Ca, IdentityError};
-use cluster_daemon::os::files::{self, FileError};
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::backup::{About, BackupError, BackupReader, Decryption, Part};
+use ec_daemon::identity::{Ca, IdentityError};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use ecconfigd_replica::ca_keys;
 use ecconfigd_replica::certificates::certificate_record;
 use ecconfigd_replica::core::Core;
@@ -109,7 +109,7 @@ pub enum RestoreError {
     Io { path: PathBuf, source: io::Error },
     /// Another process uses the data directory.
     #[error(transparent)]
-    Lock(#[from] dir_lock::LockError),
+    Lock(#[from] ec_lock::LockError),
     #[error("cannot create the node's identity")]
     Identity(#[from] IdentityError),
     #[error("cannot create the cluster's state")]

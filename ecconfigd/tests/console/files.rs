@@ -1,6 +1,6 @@
 //! Working on files: drafts, conflicts, going back, differences, search, and what an account with limits sees.
 
-use cluster_api::{ServiceDeclaration, StepReport};
+use ec_wire::{ServiceDeclaration, StepReport};
 use serde_json::{Value, json};
 
 use super::{Browser, Page};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::ServiceDeclaration;
-use cluster_documents::MemoryFiles;
-use cluster_templates::Renderer;
+use config_documents::MemoryFiles;
+use config_templates::Renderer;
+use ec_wire::ServiceDeclaration;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::ValueTree as _;

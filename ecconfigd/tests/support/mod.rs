@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_documents::schema::ecconfigd::Limits as Settings;
+use config_documents::schema::ecconfigd::Limits as Settings;
+use ec_daemon::identity::ReloadingIdentity;
 use ecconfigd::server::{Options, Server};
 use ecconfigd::setup::init;
 use reqwest::{Client, Method, RequestBuilder, Response};
@@ -148,7 +148,7 @@ impl TestServer {
             self.post("/api/v1/node-tokens", &json!({"subcluster": "default"})).await.json().await.unwrap();
         let token = answer["token"].as_str().unwrap().parse().unwrap();
         let server = self.url("").parse().unwrap();
-        let identity = cluster_daemon::enroll::enroll(vec![server], &token, node).await.unwrap();
+        let identity = ec_daemon::enroll::enroll(vec![server], &token, node).await.unwrap();
         let dir = self.dir.path().join(format!("identity-{node}"));
         identity.store(&dir).unwrap();
         ReloadingIdentity::load(dir).unwrap()
@@ -162,7 +162,7 @@ impl TestServer {
 
 /// A client that trusts this CA; `alpn` restricts the protocol.
 pub fn client(ca_pem: &str, identity: Option<Arc<ReloadingIdentity>>, alpn: Option<&[u8]>) -> Client {
-    let mut tls = cluster_daemon::identity::tls::client_config(ca_pem, identity).unwrap();
+    let mut tls = ec_daemon::identity::tls::client_config(ca_pem, identity).unwrap();
     if let Some(alpn) = alpn {
         tls.alpn_protocols = vec![alpn.to_vec()];
     }
@@ -188,7 +188,7 @@ pub async fn raw(server: &TestServer) -> TlsStream<TcpStream> {
 
 /// The same for a client that offers only this protocol.
 pub async fn raw_with(server: &TestServer, protocol: &[u8]) -> TlsStream<TcpStream> {
-    let mut tls = cluster_daemon::identity::tls::client_config(&server.ca_pem, None).unwrap();
+    let mut tls = ec_daemon::identity::tls::client_config(&server.ca_pem, None).unwrap();
     tls.alpn_protocols = vec![protocol.to_vec()];
     let tcp = TcpStream::connect(server.address).await.unwrap();
     let name = rustls::pki_types::ServerName::from(server.address.ip());

@@ -6,16 +6,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::diagnosis::{ClusterFinding, Silence, SilenceRequest};
-use cluster_api::hand_work::{HandWork, HandWorkQuery};
-use cluster_api::maintenance::MaintenanceLock;
-use cluster_api::redo::OwnRevert;
-use cluster_api::runs::{OfferedCommand, RunRequest, RunStarted};
-use cluster_api::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
-use cluster_api::timeline::Timeline;
-use cluster_api::units::HumanDuration;
-use cluster_api::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, RolloutSummary, Stop};
-use cluster_api::{
+use ec_daemon::client::{ApiClient, Call, EventStream, Method, Payload, Reply, StatusCode, escape, escape_path};
+use ec_wire::diagnosis::{ClusterFinding, Silence, SilenceRequest};
+use ec_wire::hand_work::{HandWork, HandWorkQuery};
+use ec_wire::maintenance::MaintenanceLock;
+use ec_wire::redo::OwnRevert;
+use ec_wire::runs::{OfferedCommand, RunRequest, RunStarted};
+use ec_wire::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
+use ec_wire::timeline::Timeline;
+use ec_wire::units::HumanDuration;
+use ec_wire::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, RolloutSummary, Stop};
+use ec_wire::{
     AccountRights, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
     CommitDetail, ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo,
     GroupRequest, Head, LogEntry, MemberState, MultiCommitRequest, MultiCommitResponse, NodeInfo, NodeReport,
@@ -23,7 +24,6 @@ use cluster_api::{
     RolloutAction, RolloutRequest, Target, TokenCreated, TokenInfo, TokenRequest, TreeEntry, TrialRequest, UserInfo,
     UserRequest,
 };
-use cluster_daemon::client::{ApiClient, Call, EventStream, Method, Payload, Reply, StatusCode, escape, escape_path};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -447,12 +447,12 @@ impl ConfigClient {
     }
 
     /// The nodes that get a repository, with their services.
-    pub async fn node_specs(&self, repo: &str) -> Result<cluster_api::node_specs::NodeSpecs, ClientError> {
+    pub async fn node_specs(&self, repo: &str) -> Result<ec_wire::node_specs::NodeSpecs, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/nodes", escape(repo))).await
     }
 
     /// The same with the revisions that their services run.
-    pub async fn node_specs_with_runs(&self, repo: &str) -> Result<cluster_api::node_specs::NodeSpecs, ClientError> {
+    pub async fn node_specs_with_runs(&self, repo: &str) -> Result<ec_wire::node_specs::NodeSpecs, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/nodes?runs=true", escape(repo))).await
     }
 
@@ -477,7 +477,7 @@ impl ConfigClient {
         self.client.send(Call::post(&path).json(report)?.idempotency_key(&random_key())).await.map(drop)
     }
 
-    /// What becomes of a revision on the nodes: each event is a whole [`Rollout`](cluster_api::Rollout).
+    /// What becomes of a revision on the nodes: each event is a whole [`Rollout`](ec_wire::Rollout).
     pub fn rollout_events(&self, repo: &str, revision: &RevisionSpec, extent: Extent<'_>) -> EventStream {
         self.client.events(&extent.path(repo, revision), None)
     }

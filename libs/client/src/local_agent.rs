@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_api::report::HeldService;
-use cluster_api::{NodeReport, ServiceState, Target};
-use cluster_daemon::control::{self, ControlError};
+use ec_daemon::control::{self, ControlError};
+use ec_wire::report::HeldService;
+use ec_wire::{NodeReport, ServiceState, Target};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the agent's control socket.
 const PROGRAM: &str = "agent";
 
-pub use cluster_api::NOT_PROBED;
+pub use ec_wire::NOT_PROBED;
 /// The reason of a service that does not start before the repository has its files.
 pub const NO_FILES: &str = "the agent has installed no file for it";
 

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use cluster_daemon::identity::are_other_cas_of_cluster;
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::identity::are_other_cas_of_cluster;
+use ec_daemon::os::files::{self, FileError};
 use repos::worktree::WorkingCopy;
 use serde::{Deserialize, Serialize};
 

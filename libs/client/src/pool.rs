@@ -1,10 +1,10 @@
 //! The enrolment of a machine in a pool: by `eccluster join`, and by its agent after it was removed for its silence.
 
-use cluster_api::pools::PoolEnrollRequest;
-use cluster_api::{ClientError, EnrollResponse, ServerUrl};
-use cluster_daemon::client::{ApiClient, Call};
-use cluster_daemon::identity::{Fingerprint, Identity, IdentityError, JoinToken, KeyRequest};
-use cluster_daemon::own_address::{self, X_NODE_ADDRESSES};
+use ec_daemon::client::{ApiClient, Call};
+use ec_daemon::identity::{Fingerprint, Identity, IdentityError, JoinToken, KeyRequest};
+use ec_daemon::own_address::{self, X_NODE_ADDRESSES};
+use ec_wire::pools::PoolEnrollRequest;
+use ec_wire::{ClientError, EnrollResponse, ServerUrl};
 
 use crate::client::random_key;
 
@@ -27,7 +27,7 @@ impl Application {
             token: token.expose().to_string(),
             csr_pem: key.csr_pem().to_owned(),
             former_certificate_pem: former.map(|identity| identity.cert_pem().to_owned()),
-            has_proxy: cluster_daemon::proxy::current().is_some(),
+            has_proxy: ec_daemon::proxy::current().is_some(),
         };
         Ok(Self { token, key, request })
     }

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use cluster_documents::{Checkout, FileKind, Files, FilesError, Overlay};
+use config_documents::{Checkout, FileKind, Files, FilesError, Overlay};
 use repos::worktree::WorkingCopy;
 use repos::{Mode, Oid, Reader, RepoPath};
 

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use cluster_api::Head;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use ec_wire::Head;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use repos::protocol::client::{ClientError, FetchRequest, Fetched, fetch_request, read_fetch_response};
 use repos::worktree::{
     Base, Exchanged, Mount, Scan, Settled, StageOptions, Staged, Status, Target, Targets, WorkingCopy, WorktreeError,
@@ -28,7 +28,7 @@ pub const GLOBAL: &str = "global";
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
     #[error(transparent)]
-    Server(#[from] cluster_api::ClientError),
+    Server(#[from] ec_wire::ClientError),
     /// The server's answer is invalid.
     #[error("the server's answer about {repo} cannot be used: {reason}")]
     Answer { repo: String, reason: String },
@@ -81,8 +81,8 @@ pub async fn resolve(client: &ConfigClient, wc: &WorkingCopy, follow: &Follow) -
 }
 
 /// The newest revision of every mounted repository.
-async fn heads(client: &ConfigClient, wc: &WorkingCopy) -> Result<cluster_api::Target, UpdateError> {
-    let mut heads = cluster_api::Target { serial: 0, repos: BTreeMap::new(), frozen: Vec::new() };
+async fn heads(client: &ConfigClient, wc: &WorkingCopy) -> Result<ec_wire::Target, UpdateError> {
+    let mut heads = ec_wire::Target { serial: 0, repos: BTreeMap::new(), frozen: Vec::new() };
     let mut repos: BTreeMap<_, _> = client.repos().await?.into_iter().map(|repo| (repo.name.clone(), repo)).collect();
     for mount in wc.mounts() {
         match repos.remove(&mount.name) {
@@ -147,7 +147,7 @@ pub fn connect_git(wc: &WorkingCopy, mounts: &[Mount]) -> Result<(), WorktreeErr
 
 /// Lets plain git in the working copy use the proxy of this process. git asks for its password.
 pub fn share_proxy_with_git(wc: &WorkingCopy) -> Result<(), WorktreeError> {
-    wc.set_proxy(cluster_daemon::proxy::current().map(|proxy| proxy.to_string()).as_deref())
+    wc.set_proxy(ec_daemon::proxy::current().map(|proxy| proxy.to_string()).as_deref())
 }
 
 /// Fetches the commits of `targets` into the working copy's object stores. Returns the number of new objects.

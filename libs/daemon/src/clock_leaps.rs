@@ -8,7 +8,7 @@
 
 use std::path::Path;
 
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 use serde::{Deserialize, Serialize};
 
 use crate::os::files;

@@ -12,7 +12,7 @@ use clap::error::ErrorKind;
 
 use crate::control::ControlError;
 use crate::{telemetry, usage};
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 
 /// The exit status of a command that failed.
 pub const FAILED: u8 = 1;
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn control_failure_keeps_message_and_sets_status() {
-        let error = |code| cluster_api::error::Failure::new("no").hint("try").code(code);
+        let error = |code| ec_wire::error::Failure::new("no").hint("try").code(code);
         let failure = Failure::from(ControlError::Refused(error("")));
         assert_eq!(failure, Failure::new("no").hint("try"));
         assert_eq!(Failure::from(ControlError::Refused(error("query"))), Failure::new("no").hint("try").usage());

@@ -3,7 +3,7 @@
 //! Servers that return from a snapshot give their next revisions and serials to other commits, so numbers prove
 //! nothing. After each new connection, a program therefore asks whether the servers still have the commits of its last
 //! target, and their confirmations. If not, it follows no target until an operator has begun a new
-//! [epoch](cluster_api::epoch).
+//! [epoch](ec_wire::epoch).
 //!
 //! The last target is in `followed.json` in the program's data directory. That file is not synced, which would delay
 //! every update: an older target is a part of the same history, and only lets the program notice less.
@@ -16,9 +16,9 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{ApiClient, Credentials, escape};
-use cluster_api::continuity::{FollowedTarget, TargetContinuity};
-use cluster_api::sync::blocking;
-use cluster_api::{ClientError, Target, Unconfirmed, epoch};
+use ec_wire::continuity::{FollowedTarget, TargetContinuity};
+use ec_wire::sync::blocking;
+use ec_wire::{ClientError, Target, Unconfirmed, epoch};
 
 const FILE: &str = "followed.json";
 

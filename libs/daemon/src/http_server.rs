@@ -32,9 +32,9 @@ pub use self::revocation::serve_while_logged_in;
 use crate::client::accounts::Accounts;
 use crate::control::Failure;
 use crate::telemetry::Exposition;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_api::{PROBLEM_JSON, Problem, Whoami};
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
+use ec_wire::{PROBLEM_JSON, Problem, Whoami};
 
 /// Concurrent connections for metrics: a few Prometheus servers. Further ones wait in the listen queue.
 const MAX_SCRAPES: usize = 16;
@@ -142,7 +142,7 @@ pub async fn serve_metrics(
                     served = address;
                 }
                 Err(error) if refused != address => {
-                    tracing::warn!(error = %cluster_api::error::Chain(&error), "it is tried again");
+                    tracing::warn!(error = %ec_wire::error::Chain(&error), "it is tried again");
                     refused = address;
                 }
                 _ => {}

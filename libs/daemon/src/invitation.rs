@@ -10,8 +10,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-use cluster_api::{ClusterMember, MAX_LISTED_SERVERS, ServerUrl};
-use cluster_documents::schema::values::{Host, HostPort};
+use config_documents::schema::values::{Host, HostPort};
+use ec_wire::{ClusterMember, MAX_LISTED_SERVERS, ServerUrl};
 use futures::future::join_all;
 use zeroize::Zeroizing;
 

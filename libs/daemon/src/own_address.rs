@@ -8,8 +8,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use cluster_api::ServerUrl;
-use cluster_api::symptoms::Symptom;
+use ec_wire::ServerUrl;
+use ec_wire::symptoms::Symptom;
 use futures::future::join_all;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::authority::{MAX_PROGRAMS, ProgramTrust};
-use cluster_api::sync::blocking;
+use ec_wire::authority::{MAX_PROGRAMS, ProgramTrust};
+use ec_wire::sync::blocking;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
-use cluster_documents::{DirFiles, NodeConf};
+use config_documents::{DirFiles, NodeConf};
+use ec_wire::sync::blocking;
 
 use crate::identity::ReloadingIdentity;
 use crate::os::service_manager;

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command};
-use cluster_documents::hint;
+use config_documents::hint;
 
 /// More names than these are no help to the user.
 const MAX_SUGGESTIONS: usize = 3;

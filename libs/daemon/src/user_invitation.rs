@@ -14,7 +14,7 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cluster_api::ServerUrl;
+use ec_wire::ServerUrl;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 

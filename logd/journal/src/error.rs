@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dir_lock::LockError;
+use ec_lock::LockError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {

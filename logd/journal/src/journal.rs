@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use dir_lock::Owner;
+use ec_lock::Owner;
 
 use crate::commit::{Epoch, GroupCommit, Stats, locked};
 use crate::error::{JournalError, Result};

@@ -1,9 +1,9 @@
 //! `logd accept-loss`.
 
 use clap::Args;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control::call;
-use cluster_daemon::control::programs::logd::ACCEPT_LOSS;
+use ec_daemon::command_line::Failure;
+use ec_daemon::control::call;
+use ec_daemon::control::programs::logd::ACCEPT_LOSS;
 use serde_json::Value;
 
 use super::print;

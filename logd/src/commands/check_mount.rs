@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use cluster_api::error::Chain;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control::call;
+use ec_daemon::command_line::Failure;
+use ec_daemon::control::call;
+use ec_wire::error::Chain;
 
 use super::print;
 use crate::control::messages::{PROGRAM, ProbeArgs, ProbeResult};

@@ -11,9 +11,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use cluster_api::backoff::Backoff;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control::{Client, ControlError, call};
+use ec_daemon::command_line::Failure;
+use ec_daemon::control::{Client, ControlError, call};
+use ec_wire::backoff::Backoff;
 use serde_json::json;
 use tokio::sync::oneshot;
 
@@ -287,7 +287,7 @@ impl From<ControlError> for Stop {
             ControlError::Refused(refused) if matches!(refused.code.as_str(), "not_found" | "conflict") => {
                 Self::Final(ControlError::from(refused).into())
             }
-            error => Self::Retry(cluster_api::error::Chain(&error).to_string()),
+            error => Self::Retry(ec_wire::error::Chain(&error).to_string()),
         }
     }
 }

@@ -4,10 +4,10 @@ use std::io::IsTerminal as _;
 use std::num::{NonZeroU32, NonZeroUsize};
 
 use clap::Args;
-use cluster_api::daemons::logd::{CountRow, Counts};
-use cluster_api::units::HumanDuration;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control::ControlError;
+use ec_daemon::command_line::Failure;
+use ec_daemon::control::ControlError;
+use ec_wire::daemons::logd::{CountRow, Counts};
+use ec_wire::units::HumanDuration;
 use tokio_util::sync::CancellationToken;
 
 use super::Login;

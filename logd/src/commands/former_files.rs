@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control::call;
+use ec_daemon::command_line::Failure;
+use ec_daemon::control::call;
 
 use super::print;
 use super::print_lines::make_visible;

@@ -1,7 +1,7 @@
 //! `logd grep`: the lines of all nodes that match, in time order.
 
 use clap::Args;
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 use super::Login;
 use super::patterns::Patterns;

@@ -1,16 +1,16 @@
 //! `logd logs`: the content of the journals and the lag of their subscribers.
 
 use clap::Args;
-use cluster_api::columns::table;
-use cluster_api::units::HumanSize;
-use cluster_daemon::control::call;
+use ec_daemon::control::call;
+use ec_wire::columns::table;
+use ec_wire::units::HumanSize;
 use serde_json::Value;
 
 use super::print;
 use crate::control::lag::lagging;
 use crate::control::messages::PROGRAM;
 use crate::control::messages::{LogsArgs, NodeLogs};
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 /// Show journals: size, subscribers, and each subscriber's lag in records, bytes and seconds
 #[derive(Debug, Args)]

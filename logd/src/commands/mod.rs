@@ -18,7 +18,7 @@ pub mod trace;
 
 use std::io::Write as _;
 
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 pub use remote::Login;
 

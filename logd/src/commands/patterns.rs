@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 use crate::read::matcher::{Matcher, Options};
 
@@ -77,5 +77,5 @@ fn read(path: &Path) -> std::io::Result<String> {
     if path == Path::new("-") {
         return std::io::read_to_string(std::io::stdin());
     }
-    cluster_daemon::os::files::read_text(path)
+    ec_daemon::os::files::read_text(path)
 }

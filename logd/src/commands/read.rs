@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 use super::Login;
 pub use super::grep::Grep;

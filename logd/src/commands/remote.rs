@@ -10,12 +10,12 @@ use std::path::Path;
 use std::pin::Pin;
 use std::time::Duration;
 
-use cluster_api::daemons::logd::{CountAnswer, Counts, Line as Row, Remainder};
-use cluster_api::text::shell_word;
-use cluster_api::{ClientError, CommandInfo, CommandRequest, EffectiveDocument, NodeAnswer};
-use cluster_daemon::client::{ApiClient, Call, Incoming, escape};
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::typed_time::Moment;
+use ec_daemon::client::{ApiClient, Call, Incoming, escape};
+use ec_daemon::command_line::Failure;
+use ec_daemon::typed_time::Moment;
+use ec_wire::daemons::logd::{CountAnswer, Counts, Line as Row, Remainder};
+use ec_wire::text::shell_word;
+use ec_wire::{ClientError, CommandInfo, CommandRequest, EffectiveDocument, NodeAnswer};
 use serde::Deserialize;
 
 use super::print_lines::{note, note_incomplete};

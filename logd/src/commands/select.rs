@@ -5,10 +5,10 @@ use std::io::{self, BufWriter, StdoutLock, Write as _};
 use std::path::Path;
 
 use clap::Args;
-use cluster_daemon::command_line::Failure;
-use cluster_daemon::control::{ControlError, call};
-use cluster_daemon::typed_time::Moment;
-use cluster_documents::schema::logd::{FilePattern, PathPattern, PathPiece};
+use config_documents::schema::logd::{FilePattern, PathPattern, PathPiece};
+use ec_daemon::command_line::Failure;
+use ec_daemon::control::{ControlError, call};
+use ec_daemon::typed_time::Moment;
 use serde_json::Value;
 
 use super::print_lines::{Color, LineFormat, note, note_incomplete};

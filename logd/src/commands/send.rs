@@ -12,7 +12,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use crate::control::messages::{Inputs, PROGRAM};
 use crate::input::unix::{GREETING, REFUSABLE};
 use crate::read::known::hint;
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 /// The limit of unacknowledged lines; beyond it, standard input is not read.
 const WINDOW_BYTES: usize = 8 << 20;
@@ -123,7 +123,7 @@ impl Window {
 impl Send {
     pub async fn run(self) -> Result<(), Failure> {
         let has_path = self.socket.is_some();
-        let path = self.socket.unwrap_or_else(|| cluster_daemon::control::run_dir().join("log").join(&self.log));
+        let path = self.socket.unwrap_or_else(|| ec_daemon::control::run_dir().join("log").join(&self.log));
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(|error| Failure::new(format!("cannot generate a random id: {error}")))?;
         let id = format!("send-{}-{}", std::process::id(), hex::encode(random));
@@ -163,7 +163,7 @@ impl Send {
 /// Refuses a log that the daemon does not have. Without an answer the log may exist: the daemon is starting,
 /// or older than this question.
 async fn check_configured(log: &str) -> Result<(), Failure> {
-    let answer = cluster_daemon::control::call(PROGRAM, "inputs", serde_json::Value::Null).await;
+    let answer = ec_daemon::control::call(PROGRAM, "inputs", serde_json::Value::Null).await;
     let inputs = answer.ok().and_then(|answer| serde_json::from_value::<Inputs>(answer).ok());
     let Some(logs) = inputs.and_then(|inputs| inputs.logs) else { return Ok(()) };
     if logs.iter().any(|name| name == log) {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use cluster_api::units::HumanDuration;
-use cluster_daemon::control::call_streaming;
+use ec_daemon::control::call_streaming;
+use ec_wire::units::HumanDuration;
 
 use super::{logs, print};
 use crate::control::messages::{LogsArgs, PROGRAM, SubscriberArgs};
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
 
 /// The interval at which a drain checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

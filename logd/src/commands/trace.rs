@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use cluster_api::columns::table;
-use cluster_daemon::command_line::Failure;
+use ec_daemon::command_line::Failure;
+use ec_wire::columns::table;
 use regex::bytes::Regex;
 
 use super::Login;

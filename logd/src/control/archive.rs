@@ -1,7 +1,7 @@
 //! What a manager's archive lacks, and the operator's decisions about lost and unrecorded files.
 
-use cluster_api::sync::locked;
-use cluster_daemon::control::Failure;
+use ec_daemon::control::Failure;
+use ec_wire::sync::locked;
 use serde_json::Value;
 
 use super::lines::on_disk;

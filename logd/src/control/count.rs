@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
-use cluster_api::daemons::logd::{CountAnswer, CountRow, Remainder};
-use cluster_daemon::control::{Failure, Parts};
-use cluster_documents::schema::logd::{FilePattern, PathPattern};
+use config_documents::schema::logd::{FilePattern, PathPattern};
+use ec_daemon::control::{Failure, Parts};
+use ec_wire::daemons::logd::{CountAnswer, CountRow, Remainder};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};

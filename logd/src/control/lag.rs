@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::Control;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::daemons::logd::Remainder;
-use cluster_api::sync::blocking;
-use cluster_daemon::control::{Failure, Parts};
-use cluster_daemon::typed_time::{Moment, TimeError};
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_daemon::control::{Failure, Parts};
+use ec_daemon::typed_time::{Moment, TimeError};
+use ec_wire::daemons::logd::Remainder;
+use ec_wire::sync::blocking;
 use serde::Deserialize;
 use serde_json::Value;
 

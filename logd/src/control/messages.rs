@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-pub use cluster_api::daemons::logd::NodeLogs;
+pub use ec_wire::daemons::logd::NodeLogs;
 use serde::{Deserialize, Serialize};
 
 pub use crate::read::known::Files;

@@ -16,15 +16,15 @@ mod uptake;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use cluster_api::daemons::logd::{LagHistory, NoteCode};
-use cluster_api::error::Chain;
-use cluster_api::symptoms::{self as diagnosis, Symptom};
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::control::programs::{METRICS, logd as declared};
-use cluster_daemon::control::{Failure, Parts, Router};
-use cluster_daemon::telemetry::{Exposition, Metrics};
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::schema::logd::{Logd, PathPattern};
+use config_documents::schema::cluster::Cluster;
+use config_documents::schema::logd::{Logd, PathPattern};
+use ec_daemon::control::programs::{METRICS, logd as declared};
+use ec_daemon::control::{Failure, Parts, Router};
+use ec_daemon::telemetry::{Exposition, Metrics};
+use ec_wire::daemons::logd::{LagHistory, NoteCode};
+use ec_wire::error::Chain;
+use ec_wire::symptoms::{self as diagnosis, Symptom};
+use ec_wire::sync::{blocking, locked};
 use futures::future::join_all;
 use logd_journal::JournalError;
 use serde::{Deserialize, Serialize};
@@ -171,7 +171,7 @@ impl Control {
         let symptoms = self.symptoms.clone();
         let outcome = self.clone();
         Router::new()
-            .command(cluster_api::daemon_report::COMMAND, cluster_api::daemon_report::HELP, move |_: Value, _| {
+            .command(ec_wire::daemon_report::COMMAND, ec_wire::daemon_report::HELP, move |_: Value, _| {
                 let control = outcome.clone();
                 async move { control.outcome().await }
             })

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use cluster_api::error::Chain;
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::{blocking, locked};
-use cluster_documents::schema::logd::SinkUrl;
+use config_documents::schema::logd::SinkUrl;
+use ec_wire::error::Chain;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::{blocking, locked};
 use tokio_util::sync::CancellationToken;
 
 use super::messages::PROGRAM;
@@ -187,7 +187,7 @@ impl Onsets {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_documents::{MemoryFiles, NodeConf};
+    use config_documents::{MemoryFiles, NodeConf};
 
     use super::*;
     use crate::wire::protocol::SubscriberStatus;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Instant;
 
-use cluster_api::daemons::logd::Remainder;
-use cluster_daemon::control::{Failure, Parts};
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_daemon::control::{Failure, Parts};
+use ec_wire::daemons::logd::Remainder;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_api::daemon_report::DaemonReport;
-use cluster_api::sync::locked;
-use cluster_daemon::control::Failure;
+use ec_daemon::control::Failure;
+use ec_wire::daemon_report::DaemonReport;
+use ec_wire::sync::locked;
 use serde_json::{Value, json};
 
 use super::Control;

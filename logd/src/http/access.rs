@@ -4,7 +4,7 @@
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use cluster_daemon::http_server::{HttpError, authenticate, serve_while_logged_in};
+use ec_daemon::http_server::{HttpError, authenticate, serve_while_logged_in};
 use http::header::AUTHORIZATION;
 
 use super::App;

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{Path, RawQuery, State};
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::sync::blocking;
-use cluster_daemon::control::Failure;
-use cluster_daemon::http_server::HttpError;
-use cluster_daemon::typed_time::Moment;
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_daemon::control::Failure;
+use ec_daemon::http_server::HttpError;
+use ec_daemon::typed_time::Moment;
+use ec_wire::sync::blocking;
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
 

@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 
 use super::Feed;
 use crate::log::problems::Kind;

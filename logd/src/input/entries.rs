@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cluster_documents::schema::logd::Multiline;
+use config_documents::schema::logd::Multiline;
 use memchr::memmem;
 use serde::{Deserialize, Serialize};
 

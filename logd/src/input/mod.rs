@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_documents::schema::logd::{ContainerFormat, FilePattern, Input, Log as Settings, Multiline};
+use config_documents::schema::logd::{ContainerFormat, FilePattern, Input, Log as Settings, Multiline};
+use ec_daemon::identity::ReloadingIdentity;
 use logd_journal::Batch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_daemon::identity::ReloadingIdentity;
+use ec_daemon::identity::ReloadingIdentity;
 use logd_journal::Batch;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -156,14 +156,14 @@ pub(super) fn start_tls(feed: &Feed, address: SocketAddr, identity: Option<Arc<R
         return;
     };
     let ca = identity.current().ca_pem().to_owned();
-    match cluster_daemon::identity::tls::server_config(identity, &ca) {
+    match ec_daemon::identity::tls::server_config(identity, &ca) {
         Ok(mut config) => {
             // Syslog senders do not negotiate HTTP.
             config.alpn_protocols.clear();
             start_tcp(feed, address, Some(TlsAcceptor::from(Arc::new(config))));
         }
         Err(error) => {
-            let error = cluster_api::error::Chain(&error);
+            let error = ec_wire::error::Chain(&error);
             tracing::error!(log = feed.log.name(), %error, "syslog over TLS cannot be served");
         }
     }

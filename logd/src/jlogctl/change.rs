@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use clap::{Args, Subcommand};
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use logd_journal::{Event, Journal, Options, View};
 use serde_json::json;
 

@@ -14,7 +14,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 use logd_journal::{JournalError, View};
 
 use crate::jlog::{JlogError, JlogJournal};
@@ -159,8 +159,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
                 let _ = write!(out, "{error}");
                 return 0;
             }
-            let hint = cluster_daemon::usage::hint(command(), &args, &error);
-            let _ = writeln!(err, "error: {}\nhint: {hint}", cluster_daemon::command_line::usage_message(&error));
+            let hint = ec_daemon::usage::hint(command(), &args, &error);
+            let _ = writeln!(err, "error: {}\nhint: {hint}", ec_daemon::command_line::usage_message(&error));
             return 2;
         }
     };

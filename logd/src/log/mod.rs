@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_documents::schema::logd::{AtLimit, JournalMode, Log as Settings, PathPattern};
+use config_documents::schema::logd::{AtLimit, JournalMode, Log as Settings, PathPattern};
 use logd_journal::{Batch, Durability, Event, Journal, JournalError, Options, Reserve, Retention};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -359,7 +359,7 @@ impl WriterThread {
                     tracing::warn!(log = self.names.log, "stopped without free space; queued lines are not written");
                     break;
                 }
-                let error = cluster_api::error::Chain(&error);
+                let error = ec_wire::error::Chain(&error);
                 tracing::error!(log = self.names.log, %error, "the journal cannot be written any more");
                 self.failed.cancel();
                 break;
@@ -488,7 +488,7 @@ impl WriterThread {
             // Reported as an event; the next append recovers.
             Err(JournalError::SyncFailed { .. }) => true,
             Err(error) => {
-                tracing::error!(log = self.names.log, error = %cluster_api::error::Chain(&error), "the journal cannot be synced");
+                tracing::error!(log = self.names.log, error = %ec_wire::error::Chain(&error), "the journal cannot be synced");
                 self.failed.cancel();
                 false
             }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
 
 use super::problems::{Kind, Problems};
 

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
 use globset::Glob;
 use regex::Regex;
 

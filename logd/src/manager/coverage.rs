@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use cluster_api::sync::locked;
-use cluster_daemon::os::files::{self, FileError};
-use cluster_documents::schema::logd::{PathPattern, PathPiece};
+use config_documents::schema::logd::{PathPattern, PathPiece};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::sync::locked;
 
 use super::catalog::has_any;
 use super::scope::Scope;

@@ -5,7 +5,7 @@
 //!
 //! A file that another program has begun is never opened. The manager's lines go to the `.late` file beside it.
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{File, OpenOptions, Permissions};
 use std::io;
@@ -194,8 +194,8 @@ impl Files {
             return Err(FileError { action: "open", path, source: error });
         }
         if let Some(dir) = path.parent() {
-            let made = cluster_daemon::os::files::create_dirs(dir, options.dir).map_err(|error| match error {
-                cluster_daemon::os::files::FileError::Io { source, .. } => source,
+            let made = ec_daemon::os::files::create_dirs(dir, options.dir).map_err(|error| match error {
+                ec_daemon::os::files::FileError::Io { source, .. } => source,
                 other => io::Error::other(other),
             });
             made.map_err(FileError::new("create the directory of", &path))?;
@@ -208,7 +208,7 @@ impl Files {
             }
             let file = OpenOptions::new().write(true).create(true).truncate(false).mode(options.file).open(&path)?;
             // Writes fail once this machine has lost its locks to the next manager.
-            dir_lock::fence(&file);
+            ec_lock::fence(&file);
             if new {
                 // Independent of the umask.
                 file.set_permissions(Permissions::from_mode(options.file))?;

@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
 const STATE_FILE: &str = "generation.json";

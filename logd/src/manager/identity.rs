@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
-use cluster_daemon::os::{files, fstab};
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_daemon::os::{files, fstab};
+use ec_wire::sync::locked;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
 
 use super::catalog::{AggregatedFile, find, names_of, with_extension};
 use super::identity::Former;

@@ -9,9 +9,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_api::sync::blocking;
-use cluster_daemon::clock_leaps::pauses_retention;
-use cluster_documents::schema::logd::{Compression, PathPattern};
+use config_documents::schema::logd::{Compression, PathPattern};
+use ec_daemon::clock_leaps::pauses_retention;
+use ec_wire::sync::blocking;
 use logd_journal::Space;
 use regex::Regex;
 use tokio_util::sync::CancellationToken;

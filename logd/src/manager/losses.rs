@@ -11,8 +11,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cluster_api::error::Chain;
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_wire::error::Chain;
 
 use super::catalog::names_of;
 use super::coverage;

@@ -32,10 +32,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_documents::schema::cluster::{Cluster, Node as ClusterNode};
-use cluster_documents::schema::logd::{Logd, Manager as Settings, PathPattern};
+use config_documents::schema::cluster::{Cluster, Node as ClusterNode};
+use config_documents::schema::logd::{Logd, Manager as Settings, PathPattern};
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

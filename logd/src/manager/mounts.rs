@@ -6,8 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::{files, fstab, mounts};
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_daemon::os::{files, fstab, mounts};
 
 use super::catalog::{has_any_below, is_needed};
 use crate::path::root;

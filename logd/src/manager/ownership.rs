@@ -33,9 +33,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use cluster_api::sync::locked;
-use cluster_documents::schema::logd::{PathPattern, PathPiece};
-use dir_lock::{DirLock, LockError, Owner};
+use config_documents::schema::logd::{PathPattern, PathPiece};
+use ec_lock::{DirLock, LockError, Owner};
+use ec_wire::sync::locked;
 
 use super::catalog::names_of;
 use crate::path::{Names, root};
@@ -276,12 +276,10 @@ impl Table {
         }
         let dir = root.join(DIRECTORY);
         let made =
-            cluster_daemon::os::files::create_dirs(&dir, self.configured.load().dir_mode).map_err(
-                |error| match error {
-                    cluster_daemon::os::files::FileError::Io { source, .. } => source,
-                    other => io::Error::other(other),
-                },
-            );
+            ec_daemon::os::files::create_dirs(&dir, self.configured.load().dir_mode).map_err(|error| match error {
+                ec_daemon::os::files::FileError::Io { source, .. } => source,
+                other => io::Error::other(other),
+            });
         let owner = Owner::current(PROGRAM, &self.manager);
         let locked = match made {
             Ok(()) => DirLock::acquire_file(&dir.join(format!(".{}.lock", self.manager)), root, &owner),

@@ -17,8 +17,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use cluster_daemon::os::files::{FileError, create_dirs};
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_daemon::os::files::{FileError, create_dirs};
 
 use super::catalog::{AggregatedFile, COMPRESSED_EXTENSIONS, with_extension};
 use crate::path::root;

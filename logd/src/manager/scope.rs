@@ -3,7 +3,7 @@
 //! Only what is certain counts. A name is read from a path's component if nothing else in it has a variable length,
 //! and a date stands for its period in any time zone: the writer's zone may differ from the reader's.
 
-use cluster_documents::schema::logd::{PathPattern, PathPiece};
+use config_documents::schema::logd::{PathPattern, PathPiece};
 use jiff::ToSpan as _;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
-use cluster_documents::schema::logd::{MASTER, PathPattern};
+use config_documents::schema::logd::{MASTER, PathPattern};
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use globset::{GlobBuilder, GlobSet};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

@@ -14,11 +14,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use cluster_api::daemons::logd::{CountRow, Counts};
-use cluster_api::sync::locked;
-use cluster_daemon::control::Failure;
-use cluster_daemon::local_time::{interval_around, rfc3339_local};
-use cluster_documents::schema::logd::{FilePattern, PathPattern, PathPiece};
+use config_documents::schema::logd::{FilePattern, PathPattern, PathPiece};
+use ec_daemon::control::Failure;
+use ec_daemon::local_time::{interval_around, rfc3339_local};
+use ec_wire::daemons::logd::{CountRow, Counts};
+use ec_wire::sync::locked;
 use regex::bytes::CaptureLocations;
 use tokio_util::sync::CancellationToken;
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use cluster_daemon::control::Failure;
-use cluster_documents::hint::nearest;
-use cluster_documents::schema::logd::{PathPattern, PathPiece};
+use config_documents::hint::nearest;
+use config_documents::schema::logd::{PathPattern, PathPiece};
+use ec_daemon::control::Failure;
 
 use serde::{Deserialize, Serialize};
 

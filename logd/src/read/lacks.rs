@@ -1,6 +1,6 @@
 //! What a search could not see. An empty result must not look like a complete one.
 
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
 use serde::{Deserialize, Serialize};
 
 use super::Filter;

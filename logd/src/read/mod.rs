@@ -28,7 +28,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_documents::schema::logd::{PathPattern, PathPiece};
+use config_documents::schema::logd::{PathPattern, PathPiece};
 
 use crate::manager::catalog::{AggregatedFile, find_in, remove_aliases};
 use crate::manager::identity::Former;

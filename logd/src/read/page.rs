@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
-use cluster_api::daemons::logd as answers;
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_wire::daemons::logd as answers;
 use serde::Serialize;
 
 use super::context::{Context, Print};

@@ -74,7 +74,7 @@ impl fmt::Display for Cursor {
 
 #[cfg(test)]
 mod tests {
-    use cluster_daemon::typed_time::Moment;
+    use ec_daemon::typed_time::Moment;
 
     use super::*;
 

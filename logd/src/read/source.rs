@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_daemon::local_time::interval_around;
+use ec_daemon::local_time::interval_around;
 
 use super::matcher::{Matcher, next_line};
 use super::position::Position;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::num::NonZeroU32;
 
-use cluster_api::daemons::logd::Counts;
-use cluster_daemon::local_time::{interval_around, rfc3339_local};
+use ec_daemon::local_time::{interval_around, rfc3339_local};
+use ec_wire::daemons::logd::Counts;
 use proptest::prelude::*;
 use tokio_util::sync::CancellationToken;
 

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::client::silence::Activity;
+use ec_daemon::client::silence::Activity;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use logd_journal::JournalError;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};

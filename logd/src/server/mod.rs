@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_daemon::identity::Peer;
+use ec_daemon::identity::Peer;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -102,7 +102,7 @@ impl Server {
             let acceptor = match server.credentials.acceptor() {
                 Ok(acceptor) => acceptor,
                 Err(error) => {
-                    tracing::error!(error = %cluster_api::error::Chain(&error), "a connection is refused");
+                    tracing::error!(error = %ec_wire::error::Chain(&error), "a connection is refused");
                     continue;
                 }
             };

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 use logd_journal::{Item, JournalError, Position, Reader, Uuid};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;

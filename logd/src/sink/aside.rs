@@ -52,7 +52,7 @@ pub(super) fn append(path: &Path, messages: &[Message], max_bytes: u64) -> io::R
         return Err(io::Error::other("it has reached max_aside: handle its lines, then delete it"));
     }
     if let Some(dir) = path.parent() {
-        cluster_daemon::os::files::create_dirs(dir, 0o750).map_err(io::Error::other)?;
+        ec_daemon::os::files::create_dirs(dir, 0o750).map_err(io::Error::other)?;
     }
     let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o640).open(path)?;
     let is_new = file.metadata()?.len() == 0;

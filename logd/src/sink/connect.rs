@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
-use cluster_daemon::identity::{Fingerprint, ReloadingIdentity};
-use cluster_daemon::os::files::read_text;
-use cluster_documents::schema::values::{Host, HostPort};
+use config_documents::schema::values::{Host, HostPort};
+use ec_daemon::identity::{Fingerprint, ReloadingIdentity};
+use ec_daemon::os::files::read_text;
+use ec_wire::sync::blocking;
 use nix::sys::socket::{setsockopt, sockopt};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -67,8 +67,8 @@ impl Connector<'_> {
                 return Err(SinkError::Tls(format!("there is neither {} nor an identity", path.display())));
             }
         };
-        let mut config = cluster_daemon::identity::tls::client_config(&ca, self.identity.cloned())
-            .map_err(|error| SinkError::Tls(cluster_api::error::Chain(&error).to_string()))?;
+        let mut config = ec_daemon::identity::tls::client_config(&ca, self.identity.cloned())
+            .map_err(|error| SinkError::Tls(ec_wire::error::Chain(&error).to_string()))?;
         // Sinks do not negotiate HTTP.
         config.alpn_protocols.clear();
         let name = match &address.host {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cluster_api::backoff::Backoff;
-use cluster_api::sync::blocking;
-use cluster_documents::schema::logd::{Sink as Settings, SinkUrl, TooLarge};
+use config_documents::schema::logd::{Sink as Settings, SinkUrl, TooLarge};
+use ec_wire::backoff::Backoff;
+use ec_wire::sync::blocking;
 use logd_journal::{Item, JournalError, Reader};
 use tokio_util::sync::CancellationToken;
 
@@ -87,7 +87,7 @@ impl Feed {
     async fn pause_after(&self, error: &SinkError, backoff: &mut Backoff) {
         self.metrics.failures.fetch_add(1, Ordering::Relaxed);
         self.metrics.waiting.store(true, Ordering::Relaxed);
-        let message = format!("the records of the sink {} wait: {}", self.sink, cluster_api::error::Chain(error));
+        let message = format!("the records of the sink {} wait: {}", self.sink, ec_wire::error::Chain(error));
         self.log.problems.begin_as(Kind::SinkFails(self.sink.clone()), &self.about("waits"), message);
         tokio::time::sleep(backoff.next_delay().max(error.retry_after())).await;
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_daemon::client::silence::Activity;
-use cluster_documents::schema::logd::HttpUrl;
+use config_documents::schema::logd::HttpUrl;
+use ec_daemon::client::silence::Activity;
 use http::header::{CONTENT_LENGTH, RETRY_AFTER};
 use http::{HeaderMap, StatusCode};
 use rustls_platform_verifier::Verifier;
@@ -28,7 +28,7 @@ pub(super) async fn client(url: &HttpUrl, connector: &Connector<'_>) -> Result<r
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(format!("eccluster/{}", env!("CARGO_PKG_VERSION")));
     let tls = match connector.ca().await? {
-        Some(ca) => cluster_daemon::identity::tls::client_config(&ca, None).map_err(|error| tls_error(&error))?,
+        Some(ca) => ec_daemon::identity::tls::client_config(&ca, None).map_err(|error| tls_error(&error))?,
         None if url.secure => with_machine_authorities()?,
         // The HTTP client needs a configuration, too, when it does not use it.
         None => plain()?,
@@ -37,8 +37,8 @@ pub(super) async fn client(url: &HttpUrl, connector: &Connector<'_>) -> Result<r
 }
 
 fn with_machine_authorities() -> Result<rustls::ClientConfig, SinkError> {
-    let verifier = Verifier::new(cluster_daemon::identity::tls::provider()).map_err(|error| tls_error(&error))?;
-    let builder = rustls::ClientConfig::builder_with_provider(cluster_daemon::identity::tls::provider());
+    let verifier = Verifier::new(ec_daemon::identity::tls::provider()).map_err(|error| tls_error(&error))?;
+    let builder = rustls::ClientConfig::builder_with_provider(ec_daemon::identity::tls::provider());
     let builder = builder.with_protocol_versions(rustls::ALL_VERSIONS).map_err(|error| tls_error(&error))?;
     let verified = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = verified.with_no_client_auth();
@@ -47,13 +47,13 @@ fn with_machine_authorities() -> Result<rustls::ClientConfig, SinkError> {
 }
 
 fn plain() -> Result<rustls::ClientConfig, SinkError> {
-    let builder = rustls::ClientConfig::builder_with_provider(cluster_daemon::identity::tls::provider());
+    let builder = rustls::ClientConfig::builder_with_provider(ec_daemon::identity::tls::provider());
     let builder = builder.with_protocol_versions(rustls::ALL_VERSIONS).map_err(|error| tls_error(&error))?;
     Ok(builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth())
 }
 
 fn tls_error(error: &dyn std::error::Error) -> SinkError {
-    SinkError::Tls(cluster_api::error::Chain(error).to_string())
+    SinkError::Tls(ec_wire::error::Chain(error).to_string())
 }
 
 /// The response to a request.

@@ -26,8 +26,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_documents::schema::logd::{Sink as Settings, SinkUrl};
+use config_documents::schema::logd::{Sink as Settings, SinkUrl};
+use ec_daemon::identity::ReloadingIdentity;
 use futures::future::BoxFuture;
 use logd_journal::JournalError;
 use tokio_util::sync::CancellationToken;
@@ -330,5 +330,5 @@ async fn open(
 
 /// The default directory of sinks' node-local files.
 pub fn default_secrets() -> PathBuf {
-    cluster_daemon::os::node_files::config_dir().join("sinks")
+    ec_daemon::os::node_files::config_dir().join("sinks")
 }

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use cluster_daemon::client::silence::Activity;
-use cluster_documents::schema::logd::Sink as Settings;
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::logd::Sink as Settings;
+use config_documents::schema::values::HostPort;
+use ec_daemon::client::silence::Activity;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};

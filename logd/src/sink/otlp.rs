@@ -8,9 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::daemons::logd::without_file_origin;
-use cluster_api::sync::blocking;
-use cluster_documents::schema::logd::{HttpUrl, Sink as Settings};
+use config_documents::schema::logd::{HttpUrl, Sink as Settings};
+use ec_wire::daemons::logd::without_file_origin;
+use ec_wire::sync::blocking;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;

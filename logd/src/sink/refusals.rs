@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
-use cluster_documents::schema::logd::AtLimit;
+use config_documents::schema::logd::AtLimit;
+use ec_wire::sync::blocking;
 
 use super::aside::{self, Aside};
 use super::feed::Feed;

@@ -15,8 +15,8 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use cluster_daemon::client::silence::Activity;
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::client::silence::Activity;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use tokio_util::sync::CancellationToken;
 
 /// A reader that makes no request for this long loses its subscriber to another node.

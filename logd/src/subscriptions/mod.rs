@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use arc_swap::ArcSwap;
-use cluster_documents::schema::logd::Logd;
+use config_documents::schema::logd::Logd;
 use logd_journal::JournalError;
 use tokio_util::sync::CancellationToken;
 

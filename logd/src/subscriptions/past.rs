@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 use crate::wire::protocol::{LogStatus, PastLag};
 

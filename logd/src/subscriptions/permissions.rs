@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
-use cluster_documents::schema::logd::{Logd, MASTER};
+use config_documents::schema::logd::{Logd, MASTER};
 
 use crate::wire::PeerIdentity;
 

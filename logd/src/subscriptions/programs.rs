@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use cluster_api::sync::{blocking, locked};
+use ec_wire::sync::{blocking, locked};
 use logd_journal::{Item, JournalError, Reader};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::{CancellationToken, DropGuard};

@@ -3,7 +3,7 @@
 //!
 //! `master` is the usual one: a log that names its subscribers for the first time keeps it.
 
-use cluster_documents::schema::logd::Logd;
+use config_documents::schema::logd::Logd;
 
 use crate::wire::protocol::LogStatus;
 
@@ -64,8 +64,8 @@ mod tests {
     }
 
     fn names(conf: &str, subscribers: &[&str]) -> Vec<String> {
-        let files = cluster_documents::MemoryFiles::from_texts([("default/logd.toml", conf)]);
-        let logd: Logd = cluster_documents::NodeConf::read(&files, "n1", None)
+        let files = config_documents::MemoryFiles::from_texts([("default/logd.toml", conf)]);
+        let logd: Logd = config_documents::NodeConf::read(&files, "n1", None)
             .and_then(|conf| conf.load())
             .expect("a valid configuration");
         unread(&logd, "n1", &[log(subscribers)]).into_iter().map(|((_, name), _)| name).collect()

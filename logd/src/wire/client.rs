@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
-use cluster_daemon::client::silence::Activity;
-use cluster_daemon::identity::Peer;
+use ec_daemon::client::silence::Activity;
+use ec_daemon::identity::Peer;
+use ec_wire::sync::locked;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -64,7 +64,7 @@ impl Client {
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, credentials.connect(node, address)).await;
         let stream = stream.map_err(|_| failed("connecting timed out".into()))?.map_err(|error| match error {
             CredentialsError::Missing => ClientError::Credentials(error),
-            error => failed(cluster_api::error::Chain(&error).to_string()),
+            error => failed(ec_wire::error::Chain(&error).to_string()),
         })?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let peer = certificate.and_then(|certificate| Peer::from_certificate(certificate).ok());

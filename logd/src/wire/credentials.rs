@@ -8,8 +8,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_daemon::client::node_connection::{self, ConnectError};
-use cluster_daemon::identity::{Admission, ClusterKey, IdentityError, Peer, ReloadingIdentity, tls};
+use ec_daemon::client::node_connection::{self, ConnectError};
+use ec_daemon::identity::{Admission, ClusterKey, IdentityError, Peer, ReloadingIdentity, tls};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::client::TlsStream;
@@ -99,7 +99,7 @@ impl Credentials {
         match self {
             Self::Identity(_) => {
                 let peer = Peer::from_connection(connection).ok().flatten()?;
-                let voter = peer.role == cluster_daemon::identity::NodeRole::Voter;
+                let voter = peer.role == ec_daemon::identity::NodeRole::Voter;
                 Some(PeerIdentity::Node { node: peer.node, voter })
             }
             Self::ClusterKey(_) => connection.peer_certificates().map(|_| PeerIdentity::Member),

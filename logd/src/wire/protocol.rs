@@ -8,12 +8,12 @@
 //! records while other requests are served. The first request is `Hello`.
 
 use bytes::Bytes;
-use cluster_api::error::root_cause;
+use ec_wire::error::root_cause;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 // Frames have their fields by position: a change of these types needs a new `VERSION`.
-pub use cluster_api::daemons::logd::{LogStatus, PastLag, SubscriberStatus};
+pub use ec_wire::daemons::logd::{LogStatus, PastLag, SubscriberStatus};
 
 /// The protocol version.
 pub const VERSION: u16 = 2;

@@ -228,7 +228,7 @@ fn log_of_sixth_release_gives_same_answers() {
 fn check_backups(release: &str) {
     needs(&[Root, Tool("ip"), Tool("curl")]);
     lab::faketime();
-    ok(Command::new(script("backups")).arg(release).arg(binary()).arg(cluster_api::version::NEWEST.to_string()));
+    ok(Command::new(script("backups")).arg(release).arg(binary()).arg(ec_wire::version::NEWEST.to_string()));
 }
 
 #[test]

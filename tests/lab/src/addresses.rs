@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use cluster_daemon::identity::{Ca, KeyRequest, NodeCert, NodeRole};
+use ec_daemon::identity::{Ca, KeyRequest, NodeCert, NodeRole};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;

@@ -9,15 +9,15 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::{
+use ec_daemon::client::{ApiClient, Call, ServerUrl};
+use ec_daemon::control::Router;
+use ec_daemon::delegation::{ApiUplink, Delegate};
+use ec_daemon::enroll::enroll;
+use ec_daemon::identity::{Identity, ReloadingIdentity};
+use ec_wire::{
     ChangeRequest, CommitRequest, CommitResponse, Head, NodeReport, NodeTokenResponse, ReportState, Rollout,
     RolloutStage, RolloutState, Target,
 };
-use cluster_daemon::client::{ApiClient, Call, ServerUrl};
-use cluster_daemon::control::Router;
-use cluster_daemon::delegation::{ApiUplink, Delegate};
-use cluster_daemon::enroll::enroll;
-use cluster_daemon::identity::{Identity, ReloadingIdentity};
 use futures::StreamExt as _;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -201,7 +201,7 @@ pub async fn follow(node: String, client: ApiClient, last_report: Arc<Mutex<Inst
                 detail: String::new(),
                 steps: Vec::new(),
                 search_path: None,
-                version: cluster_api::version::of_program(),
+                version: ec_wire::version::of_program(),
                 time: None,
             };
             send_report(&node, &client, &report).await;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cluster_daemon::identity::{Ca, KeyRequest, NodeCert, NodeRole};
+use ec_daemon::identity::{Ca, KeyRequest, NodeCert, NodeRole};
 use serde_json::Value;
 use tempfile::TempDir;
 

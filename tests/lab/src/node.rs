@@ -9,7 +9,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_api::{NodeReport, ReportState};
+use ec_wire::{NodeReport, ReportState};
 
 use crate::{Agent, Need, Server, eventually, needs};
 
@@ -158,8 +158,7 @@ impl Node {
     /// Calls a command of the agent's control socket.
     pub fn control(&self, command: &str) -> serde_json::Value {
         self.server.runtime.block_on(async {
-            let mut client =
-                cluster_daemon::control::Client::connect_at("agent", &self.control_socket()).await.unwrap();
+            let mut client = ec_daemon::control::Client::connect_at("agent", &self.control_socket()).await.unwrap();
             client.call(command, (), |_| {}).await.unwrap()
         })
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+use ec_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -48,7 +48,7 @@ impl Receiver {
         let ca_file = dir.join("receiver-ca.pem");
         std::fs::write(&ca_file, ca.certificate_pem()).unwrap();
         let identity = ReloadingIdentity::load(identity).unwrap();
-        let mut tls = cluster_daemon::identity::tls::server_config(identity, ca.certificate_pem()).unwrap();
+        let mut tls = ec_daemon::identity::tls::server_config(identity, ca.certificate_pem()).unwrap();
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use cluster_api::{ChangeRequest, CommitRequest, CommitResponse, Head, NodeInfo, NodeReport, ReportState};
-use cluster_daemon::client::{ApiClient, ClientError, Credentials};
+use ec_daemon::client::{ApiClient, ClientError, Credentials};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, Head, NodeInfo, NodeReport, ReportState};
 use tempfile::TempDir;
 
 use crate::{DEADLINE, assert_success, binary, eccluster, git, memory_dir, signal};

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Instant;
 
-use cluster_api::{ClusterInfo, Head, NodeRole};
-use cluster_daemon::client::{ApiClient, ClientError, Credentials, ServerUrl};
+use ec_daemon::client::{ApiClient, ClientError, Credentials, ServerUrl};
+use ec_wire::{ClusterInfo, Head, NodeRole};
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use cluster_api::symptoms::{COMMAND, Symptom};
-use cluster_daemon::control::Client;
+use ec_daemon::control::Client;
+use ec_wire::symptoms::{COMMAND, Symptom};
 
 use crate::eventually;
 

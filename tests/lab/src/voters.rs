@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use cluster_api::{ChangeRequest, ClusterInfo, CommitRequest, CommitResponse, Head, NodeRole};
-use cluster_daemon::client::{ApiClient, ClientError, Credentials, ServerUrl};
+use ec_daemon::client::{ApiClient, ClientError, Credentials, ServerUrl};
+use ec_wire::{ChangeRequest, ClusterInfo, CommitRequest, CommitResponse, Head, NodeRole};
 
 use crate::{DEADLINE, assert_success, eccluster, reserve_port};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::{FailureCause, ReportState, StepReport, Target};
+use ec_wire::{FailureCause, ReportState, StepReport, Target};
 
 use super::chores::Settled;
 use super::{Agent, Purpose};

@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::changes::{CommitEffect, CommitPart};
-use cluster_api::report::HeldService;
-use cluster_api::{FailureCause, StepReport};
+use ec_wire::changes::{CommitEffect, CommitPart};
+use ec_wire::report::HeldService;
+use ec_wire::{FailureCause, StepReport};
 
 use super::{Agent, Purpose, list_of};
 use crate::steps::{self, End, Run};

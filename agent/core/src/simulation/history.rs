@@ -11,11 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
-use cluster_api::Head;
-use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart};
-use cluster_api::spec::{DeclaredBy, DeclaredService};
-use cluster_documents::services::NodeServices;
-use cluster_documents::{MemoryFiles, SearchPath};
+use config_documents::services::NodeServices;
+use config_documents::{MemoryFiles, SearchPath};
+use ec_wire::Head;
+use ec_wire::changes::{ChangesRequest, CommitEffect, CommitPart};
+use ec_wire::spec::{DeclaredBy, DeclaredService};
 
 use crate::work::queries::Removal;
 use crate::{

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_api::StepReport;
-use cluster_api::changes::NodeChanges;
-use cluster_api::managed::Clearance;
-use cluster_documents::schema::downloads::Download;
-use cluster_documents::schema::prerequisites::Setup;
+use config_documents::schema::downloads::Download;
+use config_documents::schema::prerequisites::Setup;
+use ec_wire::StepReport;
+use ec_wire::changes::NodeChanges;
+use ec_wire::managed::Clearance;
 
 use super::Promise;
 use super::history::{Flaw, History, Text, number};

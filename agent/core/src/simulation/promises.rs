@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 
 use super::history::{Flaw, Part, SERVICES, Text, number};
 use super::machine::{OWN_FILE, Unit};

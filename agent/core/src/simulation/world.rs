@@ -7,7 +7,7 @@ mod trials;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_api::{ReportState, Target, Timers, Unconfirmed};
+use ec_wire::{ReportState, Target, Timers, Unconfirmed};
 
 use super::history::{Flaw, History, Part, REPO, SERVICES, Text, heads, number};
 use super::machine::{Machine, Servers};

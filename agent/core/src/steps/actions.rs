@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::actions::{Action, MAX_ACTIONS, Update, Verb};
+use ec_wire::actions::{Action, MAX_ACTIONS, Update, Verb};
 
 use super::{Context, Run, Step};
 use crate::{Heads, Service};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_api::managed::Clearance;
-use cluster_api::{FailureCause, ReportState, epoch};
+use ec_wire::managed::Clearance;
+use ec_wire::{FailureCause, ReportState, epoch};
 
 use super::{Context, End, Step, upkeep};
 use crate::Refusal;

@@ -9,8 +9,8 @@ mod paths;
 
 use std::sync::Arc;
 
-use cluster_api::{NOT_FOUND_STATUS, ReportState, StepReport};
-use cluster_documents::schema::prerequisites::Stage;
+use config_documents::schema::prerequisites::Stage;
+use ec_wire::{NOT_FOUND_STATUS, ReportState, StepReport};
 
 use super::loading::{command, mark_unverified, relies_on_guests, work};
 use super::{Context, End, Step, prerequisites, setup};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cluster_documents::schema::prerequisites::Directory;
+use config_documents::schema::prerequisites::Directory;
 
 use super::{Context, Run, Step, prerequisites};
 use crate::footprint::TakenDirectory;

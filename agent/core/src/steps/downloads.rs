@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use cluster_api::ReportState;
-use cluster_documents::schema::downloads::Download;
+use config_documents::schema::downloads::Download;
+use ec_wire::ReportState;
 
 use super::{Context, Step, prerequisites, setup};
 use crate::Service;

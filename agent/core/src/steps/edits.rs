@@ -1,7 +1,7 @@
 //! An update and its rollback leave manual edits of a service's other files in place, and a reload activates them. The report
 //! says so, because the service then does not run what was committed.
 
-use cluster_api::name_lists::many_names;
+use ec_wire::name_lists::many_names;
 
 use super::{Context, Run, Step};
 use crate::MachinePath;

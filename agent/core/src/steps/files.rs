@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 
 use super::{Context, End, Run, Step, units};
 use crate::transition::{Course, Transition};

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster_api::changes::{ChangesRequest, NodeChanges, WORKING_COPY};
-use cluster_api::report::HeldService;
+use ec_wire::changes::{ChangesRequest, NodeChanges, WORKING_COPY};
+use ec_wire::report::HeldService;
 
 use super::admission::PAUSE;
 use super::{Context, End, Step};

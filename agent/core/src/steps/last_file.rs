@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cluster_api::FailureCause;
+use ec_wire::FailureCause;
 
 use super::{Context, Step};
 use crate::refusal::blame;

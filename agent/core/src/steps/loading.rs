@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::{GLOBAL, ReportState, StepReport, Target};
-use cluster_documents::schema::prerequisites::Stage;
+use config_documents::schema::prerequisites::Stage;
+use ec_wire::{GLOBAL, ReportState, StepReport, Target};
 
 use super::{Context, End, Step, actions, proofs, replaced, setup, units};
 use crate::refusal::failed_step;

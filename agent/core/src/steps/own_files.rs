@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_api::name_lists::many_names;
-use cluster_api::remedies::{WOULD_LOAD, WOULD_RECONFIGURE, WOULD_REPLACE, WOULD_SET_PASSWORD, WOULD_START};
-use cluster_api::{FailureCause, StepReport};
-use cluster_documents::schema::databases::role_of_password;
+use config_documents::schema::databases::role_of_password;
+use ec_wire::name_lists::many_names;
+use ec_wire::remedies::{WOULD_LOAD, WOULD_RECONFIGURE, WOULD_REPLACE, WOULD_SET_PASSWORD, WOULD_START};
+use ec_wire::{FailureCause, StepReport};
 
 use super::{Context, Step, checks, files, takeover};
 use crate::Refusal;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::schema::prerequisites::Package;
+use config_documents::schema::prerequisites::Package;
 
 use super::{Context, Step};
 use crate::Service;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 
 use super::{Context, Step, prerequisites, replaced};
 use crate::plan::is_same_unit;

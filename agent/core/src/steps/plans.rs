@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_api::changes::NodeChanges;
+use ec_wire::changes::NodeChanges;
 
 use super::{Context, Step};
 use crate::difference::Difference;

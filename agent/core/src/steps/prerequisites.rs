@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::FailureCause;
+use ec_wire::FailureCause;
 
 use super::admission::PAUSE;
 use super::{Context, End, Step};

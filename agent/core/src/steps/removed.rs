@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 
 use super::{Context, Step, loading, packages, prerequisites, replaced};
 use crate::footprint::Intent;

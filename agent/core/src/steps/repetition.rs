@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster_api::FailureCause;
+use ec_wire::FailureCause;
 
 use super::{Context, Step};
 use crate::failed_plans::FailedPlan;

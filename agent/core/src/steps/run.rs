@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::actions::Verb;
-use cluster_api::{ReportState, StepReport};
-use cluster_documents::schema::downloads::Download;
+use config_documents::schema::downloads::Download;
+use ec_wire::actions::Verb;
+use ec_wire::{ReportState, StepReport};
 
 use super::loading::Loading;
 use super::package_warnings::Unreported;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use cluster_api::FailureCause;
-use cluster_documents::schema::prerequisites::{Setup, Stage};
+use config_documents::schema::prerequisites::{Setup, Stage};
+use ec_wire::FailureCause;
 
 use super::{Context, Step, migrations};
 use crate::migration::MigrationState;

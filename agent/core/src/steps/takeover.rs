@@ -6,7 +6,7 @@
 //!
 //! Non-goals: reloads, after which a program runs on in any case, and services that name no unit.
 
-use cluster_api::name_lists::many_names;
+use ec_wire::name_lists::many_names;
 
 use super::{Context, Step};
 use crate::Service;

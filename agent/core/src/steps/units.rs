@@ -152,7 +152,7 @@ fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
             cx.ledger.footprint.given_back.insert(name.clone());
         } else {
             steps.push(Step::of(&service, UnitWork::Change(Verb::Stop, name.clone())));
-            super::actions::note(cx.run, &service, cluster_api::actions::Verb::Stop);
+            super::actions::note(cx.run, &service, ec_wire::actions::Verb::Stop);
         }
         if enables {
             steps.push(Step::of(&service, UnitWork::Change(Verb::Disable, name.clone())));

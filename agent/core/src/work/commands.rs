@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster_api::actions::Verb;
-use cluster_api::{StepReport, Target};
-use cluster_documents::schema::prerequisites::Setup;
+use config_documents::schema::prerequisites::Setup;
+use ec_wire::actions::Verb;
+use ec_wire::{StepReport, Target};
 
 use crate::{Discrepancy, InstallEntry, MachinePath, Service};
 

@@ -1,7 +1,7 @@
 //! Work on the releases that `fetch` names. None of it changes the link through which a service sees its release.
 
-use cluster_api::Target;
-use cluster_documents::schema::downloads::Download;
+use config_documents::schema::downloads::Download;
+use ec_wire::Target;
 
 #[derive(Debug)]
 pub enum DownloadWork {

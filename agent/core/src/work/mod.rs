@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::changes::NodeChanges;
-use cluster_api::managed::Clearance;
+use ec_wire::changes::NodeChanges;
+use ec_wire::managed::Clearance;
 
 use self::commands::{Command, CommandKind, Ran};
 use self::downloads::{DownloadWork, Provided};

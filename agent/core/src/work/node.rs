@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_documents::schema::downloads::Download;
-use cluster_documents::services::{MaintenanceCommand, Metrics};
+use config_documents::schema::downloads::Download;
+use config_documents::services::{MaintenanceCommand, Metrics};
 
 use super::commands::Proof;
 use crate::{Heads, MachinePath, Plan};

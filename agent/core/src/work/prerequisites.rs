@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_documents::schema::prerequisites::{Directory, User};
+use config_documents::schema::prerequisites::{Directory, User};
 
 use super::units::UnitState;
 use crate::{Heads, Installation, MachinePath, Permissions, Service};

@@ -1,7 +1,7 @@
 //! Questions to the servers and to the history. They change nothing that a service sees.
 
-use cluster_api::Target;
-use cluster_api::changes::ChangesRequest;
+use ec_wire::Target;
+use ec_wire::changes::ChangesRequest;
 
 use crate::{Entry, Heads, NodeRevisions};
 
@@ -20,7 +20,7 @@ pub enum Query {
     Continues { from: Heads, to: Heads },
     /// Looks for the commit since which a service has had no file, among so many commits before `at`. Answer: [`Removal`].
     Removal { service: String, at: Heads, commits: u64, counts_absent: bool },
-    /// Answer: the servers' [`Clearance`](cluster_api::managed::Clearance) of these revisions.
+    /// Answer: the servers' [`Clearance`](ec_wire::managed::Clearance) of these revisions.
     Clearance(Heads),
     /// Waits until the servers have stored a report about the target with this serial. Answer: whether they have.
     Acknowledgement(u64),

@@ -8,7 +8,7 @@ mod requests;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 use sha2::{Digest as _, Sha256};
 use tar::EntryType;
 use tempfile::TempDir;

@@ -1,6 +1,6 @@
 use std::os::unix::fs::MetadataExt as _;
 
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 
 use super::host::{answer, certified, ok, redirect};
 use super::*;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_plan::programs::name_in_program;
-use eccfg_agent_core::work::files::{Compared, Comparison};
-use eccfg_agent_core::{MachinePath, Service};
+use agent_core::work::files::{Compared, Comparison};
+use agent_core::{MachinePath, Service};
+use config_plan::programs::name_in_program;
 
 use crate::recipe_steps::paths::has_check;
 
@@ -20,7 +20,7 @@ pub(super) fn note_checks(changed: &ChangedPaths, compared: &mut Compared) {
     }
 }
 
-/// Makes a guest's changes in the directory of a [program](cluster_plan::programs) changes of that program's service too.
+/// Makes a guest's changes in the directory of a [program](config_plan::programs) changes of that program's service too.
 pub(super) fn add_to_programs(comparison: &Comparison, changed: &mut ChangedPaths, compared: &mut Compared) {
     let Comparison { former, plan, to, .. } = comparison;
     for (name, paths) in changed.clone() {

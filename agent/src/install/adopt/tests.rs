@@ -1,9 +1,9 @@
 #![allow(clippy::unwrap_used)]
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
-use cluster_documents::MemoryFiles;
-use cluster_documents::schema::agent::Install;
-use cluster_documents::schema::values::FileMode;
+use config_documents::MemoryFiles;
+use config_documents::schema::agent::Install;
+use config_documents::schema::values::FileMode;
 
 use super::*;
 use crate::install::OwnKeys;

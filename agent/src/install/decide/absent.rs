@@ -3,7 +3,7 @@
 //! Such a file is saved and removed whenever it is found. It counts as the machine's former file, so a revert
 //! of the rule brings it back.
 
-use eccfg_agent_core::{InstallEntry, MachinePath};
+use agent_core::{InstallEntry, MachinePath};
 
 use super::super::access;
 use super::super::inventory::AbsentFile;

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use eccfg_agent_core::{InstallEntry, MachinePath};
+use agent_core::{InstallEntry, MachinePath};
 
 use super::super::access::{self, AccessError, FileState, Kind, hash};
 use super::super::inventory::InstalledFile;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use eccfg_agent_core::{InstallEntry, MachinePath};
+use agent_core::{InstallEntry, MachinePath};
 use rustix::fs::{self, FileType};
 
 use super::Decision;

@@ -9,7 +9,7 @@ mod rule;
 mod tests;
 mod text;
 
-use cluster_api::name_lists::many_names;
+use ec_wire::name_lists::many_names;
 use serde::{Deserialize, Serialize};
 
 use self::rule::Undo;

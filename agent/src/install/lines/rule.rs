@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use cluster_documents::schema::values::Pattern;
+use config_documents::schema::values::Pattern;
 use serde::{Deserialize, Serialize};
 
 use super::LineError;

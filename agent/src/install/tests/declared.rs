@@ -1,8 +1,8 @@
 //! Edits and links, with the declarations of a real `services.toml`.
 
-use cluster_documents::SearchPath;
-use cluster_documents::services::NodeServices;
-use eccfg_agent_core::work::files::Layers;
+use agent_core::work::files::Layers;
+use config_documents::SearchPath;
+use config_documents::services::NodeServices;
 
 use super::*;
 
@@ -23,7 +23,7 @@ impl Declaring {
             format!("[service.base]\nhealth = ['true']\n{}", keys.replace('@', self.machine.to().to_str().unwrap()));
         let files = tree(&[files, &[("default/services.toml", document.as_str())]].concat());
         let entry = &NodeServices::load(&files, &SearchPath::of_node("n1", &[]), &[]).unwrap().entries["base"];
-        let service = crate::services::service_of_entry(entry, cluster_plan::Service::of_entry(entry).declared);
+        let service = crate::services::service_of_entry(entry, config_plan::Service::of_entry(entry).declared);
         self.planned.clone_from(&service.install);
         let is_given_up = |entry: &&InstallEntry| entry.is_declared_path() && !service.install.contains(entry);
         let withdrawn: Vec<_> = self.accepted.iter().filter(is_given_up).cloned().collect();

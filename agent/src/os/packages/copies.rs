@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::os::files::{self, FileError};
+use ec_wire::error::Chain;
 
 use super::run::Ran;
 use super::{Obstacle, manager, run_in, unreachable};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use cluster_documents::schema::prerequisites::Package;
+use config_documents::schema::prerequisites::Package;
 
 use super::run::{Ran, query};
 use super::{Database, Manager, Mode, Simulation};

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_api::NOT_FOUND_STATUS;
-use cluster_documents::recipes::system;
-use cluster_documents::schema::prerequisites::Package;
-use eccfg_agent_core::work::prerequisites::Order;
+use agent_core::work::prerequisites::Order;
+use config_documents::recipes::system;
+use config_documents::schema::prerequisites::Package;
+use ec_wire::NOT_FOUND_STATUS;
 
 pub(crate) use self::copies::Copies;
 pub(crate) use self::metapackages::represented_by;

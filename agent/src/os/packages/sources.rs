@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use eccfg_agent_core::MachinePath;
+use agent_core::MachinePath;
 use tempfile::TempDir;
 
 use super::run::Ran;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use cluster_documents::schema::prerequisites::is_account_name;
+use config_documents::schema::prerequisites::is_account_name;
 use serde::Deserialize;
 
 use super::account::ADMIN_GROUPS;

@@ -17,7 +17,7 @@ mod sudo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
 use self::account::{ADMIN_GROUPS, Access, Account, is_group};

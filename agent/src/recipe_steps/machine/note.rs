@@ -4,7 +4,7 @@
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -32,7 +32,7 @@ impl Note {
     pub(crate) fn write(&self, value: &impl Serialize) {
         notes_directory();
         let text = serde_json::to_vec(value).expect("notes have only strings as keys");
-        if let Err(error) = cluster_daemon::os::files::write_atomic(&self.0, &text, 0o600) {
+        if let Err(error) = ec_daemon::os::files::write_atomic(&self.0, &text, 0o600) {
             print(&format!("warning: {}", Chain(&error)));
         }
     }

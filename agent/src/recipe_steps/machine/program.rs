@@ -62,7 +62,7 @@ pub(crate) fn systemctl(verb: &[&str], units: &[String]) -> Result {
         return Ok(());
     }
     run(&argv)?;
-    if let Some(done) = verb.first().copied().and_then(cluster_api::actions::Verb::of_systemctl) {
+    if let Some(done) = verb.first().copied().and_then(ec_wire::actions::Verb::of_systemctl) {
         print(&done.marked());
     }
     Ok(())

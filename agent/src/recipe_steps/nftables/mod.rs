@@ -10,7 +10,7 @@ mod syntax;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy};
 
 pub(crate) use self::added::AddedRules;
 pub(crate) use self::rules::Rules;

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use cluster_daemon::os::files::create_dirs;
+use ec_daemon::os::files::create_dirs;
 
 use super::config::{Config, Line, MAIN};
 use crate::recipe_steps::error::{Error, Result};

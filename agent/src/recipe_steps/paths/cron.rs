@@ -5,7 +5,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use cluster_documents::recipes::system;
+use config_documents::recipes::system;
 use nix::unistd::User;
 
 use super::flaw::{Flaw, is_remark, says_nothing};

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use cluster_api::report::WARNING_MARK;
-use eccfg_agent_core::work::commands::ERROR_MARK;
+use agent_core::work::commands::ERROR_MARK;
+use ec_wire::report::WARNING_MARK;
 
 use crate::recipe_steps::machine::files;
 

@@ -14,7 +14,7 @@ mod sudo;
 
 use std::path::Path;
 
-use eccfg_agent_core::MachinePath;
+use agent_core::MachinePath;
 
 use self::flaw::{Flaw, Severity};
 use super::error::{Result, fail};

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use cluster_api::units::HumanSize;
+use ec_wire::units::HumanSize;
 use rustix::fs::{StatVfs, statvfs};
 
 use super::config::Config;

@@ -14,8 +14,8 @@ mod tls;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use cluster_api::actions::Verb;
-use eccfg_agent_core::Discrepancy;
+use agent_core::Discrepancy;
+use ec_wire::actions::Verb;
 
 use super::error::{Result, fail, fail_on};
 use super::machine::files;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_api::text::shell_word;
-use cluster_documents::schema::databases::{self, DATABASE_ENDING, PASSWORD_ENDING, ROLE_ENDING};
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy};
+use config_documents::schema::databases::{self, DATABASE_ENDING, PASSWORD_ENDING, ROLE_ENDING};
+use ec_wire::text::shell_word;
 use serde::Deserialize;
 
 use super::cluster::{Cluster, Server};

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy};
 use serde::Deserialize;
 
 use super::cluster::{Cluster, Server};

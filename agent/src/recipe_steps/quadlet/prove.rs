@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy};
 use serde_json::Value;
 
 use super::definition::{DIRECTORIES, Quadlet, defines, drop_in_target, is_literal, is_searched, is_source, values};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use eccfg_agent_core::work::units::is_firewall;
+use agent_core::work::units::is_firewall;
 
 use super::change::{Change, is_drop_in_of, template_of, type_of};
 use super::start_files::StartFiles;

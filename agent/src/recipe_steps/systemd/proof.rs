@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use eccfg_agent_core::work::units::is_firewall;
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::work::units::is_firewall;
+use agent_core::{Cause, Discrepancy};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -2,7 +2,7 @@
 //!
 //! Only a repeating timer that has ended raises a lasting finding. A single date passes, and a timer may be off on purpose.
 
-use eccfg_agent_core::Discrepancy;
+use agent_core::Discrepancy;
 
 use super::ignored::not_loaded;
 use super::properties;

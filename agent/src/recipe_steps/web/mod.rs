@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use eccfg_agent_core::Discrepancy;
+use agent_core::Discrepancy;
 
 use super::error::{Error, Result, fail};
 use super::includes;

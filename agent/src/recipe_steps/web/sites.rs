@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use eccfg_agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy};
 
 use crate::recipe_steps::error::Result;
 use crate::recipe_steps::includes;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::ServiceHealth;
-use cluster_api::maintenance::FailingServices;
-use cluster_api::sync::locked;
+use ec_wire::ServiceHealth;
+use ec_wire::maintenance::FailingServices;
+use ec_wire::sync::locked;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

@@ -129,6 +129,6 @@ impl World {
     /// The messages of the cluster's reverts.
     fn reverts(&self) -> Vec<String> {
         let records = (1..=self.head(0)).filter_map(|revision| self.leader.revision(&repo(0), revision).unwrap());
-        records.map(|record| record.message).filter(|message| message.contains(cluster_api::REVERTS_TRAILER)).collect()
+        records.map(|record| record.message).filter(|message| message.contains(ec_wire::REVERTS_TRAILER)).collect()
     }
 }

@@ -1,8 +1,8 @@
 //! For each promise, the shortest story that relies on it.
 
-use cluster_api::report::Probation;
-use cluster_api::{ChangeStatus, DiffEntry, ReportState, ServiceHealth};
-use cluster_plan::rollback::{DOCUMENT, Documents, Rollback};
+use config_plan::rollback::{DOCUMENT, Documents, Rollback};
+use ec_wire::report::Probation;
+use ec_wire::{ChangeStatus, DiffEntry, ReportState, ServiceHealth};
 use ecconfigd_replica::entry::Phase;
 
 use super::super::model::{Commit, require};

@@ -9,7 +9,7 @@
 //! Integers are little-endian, addresses in network byte order. A batch is validated completely before any of
 //! its events is counted.
 
-use cidr_blocks::Address;
+use ec_blocks::Address;
 
 use crate::live::{CountError, EventSink};
 

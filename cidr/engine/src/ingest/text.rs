@@ -3,7 +3,7 @@
 //! Series, address and amount are separated by spaces or tabs. Empty lines and comments (`#`) are ignored. An
 //! invalid line is reported and does not affect the lines after it.
 
-use cidr_blocks::Address;
+use ec_blocks::Address;
 
 use crate::live::{CountError, EventSink, SeriesId};
 

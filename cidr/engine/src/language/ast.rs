@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use cidr_blocks::{Block, Family};
+use ec_blocks::{Block, Family};
 
 use crate::time::{DAY_S, Day, Timestamp, compact_timestamp};
 

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use cidr_blocks::{Block, Family};
+use ec_blocks::{Block, Family};
 
 use super::SERIES;
 use super::ast::{
@@ -206,7 +206,7 @@ impl<'a> Parser<'a> {
         match word.value.parse() {
             Ok(block) => Ok(Spanned::new(block, word.span)),
             Err(error) => {
-                let error: cidr_blocks::BlockError = error;
+                let error: ec_blocks::BlockError = error;
                 Err(ParseError::new(error.to_string(), word.span)
                     .expecting(["a block such as 10.0.0.0/8 or 2001:db8::/32"]))
             }

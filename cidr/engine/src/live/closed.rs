@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use cidr_blocks::{Address, Block, Family};
+use ec_blocks::{Address, Block, Family};
 
 use super::window::Tables;
 use crate::store::Counts;

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use cidr_blocks::{Address, Block};
+use ec_blocks::{Address, Block};
 
 use super::closed::{ClosedWindow, MonitorQuery, MonitorSnapshot, PrefixSums};
 use super::table::TableFull;
@@ -163,7 +163,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::store::Counts;
-    use cidr_blocks::Family;
+    use ec_blocks::Family;
     use proptest::prelude::*;
 
     #[test]

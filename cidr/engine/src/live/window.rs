@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::collections::hash_map::RandomState;
 
-use cidr_blocks::{Address, Block, Family};
+use ec_blocks::{Address, Block, Family};
 
 use super::table::{CountTable, TableFull};
 use crate::key::Key;

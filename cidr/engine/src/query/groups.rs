@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io::Write;
 
-use cidr_blocks::{Address, Block};
+use ec_blocks::{Address, Block};
 
 use super::output::Output;
 use super::plan::Columns;

@@ -2,7 +2,7 @@
 //!
 //! A list has a row if one of its blocks contains the whole row.
 
-use cidr_blocks::Block;
+use ec_blocks::Block;
 
 use crate::language::{ListClause, ListNames, ParseError};
 use crate::lists::{List, Lists};

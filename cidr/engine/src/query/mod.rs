@@ -14,7 +14,7 @@ mod sources;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use cidr_blocks::{Block, Family};
+use ec_blocks::{Block, Family};
 
 use crate::context::ExecContext;
 use crate::error::Error;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::fmt::NumBuffer;
 use std::io::Write;
 
-use cidr_blocks::{Block, Family};
+use ec_blocks::{Block, Family};
 
 use super::lists::Marks;
 use super::{QueryError, QueryStats, Row, TimeBucket, iso_timestamp};

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use cidr_blocks::Block;
+use ec_blocks::Block;
 
 use super::lists::ListFilter;
 use super::sources::{Region, Sources};

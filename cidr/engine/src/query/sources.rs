@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cidr_blocks::Block;
+use ec_blocks::Block;
 
 use super::QueryError;
 use crate::context::ExecContext;

@@ -35,7 +35,7 @@ pub(crate) use meta::{Meta, Part, read_text, write_text};
 pub(crate) use reader::{DictionaryCache, Segment, Table, TableKey};
 pub(crate) use writer::{LEVELS_V4, LEVELS_V6, SegmentWriter, WriteError};
 
-use cidr_blocks::Family;
+use ec_blocks::Family;
 
 /// The newest version that this build reads. Packed days have version 2 and packed months version 3. All
 /// other segments still have version 1, whose format has not changed.

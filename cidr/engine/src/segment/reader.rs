@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use memmap2::Mmap;
 
-use cidr_blocks::Family;
+use ec_blocks::Family;
 
 use super::block::BLOCK_ROWS;
 use super::{Directory, Header, Meta, Ranks, Rows, TableInfo, VERSION, read_header};

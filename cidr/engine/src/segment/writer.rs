@@ -5,7 +5,7 @@
 
 use std::io::{self, Write};
 
-use cidr_blocks::Family;
+use ec_blocks::Family;
 
 use super::block::{BLOCK_ROWS, Coding, write_block, write_ranked_block};
 use super::meta::Meta;

@@ -1,6 +1,6 @@
 //! The counts of one window in memory.
 
-use cidr_blocks::Address;
+use ec_blocks::Address;
 
 /// Counts per address: sorted by address, without duplicates and zeros.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cidr_blocks::Address;
+use ec_blocks::Address;
 
 use super::Store;
 use crate::context::ExecContext;

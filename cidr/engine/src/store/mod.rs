@@ -29,7 +29,7 @@ use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use dir_lock::{DirLock, Owner};
+use ec_lock::{DirLock, Owner};
 
 pub(crate) use build::{build_in_memory, write_merged};
 use build::{window_meta, write_counts};

@@ -10,7 +10,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dir_lock::{DirLock, Owner};
+use ec_lock::{DirLock, Owner};
 
 use super::catalog::Catalog;
 use super::disk::Disk;

@@ -6,9 +6,9 @@
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use cluster_api::{AccountRole, Whoami};
-use cluster_daemon::http_server::{HttpError, authenticate, serve_while_logged_in};
-use cluster_daemon::identity::Peer;
+use ec_daemon::http_server::{HttpError, authenticate, serve_while_logged_in};
+use ec_daemon::identity::Peer;
+use ec_wire::{AccountRole, Whoami};
 use http::header::ORIGIN;
 
 use super::App;

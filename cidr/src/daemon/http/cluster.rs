@@ -8,9 +8,9 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::Extensions;
 use bytes::Bytes;
-use cluster_api::sync::blocking;
-use cluster_daemon::control::Failure;
-use cluster_daemon::http_server::HttpError;
+use ec_daemon::control::Failure;
+use ec_daemon::http_server::HttpError;
+use ec_wire::sync::blocking;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::App;

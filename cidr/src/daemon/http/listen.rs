@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use cluster_daemon::http_server::{Http2, accept, serve_gracefully};
-use cluster_daemon::identity::{Peer, ReloadingIdentity};
+use ec_daemon::http_server::{Http2, accept, serve_gracefully};
+use ec_daemon::identity::{Peer, ReloadingIdentity};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -49,7 +49,7 @@ impl Listener {
         let tls = match identity {
             Some(identity) => {
                 let ca = identity.current().ca_pem().to_owned();
-                Some(TlsAcceptor::from(Arc::new(cluster_daemon::identity::tls::server_config(identity.clone(), &ca)?)))
+                Some(TlsAcceptor::from(Arc::new(ec_daemon::identity::tls::server_config(identity.clone(), &ca)?)))
             }
             None if is_loopback => None,
             None => {

@@ -14,8 +14,8 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::response::Response;
 use axum::routing::{get, post};
-use cluster_daemon::client::accounts::Accounts;
-use cluster_daemon::http_server::{HttpError, metrics_response};
+use ec_daemon::client::accounts::Accounts;
+use ec_daemon::http_server::{HttpError, metrics_response};
 use http::{HeaderMap, StatusCode};
 use tokio_util::sync::CancellationToken;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
-use cluster_api::daemons::logd::without_file_origin;
-use cluster_api::sync::locked;
+use ec_wire::daemons::logd::without_file_origin;
+use ec_wire::sync::locked;
 use jiff::tz::TimeZone;
 use logd_journal::{Item, JournalError, Reader, Record, View};
 

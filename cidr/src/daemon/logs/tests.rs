@@ -2,9 +2,9 @@
 use std::collections::BTreeMap;
 
 use cidr_engine::{Address, Block};
-use cluster_api::sync::locked;
-use cluster_api::units::HumanDuration;
-use cluster_documents::schema::cidr::{Alarm, LogSource, Monitor, Series};
+use config_documents::schema::cidr::{Alarm, LogSource, Monitor, Series};
+use ec_wire::sync::locked;
+use ec_wire::units::HumanDuration;
 use jiff::tz::TimeZone;
 use logd_journal::{Batch, Journal, Options};
 use proptest::prelude::*;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 use super::{ConfError, parse_cluster};
 use crate::files::{Files, FilesError, MemoryFiles};

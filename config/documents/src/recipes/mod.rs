@@ -23,8 +23,8 @@ use std::sync::OnceLock;
 
 use crate::location::shortened;
 use crate::{Document, Finding, Findings, Item, Location, Table, Value, hint, layers};
-use cluster_api::error::Chain;
-use cluster_api::names;
+use ec_wire::error::Chain;
+use ec_wire::names;
 
 /// The directory of a machine's own recipes, beside `agent.toml`.
 pub const DIRECTORY: &str = "recipes";

@@ -15,8 +15,8 @@ use super::values::{FileMode, PathGlob};
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
 use crate::{Document, Findings};
-use cluster_api::names;
-use cluster_api::units::HumanDuration;
+use ec_wire::names;
+use ec_wire::units::HumanDuration;
 
 /// `agent.toml` as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

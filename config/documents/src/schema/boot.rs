@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_api::ServerUrl;
+use ec_wire::ServerUrl;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::values::FileMode;
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
-use cluster_api::units::{HumanDuration, HumanSize};
-use cluster_api::{names, proxy};
+use ec_wire::units::{HumanDuration, HumanSize};
+use ec_wire::{names, proxy};
 
 /// What one template may cost for one node, by default and at least. `ecconfigd.toml` has the same keys.
 pub const TEMPLATE_TIME: HumanDuration = HumanDuration::from_secs(10);

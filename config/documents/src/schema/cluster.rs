@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::values::Host;
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
-use cluster_api::names;
+use ec_wire::names;
 
 /// On the header's line of every entry that a server has written. An operator who removes it takes the entry
 /// over.

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::names;
-use cluster_api::runs::RESTART;
-use cluster_api::units::HumanDuration;
+use ec_wire::names;
+use ec_wire::runs::RESTART;
+use ec_wire::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use super::agent::{self, Service};

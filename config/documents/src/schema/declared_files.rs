@@ -10,7 +10,7 @@ use super::agent::{RawService, Service, has_plain_names};
 use super::{Checker, DocumentKind};
 use crate::location::{KeyPath, shortened};
 use crate::{Document, Finding, Findings, Item, Value};
-use cluster_api::names;
+use ec_wire::names;
 
 /// The longest name of a file on Linux.
 const MAX_NAME_BYTES: usize = 255;

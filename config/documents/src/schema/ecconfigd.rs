@@ -13,8 +13,8 @@ use super::outbound::{Outbound, RawOutbound, RawWebhook, Webhook};
 use super::values::{Host, HostPort, OneOrMany};
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
-use cluster_api::ServerUrl;
-use cluster_api::units::{HumanDuration, HumanSize};
+use ec_wire::ServerUrl;
+use ec_wire::units::{HumanDuration, HumanSize};
 
 /// A certificate has 16 further names, among them the server's own addresses.
 const MAX_CERTIFICATE_NAMES: usize = 8;

@@ -1,6 +1,6 @@
 //! `[heartbeat]` of `ecconfigd.toml`: the outside URL that the leader calls to show that the cluster works.
 
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use super::Checker;

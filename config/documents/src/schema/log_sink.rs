@@ -10,8 +10,8 @@ use super::Checker;
 use super::logd::{Log, MASTER, Manager};
 use super::values::{Host, HostPort, ValueError, invalid, string_value};
 use crate::location::{KeyPath, shortened};
-use cluster_api::names;
-use cluster_api::units::{HumanDuration, HumanSize};
+use ec_wire::names;
+use ec_wire::units::{HumanDuration, HumanSize};
 
 /// A sink as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

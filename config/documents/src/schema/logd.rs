@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::values::FileMode;
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
-use cluster_api::names;
-use cluster_api::units::{HumanDuration, HumanSize};
+use ec_wire::names;
+use ec_wire::units::{HumanDuration, HumanSize};
 
 pub use super::log_input::{ContainerFormat, FilePattern, Input, Multiline};
 use super::log_sink::resolve_sinks;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use super::Checker;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Checker;
 use super::values::{Host, Network};
 use crate::location::KeyPath;
-use cluster_api::units::{HumanDuration, HumanSize};
+use ec_wire::units::{HumanDuration, HumanSize};
 
 /// `[outbound]` as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -161,7 +161,7 @@ impl RawOutbound {
         let Some(ProxyUrl(text)) = &self.proxy else {
             return has_password_file.then(|| "proxy_password_file needs a proxy".to_owned());
         };
-        match cluster_api::proxy::parse_url(text) {
+        match ec_wire::proxy::parse_url(text) {
             Err(error) => Some(error.to_string()),
             Ok(url) if url.username().is_empty() && (has_password_file || url.password().is_some()) => {
                 Some("the proxy has a password but no user; write it like http://USER@proxy.example:3128".to_owned())

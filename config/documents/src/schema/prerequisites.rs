@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use super::Checker;

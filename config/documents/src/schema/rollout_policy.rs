@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::decode::decode;
 use crate::location::{KeyPath, Location, Position};
 use crate::{Document, Finding, Findings};
-use cluster_api::names;
-use cluster_api::units::HumanDuration;
+use ec_wire::names;
+use ec_wire::units::HumanDuration;
 
 /// Its path in a subcluster's repository.
 pub const FILE: &str = ".rollout.toml";

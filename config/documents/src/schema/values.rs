@@ -20,7 +20,7 @@ pub(crate) fn invalid(message: impl Into<String>) -> ValueError {
     ValueError(message.into())
 }
 
-pub(crate) use cluster_api::string_value;
+pub(crate) use ec_wire::string_value;
 
 /// An IP address or a host name, without a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

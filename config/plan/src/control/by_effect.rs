@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::rc::Rc;
 use std::time::Instant;
 
-use cluster_api::spec::{DeclaredBy, DeclaredService};
-use cluster_documents::{DocumentKind, FilesError, secrets, services};
+use config_documents::{DocumentKind, FilesError, secrets, services};
+use ec_wire::spec::{DeclaredBy, DeclaredService};
 
 use super::data::{DataNames, is_inert};
 use super::documents::controlled_effect;

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::GLOBAL;
-use cluster_api::spec::DeclaredService;
-use cluster_api::text::printable;
-use cluster_documents::{FilesError, recipes};
-use cluster_templates::rendered_name;
+use config_documents::{FilesError, recipes};
+use config_templates::rendered_name;
+use ec_wire::GLOBAL;
+use ec_wire::spec::DeclaredService;
+use ec_wire::text::printable;
 
 use super::documents::{Controls, controlled_change, controls};
 use super::{Verdict, is_inert};
@@ -236,7 +236,7 @@ impl Version {
     fn is_document(&self) -> bool {
         match self {
             Self::Missing => true,
-            Self::File { content, .. } => content.len() as u64 <= cluster_documents::files::MAX_DOCUMENT_BYTES,
+            Self::File { content, .. } => content.len() as u64 <= config_documents::files::MAX_DOCUMENT_BYTES,
             Self::Other => false,
         }
     }

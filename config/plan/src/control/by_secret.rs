@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::secrets::Reference;
-use cluster_documents::{Files, FilesError, conf};
-use cluster_templates::{FILE_RULES, YAML_VARIABLES, rendered_name};
+use config_documents::schema::cluster::Cluster;
+use config_documents::secrets::Reference;
+use config_documents::{Files, FilesError, conf};
+use config_templates::{FILE_RULES, YAML_VARIABLES, rendered_name};
 
 use super::Verdict;
 use crate::error::unless_mistake;

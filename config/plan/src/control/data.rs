@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 use crate::tree::with_parents;
 use crate::{FileKey, LayerPath, Patterns, PlannedFile};
-use cluster_api::spec::DeclaredService;
-use cluster_documents::{FileKind, Files, FilesError};
+use config_documents::{FileKind, Files, FilesError};
+use ec_wire::spec::DeclaredService;
 
 pub(super) const PLAIN: FileKind = FileKind::File { executable: false };
 

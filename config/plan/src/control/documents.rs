@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use crate::gate::cidr::{FEEDING_KEYS, FIREWALL_LISTS, firewall_series, names_firewall};
-use cluster_api::GLOBAL;
-use cluster_documents::{Document, DocumentKind, Effective, Table, Value};
+use config_documents::{Document, DocumentKind, Effective, Table, Value};
+use ec_wire::GLOBAL;
 
 /// The rings of a subcluster's rollouts.
 const ROLLOUT: &str = ".rollout.toml";
@@ -64,10 +64,10 @@ const RULES: &[Rule] = &[
 pub fn controls(repo: &str, path: &[u8]) -> Controls {
     // No program reads a file with another name.
     let Ok(path) = std::str::from_utf8(path) else { return Controls::Nothing };
-    if path == ROLLOUT || path == cluster_templates::RULES_FILE {
+    if path == ROLLOUT || path == config_templates::RULES_FILE {
         return Controls::Everything;
     }
-    if cluster_documents::secrets::name_at(path).is_some() {
+    if config_documents::secrets::name_at(path).is_some() {
         return Controls::Everything;
     }
     let in_layer = if repo == GLOBAL { path } else { path.split_once('/').map_or("", |(_, inner)| inner) };

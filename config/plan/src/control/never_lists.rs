@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::schema::cidr::never_lists;
-use cluster_documents::{DocumentKind, FilesError};
+use config_documents::schema::cidr::never_lists;
+use config_documents::{DocumentKind, FilesError};
 
 use crate::gate::LISTS;
 use crate::gate::never_lists::candidates;

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use super::data::{PLAIN, is_inert, link_target, may_lead_to};
 use crate::Patterns;
 use crate::tree::with_parents;
-use cluster_api::spec::DeclaredService;
-use cluster_documents::{FileKind, Files, FilesError};
+use config_documents::{FileKind, Files, FilesError};
+use ec_wire::spec::DeclaredService;
 
 /// The files of one tree that a service reads.
 pub(crate) struct ReadPaths<'a> {

@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use super::layers::{Parsed, View};
 use super::nodes::{in_repo, layer_of};
 use super::{Collector, FilesError, Finding, GLOBAL};
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::schema::duravip::owners::{self, Layers};
-use cluster_documents::{ConfError, DocumentKind, MemoryFiles, Mounted, conf};
+use config_documents::schema::cluster::Cluster;
+use config_documents::schema::duravip::owners::{self, Layers};
+use config_documents::{ConfError, DocumentKind, MemoryFiles, Mounted, conf};
 
 /// `after` is `cluster.toml` with the change.
 pub(super) fn check(view: &View<'_>, after: &Cluster, collector: &mut Collector) -> Result<(), FilesError> {

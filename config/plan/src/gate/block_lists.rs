@@ -2,12 +2,12 @@
 //!
 //! The daemon of counts skips invalid lines, and a list that lacks entries looks like one that works.
 
-use cidr_blocks::list;
+use ec_blocks::list;
 
 use super::cidr::FIREWALL_LISTS;
 use super::{ChangeKind, Collector, FilesError, Finding, GLOBAL, Proposal};
-use cluster_documents::Position;
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::Position;
+use config_documents::files::MAX_DOCUMENT_BYTES;
 
 /// The directory of the lists in each directory of the search path.
 pub(crate) const LISTS: &str = "cidr/lists/";

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::layers::{Parsed, View};
 use super::{FilesError, Finding};
-use cluster_documents::location::{KeyPath, Location};
-use cluster_documents::{DocumentKind, Effective, SearchPath, Table, Value, hint};
+use config_documents::location::{KeyPath, Location};
+use config_documents::{DocumentKind, Effective, SearchPath, Table, Value, hint};
 
 /// The directory of the lists that feed the firewall, in each directory of the search path.
 pub(crate) const FIREWALL_LISTS: &str = "cidr/firewall/";

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use super::rules::{self, GateRules};
 use super::syntax::{Language, check_syntax};
 use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, keys, nodes, unrendered};
-use cluster_documents::Document;
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::secrets::{self, Reference};
-use cluster_documents::text::conflict_markers;
+use config_documents::Document;
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::secrets::{self, Reference};
+use config_documents::text::conflict_markers;
 
 /// Larger files without a known syntax are data, in which a merge leaves no markers.
 pub(super) const MAX_TEXT_BYTES: u64 = 1 << 20;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::{FileKind, services};
-use cluster_templates::{JobError, run_job};
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::{FileKind, services};
+use config_templates::{JobError, run_job};
 use serde::{Deserialize, Serialize};
 
 use super::syntax::Language;

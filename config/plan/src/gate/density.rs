@@ -5,8 +5,8 @@ use toml_parser::lexer::TokenKind;
 
 use super::syntax::Language;
 use super::{ChangeKind, Collector, FilesError, Finding, Proposal, nodes, rules};
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::{Document, DocumentKind, Value};
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::{Document, DocumentKind, Value};
 
 /// Each takes up to a kilobyte while it is parsed. 10,240 addresses with all their settings need half of it.
 const MAX_PARTS: usize = 500_000;

@@ -9,9 +9,9 @@ use std::collections::HashMap;
 use granit_parser::{Event, Parser, ScalarStyle};
 
 use super::syntax::position;
-use cluster_documents::location::shortened;
-use cluster_documents::parse::Lines;
-use cluster_documents::{Finding, Position};
+use config_documents::location::shortened;
+use config_documents::parse::Lines;
+use config_documents::{Finding, Position};
 
 /// Findings per file; the others show up once these are corrected.
 pub(super) const MAX_DUPLICATES: usize = 20;

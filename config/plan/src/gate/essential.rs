@@ -1,7 +1,7 @@
 //! Refuses two ways to stop managing a file: deleting one that the machine cannot do without, and leaving one behind that has a
 //! secret.
 
-use cluster_documents::{FilesError, Finding};
+use config_documents::{FilesError, Finding};
 
 use crate::error::unless_mistake;
 use crate::{FileDiff, PlanDiff, PlannedFile, Service, Usage};

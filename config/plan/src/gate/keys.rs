@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::secrets::private_key_line;
+use config_documents::secrets::private_key_line;
 
 use super::content::MAX_TEXT_BYTES;
 use super::rules::{self, GateRules, KeyPolicy};

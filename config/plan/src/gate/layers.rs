@@ -8,9 +8,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::nodes::{in_repo, locate};
 use super::{FilesError, Finding, Proposal};
-use cluster_documents::schema::duravip::Examiner;
-use cluster_documents::schema::{Context, Examined};
-use cluster_documents::{Document, DocumentKind, Effective, LayerFile, SearchPath};
+use config_documents::schema::duravip::Examiner;
+use config_documents::schema::{Context, Examined};
+use config_documents::{Document, DocumentKind, Effective, LayerFile, SearchPath};
 
 /// The SHA-256 of a layer.
 pub(super) type Digest = [u8; 32];

@@ -48,7 +48,7 @@ use std::time::Duration;
 use crate::NodeSpec;
 pub(crate) use block_lists::LISTS;
 pub(crate) use cidr::FIREWALL_LISTS;
-pub use cluster_documents::{Files, FilesError, Finding};
+pub use config_documents::{Files, FilesError, Finding};
 pub use costly::WasAccepted;
 pub(crate) use costly::perform_job;
 pub use keys::{KeyRules, UnlimitedFiles};
@@ -59,7 +59,7 @@ use serde::{Deserialize, Serialize};
 pub use syntax::check_syntax;
 pub use tree::{Tree, check_tree, unparsable_templates};
 
-pub use cluster_api::GLOBAL;
+pub use ec_wire::GLOBAL;
 
 /// Findings reported per change. The others are only counted: they show up once these are corrected.
 pub const MAX_FINDINGS: usize = 100;
@@ -132,12 +132,12 @@ pub struct GateLimits {
 
 impl Default for GateLimits {
     fn default() -> Self {
-        (&cluster_documents::schema::ecconfigd::Limits::default()).into()
+        (&config_documents::schema::ecconfigd::Limits::default()).into()
     }
 }
 
-impl From<&cluster_documents::schema::ecconfigd::Limits> for GateLimits {
-    fn from(limits: &cluster_documents::schema::ecconfigd::Limits) -> Self {
+impl From<&config_documents::schema::ecconfigd::Limits> for GateLimits {
+    fn from(limits: &config_documents::schema::ecconfigd::Limits) -> Self {
         Self {
             file_bytes: limits.file_size.bytes(),
             commit_bytes: limits.commit_size.bytes(),

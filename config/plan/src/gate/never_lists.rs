@@ -5,9 +5,9 @@
 
 use std::collections::HashMap;
 
-use cidr_blocks::list;
-use cluster_documents::schema::cidr::never_lists;
-use cluster_documents::{DocumentKind, FileKind, SearchPath};
+use config_documents::schema::cidr::never_lists;
+use config_documents::{DocumentKind, FileKind, SearchPath};
+use ec_blocks::list;
 
 use super::layers::View;
 use super::nodes::{in_repo, locate};

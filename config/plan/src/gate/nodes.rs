@@ -6,11 +6,11 @@ use super::layers::{Digest, Parsed, View};
 use super::{
     ChangeKind, Collector, FilesError, Finding, GLOBAL, Proposal, addresses, block_lists, cidr, never_lists, unread,
 };
-use cluster_documents::conf::subcluster_mismatch;
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::schema::rollout_policy::{self, RolloutPolicy};
-use cluster_documents::schema::{self, Context, Examined, logd_notes, misplaced};
-use cluster_documents::{DocumentKind, Effective, SearchPath};
+use config_documents::conf::subcluster_mismatch;
+use config_documents::schema::cluster::Cluster;
+use config_documents::schema::rollout_policy::{self, RolloutPolicy};
+use config_documents::schema::{self, Context, Examined, logd_notes, misplaced};
+use config_documents::{DocumentKind, Effective, SearchPath};
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
     let view = View::new(proposal);

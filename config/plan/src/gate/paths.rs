@@ -1,11 +1,11 @@
 //! Validates the names and sizes of changed files.
 
 use super::{Change, ChangeKind, Collector, Finding, GLOBAL, GateLimits, Proposal, nodes};
-use cluster_api::names;
-use cluster_api::units::HumanSize;
-use cluster_documents::DocumentKind;
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_templates::{VARIABLES, rendered_name};
+use config_documents::DocumentKind;
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_templates::{VARIABLES, rendered_name};
+use ec_wire::names;
+use ec_wire::units::HumanSize;
 
 pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mut Collector) {
     let mut bytes = 0_u64;

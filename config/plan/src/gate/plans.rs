@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use cluster_api::units::HumanDuration;
-use cluster_documents::{Findings, MemoryFiles, Mounted, Overlay};
-use cluster_templates::{FILE_RULES, RULES_FILE, rendered_name};
+use config_documents::{Findings, MemoryFiles, Mounted, Overlay};
+use config_templates::{FILE_RULES, RULES_FILE, rendered_name};
+use ec_wire::units::HumanDuration;
 
 use super::essential;
 use super::nodes::in_repo;

@@ -10,8 +10,8 @@ use super::rules::GateRules;
 use super::syntax::{Language, check_syntax};
 use super::{Files, Finding};
 use crate::{PlanError, PlannedFile};
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_templates::{PlannedContent, rendered_name};
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_templates::{PlannedContent, rendered_name};
 
 pub(super) struct RenderedSyntax<'a> {
     /// The repositories, each of which has its `.gate.toml`.

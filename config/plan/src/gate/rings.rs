@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use super::{Collector, FilesError, Finding, GLOBAL, Proposal};
-use cluster_documents::conf::read_cluster;
-use cluster_documents::hint::nearest;
-use cluster_documents::schema::cluster::{Cluster, Node};
-use cluster_documents::schema::rollout_policy::{FILE, RolloutPolicy};
-use cluster_documents::{MemoryFiles, Mounted};
+use config_documents::conf::read_cluster;
+use config_documents::hint::nearest;
+use config_documents::schema::cluster::{Cluster, Node};
+use config_documents::schema::rollout_policy::{FILE, RolloutPolicy};
+use config_documents::{MemoryFiles, Mounted};
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
     for (repo, proposed) in proposal.repos.iter().filter(|(repo, _)| *repo != GLOBAL) {

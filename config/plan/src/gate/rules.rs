@@ -9,10 +9,10 @@ use globset::{GlobSet, GlobSetBuilder};
 use serde::Deserialize;
 
 use super::Files;
-use cluster_documents::decode::decode;
-use cluster_documents::location::{Location, Position};
-use cluster_documents::schema::values::PathGlob;
-use cluster_documents::{Document, FilesError, Finding, Findings};
+use config_documents::decode::decode;
+use config_documents::location::{Location, Position};
+use config_documents::schema::values::PathGlob;
+use config_documents::{Document, FilesError, Finding, Findings};
 
 /// Its path in a repository.
 pub const FILE: &str = ".gate.toml";

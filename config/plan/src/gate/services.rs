@@ -14,10 +14,10 @@ use super::{Collector, Context, Files, FilesError, Finding, GLOBAL, Proposal, Pr
 use crate::CLUSTER_FILE;
 use crate::services::Catalog;
 use crate::tree::name_in_layer;
-use cluster_documents::services::variables::Written;
-use cluster_documents::services::{FILE, check_source, is_source};
-use cluster_documents::{ConfError, Document, FileKind, Findings, MemoryFiles, Mounted, conf};
-use cluster_templates::{Renderer, rendered_name};
+use config_documents::services::variables::Written;
+use config_documents::services::{FILE, check_source, is_source};
+use config_documents::{ConfError, Document, FileKind, Findings, MemoryFiles, Mounted, conf};
+use config_templates::{Renderer, rendered_name};
 
 /// The gate does not know a node's system. A document passes if it is complete on one of these.
 const SYSTEMS: [&str; 2] = ["debian", "fedora"];

@@ -2,9 +2,9 @@
 
 use granit_parser::{Event, Parser, ScanError};
 
-use cluster_documents::parse::Lines;
-use cluster_documents::text::{lookalike_hint, text_of};
-use cluster_documents::{Document, Finding, Findings, Position};
+use config_documents::parse::Lines;
+use config_documents::text::{lookalike_hint, text_of};
+use config_documents::{Document, Finding, Findings, Position};
 
 /// The formats with a syntax check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

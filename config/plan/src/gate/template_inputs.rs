@@ -10,8 +10,8 @@ use std::time::Instant;
 use super::nodes::in_repo;
 use super::plans::changed_paths;
 use super::{Collector, Files, FilesError, Finding, GLOBAL, GateLimits, Proposal};
-use cluster_documents::{ConfError, Document, Effective, FileKind, Item, MemoryFiles, Mounted, Value};
-use cluster_templates::{
+use config_documents::{ConfError, Document, Effective, FileKind, Item, MemoryFiles, Mounted, Value};
+use config_templates::{
     Dialect, Edition, FILE_RULES, ROLES_KEY, RULES_FILE, Renderer, Rule, SWITCH_HINT, VARIABLES, YAML_VARIABLES, facts,
     rendered_name,
 };

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::Planner;
 use crate::error::unless_mistake;
-use cluster_documents::FileKind;
-use cluster_templates::rendered_name;
+use config_documents::FileKind;
+use config_templates::rendered_name;
 
 /// A working copy of `subcluster`, with `global` mounted in it. All paths are relative to its root.
 pub struct Tree<'a> {

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ChangeKind, Collector, Finding, GLOBAL, Proposal};
-use cluster_api::names::node_name_error;
-use cluster_documents::DocumentKind;
-use cluster_documents::hint::nearest;
-use cluster_documents::schema::cluster::Cluster;
+use config_documents::DocumentKind;
+use config_documents::hint::nearest;
+use config_documents::schema::cluster::Cluster;
+use ec_wire::names::node_name_error;
 
 /// Documents that are read from repositories, with their name in any case.
 fn document_of(path: &str) -> Option<DocumentKind> {

@@ -2,9 +2,9 @@
 //!
 //! It is accepted, because a template may include the file, and other template languages have the same syntax.
 
-use cluster_documents::Position;
-use cluster_documents::services::is_source;
-use cluster_templates::{FILE_RULES, VARIABLES, YAML_VARIABLES, rendered_name};
+use config_documents::Position;
+use config_documents::services::is_source;
+use config_templates::{FILE_RULES, VARIABLES, YAML_VARIABLES, rendered_name};
 
 use super::{Finding, GLOBAL};
 use crate::tree::name_in_layer;

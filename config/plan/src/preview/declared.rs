@@ -1,6 +1,6 @@
 //! What a change does to the files that a service edits, and to its links. The servers do not know the rest of these files.
 
-use cluster_documents::schema::declared_files::{DeclaredFiles, Edit, Lines};
+use config_documents::schema::declared_files::{DeclaredFiles, Edit, Lines};
 
 use super::Item;
 use crate::{ServiceDiff, ServicePlan};

@@ -1,11 +1,11 @@
 //! What previews of a change show beside the contents of files. A field that is added here appears in all of them.
 //! Only files that differ get here, so a field has to follow from the `source` or the `destination` of its file.
 
-use cluster_documents::location::quoted_key;
-use cluster_documents::schema::agent::{self, Install};
-use cluster_documents::schema::commands::{Action, Command};
-use cluster_documents::schema::prerequisites::OnRemoval;
-use cluster_documents::services::Metrics;
+use config_documents::location::quoted_key;
+use config_documents::schema::agent::{self, Install};
+use config_documents::schema::commands::{Action, Command};
+use config_documents::schema::prerequisites::OnRemoval;
+use config_documents::services::Metrics;
 use toml::{Table, Value};
 
 use crate::service::texts;

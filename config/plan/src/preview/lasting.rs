@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::schema::agent;
-use cluster_documents::schema::prerequisites::OnRemoval;
+use config_documents::schema::agent;
+use config_documents::schema::prerequisites::OnRemoval;
 
 use crate::reload::{managed_units, recipe_of};
 use crate::{PlanDiff, Service, ServiceDiff, ServicePlan, generated};

@@ -10,8 +10,8 @@ mod lasting;
 
 use std::collections::BTreeMap;
 
-use cluster_api::actions::{Action, Verb};
-use cluster_documents::{FileKind, Files, FilesError, Finding, Findings, services};
+use config_documents::{FileKind, Files, FilesError, Finding, Findings, services};
+use ec_wire::actions::{Action, Verb};
 
 use self::fields::{Field, file_fields, settings_text};
 use crate::error::unless_mistake;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::KeyPath;
-use cluster_documents::schema::cluster::ADDED_MARK;
+use config_documents::KeyPath;
+use config_documents::schema::cluster::ADDED_MARK;
 use toml::{Table, Value};
 
 /// One version of `cluster.toml`.

@@ -12,9 +12,9 @@ mod entries;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::{ChangeStatus, DiffEntry, NodeInfo, REVERTS_TRAILER, Revert};
-use cluster_documents::secrets::name_at;
-use cluster_templates::facts;
+use config_documents::secrets::name_at;
+use config_templates::facts;
+use ec_wire::{ChangeStatus, DiffEntry, NodeInfo, REVERTS_TRAILER, Revert};
 use serde::Serialize;
 
 pub use self::entries::Entries;
@@ -153,7 +153,7 @@ fn note(reason: Reason, names: &BTreeSet<String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::NodeRole;
+    use ec_wire::NodeRole;
 
     use super::*;
 

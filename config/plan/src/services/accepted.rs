@@ -3,7 +3,7 @@
 
 use sha2::{Digest as _, Sha256};
 
-use cluster_documents::{FileKind, Files, FilesError, services};
+use config_documents::{FileKind, Files, FilesError, services};
 
 /// Its name in the node's layer.
 pub const FILE: &str = ".accepted";

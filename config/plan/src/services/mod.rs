@@ -8,10 +8,10 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use cluster_documents::services::variables::{Rendered, Written};
-use cluster_documents::services::{NodeServices, sources_in};
-use cluster_documents::{ConfError, Effective, Files, SearchPath};
-use cluster_templates::{RULES_FILE, Renderer, VARIABLES, YAML_VARIABLES, facts};
+use config_documents::services::variables::{Rendered, Written};
+use config_documents::services::{NodeServices, sources_in};
+use config_documents::{ConfError, Effective, Files, SearchPath};
+use config_templates::{RULES_FILE, Renderer, VARIABLES, YAML_VARIABLES, facts};
 
 use crate::tree::{NodeTree, name_in_layer};
 use crate::{CLUSTER_FILE, PlanError};

@@ -34,8 +34,8 @@ use self::translate::{Form, INTERNAL, Translation};
 use super::engine::{MAX_RECURSION, Texts, innermost, joined, message_of};
 use super::inputs::Scope;
 use super::{Edition, secrets};
-use cluster_api::sync::locked;
-use cluster_documents::Finding;
+use config_documents::Finding;
+use ec_wire::sync::locked;
 
 /// The engine for all templates and nodes of a tree.
 #[derive(Clone)]

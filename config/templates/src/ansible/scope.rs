@@ -18,8 +18,8 @@ use super::translate::INTERNAL;
 use super::variables::{Host, Parsed, Variables};
 use super::yaml::Vault;
 use super::{Rendering, Snippet, Subject, confined, without_layer};
-use cluster_api::sync::locked;
-use cluster_documents::Finding;
+use config_documents::Finding;
+use ec_wire::sync::locked;
 
 /// Variables that refer to each other in a row.
 const MAX_CHAIN: usize = 64;

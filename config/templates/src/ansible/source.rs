@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::Edition;
 use super::python::literal;
-use cluster_documents::{Finding, Position};
+use config_documents::{Finding, Position};
 
 const HEADER: &str = "#jinja2:";
 const DELIMITERS: [(&str, &str); 6] = [

@@ -15,8 +15,8 @@ use minijinja::value::Serde;
 use super::super::{Edition, VARIABLES, YAML_VARIABLES};
 use super::roles::{ROLES_KEY, Role, is_in_role};
 use super::{Mentions, Snippet, python, yaml};
-use cluster_documents::text::text_of;
-use cluster_documents::{Document, Finding, Findings, Table, layers, print};
+use config_documents::text::text_of;
+use config_documents::{Document, Finding, Findings, Table, layers, print};
 
 /// What was read from a file, or why it is invalid. Only templates that use it fail.
 pub type Parsed<T> = Result<T, Findings>;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use cluster_api::SecretBytes;
+use ec_wire::SecretBytes;
 use minijinja::value::{Object, ObjectRepr};
 
 #[derive(Debug)]

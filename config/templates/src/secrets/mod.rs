@@ -22,10 +22,10 @@ use sha2::{Digest as _, Sha256};
 
 pub(super) use self::binary::Binary;
 pub(super) use self::rewrite::Rewriter;
-use cluster_api::sync::locked;
-use cluster_api::{SecretBytes, SecretValue};
-use cluster_documents::secrets::Reference;
-use cluster_documents::{ConfError, Finding};
+use config_documents::secrets::Reference;
+use config_documents::{ConfError, Finding};
+use ec_wire::sync::locked;
+use ec_wire::{SecretBytes, SecretValue};
 
 /// The error of a call that was not rewritten.
 pub(super) const MISPLACED: &str = "secret() works only between the {{ and }} of a template, or in a value of \

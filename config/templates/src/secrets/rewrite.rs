@@ -15,8 +15,8 @@ use minijinja::syntax::SyntaxConfig;
 use sha2::{Digest as _, Sha256};
 
 use super::{COMPUTED_NAME, PREFIX, VALUE};
-use cluster_documents::secrets::{Reference, name_error};
-use cluster_documents::{ConfError, Files, Finding};
+use config_documents::secrets::{Reference, name_error};
+use config_documents::{ConfError, Files, Finding};
 
 const FUNCTION: &str = "secret";
 const DECIDES: &str = "a secret cannot be part of a condition; put {% if %} around the whole {{ … }}";

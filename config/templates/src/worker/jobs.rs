@@ -1,6 +1,6 @@
 //! Lends a worker, with its limits, to work that is no template.
 
-use cluster_documents::{ConfError, Files, FilesError, Finding};
+use config_documents::{ConfError, Files, FilesError, Finding};
 
 use super::pool::{Session, WorkerError};
 use super::protocol::{Node, Task, Work};

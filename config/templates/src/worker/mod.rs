@@ -22,11 +22,11 @@ pub(super) use self::pool::{Session, WorkerError};
 pub use self::pool::{end_idle_workers, use_workers};
 pub(super) use self::protocol::{Node, Task, Work};
 pub use self::serve::main as worker_main;
-use cluster_api::sync::locked;
-use cluster_api::units::{HumanDuration, HumanSize};
-use cluster_documents::schema::boot::{TEMPLATE_MEMORY, TEMPLATE_TIME};
+use config_documents::schema::boot::{TEMPLATE_MEMORY, TEMPLATE_TIME};
+use ec_wire::sync::locked;
+use ec_wire::units::{HumanDuration, HumanSize};
 
-/// The first argument of a worker. The program has to call `cluster_plan::worker_main` when it gets it.
+/// The first argument of a worker. The program has to call `config_plan::worker_main` when it gets it.
 pub const WORKER_ARGUMENT: &str = "render-templates";
 
 static LIMITS: Mutex<Limits> = Mutex::new(Limits::DEFAULT);

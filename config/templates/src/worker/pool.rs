@@ -14,10 +14,10 @@ use std::time::Instant;
 use super::protocol::{self, Task, ToParent, ToWorker, Work};
 use super::serve::NO_SANDBOX;
 use super::{Limits, WORKER_ARGUMENT};
-use cluster_api::panics;
-use cluster_api::sync::locked;
-use cluster_api::units::{HumanDuration, HumanSize};
-use cluster_documents::{ConfError, FileKind, Files, FilesError, Findings};
+use config_documents::{ConfError, FileKind, Files, FilesError, Findings};
+use ec_wire::panics;
+use ec_wire::sync::locked;
+use ec_wire::units::{HumanDuration, HumanSize};
 
 /// Bounds the memory of all templates together. Further ones wait for a worker.
 const MAX_WORKERS: usize = 4;

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::ansible::Snippet;
 use crate::reads::Role;
 use crate::{Item, Rule};
-use cluster_api::SecretBytes;
-use cluster_documents::Finding;
+use config_documents::Finding;
+use ec_wire::SecretBytes;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Task {

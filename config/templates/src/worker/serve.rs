@@ -13,8 +13,8 @@ use nix::unistd::alarm;
 use super::protocol::{self, Node, Task, ToParent, ToWorker, Work};
 use super::{JobHandler, sandbox};
 use crate::Renderer;
-use cluster_api::panics;
-use cluster_documents::{ConfError, FileKind, Files, FilesError, Finding};
+use config_documents::{ConfError, FileKind, Files, FilesError, Finding};
+use ec_wire::panics;
 
 /// The exit status of a worker that could not give up its rights.
 pub(super) const NO_SANDBOX: u8 = 3;

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_daemon::os::service_manager::Pulse;
 use duravip_core::{
     Action, AdminReply, Event, Impairment, Incarnation, KnownVersions, Member, MemberId, Message, Notice, Problem,
     RecoveryRefusal, Time, Unservable, Version,
 };
+use ec_daemon::os::service_manager::Pulse;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::time::{TimeSpec, TimeValLike as _};

@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_daemon::identity::tls;
-use cluster_daemon::os::files::{self, FileError};
+use ec_daemon::identity::tls;
+use ec_daemon::os::files::{self, FileError};
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, VerifierBuilderError, WebPkiServerVerifier};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
@@ -108,5 +108,5 @@ impl ServerCertVerifier for TrustVerifier {
         }
     }
 
-    cluster_daemon::verify_handshake_signatures!();
+    ec_daemon::verify_handshake_signatures!();
 }

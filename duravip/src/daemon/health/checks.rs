@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
-use cluster_api::sync::locked;
 use duravip_core::{CheckId, CheckRecord, Event, Member, Vouchers};
+use ec_wire::sync::locked;
 use tokio::task::AbortHandle;
 
 use super::definition::{Definition, service_of};

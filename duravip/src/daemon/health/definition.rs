@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use cluster_api::units::HumanDuration;
-use cluster_documents::schema::duravip::{Check, Probe};
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::duravip::{Check, Probe};
+use config_documents::schema::values::HostPort;
 use duravip_core::{CheckId, CheckVersion};
+use ec_wire::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use crate::daemon::node_config::rank;

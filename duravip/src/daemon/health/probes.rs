@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 
-use cluster_api::units::HumanDuration;
-use cluster_daemon::control::{self, ControlError};
-use cluster_daemon::os::process_group;
-use cluster_documents::schema::duravip::Probe;
+use config_documents::schema::duravip::Probe;
+use ec_daemon::control::{self, ControlError};
+use ec_daemon::os::process_group;
+use ec_wire::units::HumanDuration;
 use rustls::ClientConfig;
 use rustls_pki_types::{InvalidDnsNameError, ServerName};
 use serde_json::{Value, json};
@@ -177,7 +177,7 @@ async fn status_of(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, 
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use cluster_daemon::identity::{Ca, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+    use ec_daemon::identity::{Ca, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 
     /// A web server on which only one path succeeds.
     async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
@@ -221,7 +221,7 @@ mod tests {
         identity.store(&dir.path().join("n1")).unwrap();
         let shown = ReloadingIdentity::load(dir.path().join("n1")).unwrap();
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(
-            cluster_daemon::identity::tls::server_config(shown, ca.certificate_pem()).unwrap(),
+            ec_daemon::identity::tls::server_config(shown, ca.certificate_pem()).unwrap(),
         ));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap();
@@ -260,7 +260,7 @@ mod tests {
             (&"https://127.0.0.2:1/".to_owned(), Some(&authority), "127.0.0.2:1"),
         ] {
             let error = get(url, ca.map(|path| path.as_path()), &mut None).await.unwrap_err();
-            let message = cluster_api::error::Chain(&error).to_string();
+            let message = ec_wire::error::Chain(&error).to_string();
             assert!(message.contains(words), "{url} {ca:?}: {message}");
         }
     }

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster_documents::schema::values::{Host, Network};
+use config_documents::schema::values::{Host, Network};
 use duravip_core::{Event, Impairment};
 use nix::sys::socket::SockProtocol;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

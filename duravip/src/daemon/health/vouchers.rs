@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use cluster_api::sync::locked;
 use duravip_core::{MemberId, Vouchers};
+use ec_wire::sync::locked;
 use tokio::task::JoinSet;
 
 use super::checks::Checks;

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::definition::{Definition, service_of};

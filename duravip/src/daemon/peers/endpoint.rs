@@ -6,7 +6,7 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use cluster_daemon::os::shutdown::Shutdown;
+use ec_daemon::os::shutdown::Shutdown;
 
 use super::resolver::PeerResolver;
 use crate::daemon::node_config::NodeConfig;

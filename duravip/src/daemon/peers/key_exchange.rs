@@ -15,12 +15,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::client::node_connection::{self, ConnectError};
-use cluster_daemon::identity::{Admission, IdentityError, Peer, ReloadingIdentity, tls};
 use duravip_core::MemberId;
 use duravip_core::envelope::Key;
+use ec_daemon::client::node_connection::{self, ConnectError};
+use ec_daemon::identity::{Admission, IdentityError, Peer, ReloadingIdentity, tls};
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::identity::{KnownKeys, Peer};
-use cluster_daemon::os::files;
+use ec_daemon::identity::{KnownKeys, Peer};
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 
 /// Limit of the file: 64 members with the longest names have a third of this.
 const FILE_BYTES: u64 = 64 << 10;

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
 use duravip_core::MemberId;
 use serde_json::Value;
 use tokio::sync::watch;

@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::os::files;
-use cluster_documents::schema::values::{Host, HostPort};
+use config_documents::schema::values::{Host, HostPort};
 use duravip_core::MemberId;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::os::files;
 use duravip_core::MemberId;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use tokio::sync::watch;
 
 use crate::daemon::node_config::NodeConfig;

@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::{
+use duravip_core::{AdminCommand, AdminReply, MemberId};
+use ec_daemon::control::programs::{METRICS, duravip as declared};
+use ec_daemon::control::{Failure, Router};
+use ec_daemon::subscription::Reporter;
+use ec_daemon::telemetry::Exposition;
+use ec_wire::daemons::duravip::{
     self as answers, AddressState, Configuration, Debugging, Done, Explanation, Host, Membership, Neighbours, Overview,
     Ownership, Simulation, Stability, Status, Vip,
 };
-use cluster_api::served_addresses::Shown;
-use cluster_api::sync::locked;
-use cluster_daemon::control::programs::{METRICS, duravip as declared};
-use cluster_daemon::control::{Failure, Router};
-use cluster_daemon::subscription::Reporter;
-use cluster_daemon::telemetry::Exposition;
-use duravip_core::{AdminCommand, AdminReply, MemberId};
+use ec_wire::served_addresses::Shown;
+use ec_wire::sync::locked;
 use nix::sys::socket::SockProtocol;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -110,11 +110,11 @@ pub fn router(readiness: &Readiness) -> Router {
     let router = command!(router, "order", "Send a command to the leader", order);
     let router = command!(router, "owned", "Count the addresses of this node", owned);
     let router = command!(router, "debug", "Turns the logging of every event on or off", debug);
-    let router = router.command(cluster_api::symptoms::COMMAND, cluster_api::symptoms::HELP, {
+    let router = router.command(ec_wire::symptoms::COMMAND, ec_wire::symptoms::HELP, {
         let readiness = readiness.clone();
         move |_: Value, _| answer_symptoms(readiness.clone())
     });
-    let router = router.command(cluster_api::daemon_report::COMMAND, cluster_api::daemon_report::HELP, {
+    let router = router.command(ec_wire::daemon_report::COMMAND, ec_wire::daemon_report::HELP, {
         let readiness = readiness.clone();
         let started = tokio::time::Instant::now();
         move |_: Value, _| uptake::answer(readiness.clone(), started)
@@ -240,7 +240,7 @@ impl ControlService {
             version: table.version.to_string(),
             committed: member.commit().to_string(),
             configuration: Configuration {
-                revision: cluster_api::epoch::parts(table.config.revision).1,
+                revision: ec_wire::epoch::parts(table.config.revision).1,
                 commit: hex::encode(&table.config.commit[..20]),
             },
             lease_ms: lease,

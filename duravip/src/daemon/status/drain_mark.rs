@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::symptoms::Symptom;
-use cluster_daemon::os::files;
 use duravip_core::Member;
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
+use ec_wire::symptoms::Symptom;
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 

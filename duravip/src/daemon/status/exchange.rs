@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use cluster_api::sync::locked;
 use duravip_core::{Member, MemberId};
+use ec_wire::sync::locked;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

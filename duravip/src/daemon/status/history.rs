@@ -1,5 +1,5 @@
 //! The node's event history, for `duravip history`: the newest entries in memory, and on disk for later
-//! processes. Recording an entry never waits for the disk or for the log ([`cluster_daemon::telemetry`]): the event
+//! processes. Recording an entry never waits for the disk or for the log ([`ec_daemon::telemetry`]): the event
 //! loop with its heartbeats does it. Losing entries in a crash of the machine is acceptable.
 //!
 //! ```text
@@ -14,8 +14,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-pub use cluster_api::daemons::duravip::HistoryEntry as Entry;
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
+pub use ec_wire::daemons::duravip::HistoryEntry as Entry;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -96,7 +96,7 @@ fn load(path: &Path) -> Vec<Entry> {
             bytes.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).collect()
         }
         Err(error) => {
-            tracing::warn!(error = %cluster_api::error::Chain(&error), "the history of earlier runs cannot be read");
+            tracing::warn!(error = %ec_wire::error::Chain(&error), "the history of earlier runs cannot be read");
             Vec::new()
         }
     }

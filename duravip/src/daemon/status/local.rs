@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::{Explanation, Member, Vip};
 use duravip_core::{ConfigId, MemberSpec, Time};
+use ec_wire::daemons::duravip::{Explanation, Member, Vip};
 use nix::sys::statvfs::statvfs;
 
 use crate::daemon::inbox::Snapshot;

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::{AddressState, Done, Move, Ownership, Simulation, Vip};
-use cluster_daemon::control::Failure;
 use duravip_core::assign::Reason;
 use duravip_core::{AdminCommand, Member, MemberId, Placement};
+use ec_daemon::control::Failure;
+use ec_wire::daemons::duravip::{AddressState, Done, Move, Ownership, Simulation, Vip};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use cluster_api::daemons::duravip::{self as answers, AddressState, Move, Ownership, Simulation, Vip};
 use duravip_core::assign::{Eligibility, Reason};
 use duravip_core::{ConfigId, Difference, Explanation, Member, MemberId, Placement, Problem, Time};
+use ec_wire::daemons::duravip::{self as answers, AddressState, Move, Ownership, Simulation, Vip};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -113,7 +113,7 @@ pub fn members(member: &Member) -> Vec<answers::Member> {
 /// Names a configuration by its revision and commit, or in a plain directory by its content.
 pub fn configuration_text(id: &ConfigId) -> String {
     let commit = hex::encode(&id.commit[..4]);
-    let (_, revision) = cluster_api::epoch::parts(id.revision);
+    let (_, revision) = ec_wire::epoch::parts(id.revision);
     if revision == 0 { commit } else { format!("r{revision} {commit}") }
 }
 

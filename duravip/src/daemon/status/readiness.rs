@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_daemon::control::Failure;
+use ec_daemon::control::Failure;
 use tokio::sync::watch;
 
 use super::control::ControlService;

@@ -6,8 +6,8 @@ use std::convert::Infallible;
 use std::mem::DropGuard;
 use std::time::Duration;
 
-use cluster_daemon::control::Failure;
 use duravip_core::{Event, MemberId, RecoveryRefusal};
+use ec_daemon::control::Failure;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cluster_api::symptoms::Symptom;
 use duravip_core::assign::Eligibility;
 use duravip_core::{HookStage, Member, Problem, Time};
+use ec_wire::symptoms::Symptom;
 
 use super::troubles::{PRIORITY, Warning};
 use super::{leads, members, reasons, state_text};

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::daemon_report::DaemonReport;
-use cluster_api::served_addresses::{AddressWatch, ELECTING_FOR};
-use cluster_api::sync::locked;
-use cluster_daemon::control::Failure;
+use ec_daemon::control::Failure;
+use ec_wire::daemon_report::DaemonReport;
+use ec_wire::served_addresses::{AddressWatch, ELECTING_FOR};
+use ec_wire::sync::locked;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 

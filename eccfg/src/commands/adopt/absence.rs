@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::hand_work::{FileVersion, HandFile, HandWork};
-use cluster_api::text::printable;
-use cluster_plan::templates::{FILE_RULES, RULES_FILE, Rules, rendered_name};
+use config_plan::templates::{FILE_RULES, RULES_FILE, Rules, rendered_name};
+use ec_wire::hand_work::{FileVersion, HandFile, HandWork};
+use ec_wire::text::printable;
 use repos::Mode;
 
 use crate::client::ConfigClient;

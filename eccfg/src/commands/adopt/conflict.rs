@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use cluster_api::hand_work::HandWork;
-use cluster_api::text::shell_word;
+use ec_wire::hand_work::HandWork;
+use ec_wire::text::shell_word;
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, EditedFile, OnOverlap, StageOptions, WorkingCopy};
 

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
-use cluster_documents::schema::agent::{Agent, Install, Service};
-use cluster_documents::schema::values::FileMode;
-use cluster_documents::{Checkout, ConfError, DocumentKind, Files, load_local};
+use config_documents::schema::agent::{Agent, Install, Service};
+use config_documents::schema::values::FileMode;
+use config_documents::{Checkout, ConfError, DocumentKind, Files, load_local};
+use ec_wire::error::Chain;
+use ec_wire::spec::{Declarations, DeclaredService, NodeSpec};
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
 
@@ -25,8 +25,8 @@ use crate::local_agent;
 use crate::settings::SettingsError;
 use crate::trees::CommittedFiles;
 use crate::working_copy::CopyMetadata;
-use cluster_plan::declare_directory;
-use cluster_plan::preview::Content;
+use config_plan::declare_directory;
+use config_plan::preview::Content;
 
 /// A dry run also works without a server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,8 +9,8 @@ pub(super) mod remote;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use cluster_api::text::printable;
-use cluster_plan::hand_edits;
+use config_plan::hand_edits;
+use ec_wire::text::printable;
 use serde_json::json;
 
 use self::receivers::Receivers;

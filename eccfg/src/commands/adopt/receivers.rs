@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::name_lists::many_names;
-use cluster_api::text::{names, printable};
-use cluster_api::{NodeInfo, RevisionSpec};
-use cluster_plan::templates::EXTENSION;
+use config_plan::templates::EXTENSION;
+use ec_wire::name_lists::many_names;
+use ec_wire::text::{names, printable};
+use ec_wire::{NodeInfo, RevisionSpec};
 
 use super::{Args, Proposal};
 use crate::client::ConfigClient;

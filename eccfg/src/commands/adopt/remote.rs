@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cluster_api::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
-use cluster_api::name_lists::many_names;
-use cluster_api::text::printable;
-use cluster_api::{CommandRequest, NodeInfo, RevisionSpec};
-use cluster_plan::adoption::{self, Destination, Layers, Mark};
+use config_plan::adoption::{self, Destination, Layers, Mark};
+use ec_wire::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
+use ec_wire::name_lists::many_names;
+use ec_wire::text::printable;
+use ec_wire::{CommandRequest, NodeInfo, RevisionSpec};
 use repos::{Mode, RepoPath};
 
 use super::{Args, Proposal, absence, nothing_adopted, preview, receivers};

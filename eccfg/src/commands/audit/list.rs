@@ -1,8 +1,8 @@
 //! `eccfg audit list`.
 
-use cluster_api::columns::columns;
-use cluster_api::text::printable_with;
-use cluster_api::{AuditEntry, AuditResult};
+use ec_wire::columns::columns;
+use ec_wire::text::printable_with;
+use ec_wire::{AuditEntry, AuditResult};
 
 use crate::client::AuditQuery;
 use crate::connect::Access;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 
-use cluster_api::audit::{self, Broken, Tampered, Verified};
+use ec_wire::audit::{self, Broken, Tampered, Verified};
 use serde_json::json;
 
 use crate::connect::Access;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use cluster_api::name_lists::with_commas;
-use cluster_api::text::{printable, shell_word};
-use eccfg_base::leftovers::is_untracked_leftover;
+use ec_client::leftovers::is_untracked_leftover;
+use ec_wire::name_lists::with_commas;
+use ec_wire::text::{printable, shell_word};
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, Status};
 

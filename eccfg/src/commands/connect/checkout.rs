@@ -3,9 +3,9 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use cluster_api::text::shell_word;
-use cluster_api::{GLOBAL, ServerUrl};
-use cluster_daemon::client::{ApiClient, Credentials, escape};
+use ec_daemon::client::{ApiClient, Credentials, escape};
+use ec_wire::text::shell_word;
+use ec_wire::{GLOBAL, ServerUrl};
 use nix::unistd::{AccessFlags, access};
 use repos::worktree::WorkingCopy;
 

@@ -10,14 +10,14 @@ mod checkout;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use cluster_api::invitations::InvitationAcceptance;
-use cluster_api::logins::CompletedLogin;
-use cluster_api::{ClientError, ServerUrl};
-use cluster_daemon::client::{ApiClient, Call, Credentials};
-use cluster_daemon::identity::Fingerprint;
-use cluster_daemon::invitation::candidates;
-use cluster_daemon::os::files::read_text;
-use cluster_daemon::user_invitation::{InvitedAccount, UserInvitation};
+use ec_daemon::client::{ApiClient, Call, Credentials};
+use ec_daemon::identity::Fingerprint;
+use ec_daemon::invitation::candidates;
+use ec_daemon::os::files::read_text;
+use ec_daemon::user_invitation::{InvitedAccount, UserInvitation};
+use ec_wire::invitations::InvitationAcceptance;
+use ec_wire::logins::CompletedLogin;
+use ec_wire::{ClientError, ServerUrl};
 use repos::worktree::{WorkingCopy, WorktreeError};
 
 use super::login::stored::LoginFiles;
@@ -162,7 +162,7 @@ fn read_invitation(args: &Args, cx: &Context<'_>) -> Result<UserInvitation, Comm
     };
     // A file may have the whole command.
     let text = line.expose().split_whitespace().last().unwrap_or_default();
-    if text.starts_with(cluster_daemon::invitation::PREFIX) {
+    if text.starts_with(ec_daemon::invitation::PREFIX) {
         return Err(CommandError::usage(
             "this is a token for a machine, and no invitation",
             "pass it to `eccluster join`",

@@ -1,7 +1,7 @@
 //! Completion for the prompt: the commands of `eccfg`, those of the nodes' programs, and the nodes.
 
-use cluster_daemon::control::programs::PROGRAMS;
-use cluster_daemon::control::{Declaration, Kind, Position, programs};
+use ec_daemon::control::programs::PROGRAMS;
+use ec_daemon::control::{Declaration, Kind, Position, programs};
 use rustyline::completion::{Completer, Pair};
 use rustyline::{Context, Helper, Highlighter, Hinter, Validator};
 
@@ -87,7 +87,7 @@ impl Completion {
 
     /// What may be the argument behind so many others.
     fn arguments(&self, declaration: &Declaration, position: usize, wants_option: bool) -> Vec<String> {
-        let is_option = |argument: &&cluster_daemon::control::Argument| argument.position == Position::Option;
+        let is_option = |argument: &&ec_daemon::control::Argument| argument.position == Position::Option;
         if wants_option {
             let options = declaration.arguments.iter().filter(is_option);
             return options.map(|argument| format!("--{}", argument.name.replace('_', "-"))).collect();

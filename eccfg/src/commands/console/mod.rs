@@ -7,9 +7,9 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_daemon::client::Credentials;
-use cluster_daemon::command_line::history_file;
-use cluster_daemon::delegation;
+use ec_daemon::client::Credentials;
+use ec_daemon::command_line::history_file;
+use ec_daemon::delegation;
 use rustyline::Editor;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;

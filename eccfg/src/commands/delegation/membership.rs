@@ -1,7 +1,7 @@
 //! `eccfg membership`.
 
-use cluster_api::NodeInfo;
-use cluster_api::columns::columns;
+use ec_wire::NodeInfo;
+use ec_wire::columns::columns;
 use serde::Serialize;
 
 use crate::connect::Access;

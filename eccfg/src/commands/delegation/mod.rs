@@ -11,13 +11,13 @@ pub mod unicast;
 use std::task::Poll;
 use std::time::Duration;
 
-use cluster_api::text::shell_word;
-use cluster_api::units::HumanDuration;
-use cluster_api::{AccountRole, CommandEvent, CommandInfo, CommandRequest};
-use cluster_daemon::client::{EventStream, Incoming};
-use cluster_daemon::control::Declaration;
-use cluster_daemon::control::programs::{self, PROGRAMS};
-use cluster_daemon::delegation::{self, ParsedCommand, text};
+use ec_daemon::client::{EventStream, Incoming};
+use ec_daemon::control::Declaration;
+use ec_daemon::control::programs::{self, PROGRAMS};
+use ec_daemon::delegation::{self, ParsedCommand, text};
+use ec_wire::text::shell_word;
+use ec_wire::units::HumanDuration;
+use ec_wire::{AccountRole, CommandEvent, CommandInfo, CommandRequest};
 use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -230,7 +230,7 @@ fn print(
         return Ok(cx.ui.json_line(event)?);
     }
     if let Some(lacks) = event.ok.as_ref().and_then(only_notes) {
-        lacks.iter().for_each(|note| cx.ui.note(format!("{}: {}", event.node, cluster_api::text::printable(note))));
+        lacks.iter().for_each(|note| cx.ui.note(format!("{}: {}", event.node, ec_wire::text::printable(note))));
         return Ok(());
     }
     let lines = match (&event.error, event.part.as_ref().or(event.ok.as_ref())) {
@@ -257,7 +257,7 @@ fn print(
 /// Returns what a manager may lack, if that is all that the end of its search says. It does not belong among the lines.
 fn only_notes(answer: &Value) -> Option<Vec<String>> {
     answer.get("has_earlier")?;
-    let rest: cluster_api::daemons::logd::Remainder = serde_json::from_value(answer.clone()).ok()?;
+    let rest: ec_wire::daemons::logd::Remainder = serde_json::from_value(answer.clone()).ok()?;
     let since = rest.complete_since.map(|time| format!("lines before {time} may be missing"));
     let is_whole = rest.more_since.is_none() && !rest.has_earlier && rest.unread.is_empty();
     is_whole.then(|| rest.lacks.into_iter().chain(since).collect())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::CommandState;
+use ec_wire::CommandState;
 
 use super::{Selection, Timeout, Words, finish, follow, print, send_line};
 use crate::client::ConfigClient;

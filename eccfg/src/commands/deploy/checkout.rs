@@ -6,8 +6,8 @@ use std::io::{Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use cluster_api::Revert;
-use cluster_api::source::{DeployedCommit, MAX_ANCESTORS, ROOT};
+use ec_wire::Revert;
+use ec_wire::source::{DeployedCommit, MAX_ANCESTORS, ROOT};
 use repos::{Oid, RepoPath};
 
 use crate::commands::stored::StoredFile;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_api::Finding;
+use ec_wire::Finding;
 use repos::RepoPath;
 
 use super::checkout::Checkout;

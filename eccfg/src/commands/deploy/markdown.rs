@@ -3,7 +3,7 @@
 //! The longest sections are shortened first, so one large file does not displace the other changes. The document says
 //! what it has left out.
 
-use cluster_api::units::HumanSize;
+use ec_wire::units::HumanSize;
 
 /// A comment of GitHub has at most 65,536 characters. A job usually posts three previews in one.
 pub(super) const DEFAULT_LIMIT: HumanSize = HumanSize::from_kib(20);

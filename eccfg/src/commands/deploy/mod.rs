@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::source::{DeployRequest, SourceStatus, UnconfirmedRevision};
-use cluster_api::text::names;
-use cluster_api::units::{HumanDuration, HumanSize};
-use cluster_api::{ClientError, CommitResponse, Finding, NodeHealth, RevisionSpec, Rollout};
+use ec_wire::source::{DeployRequest, SourceStatus, UnconfirmedRevision};
+use ec_wire::text::names;
+use ec_wire::units::{HumanDuration, HumanSize};
+use ec_wire::{ClientError, CommitResponse, Finding, NodeHealth, RevisionSpec, Rollout};
 use serde::Serialize;
 
 use self::checkout::{Checkout, SourceCommit};

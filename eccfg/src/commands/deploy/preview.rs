@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use cluster_api::source::{DeployRequest, DeploymentPreview};
-use cluster_api::text::names;
-use cluster_api::{EffectGroup, Finding, RepoChanges};
+use ec_wire::source::{DeployRequest, DeploymentPreview};
+use ec_wire::text::names;
+use ec_wire::{EffectGroup, Finding, RepoChanges};
 
 use super::checkout::Checkout;
 use super::markdown::{self, Section};

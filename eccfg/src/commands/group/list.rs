@@ -1,6 +1,6 @@
 //! `eccfg group list`.
 
-use cluster_api::columns::columns;
+use ec_wire::columns::columns;
 
 use crate::commands::user::{limits_of, role_name};
 use crate::connect::Access;

@@ -1,6 +1,6 @@
 //! `eccfg group set`.
 
-use cluster_api::GroupRequest;
+use ec_wire::GroupRequest;
 
 use crate::commands::source::warn_of_lost_writers;
 use crate::commands::user::show::warn_of_groups;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use cluster_api::SecretGrant;
-use cluster_documents::location::KeyPath;
-use cluster_documents::schema::cluster::{RawCluster, RawNode};
-use cluster_documents::secrets::{Reference, path_of};
-use cluster_plan::templates::{Dialect, Edition, NEWEST_RULES, RULES_FILE, Rules};
+use config_documents::location::KeyPath;
+use config_documents::schema::cluster::{RawCluster, RawNode};
+use config_documents::secrets::{Reference, path_of};
+use config_plan::templates::{Dialect, Edition, NEWEST_RULES, RULES_FILE, Rules};
+use ec_wire::SecretGrant;
 use repos::worktree::WorkingCopy;
 
 use super::output::{Outcome, read, refuse_existing, store};
@@ -87,7 +87,7 @@ impl Draft {
         let mut paths: Vec<PathBuf> = documents.iter().map(|(path, _)| path.clone()).collect();
         paths.extend(layers.secrets.keys().map(|name| root.join(path_of(name))));
         // A secret of the subcluster would hide one of `global`.
-        paths.extend(layers.secrets.keys().map(|name| root.join(cluster_api::GLOBAL).join(path_of(name))));
+        paths.extend(layers.secrets.keys().map(|name| root.join(ec_wire::GLOBAL).join(path_of(name))));
         refuse_existing(&paths, force)?;
 
         let mut draft = Self { layers, listing, root, documents, nodes: Vec::new() };

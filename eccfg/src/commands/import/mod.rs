@@ -5,8 +5,8 @@ mod output;
 
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_daemon::os::node_files::BOOT;
+use ec_daemon::os::node_files::BOOT;
+use ec_wire::error::Chain;
 
 use self::output::{Outcome, read, refuse_existing, store};
 use crate::context::{Context, blocking};

@@ -67,5 +67,5 @@ pub fn store(files: Vec<(PathBuf, String)>) -> Result<Vec<PathBuf>, CommandError
 }
 
 pub fn read(path: &Path) -> Result<String, CommandError> {
-    cluster_daemon::os::files::read_text(path).map_err(|source| CommandError::io("read", path, source))
+    ec_daemon::os::files::read_text(path).map_err(|source| CommandError::io("read", path, source))
 }

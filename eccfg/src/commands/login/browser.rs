@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_api::ServerUrl;
-use cluster_api::logins::{CompletedLogin, LoginCode, LoginCodeRequest, LoginPoll, LoginPollRequest};
+use ec_wire::ServerUrl;
+use ec_wire::logins::{CompletedLogin, LoginCode, LoginCodeRequest, LoginPoll, LoginPollRequest};
 use tokio::time::Instant;
 
 use crate::client::ConfigClient;

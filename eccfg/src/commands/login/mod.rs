@@ -3,9 +3,9 @@
 mod browser;
 pub(super) mod stored;
 
-use cluster_api::logins::CompletedLogin;
-use cluster_api::units::HumanDuration;
-use cluster_api::{LOGIN_TOKEN_PREFIX, TokenCreated, TokenRequest};
+use ec_wire::logins::CompletedLogin;
+use ec_wire::units::HumanDuration;
+use ec_wire::{LOGIN_TOKEN_PREFIX, TokenCreated, TokenRequest};
 
 use self::stored::LoginFiles;
 use crate::client::ConfigClient;

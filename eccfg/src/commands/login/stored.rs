@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_api::ServerUrl;
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
+use ec_wire::ServerUrl;
 
 use crate::client::ConfigClient;
 use crate::context::Context;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_api::{FailureCause, NodeInfo};
-use cluster_daemon::client::{Call, escape};
+use ec_daemon::client::{Call, escape};
+use ec_wire::{FailureCause, NodeInfo};
 use tokio::time::Instant;
 
 use super::retry;

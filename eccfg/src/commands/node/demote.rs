@@ -1,6 +1,6 @@
 //! `eccfg node demote`.
 
-use cluster_api::{ClusterMember, NodeRole};
+use ec_wire::{ClusterMember, NodeRole};
 
 use super::Wait;
 use crate::connect::Access;

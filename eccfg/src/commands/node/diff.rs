@@ -1,10 +1,10 @@
 //! `eccfg node diff`.
 
-use cluster_api::hand_work::{HandFile, HandWork, HandWorkQuery};
-use cluster_api::name_lists::many_names;
-use cluster_api::text::{printable, printable_keeping};
-use cluster_plan::adoption;
-use cluster_plan::preview::Item;
+use config_plan::adoption;
+use config_plan::preview::Item;
+use ec_wire::hand_work::{HandFile, HandWork, HandWorkQuery};
+use ec_wire::name_lists::many_names;
+use ec_wire::text::{printable, printable_keeping};
 use serde_json::json;
 
 use crate::commands::adopt::remote::{fetch, note_others};

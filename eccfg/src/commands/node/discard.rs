@@ -1,9 +1,9 @@
 //! `eccfg node discard`.
 
-use cluster_api::name_lists::with_commas;
-use cluster_api::text::{printable, shell_word};
-use cluster_api::units::HumanDuration;
-use cluster_api::{ALL_NODES, CommandEvent, CommandRequest, NodeInfo};
+use ec_wire::name_lists::with_commas;
+use ec_wire::text::{printable, shell_word};
+use ec_wire::units::HumanDuration;
+use ec_wire::{ALL_NODES, CommandEvent, CommandRequest, NodeInfo};
 use serde::Serialize;
 
 use crate::client::ConfigClient;
@@ -164,7 +164,7 @@ fn print(event: &CommandEvent, names_node: bool, cx: &mut Context<'_>) -> Result
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::{FailureCause, NodeFailure};
+    use ec_wire::{FailureCause, NodeFailure};
 
     use super::*;
 

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_api::ServerUrl;
-use cluster_api::text::shell_word;
-use cluster_daemon::enroll::{enroll_with_names, installed_units};
-use cluster_daemon::identity::{Identity, IdentityError, JoinToken, check_node_name};
-use cluster_daemon::os::new_files::NewFiles;
-use cluster_daemon::os::{files, node_files};
-use cluster_daemon::proxy;
+use ec_daemon::enroll::{enroll_with_names, installed_units};
+use ec_daemon::identity::{Identity, IdentityError, JoinToken, check_node_name};
+use ec_daemon::os::new_files::NewFiles;
+use ec_daemon::os::{files, node_files};
+use ec_daemon::proxy;
+use ec_wire::ServerUrl;
+use ec_wire::text::shell_word;
 
 use crate::context::Context;
 use crate::error::CommandError;

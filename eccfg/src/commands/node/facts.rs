@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use cluster_api::sync::locked;
-use cluster_api::text::printable;
-use cluster_api::{CommandEvent, CommandRequest, RevisionSpec};
-use cluster_plan::templates::facts::{self, FILE};
+use config_plan::templates::facts::{self, FILE};
+use ec_wire::sync::locked;
+use ec_wire::text::printable;
+use ec_wire::{CommandEvent, CommandRequest, RevisionSpec};
 use repos::{Mode, RepoPath};
 use serde_json::Value;
 

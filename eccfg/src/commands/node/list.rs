@@ -1,11 +1,11 @@
 //! `eccfg node list`.
 
-use cluster_api::columns::columns;
-use cluster_api::diagnosis::{ClusterFinding, grouped};
-use cluster_api::error::Chain;
-use cluster_api::pools::{self, FoldedNodes};
-use cluster_api::verdict::{WAITS_FOR_DECISION, needs_decision};
-use cluster_api::{MemberState, NodeHealth, NodeInfo, NodeReport, ReportState};
+use ec_wire::columns::columns;
+use ec_wire::diagnosis::{ClusterFinding, grouped};
+use ec_wire::error::Chain;
+use ec_wire::pools::{self, FoldedNodes};
+use ec_wire::verdict::{WAITS_FOR_DECISION, needs_decision};
+use ec_wire::{MemberState, NodeHealth, NodeInfo, NodeReport, ReportState};
 use serde::Serialize;
 
 use crate::connect::Access;

@@ -18,8 +18,8 @@ pub mod token;
 
 use std::time::Duration;
 
-use cluster_api::ClusterInfo;
-use cluster_api::units::HumanDuration;
+use ec_wire::ClusterInfo;
+use ec_wire::units::HumanDuration;
 
 use crate::client::ConfigClient;
 use crate::context::Context;

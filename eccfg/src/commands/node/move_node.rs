@@ -1,7 +1,7 @@
 //! `eccfg node move`.
 
-use cluster_api::moves::{MoveRequest, MovedNode};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::moves::{MoveRequest, MovedNode};
 
 use crate::client::random_key;
 use crate::connect::Access;

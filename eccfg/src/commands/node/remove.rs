@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use cluster_api::{ClientError, ClusterInfo, MemberState, NodeRole};
-use cluster_documents::schema::duravip::owners;
-use cluster_documents::{Document, MemoryFiles, conf};
-use cluster_plan::gate::GLOBAL;
+use config_documents::schema::duravip::owners;
+use config_documents::{Document, MemoryFiles, conf};
+use config_plan::gate::GLOBAL;
+use ec_wire::{ClientError, ClusterInfo, MemberState, NodeRole};
 
 use super::Wait;
 use crate::client::ConfigClient;

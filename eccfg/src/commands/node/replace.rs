@@ -1,7 +1,7 @@
 //! `eccfg node replace`.
 
-use cluster_api::NodeTokenResponse;
-use cluster_daemon::invitation::Invitation;
+use ec_daemon::invitation::Invitation;
+use ec_wire::NodeTokenResponse;
 
 use super::token::{join_command, parse, show_command};
 use crate::client::ConfigClient;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_api::units::HumanDuration;
-use cluster_api::{NodeHealth, NodeInfo, NodeReport, RevisionSpec, ServiceHealth};
+use ec_wire::units::HumanDuration;
+use ec_wire::{NodeHealth, NodeInfo, NodeReport, RevisionSpec, ServiceHealth};
 use tokio::time::Instant;
 
 use crate::client::{ConfigClient, Extent};

@@ -1,6 +1,6 @@
 //! `eccfg provider list`.
 
-use cluster_api::columns::columns;
+use ec_wire::columns::columns;
 
 use crate::connect::Access;
 use crate::context::Context;

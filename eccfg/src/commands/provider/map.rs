@@ -1,7 +1,7 @@
 //! `eccfg provider map`.
 
-use cluster_api::logins::{MappingInfo, MappingRequest};
-use cluster_daemon::client::Call;
+use ec_daemon::client::Call;
+use ec_wire::logins::{MappingInfo, MappingRequest};
 
 use super::{People, mappings};
 use crate::connect::Access;

@@ -5,9 +5,9 @@ mod map;
 pub(super) mod passwords;
 mod unmap;
 
-use cluster_api::ClientError;
-use cluster_api::logins::{MappingInfo, MappingKind};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::ClientError;
+use ec_wire::logins::{MappingInfo, MappingKind};
 
 use crate::client::ConfigClient;
 use crate::context::Context;

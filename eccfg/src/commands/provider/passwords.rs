@@ -1,7 +1,7 @@
 //! `eccfg provider passwords`.
 
-use cluster_api::logins::{PasswordAccounts, PasswordAccountsRequest, is_provider_account};
-use cluster_daemon::client::Call;
+use ec_daemon::client::Call;
+use ec_wire::logins::{PasswordAccounts, PasswordAccountsRequest, is_provider_account};
 
 use crate::client::ConfigClient;
 use crate::connect::Access;

@@ -1,6 +1,6 @@
 //! `eccfg provider unmap`.
 
-use cluster_daemon::client::Call;
+use ec_daemon::client::Call;
 
 use super::People;
 use crate::connect::Access;

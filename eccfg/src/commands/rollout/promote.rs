@@ -1,8 +1,8 @@
 //! `eccfg rollout promote`.
 
-use cluster_api::name_lists::with_commas;
-use cluster_api::verdict::{self, RunningCommit};
-use cluster_api::{RevisionSpec, Rollout, RolloutAction, RolloutStage, SubclusterRollout};
+use ec_wire::name_lists::with_commas;
+use ec_wire::verdict::{self, RunningCommit};
+use ec_wire::{RevisionSpec, Rollout, RolloutAction, RolloutStage, SubclusterRollout};
 
 use crate::client::ConfigClient;
 use crate::context::Context;

@@ -7,9 +7,9 @@ mod output;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
-use cluster_api::columns::table;
-use cluster_api::name_lists::with_commas;
-use cluster_api::runs::{self, OfferedCommand, RunRequest};
+use ec_wire::columns::table;
+use ec_wire::name_lists::with_commas;
+use ec_wire::runs::{self, OfferedCommand, RunRequest};
 
 use self::output::Results;
 use super::delegation::stopped;

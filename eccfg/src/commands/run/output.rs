@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::CommandEvent;
-use cluster_api::runs::{self, RunStarted};
-use cluster_daemon::client::Incoming;
+use ec_daemon::client::Incoming;
+use ec_wire::CommandEvent;
+use ec_wire::runs::{self, RunStarted};
 use serde_json::Value;
 use tokio::time::Instant;
 

@@ -1,7 +1,7 @@
 //! `eccfg secret grant`.
 
-use cluster_api::SecretGrant;
-use cluster_documents::secrets::{Reference, grant_error};
+use config_documents::secrets::{Reference, grant_error};
+use ec_wire::SecretGrant;
 
 use super::repository::{CommitOptions, Repository};
 use crate::context::Context;

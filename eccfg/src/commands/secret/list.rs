@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::columns::columns;
-use cluster_api::{SecretInfo, SecretUse, SecretVersion};
+use ec_wire::columns::columns;
+use ec_wire::{SecretInfo, SecretUse, SecretVersion};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

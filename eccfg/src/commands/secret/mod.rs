@@ -7,8 +7,8 @@ mod list;
 mod repository;
 mod set;
 
-use cluster_api::SecretBytes;
-use cluster_documents::secrets::name_error;
+use config_documents::secrets::name_error;
+use ec_wire::SecretBytes;
 
 use crate::context::Context;
 use crate::error::CommandError;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::name_lists::with_commas;
-use cluster_api::{ClientError, GLOBAL, NodeInfo, RevisionSpec, SecretBytes, SecretGrant, SecretVersion};
-use cluster_daemon::client::{Call, escape};
-use cluster_documents::hint::nearest;
-use cluster_documents::secrets::{Reference, path_of};
+use config_documents::hint::nearest;
+use config_documents::secrets::{Reference, path_of};
+use ec_daemon::client::{Call, escape};
+use ec_wire::name_lists::with_commas;
+use ec_wire::{ClientError, GLOBAL, NodeInfo, RevisionSpec, SecretBytes, SecretGrant, SecretVersion};
 use repos::worktree::WorkingCopy;
 use repos::{Mode, RepoPath};
 

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _, Read};
 use std::path::Path;
 
-use cluster_api::SecretBytes;
-use cluster_documents::secrets::Reference;
+use config_documents::secrets::Reference;
+use ec_wire::SecretBytes;
 
 use super::grant::{EXAMPLE, GrantOptions};
 use super::list::shown_time;

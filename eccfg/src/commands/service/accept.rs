@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::managed::{Clearance, ClearanceRequest};
-use cluster_api::{Head, NodeInfo, RevisionSpec};
-use cluster_daemon::client::escape;
-use cluster_plan::services::accepted;
+use config_plan::services::accepted;
+use ec_daemon::client::escape;
+use ec_wire::managed::{Clearance, ClearanceRequest};
+use ec_wire::{Head, NodeInfo, RevisionSpec};
 use repos::{Mode, RepoPath};
 
 use crate::client::{ConfigClient, random_key};

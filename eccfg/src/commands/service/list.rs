@@ -1,9 +1,9 @@
 //! `eccfg service list`.
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::columns::columns;
-use cluster_api::text::printable;
-use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::columns::columns;
+use ec_wire::text::printable;
+use ec_wire::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState};
 use serde::Serialize;
 
 use crate::connect::Access;

@@ -1,6 +1,6 @@
 //! `eccfg source set`.
 
-use cluster_api::source::SourceRequest;
+use ec_wire::source::SourceRequest;
 
 use crate::connect::Access;
 use crate::context::Context;

@@ -1,6 +1,6 @@
 //! `eccfg source show`.
 
-use cluster_api::source::SourceStatus;
+use ec_wire::source::SourceStatus;
 
 use crate::connect::Access;
 use crate::context::Context;

@@ -1,6 +1,6 @@
 //! `eccfg subcluster copy`.
 
-use cluster_api::{ClientError, CopyRepo, RepoInfo, RevisionSpec};
+use ec_wire::{ClientError, CopyRepo, RepoInfo, RevisionSpec};
 use serde::Serialize;
 
 use crate::client::ConfigClient;

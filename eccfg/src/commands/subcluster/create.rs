@@ -1,7 +1,7 @@
 //! `eccfg subcluster create`.
 
-use cluster_api::RepoInfo;
-use cluster_api::released_texts::PushMessage;
+use ec_wire::RepoInfo;
+use ec_wire::released_texts::PushMessage;
 
 use super::source::{RefKind, Source, has_password};
 use crate::connect::Access;
@@ -32,7 +32,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let info = client.create_repo(&args.name).await?;
         return super::show(&info, format!("Created {} at revision {}", info.name, info.revision), cx);
     };
-    cluster_daemon::identity::check_subcluster_name(&args.name)
+    ec_daemon::identity::check_subcluster_name(&args.name)
         .map_err(|error| CommandError::usage(error.to_string(), "a name is a single lower-case word"))?;
     if has_password(from) {
         cx.ui.warning("others on this machine can read the password in the URL in the process list; git asks for one");

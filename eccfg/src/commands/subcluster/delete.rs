@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cluster_api::missing_entries;
+use ec_wire::missing_entries;
 
 use crate::commands::backup::{self, Protection};
 use crate::connect::Access;

@@ -14,7 +14,7 @@ pub mod retrieve;
 mod source;
 pub mod thaw;
 
-use cluster_api::{ClusterInfo, RepoInfo};
+use ec_wire::{ClusterInfo, RepoInfo};
 
 use crate::client::ConfigClient;
 use crate::connect::Access;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_api::{ClusterInfo, NodeRole};
+use ec_wire::{ClusterInfo, NodeRole};
 use tokio::time::Instant;
 
 use crate::client::ConfigClient;

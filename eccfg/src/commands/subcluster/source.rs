@@ -187,7 +187,7 @@ fn check(store: &Store, refs: &[(RefName, Oid)], from: &str) -> Result<(), Comma
     let main = refs.iter().find(|(name, _)| *name == RefName::main());
     if let Some((_, tip)) = main {
         let rules =
-            TreeRules { reserved_root_names: vec![cluster_plan::gate::GLOBAL.to_owned()], ..TreeRules::default() };
+            TreeRules { reserved_root_names: vec![config_plan::gate::GLOBAL.to_owned()], ..TreeRules::default() };
         reader.check_tree(None, reader.tree_of(*tip)?, &rules).map_err(|error| {
             let message = format!("the newest commit of {from} has files that nodes cannot have; nothing was created");
             refused(error, message, "correct them in a new commit there; older commits may keep them")

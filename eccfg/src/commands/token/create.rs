@@ -1,7 +1,7 @@
 //! `eccfg token create`.
 
-use cluster_api::TokenRequest;
-use cluster_api::units::HumanDuration;
+use ec_wire::TokenRequest;
+use ec_wire::units::HumanDuration;
 
 use crate::client::ConfigClient;
 use crate::commands::user::Role;

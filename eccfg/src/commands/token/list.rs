@@ -1,7 +1,7 @@
 //! `eccfg token list`.
 
-use cluster_api::TokenInfo;
-use cluster_api::columns::columns;
+use ec_wire::TokenInfo;
+use ec_wire::columns::columns;
 
 use crate::commands::user::{limits_of, role_name};
 use crate::connect::Access;

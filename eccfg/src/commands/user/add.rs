@@ -1,6 +1,6 @@
 //! `eccfg user add`.
 
-use cluster_api::{UserInfo, UserRequest};
+use ec_wire::{UserInfo, UserRequest};
 
 use super::invite::{self, Invited};
 use super::show::warn_of_groups;

@@ -1,10 +1,10 @@
 //! `eccfg user invite`.
 
-use cluster_api::invitations::InvitationCreated;
-use cluster_daemon::client::{ApiClient, Credentials, escape};
-use cluster_daemon::identity::Fingerprint;
-use cluster_daemon::invitation::servers_of;
-use cluster_daemon::user_invitation::{InvitedAccount, UserInvitation};
+use ec_daemon::client::{ApiClient, Credentials, escape};
+use ec_daemon::identity::Fingerprint;
+use ec_daemon::invitation::servers_of;
+use ec_daemon::user_invitation::{InvitedAccount, UserInvitation};
+use ec_wire::invitations::InvitationCreated;
 
 use crate::client::ConfigClient;
 use crate::commands::provider::mappings;

@@ -1,6 +1,6 @@
 //! `eccfg user list`.
 
-use cluster_api::columns::columns;
+use ec_wire::columns::columns;
 
 use super::{limits_of, role_name};
 use crate::connect::Access;

@@ -1,8 +1,8 @@
 //! `eccfg user made`.
 
-use cluster_api::columns::columns;
-use cluster_api::logins::MadeItem;
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::columns::columns;
+use ec_wire::logins::MadeItem;
 
 use crate::connect::Access;
 use crate::context::Context;

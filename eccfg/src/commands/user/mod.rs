@@ -8,7 +8,7 @@ pub mod remove;
 pub mod set;
 pub mod show;
 
-use cluster_api::{AccountRole, Grant};
+use ec_wire::{AccountRole, Grant};
 
 use crate::context::Context;
 use crate::error::CommandError;

@@ -1,6 +1,6 @@
 //! `eccfg user remove`.
 
-use cluster_api::logins::is_provider_account;
+use ec_wire::logins::is_provider_account;
 
 use crate::commands::source::warn_of_lost_writers;
 use crate::connect::Access;

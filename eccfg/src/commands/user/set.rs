@@ -1,6 +1,6 @@
 //! `eccfg user set`.
 
-use cluster_api::{AccountRole, UserInfo, UserRequest};
+use ec_wire::{AccountRole, UserInfo, UserRequest};
 
 use super::show::warn_of_groups;
 use super::{Limits, Role, limits_of, refuse_files_only_for, role_name};

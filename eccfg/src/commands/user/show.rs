@@ -1,7 +1,7 @@
 //! `eccfg user show`.
 
-use cluster_api::Whoami;
-use cluster_api::columns::columns;
+use ec_wire::Whoami;
+use ec_wire::columns::columns;
 
 use crate::client::ConfigClient;
 use crate::connect::Access;

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
-use cluster_api::name_lists::with_commas;
-use cluster_api::{NodeHealth, NodeInfo, Rollout, RolloutStage, SubclusterRollout};
+use ec_wire::name_lists::with_commas;
+use ec_wire::{NodeHealth, NodeInfo, Rollout, RolloutStage, SubclusterRollout};
 use tokio::time::{Instant, sleep_until};
 
 use crate::fleet::one_line;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::{RolloutStage, RolloutSummary, SubclusterRollout};
+use ec_wire::{RolloutStage, RolloutSummary, SubclusterRollout};
 
 use crate::client::ConfigClient;
 use crate::error::CommandError;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_documents::{Finding, Position};
+use config_documents::{Finding, Position};
 
 use super::files::{entries, read, refused};
 use super::{Project, Result};

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_documents::Finding;
+use config_documents::Finding;
 
 use super::Result;
 
@@ -15,7 +15,7 @@ pub(super) fn refused(path: &Path, message: impl ToString) -> Box<Finding> {
 }
 
 pub(super) fn read(path: &Path) -> Result<String> {
-    cluster_daemon::os::files::read_text(path).map_err(|error| refused(path, error))
+    ec_daemon::os::files::read_text(path).map_err(|error| refused(path, error))
 }
 
 /// Sorted, without hidden ones and backups.

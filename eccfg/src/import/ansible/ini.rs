@@ -1,6 +1,6 @@
 //! The INI form of an inventory.
 
-use cluster_documents::{Finding, Position};
+use config_documents::{Finding, Position};
 use indexmap::IndexMap;
 use minijinja::Value;
 

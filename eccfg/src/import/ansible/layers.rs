@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_api::names::node_name_error;
-use cluster_documents::schema::cluster::RawNode;
-use cluster_documents::schema::values::Host;
-use cluster_plan::templates::yaml::write_variables;
-use cluster_plan::templates::{ROLES_KEY, YAML_VARIABLES};
+use config_documents::schema::cluster::RawNode;
+use config_documents::schema::values::Host;
+use config_plan::templates::yaml::write_variables;
+use config_plan::templates::{ROLES_KEY, YAML_VARIABLES};
+use ec_wire::names::node_name_error;
 use indexmap::{IndexMap, IndexSet};
 use minijinja::Value;
 

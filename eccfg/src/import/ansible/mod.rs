@@ -26,7 +26,7 @@ mod verify;
 
 use std::path::{Path, PathBuf};
 
-use cluster_documents::Finding;
+use config_documents::Finding;
 
 use self::config::Config;
 use self::files::refused;

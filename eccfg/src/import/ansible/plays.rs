@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_plan::templates::yaml::read_value;
+use config_plan::templates::yaml::read_value;
 use minijinja::Value;
 
 use super::Result;

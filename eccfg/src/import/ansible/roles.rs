@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use cluster_plan::templates::yaml::write_variables;
+use config_plan::templates::yaml::write_variables;
 use minijinja::Value;
 
 use super::Result;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use cluster_plan::templates::yaml::{Vault, read_value, template_text};
+use config_plan::templates::yaml::{Vault, read_value, template_text};
 use minijinja::Value;
 use minijinja::value::ValueKind;
 

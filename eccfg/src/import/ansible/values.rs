@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
-use cluster_documents::Position;
-use cluster_plan::templates::yaml::{read_variables, template_text, text_value};
+use config_documents::Position;
+use config_plan::templates::yaml::{read_variables, template_text, text_value};
 use indexmap::IndexMap;
 use minijinja::Value;
 use minijinja::value::{Serde, ValueKind};

@@ -7,9 +7,9 @@ use std::io::{Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster_api::SecretBytes;
-use cluster_documents::Position;
-use cluster_plan::templates::yaml::text_value;
+use config_documents::Position;
+use config_plan::templates::yaml::text_value;
+use ec_wire::SecretBytes;
 use indexmap::IndexMap;
 use minijinja::Value;
 

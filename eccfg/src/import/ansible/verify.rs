@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use cluster_documents::SearchPath;
-use cluster_documents::schema::cluster::RawNode;
-use cluster_plan::templates::yaml::{Vault, template_text};
-use cluster_plan::templates::{Dialect, ROLES_KEY, YAML_VARIABLES};
+use config_documents::SearchPath;
+use config_documents::schema::cluster::RawNode;
+use config_plan::templates::yaml::{Vault, template_text};
+use config_plan::templates::{Dialect, ROLES_KEY, YAML_VARIABLES};
 use minijinja::Value;
 use minijinja::value::ValueKind;
 use serde_json::Value as Json;

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use sha2::{Digest, Sha256};
 
 use super::password::Secret;

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cluster_api::invitations::InvitationCreated;
+use ec_wire::invitations::InvitationCreated;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{INVITATION_LETTER, TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;

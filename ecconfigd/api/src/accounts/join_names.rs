@@ -1,7 +1,7 @@
 //! The name that a join token is bound to. The token's plain form lacks it, and only its holder may learn it.
 
-use cluster_api::invitations::JoinName;
-use cluster_daemon::identity::JoinToken;
+use ec_daemon::identity::JoinToken;
+use ec_wire::invitations::JoinName;
 use ecconfigd_replica::core::Core;
 
 use crate::problem::{ApiError, Code};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
-use cluster_daemon::identity::{Fingerprint, Peer};
+use ec_daemon::identity::{Fingerprint, Peer};
+use ec_wire::sync::locked;
 use ecconfigd_replica::core::Core;
 use tokio::sync::Notify;
 

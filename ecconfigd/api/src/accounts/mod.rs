@@ -28,9 +28,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use cluster_api::logins::is_provider_account;
-use cluster_api::{AccountRole, CallerKind, NodeRole, Whoami};
-use cluster_daemon::identity::Peer;
+use ec_daemon::identity::Peer;
+use ec_wire::logins::is_provider_account;
+use ec_wire::{AccountRole, CallerKind, NodeRole, Whoami};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Author, NodeKind, NodeName, NodeRecord, RepoName, Role, TokenRecord, UserRecord};

@@ -1,6 +1,6 @@
 //! Authorization: whether a caller may do an [`Action`]. An account's rights decide for users, this module for nodes.
 
-use cluster_api::NodeRole;
+use ec_wire::NodeRole;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 
 use super::{Caller, Principal};
@@ -66,8 +66,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
-    use cluster_api::AccountRole;
-    use cluster_daemon::identity::{Fingerprint, Peer};
+    use ec_daemon::identity::{Fingerprint, Peer};
+    use ec_wire::AccountRole;
     use ecconfigd_replica::entry::{Author, GrantRecord, Limits, Role};
     use ecconfigd_replica::state::Rights;
 

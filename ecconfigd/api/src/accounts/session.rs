@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{TokenRecord, UserRecord};
 use ecconfigd_replica::environment::now_ms;

@@ -11,7 +11,7 @@ use std::hash::Hash;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use tokio::sync::watch;
 
 use crate::limits::Queued;

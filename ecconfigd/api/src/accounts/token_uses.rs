@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use cluster_api::LOGIN_TOKEN_PREFIX;
-use cluster_api::logins::is_provider_account;
-use cluster_api::sync::locked;
+use ec_wire::LOGIN_TOKEN_PREFIX;
+use ec_wire::logins::is_provider_account;
+use ec_wire::sync::locked;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;

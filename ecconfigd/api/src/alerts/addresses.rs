@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::Ownership;
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::daemons::duravip::Ownership;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{AlertRecord, NodeName};
 use futures::future::join_all;

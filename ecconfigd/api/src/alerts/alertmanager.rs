@@ -5,8 +5,8 @@
 //!
 //! Alertmanager's templates pass labels and annotations to chats as they are, so these have no markup either.
 
-use cluster_api::Level;
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::Level;
 use ecconfigd_replica::entry::rfc3339;
 use serde_json::{Value, json};
 

@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::Level;
-use cluster_api::diagnosis::ClusterFinding;
+use ec_wire::Level;
+use ec_wire::diagnosis::ClusterFinding;
 use ecconfigd_replica::entry::{AlertRecord, SilenceRecord};
 
 use super::conditions::{Content, begun_ms, key_ended_by};
@@ -110,7 +110,7 @@ fn is_error(alert: &AlertRecord) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use cluster_documents::schema::outbound::AlertEvent;
+    use config_documents::schema::outbound::AlertEvent;
     use ecconfigd_replica::entry::Selector;
 
     use super::*;

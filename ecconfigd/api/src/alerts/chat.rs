@@ -8,8 +8,8 @@
 //! Invariant: there is always an attachment. Mattermost takes `type` for the type of its post and refuses ours, unless
 //! the body has one.
 
-use cluster_api::Level;
-use cluster_api::diagnosis::ClusterFinding;
+use ec_wire::Level;
+use ec_wire::diagnosis::ClusterFinding;
 use ecconfigd_replica::entry::rfc3339;
 use serde_json::{Value, json};
 

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::diagnosis::ClusterFinding;
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::diagnosis::ClusterFinding;
 use ecconfigd_replica::entry::AlertRecord;
 use serde::{Deserialize, Serialize};
 

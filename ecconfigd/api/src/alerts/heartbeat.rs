@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::locked;
-use cluster_documents::schema::heartbeat::Heartbeat;
+use config_documents::schema::heartbeat::Heartbeat;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::locked;
 use http::HeaderMap;
 use tokio::time::{Instant, sleep};
 

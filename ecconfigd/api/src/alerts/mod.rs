@@ -33,10 +33,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::backoff::Backoff;
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::{blocking, locked};
-use cluster_documents::schema::outbound::{AlertEvent, Webhook, WebhookFormat};
+use config_documents::schema::outbound::{AlertEvent, Webhook, WebhookFormat};
+use ec_wire::backoff::Backoff;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::{blocking, locked};
 use ecconfigd_replica::entry::{AlertChanges, AlertRecord};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
@@ -185,7 +185,7 @@ async fn lead(app: &Arc<App>) {
             },
         };
         if let Err(error) = processed {
-            tracing::warn!("alerts cannot be processed: {}", cluster_api::error::Chain(&error));
+            tracing::warn!("alerts cannot be processed: {}", ec_wire::error::Chain(&error));
         }
         if leads && let Some(webhook) = &settings {
             attempts.repeats.send_if_due(app, webhook, &[]).await;

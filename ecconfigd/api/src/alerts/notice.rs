@@ -4,9 +4,9 @@
 
 use std::io;
 
-use cluster_api::diagnosis::ClusterFinding;
-use cluster_api::sync::blocking;
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::diagnosis::ClusterFinding;
+use ec_wire::sync::blocking;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{AlertRecord, RepoName};
 use sha2::{Digest as _, Sha256};

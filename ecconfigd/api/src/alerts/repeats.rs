@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use cluster_documents::schema::outbound::{Webhook, WebhookFormat};
+use config_documents::schema::outbound::{Webhook, WebhookFormat};
 use ecconfigd_replica::entry::AlertRecord;
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;

@@ -1,7 +1,7 @@
 //! An alert that an operator sends to try this server's webhook. It is sent once, and never stored.
 
-use cluster_api::alerts::TestAlert;
-use cluster_documents::schema::outbound::Webhook;
+use config_documents::schema::outbound::Webhook;
+use ec_wire::alerts::TestAlert;
 use ecconfigd_replica::entry::AlertRecord;
 use ecconfigd_replica::environment::now_ms;
 

@@ -45,7 +45,7 @@ pub enum KeyError {
 impl Key {
     /// Reads the first line of a file.
     pub fn load(file: PathBuf) -> Result<Key, KeyError> {
-        let text = match cluster_daemon::os::files::read_text(&file) {
+        let text = match ec_daemon::os::files::read_text(&file) {
             Ok(text) => Zeroizing::new(text),
             Err(error) => return Err(KeyError::Read { file, error }),
         };

@@ -1,7 +1,7 @@
 //! What the servers tell nodes about the CA, and how far a rotation of it has come.
 
-use cluster_api::authority::{CaRotation, EndingCa, MadeMeanwhile, ProgramBehind, RotationStep, Trust};
-use cluster_daemon::identity::Fingerprint;
+use ec_daemon::identity::Fingerprint;
+use ec_wire::authority::{CaRotation, EndingCa, MadeMeanwhile, ProgramBehind, RotationStep, Trust};
 use ecconfigd_replica::entry::{KeyState, NodeName, RotationRecord};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::View;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Mutex;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Author, Head, NodeName, RepoName};
 use ecconfigd_replica::error::Error;

@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster_api::pools::PoolEnrollRequest;
-use cluster_api::sync::blocking;
-use cluster_api::{EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, Problem, RenewResponse};
-use cluster_daemon::identity::{CertChain, IdentityError, JoinToken, NodeCert, Peer, TokenScope};
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::identity::{CertChain, IdentityError, JoinToken, NodeCert, Peer, TokenScope};
+use ec_wire::pools::PoolEnrollRequest;
+use ec_wire::sync::blocking;
+use ec_wire::{EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, Problem, RenewResponse};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::ca_keys::CaKeys;
 use ecconfigd_replica::certificates::{certificate_record, peer_of, public_key_sha256};
@@ -354,7 +354,7 @@ impl App {
             Ok(ca) => Ok(Some(ca)),
             Err(IdentityError::Missing { .. }) => Ok(None),
             Err(error) => {
-                tracing::error!(error = %cluster_api::error::Chain(&error), "the CA's key cannot be used");
+                tracing::error!(error = %ec_wire::error::Chain(&error), "the CA's key cannot be used");
                 Ok(None)
             }
         }
@@ -414,7 +414,7 @@ async fn find_token<'a>(app: &App, node: &'a NodeName, text: &str) -> Result<Val
 /// The name of a node that is about to be registered.
 fn new_node_name(text: &str) -> Result<NodeName, ApiError> {
     let invalid = |message: String| ApiError::new(Code::Invalid, message);
-    cluster_daemon::identity::check_node_name(text).map_err(|error| invalid(error.to_string()))?;
+    ec_daemon::identity::check_node_name(text).map_err(|error| invalid(error.to_string()))?;
     text.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))
 }
 

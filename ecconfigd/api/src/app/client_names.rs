@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use cluster_api::NodeRole;
-use cluster_daemon::identity::{NodeCert, canonical_name};
-use cluster_documents::schema::values::HostPort;
+use config_documents::schema::values::HostPort;
+use ec_daemon::identity::{NodeCert, canonical_name};
+use ec_wire::NodeRole;
 use ecconfigd_replica::entry::{NodeKind, NodeName, NodeRecord, RepoName};
 
 use super::App;

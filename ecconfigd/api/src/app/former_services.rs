@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::spec::{Declarations, DeclaredBy};
-use cluster_api::sync::blocking;
-use cluster_api::text::printable;
-use cluster_api::{ReportState, RolloutNode, ServiceHealth};
+use ec_wire::spec::{Declarations, DeclaredBy};
+use ec_wire::sync::blocking;
+use ec_wire::text::printable;
+use ec_wire::{ReportState, RolloutNode, ServiceHealth};
 use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::NodeName;

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
-use cluster_documents::schema::cidr::{Across, Alarm, Cidr, LogSource, Series};
-use cluster_documents::{ConfError, DocumentKind, Files, NodeConf};
+use config_documents::schema::cidr::{Across, Alarm, Cidr, LogSource, Series};
+use config_documents::{ConfError, DocumentKind, Files, NodeConf};
+use ec_wire::sync::locked;
 use ecconfigd_replica::entry::RepoName;
 
 use super::App;

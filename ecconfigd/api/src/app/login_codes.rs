@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use cluster_api::logins::LoginCode;
+use ec_wire::logins::LoginCode;
 use ecconfigd_replica::access::{CODE_LIFE, WaitingLogin};
 
 use super::App;

@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use cluster_api::sync::locked;
-use cluster_daemon::telemetry::Metrics as Registry;
+use ec_daemon::telemetry::Metrics as Registry;
+use ec_wire::sync::locked;
 use http::StatusCode;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;

@@ -25,12 +25,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arc_swap::ArcSwapOption;
-use cluster_api::sync::blocking;
-use cluster_daemon::identity::ReloadingIdentity;
-use cluster_daemon::telemetry::Metrics as Registry;
-use cluster_documents::schema::ecconfigd::Ecconfigd;
-use cluster_documents::schema::heartbeat::Heartbeat;
-use cluster_documents::schema::outbound::{Outbound as OutboundSettings, Webhook};
+use config_documents::schema::ecconfigd::Ecconfigd;
+use config_documents::schema::heartbeat::Heartbeat;
+use config_documents::schema::outbound::{Outbound as OutboundSettings, Webhook};
+use ec_daemon::identity::ReloadingIdentity;
+use ec_daemon::telemetry::Metrics as Registry;
+use ec_wire::sync::blocking;
 use ecconfigd_replica::core::{Certifier, Core};
 use ecconfigd_replica::entry::NodeName;
 use ecconfigd_replica::node_entries::NodeEntries;

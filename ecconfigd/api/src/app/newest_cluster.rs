@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
-use cluster_documents::schema::cluster::Cluster;
+use config_documents::schema::cluster::Cluster;
+use ec_wire::sync::locked;
 use ecconfigd_replica::entry::Head;
 
 use crate::problem::ApiError;

@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::blocking;
-use cluster_daemon::own_address::{self, X_NODE_ADDRESSES};
+use ec_daemon::own_address::{self, X_NODE_ADDRESSES};
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::blocking;
 use ecconfigd_replica::entry::NodeName;
 use ecconfigd_replica::node_entries::reachable;
 use http::{HeaderMap, Uri, header};

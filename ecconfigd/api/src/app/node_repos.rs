@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_documents::Mounted;
+use config_documents::Mounted;
 use ecconfigd_replica::entry::{Head, RepoName};
 use ecconfigd_replica::tree_files::TreeFiles;
 
@@ -47,7 +47,7 @@ impl NodeRepos {
         self.subcluster.1
     }
 
-    pub(crate) fn heads(&self) -> BTreeMap<String, cluster_api::Head> {
+    pub(crate) fn heads(&self) -> BTreeMap<String, ec_wire::Head> {
         let (_, head, name) = &self.subcluster;
         [(name.to_string(), (*head).into()), ("global".to_owned(), self.global.1.into())].into()
     }

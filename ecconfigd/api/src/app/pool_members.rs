@@ -6,9 +6,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use cluster_api::EnrollResponse;
-use cluster_api::pools::PoolEnrollRequest;
-use cluster_daemon::identity::{CertChain, JoinToken};
+use ec_daemon::identity::{CertChain, JoinToken};
+use ec_wire::EnrollResponse;
+use ec_wire::pools::PoolEnrollRequest;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::ca_keys::CaKeys;
 use ecconfigd_replica::certificates::{peer_of, public_key_sha256};

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_api::authority::{MAX_PROGRAMS, ProgramBehind, ProgramTrust};
-use cluster_api::sync::blocking;
-use cluster_daemon::identity::Fingerprint;
+use ec_daemon::identity::Fingerprint;
+use ec_wire::authority::{MAX_PROGRAMS, ProgramBehind, ProgramTrust};
+use ec_wire::sync::blocking;
 use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::entry::{NodeName, NodeRecord};
 use ecconfigd_replica::error::{Error, Result};

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::LOGIN_TOKEN_PREFIX;
+use ec_wire::LOGIN_TOKEN_PREFIX;
 use ecconfigd_replica::access::WaitingLogin;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{Claim, PersonRecord, ProviderLogin, TokenRecord};

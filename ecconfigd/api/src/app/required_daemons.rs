@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
-use cluster_documents::{ConfError, Document, DocumentKind, Effective, Files, NodeConf, Value};
-use cluster_plan::daemons::{DAEMONS, Tasks};
+use config_documents::{ConfError, Document, DocumentKind, Effective, Files, NodeConf, Value};
+use config_plan::daemons::{DAEMONS, Tasks};
+use ec_wire::sync::locked;
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 
 use super::App;
@@ -136,7 +136,7 @@ fn read_layer(files: &dyn Files, path: &str) -> Result<Option<Document>, ConfErr
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The list of servers for clients that ask for it, so that none depends on the server that it was configured with.
 
-use cluster_api::MAX_LISTED_SERVERS;
+use ec_wire::MAX_LISTED_SERVERS;
 use http::HeaderValue;
 
 use super::App;

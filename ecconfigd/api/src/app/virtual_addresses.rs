@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::schema::cluster::Node;
-use cluster_documents::schema::duravip::owners;
-use cluster_documents::{ConfError, Document, Files, conf};
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::schema::cluster::Node;
+use config_documents::schema::duravip::owners;
+use config_documents::{ConfError, Document, Files, conf};
+use ec_wire::sync::locked;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::RepoName;
 use repos::{Mode, Oid, Reader};

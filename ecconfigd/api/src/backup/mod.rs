@@ -2,8 +2,8 @@
 //!
 //! A backup is the replicated state at one log index, with all objects that its refs need and the CA's key.
 //! So a restored cluster has the users, tokens, nodes and histories of the old one, and its nodes return
-//! without being touched: they trust the CA, and its targets are newer than theirs ([`cluster_api::epoch`]).
-//! [`cluster_daemon::backup`] describes the file.
+//! without being touched: they trust the CA, and its targets are newer than theirs ([`ec_wire::epoch`]).
+//! [`ec_daemon::backup`] describes the file.
 //!
 //! Non-goals: the nodes' own data (journals, counts), and backups of single repositories, which git clones.
 

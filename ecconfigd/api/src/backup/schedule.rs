@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::backup::{BadKey, Encryption};
-use cluster_daemon::os::files;
-use cluster_documents::schema::ecconfigd::BackupSchedule;
+use config_documents::schema::ecconfigd::BackupSchedule;
+use ec_daemon::backup::{BadKey, Encryption};
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use ecconfigd_replica::core::{Core, Readiness};
 use ecconfigd_replica::entry::rfc3339;
 use ecconfigd_replica::environment::now_ms;

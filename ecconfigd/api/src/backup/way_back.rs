@@ -17,8 +17,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::backup::{BadKey, Encryption, new_key};
-use cluster_daemon::os::files;
+use ec_daemon::backup::{BadKey, Encryption, new_key};
+use ec_daemon::os::files;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::WayBackRecord;
 use tokio_util::sync::CancellationToken;

@@ -11,9 +11,9 @@ use std::fs::File;
 use std::io::{self, Read as _, Write};
 use std::time::Duration;
 
-use cluster_api::BackupGaps;
-use cluster_daemon::backup::{About, BackupError, BackupWriter, Encryption, Part};
-use cluster_daemon::identity::{Ca, IdentityError};
+use ec_daemon::backup::{About, BackupError, BackupWriter, Encryption, Part};
+use ec_daemon::identity::{Ca, IdentityError};
+use ec_wire::BackupGaps;
 use ecconfigd_replica::ca_keys::CaKeys;
 use ecconfigd_replica::core::{Core, RateLimit};
 use ecconfigd_replica::entry::{RepoName, rfc3339};
@@ -149,7 +149,7 @@ fn about(core: &Core, ca: &Ca, copy: &StateCopy, time_ms: u64, gaps: BackupGaps)
         time: rfc3339(time_ms),
         index: copy.index() + gaps.unconfirmed,
         repos: heads.map(|(repo, head)| (repo.to_string(), (*head).into())).collect(),
-        version: cluster_api::version::of_program(),
+        version: ec_wire::version::of_program(),
         gaps,
     }
 }

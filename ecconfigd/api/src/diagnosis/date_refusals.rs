@@ -11,7 +11,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::NodeRecord;
 use ecconfigd_replica::error::Result;

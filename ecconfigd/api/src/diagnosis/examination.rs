@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::diagnosis::{ClusterFinding, DoctorEvent};
-use cluster_api::sync::locked;
-use cluster_api::{CheckupEvent, DoctorLine, Level};
+use ec_wire::diagnosis::{ClusterFinding, DoctorEvent};
+use ec_wire::sync::locked;
+use ec_wire::{CheckupEvent, DoctorLine, Level};
 use ecconfigd_replica::core::Disagreement;
 use ecconfigd_replica::environment::now_ms;
 use futures::Stream;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_api::authority::ProgramBehind;
-use cluster_api::maintenance::MaintenanceLock;
-use cluster_api::source::SourceStatus;
-use cluster_api::sync::locked;
-use cluster_api::{BlamedRevision, NodeFailure, NodeReport, SecretInfo, ServiceHealth, Stop, Target};
-use cluster_documents::Files as _;
-use cluster_plan::templates::RULES_FILE;
+use config_documents::Files as _;
+use config_plan::templates::RULES_FILE;
+use ec_wire::authority::ProgramBehind;
+use ec_wire::maintenance::MaintenanceLock;
+use ec_wire::source::SourceStatus;
+use ec_wire::sync::locked;
+use ec_wire::{BlamedRevision, NodeFailure, NodeReport, SecretInfo, ServiceHealth, Stop, Target};
 use ecconfigd_replica::access::Review;
 use ecconfigd_replica::applied::{Contacts, NodeEvidence, parse_reports};
 use ecconfigd_replica::core::{Core, Group};

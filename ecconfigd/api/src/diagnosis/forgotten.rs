@@ -1,11 +1,11 @@
 //! Records which targets and commits a node has that the cluster has forgotten.
 //!
-//! A program says so when it [asks whether it may go on](cluster_daemon::continuity).
+//! A program says so when it [asks whether it may go on](ec_daemon::continuity).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::continuity::{FollowedTarget, TargetContinuity};
-use cluster_api::{Head, epoch};
+use ec_wire::continuity::{FollowedTarget, TargetContinuity};
+use ec_wire::{Head, epoch};
 use ecconfigd_replica::ahead::AheadRecord;
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::core::Core;

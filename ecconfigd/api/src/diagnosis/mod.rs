@@ -22,8 +22,8 @@ mod survey;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::DiagnosisChange;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::{GLOBAL, NodeReport};
+use ec_wire::{GLOBAL, NodeReport};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use ecconfigd_replica::error::Result;

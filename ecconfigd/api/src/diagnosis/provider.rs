@@ -1,7 +1,7 @@
 //! Whether people can log in through the provider at this server.
 
-use cluster_api::logins::is_provider_account;
-use cluster_api::symptoms::Symptom;
+use ec_wire::logins::is_provider_account;
+use ec_wire::symptoms::Symptom;
 
 use crate::app::App;
 use crate::findings::codes;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_api::clock::lead_ms;
-use cluster_api::sync::locked;
-use cluster_api::{CheckupEvent, missing_entries};
+use ec_wire::clock::lead_ms;
+use ec_wire::sync::locked;
+use ec_wire::{CheckupEvent, missing_entries};
 use ecconfigd_replica::core::MemberAnswer;
 use ecconfigd_replica::environment::now_ms;
 use tokio::sync::mpsc;

@@ -66,7 +66,7 @@ fn in_json_terms(message: &str) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::{CommitRequest, NodeReport};
+    use ec_wire::{CommitRequest, NodeReport};
 
     use super::*;
 

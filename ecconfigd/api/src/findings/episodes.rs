@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::timeline::TimelineFinding;
+use ec_wire::timeline::TimelineFinding;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{DiagnosisChange, FindingDescription, FindingEpisode, FindingRecord, RepoName, rfc3339};
 

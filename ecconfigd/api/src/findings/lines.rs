@@ -1,6 +1,6 @@
 //! The link from a finding to the lines that it is about, as a search of the console.
 
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
 use ecconfigd_replica::entry::rfc3339;
 
 /// The lines of a log that match a series.

@@ -16,10 +16,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use cluster_api::diagnosis::{ClusterFinding, Silence};
-use cluster_api::text::{printable, shell_word};
-use cluster_api::{AccountRole, MemberState};
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::diagnosis::{ClusterFinding, Silence};
+use ec_wire::text::{printable, shell_word};
+use ec_wire::{AccountRole, MemberState};
 use ecconfigd_replica::entry::{NodeName, RepoName, Selector, SilenceRecord, rfc3339};
 use tokio::sync::watch;
 

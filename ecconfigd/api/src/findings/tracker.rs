@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::clock::is_of_the_future;
+use ec_wire::clock::is_of_the_future;
 use ecconfigd_replica::entry::{FindingRecord, SilenceRecord};
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use cluster_documents::schema::values::Network;
+use config_documents::schema::values::Network;
 
 /// Whether a connection to the address may be made.
 pub fn is_allowed(address: IpAddr, listed: &[Network]) -> bool {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_daemon::identity::tls;
+use ec_daemon::identity::tls;
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -13,7 +13,7 @@ use super::SetupError;
 
 /// Returns the text of a PEM file that has at least one certificate, and only valid ones.
 pub(super) fn read(file: &Path) -> Result<String, SetupError> {
-    let pem = cluster_daemon::os::files::read_text(file);
+    let pem = ec_daemon::os::files::read_text(file);
     let pem = pem.map_err(|error| SetupError::File { file: file.to_owned(), error })?;
     only_with(file, &pem)?;
     Ok(pem)

@@ -21,10 +21,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
-use cluster_api::error::{Chain, root_cause};
-use cluster_daemon::proxy::{Proxy, ProxyError, ProxySetting};
-use cluster_documents::schema::outbound::{Outbound as Settings, ProxyUrl};
-use cluster_documents::schema::values::Network;
+use config_documents::schema::outbound::{Outbound as Settings, ProxyUrl};
+use config_documents::schema::values::Network;
+use ec_daemon::proxy::{Proxy, ProxyError, ProxySetting};
+use ec_wire::error::{Chain, root_cause};
 use http::{HeaderMap, Method, StatusCode};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
@@ -76,7 +76,7 @@ pub enum SetupError {
     #[error("{}: {error}", file.display())]
     File { file: PathBuf, error: std::io::Error },
     #[error("{}: {}", file.display(), Chain(error))]
-    Authorities { file: PathBuf, error: cluster_daemon::identity::IdentityError },
+    Authorities { file: PathBuf, error: ec_daemon::identity::IdentityError },
     /// The machine's own.
     #[error(transparent)]
     MachineAuthorities(#[from] rustls::Error),

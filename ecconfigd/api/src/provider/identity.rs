@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::logins::PROVIDER_SUFFIX;
+use ec_wire::logins::PROVIDER_SUFFIX;
 use ecconfigd_replica::entry::{Author, Claim, PersonRecord};
 use serde_json::Value;
 

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use cluster_api::sync::{blocking, locked};
-use cluster_documents::schema::oidc::Oidc;
+use config_documents::schema::oidc::Oidc;
+use ec_wire::sync::{blocking, locked};
 use ecconfigd_replica::entry::Claim;
 use ecconfigd_replica::environment::now_ms;
 use http::{HeaderMap, HeaderValue, header};
@@ -280,7 +280,7 @@ impl Provider {
     /// Reads the file for each login, so that a new secret needs no reload.
     async fn client_secret(&self) -> Result<Zeroizing<String>, ProviderError> {
         let file = self.settings.secret_file.clone();
-        let read = blocking(move || cluster_daemon::os::files::read_text(&file)).await;
+        let read = blocking(move || ec_daemon::os::files::read_text(&file)).await;
         let read = read.map_err(|error| ProviderError::Secret(error.to_string()))?;
         let text = Zeroizing::new(read.map_err(|error| ProviderError::Secret(error.to_string()))?);
         match text.lines().next().unwrap_or_default().trim() {

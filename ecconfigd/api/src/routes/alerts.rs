@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::alerts::TestAlert;
+use ec_wire::Problem;
+use ec_wire::alerts::TestAlert;
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};

@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use axum::extract::State;
 use axum::response::Response;
-use cluster_api::error::Chain;
-use cluster_api::{BackupRequest, Problem, X_BACKUP};
-use cluster_daemon::backup::{About, Encryption};
+use ec_daemon::backup::{About, Encryption};
+use ec_wire::error::Chain;
+use ec_wire::{BackupRequest, Problem, X_BACKUP};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{AuditEvent, DiagnosisChange};

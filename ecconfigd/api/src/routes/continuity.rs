@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::continuity::{FollowedTarget, NewEpoch, RevisionContinuity, TargetContinuity};
+use ec_wire::Problem;
+use ec_wire::continuity::{FollowedTarget, NewEpoch, RevisionContinuity, TargetContinuity};
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 use serde::Deserialize;
 use utoipa::IntoParams;

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
-use cluster_api::{DoctorLine, Problem};
+use ec_wire::{DoctorLine, Problem};
 use futures::StreamExt as _;
 use http::{HeaderValue, header};
 use serde::Deserialize;

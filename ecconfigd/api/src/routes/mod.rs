@@ -23,7 +23,7 @@ use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
-pub use cluster_api::{ChangeEffect, EffectGroup};
+pub use ec_wire::{ChangeEffect, EffectGroup};
 use futures::future::BoxFuture;
 use http::request::Parts;
 use utoipa_axum::router::OpenApiRouter;

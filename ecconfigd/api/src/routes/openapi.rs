@@ -1,4 +1,4 @@
-//! The OpenAPI document: generated from the handlers and the types of [`cluster_api`], completed with what these
+//! The OpenAPI document: generated from the handlers and the types of [`ec_wire`], completed with what these
 //! cannot express.
 //!
 //! Many fields are plain texts in Rust, because clients send and receive them as they are. [`TEXTS`] says by field

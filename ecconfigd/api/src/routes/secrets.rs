@@ -5,11 +5,9 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::units::HumanSize;
-use cluster_api::{
-    HeldSecret, LostSecretsRequest, NodeRole, Problem, SecretBytes, SecretFetch, SecretInfo, SecretVersion,
-};
-use cluster_documents::secrets::{name_error, path_of, version_error};
+use config_documents::secrets::{name_error, path_of, version_error};
+use ec_wire::units::HumanSize;
+use ec_wire::{HeldSecret, LostSecretsRequest, NodeRole, Problem, SecretBytes, SecretFetch, SecretInfo, SecretVersion};
 use ecconfigd_replica::entry::{GrantRecord, Limits, NodeName, RepoName, Role, SecretId};
 use http::{HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::timeline::{Timeline, TimelineCommit, TimelineEntry};
+use ec_wire::Problem;
+use ec_wire::timeline::{Timeline, TimelineCommit, TimelineEntry};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{FindingEpisode, MAX_ENDED_FINDINGS, RepoName, RevisionRecord, rfc3339};
 use ecconfigd_replica::error::{Error, Result};

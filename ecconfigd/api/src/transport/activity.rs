@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_daemon::identity::Peer;
+use ec_daemon::identity::Peer;
 use tokio::sync::Notify;
 
 use crate::problem::ApiError;

@@ -58,7 +58,7 @@ fn is_grease(value: u16) -> bool {
 /// Whether the client offers what the programs of this project offer: the cipher suites of rustls, in its order. All
 /// releases offer the same ones. This also decides who [never gets the operator's certificate](super::console_certificate).
 pub(super) fn is_own(suites: &[CipherSuite]) -> bool {
-    let own = cluster_daemon::identity::tls::provider();
+    let own = ec_daemon::identity::tls::provider();
     let mut own = own.cipher_suites.iter().map(|suite| suite.suite());
     let mut offered = suites.iter().copied();
     own.all(|suite| offered.next() == Some(suite))

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::IntoResponse as _;
-use cluster_api::X_REQUEST_ID;
-use cluster_api::sync::locked;
-use cluster_daemon::identity::Peer;
-use cluster_daemon::telemetry::RequestId;
+use ec_daemon::identity::Peer;
+use ec_daemon::telemetry::RequestId;
+use ec_wire::X_REQUEST_ID;
+use ec_wire::sync::locked;
 use ecconfigd_replica::peer;
 use http::{HeaderValue, Request, Response};
 use hyper::body::Incoming;
@@ -315,7 +315,7 @@ async fn drain_after_alert(mut stream: TcpStream) {
 
 /// The response to plain HTTP on the TLS port.
 fn plain_http() -> bytes::Bytes {
-    parse_errors::response_bytes(cluster_api::Problem {
+    parse_errors::response_bytes(ec_wire::Problem {
         kind: "urn:eccluster:problem:plain_http".into(),
         title: "This port speaks HTTPS".into(),
         status: 400,

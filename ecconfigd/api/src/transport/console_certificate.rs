@@ -18,11 +18,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::identity::tls::provider;
-use cluster_daemon::os::files::read_text;
-use cluster_documents::schema::console_certificate::ConsoleCertificate as Settings;
+use config_documents::schema::console_certificate::ConsoleCertificate as Settings;
+use ec_daemon::identity::tls::provider;
+use ec_daemon::os::files::read_text;
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 use ecconfigd_replica::certificates::expiry_ms;
 use ecconfigd_replica::entry::rfc3339;
 use ecconfigd_replica::environment::now_ms;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
-use cluster_api::{PROBLEM_JSON, Problem};
-use cluster_daemon::telemetry::RequestId;
+use ec_daemon::telemetry::RequestId;
+use ec_wire::{PROBLEM_JSON, Problem};
 use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

@@ -1,6 +1,6 @@
 //! What an account or a group may do: in words, and in a form.
 
-use cluster_api::{AccountRole, Grant};
+use ec_wire::{AccountRole, Grant};
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Html, html};
 

@@ -1,8 +1,8 @@
 //! The form for a group of accounts.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::{AccountRole, Grant, GroupInfo, GroupRequest};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::{AccountRole, Grant, GroupInfo, GroupRequest};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};

@@ -1,7 +1,7 @@
 //! An account's effective rights, and where each comes from.
 
-use cluster_api::AccountRights;
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::AccountRights;
 use ecconfigd_api::problem::ApiError;
 use maud::{Html, html};
 

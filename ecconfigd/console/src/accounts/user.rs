@@ -1,9 +1,9 @@
 //! The form for an account.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::logins::is_provider_account;
-use cluster_api::{AccountRights, AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::logins::is_provider_account;
+use ec_wire::{AccountRights, AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::Response;
-use cluster_api::daemons::duravip::{Explanation, History, HistoryEntry, Simulation};
-use cluster_api::text::shell_word;
-use cluster_api::{AccountRole, NodeInfo};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::daemons::duravip::{Explanation, History, HistoryEntry, Simulation};
+use ec_wire::text::shell_word;
+use ec_wire::{AccountRole, NodeInfo};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};

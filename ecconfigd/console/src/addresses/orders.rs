@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::AccountRole;
-use cluster_api::daemons::duravip::{Overview, Simulation, Vip};
-use cluster_api::text::shell_word;
+use ec_wire::AccountRole;
+use ec_wire::daemons::duravip::{Overview, Simulation, Vip};
+use ec_wire::text::shell_word;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::{ApiError, Code};
 

@@ -1,8 +1,8 @@
 //! The link from a block to the lines that have led to it.
 
-use cidr_blocks::Block;
-use cluster_api::daemons::cidr::BlockInfo;
-use cluster_daemon::client::escape;
+use ec_blocks::Block;
+use ec_daemon::client::escape;
+use ec_wire::daemons::cidr::BlockInfo;
 
 use crate::parts::block_name;
 

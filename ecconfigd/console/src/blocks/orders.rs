@@ -1,10 +1,10 @@
 //! Adds and ends blocks, after a question.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cidr_blocks::Block;
-use cluster_api::daemons::cidr::BlockInfo;
-use cluster_api::text::shell_word;
-use cluster_api::units::HumanDuration;
+use ec_blocks::Block;
+use ec_wire::daemons::cidr::BlockInfo;
+use ec_wire::text::shell_word;
+use ec_wire::units::HumanDuration;
 use ecconfigd_api::problem::{ApiError, Code};
 
 use super::{Blocks, Wanted, has_right, name, overlaps};

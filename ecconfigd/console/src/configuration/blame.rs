@@ -1,8 +1,8 @@
 //! The lines of a file with the commits that they come from.
 
 use axum::response::Response;
-use cluster_api::{Blame, BlamedLines};
-use cluster_daemon::client::escape_path;
+use ec_daemon::client::escape_path;
+use ec_wire::{Blame, BlamedLines};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;

@@ -1,10 +1,10 @@
 //! How to work on a repository with plain git, for people whose machines cannot run `eccfg`.
 
 use axum::response::Response;
-use cluster_api::logins::is_provider_account;
-use cluster_api::text::shell_word;
-use cluster_daemon::client::escape;
-use cluster_daemon::identity::Fingerprint;
+use ec_daemon::client::escape;
+use ec_daemon::identity::Fingerprint;
+use ec_wire::logins::is_provider_account;
+use ec_wire::text::shell_word;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};

@@ -1,8 +1,8 @@
 //! One commit: what it changed, and what became of it on the nodes.
 
 use axum::response::Response;
-use cluster_api::{CommitDetail, NodeHealth, NodeInfo, Rollout, RolloutStage};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::{CommitDetail, NodeHealth, NodeInfo, Rollout, RolloutStage};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
@@ -69,7 +69,7 @@ pub(crate) async fn page(
         Some(revision) => durations(&repo, revision, visit.get("/api/v1/nodes").await?),
         None => Vec::new(),
     };
-    let head: cluster_api::Head = visit.get(&api_address(&repo, "head")).await?;
+    let head: ec_wire::Head = visit.get(&api_address(&repo, "head")).await?;
     let is_newest = detail.commit.commit == head.commit;
     let may_commit = visit.may(Action::Commit(&repo));
     Ok(visit.show(&Commit { detail, effect, rollout, durations_ms, repo, may_commit, is_newest, is_hidden }))

@@ -1,7 +1,7 @@
 //! A conflict between a draft and later commits: both versions side by side, and the user's choice for each place.
 
-use cluster_api::LogEntry;
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::LogEntry;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
 use ecconfigd_api::terms::text::Chunk;

@@ -9,8 +9,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use cluster_api::{ChangeRequest, Diff, TreeEntry};
-use cluster_daemon::client::{escape, escape_path};
+use ec_daemon::client::{escape, escape_path};
+use ec_wire::{ChangeRequest, Diff, TreeEntry};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::work_on;
 use ecconfigd_api::problem::{ApiError, Code};

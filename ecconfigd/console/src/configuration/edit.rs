@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use axum::response::Response;
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};

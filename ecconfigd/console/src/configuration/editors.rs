@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use ecconfigd_api::terms::RepoName;
 
 /// An editor that was not heard for so long is closed, or its user has gone.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::{Diff, NodeInfo};
+use ec_wire::{Diff, NodeInfo};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::routes::{ChangeEffect, EffectGroup};
 use ecconfigd_api::terms::RepoName;

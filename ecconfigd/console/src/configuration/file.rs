@@ -1,9 +1,9 @@
 //! One file.
 
 use axum::response::Response;
-use cluster_api::LogEntry;
-use cluster_api::units::HumanSize;
-use cluster_daemon::client::{escape, escape_path};
+use ec_daemon::client::{escape, escape_path};
+use ec_wire::LogEntry;
+use ec_wire::units::HumanSize;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};

@@ -1,8 +1,8 @@
 //! The history of a repository or file, and the difference between two revisions.
 
 use axum::response::Response;
-use cluster_api::{Diff, LogEntry};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::{Diff, LogEntry};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;

@@ -8,8 +8,8 @@ mod outdated;
 mod view;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::{CommandInfo, CommitRequest, CommitResponse, DryRun};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::{CommandInfo, CommitRequest, CommitResponse, DryRun};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::routes::ChangeEffect;

@@ -6,8 +6,8 @@
 
 use axum::extract::RawQuery;
 use axum::response::Response;
-use cluster_api::{ChangeRequest, ChangeStatus, CommitDetail, CommitRequest, Diff, DiffEntry, NodeInfo, RevisionSpec};
-use cluster_daemon::client::{escape, escape_path};
+use ec_daemon::client::{escape, escape_path};
+use ec_wire::{ChangeRequest, ChangeStatus, CommitDetail, CommitRequest, Diff, DiffEntry, NodeInfo, RevisionSpec};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
 use ecconfigd_api::routes::{FoundFile, FoundLine, SearchResult};
 use maud::{Html, html};
 

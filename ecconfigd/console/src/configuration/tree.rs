@@ -1,8 +1,8 @@
 //! Directories with the last commit of each entry, and the search for names and text.
 
 use axum::response::Response;
-use cluster_api::{EntryKind, TreeEntry};
-use cluster_daemon::client::{escape, escape_path};
+use ec_daemon::client::{escape, escape_path};
+use ec_wire::{EntryKind, TreeEntry};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;

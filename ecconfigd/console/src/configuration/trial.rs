@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::{CommandInfo, CommitRequest, RepoChanges, TrialRequest};
-use cluster_daemon::client::escape;
-use cluster_daemon::delegation::trial;
+use ec_daemon::client::escape;
+use ec_daemon::delegation::trial;
+use ec_wire::{CommandInfo, CommitRequest, RepoChanges, TrialRequest};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
 use maud::{Html, html};

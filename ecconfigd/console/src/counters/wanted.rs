@@ -1,7 +1,7 @@
 //! What a page of counters shows, and its queries.
 
-use cidr_blocks::{Block, Family};
-use cluster_daemon::client::escape;
+use ec_blocks::{Block, Family};
+use ec_daemon::client::escape;
 use serde::Deserialize;
 
 /// The least and the most rows of a table.

@@ -1,8 +1,8 @@
 //! Has an agent save and drop edits by hand.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::text::shell_word;
-use cluster_api::{AccountRole, NodeInfo};
+use ec_wire::text::shell_word;
+use ec_wire::{AccountRole, NodeInfo};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};

@@ -5,10 +5,10 @@
 //! * A file that has changed again since then stays an edit, so that no update replaces it.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::hand_work::{HandFile, HandWork};
-use cluster_api::text::shell_word;
-use cluster_api::{ChangeEffect, ChangeRequest, CommitRequest, CommitResponse, GLOBAL, NodeInfo};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::hand_work::{HandFile, HandWork};
+use ec_wire::text::shell_word;
+use ec_wire::{ChangeEffect, ChangeRequest, CommitRequest, CommitResponse, GLOBAL, NodeInfo};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -207,7 +207,7 @@ async fn mark(visit: &Visit, node: &NodeInfo, files: &[HandFile], mark: Mark) {
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::hand_work::FileVersion;
+    use ec_wire::hand_work::FileVersion;
 
     use super::*;
 

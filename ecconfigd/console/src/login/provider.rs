@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
 use ecconfigd_api::app::{LoggedIn, ProviderReply};
 use ecconfigd_api::extract::{Query, connection};
 use ecconfigd_api::problem::ApiError;

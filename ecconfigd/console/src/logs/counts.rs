@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::daemons::logd::{CountAnswer, Counts};
-use cluster_api::units::HumanDuration;
+use ec_wire::daemons::logd::{CountAnswer, Counts};
+use ec_wire::units::HumanDuration;
 use ecconfigd_api::problem::ApiError;
 use maud::{Html, html};
 use serde::Serialize;

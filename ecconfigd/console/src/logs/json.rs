@@ -1,6 +1,6 @@
 //! The journals in the JSON of the page. It has what the page shows, which is less than logd answers.
 
-use cluster_api::daemons::logd::{LogStatus, NodeLogs, SubscriberStatus};
+use ec_wire::daemons::logd::{LogStatus, NodeLogs, SubscriberStatus};
 use serde::Serializer;
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use cluster_api::daemons::logd::{Line, Remainder};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::daemons::logd::{Line, Remainder};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::OF_PAGE;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::NodeInfo;
-use cluster_api::daemons::logd::{LagHistory, PastLag};
+use ec_wire::NodeInfo;
+use ec_wire::daemons::logd::{LagHistory, PastLag};
 use maud::{Html, html};
 use time::OffsetDateTime;
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a row that leaves out the header of a line has the whole line in its tooltip.
 
-use cluster_api::daemons::logd::Line;
+use ec_wire::daemons::logd::Line;
 use maud::{Html, html};
 
 use super::search::trace_address;

@@ -1,7 +1,7 @@
 //! A search in a log: the fields of its form, and its command.
 
-use cluster_api::text::shell_word;
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::text::shell_word;
 use regex_syntax::hir::{Capture, Hir, HirKind};
 use serde::Deserialize;
 use time::format_description::well_known::Rfc3339;

@@ -1,7 +1,7 @@
 //! The newest commits, and on how many nodes each of them runs.
 
-use cluster_api::{LogEntry, NodeCounts, RepoInfo, RolloutStage, RolloutSummary};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::{LogEntry, NodeCounts, RepoInfo, RolloutStage, RolloutSummary};
 use futures::future::join_all;
 use maud::{Html, html};
 use serde::Serialize;

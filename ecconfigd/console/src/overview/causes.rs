@@ -2,9 +2,9 @@
 //!
 //! Invariant: every finding is shown exactly once, as a cause or below one.
 
-use cluster_api::BlamedRevision;
-use cluster_api::diagnosis::{ClusterFinding, grouped};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::BlamedRevision;
+use ec_wire::diagnosis::{ClusterFinding, grouped};
 use ecconfigd_api::findings::codes::{self, Kind};
 use maud::{Html, html};
 
@@ -152,8 +152,8 @@ fn revert_page(BlamedRevision { repo, revision }: &BlamedRevision) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::diagnosis::DoctorEvent;
-    use cluster_api::{DoctorLine, FailureCause, Level, NodeFailure};
+    use ec_wire::diagnosis::DoctorEvent;
+    use ec_wire::{DoctorLine, FailureCause, Level, NodeFailure};
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::AccountRole;
-use cluster_api::daemons::logd::NodeLogs;
+use ec_wire::AccountRole;
+use ec_wire::daemons::logd::NodeLogs;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::terms::coarse;
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! Which commit of its source each repository runs, and what differs from it.
 
-use cluster_api::source::SourceStatus;
+use ec_wire::source::SourceStatus;
 use maud::{Html, html};
 
 use crate::parts::{Tone, badge, repo_address, with_code};

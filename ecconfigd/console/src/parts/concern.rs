@@ -1,6 +1,6 @@
 //! Something that needs a person, with its cause and its remedy.
 
-use cluster_api::BlamedRevision;
+use ec_wire::BlamedRevision;
 use maud::{Html, html};
 use serde::Serialize;
 

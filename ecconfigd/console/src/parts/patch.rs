@@ -5,7 +5,7 @@
 mod files;
 mod rows;
 
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
 use maud::{Html, html};
 
 use super::counted;

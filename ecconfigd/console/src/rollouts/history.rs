@@ -1,7 +1,7 @@
 //! What became of each revision of a repository.
 
 use axum::response::Response;
-use cluster_api::{LogEntry, RolloutStage, RolloutSummary};
+use ec_wire::{LogEntry, RolloutStage, RolloutSummary};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;

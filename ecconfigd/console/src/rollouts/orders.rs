@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::{
+use ec_wire::{
     AbortRequest, ConfirmRequest, NodeInfo, Rollout, RolloutAction, RolloutRequest, RolloutRing, RolloutStage,
     SubclusterRollout,
 };

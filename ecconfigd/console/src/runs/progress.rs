@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster_api::runs::{NO_SERVICE, RESTART, RunRequest, RunStarted};
-use cluster_api::sync::locked;
-use cluster_api::{CommandInfo, CommandState};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::runs::{NO_SERVICE, RESTART, RunRequest, RunStarted};
+use ec_wire::sync::locked;
+use ec_wire::{CommandInfo, CommandState};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
 use maud::{Html, html};
 
 use super::mark::{Mark, Marked};

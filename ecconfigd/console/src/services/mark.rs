@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::verdict::{NodeOutcome, WAITS_FOR_DECISION, is_loading};
-use cluster_api::{NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState, service_word};
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::verdict::{NodeOutcome, WAITS_FOR_DECISION, is_loading};
+use ec_wire::{NodeHealth, NodeInfo, ServiceHealth, ServiceRevisions, ServiceState, service_word};
 
 use crate::parts::Tone;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::audit::Chain;
-use cluster_api::error::Chain as ErrorChain;
-use cluster_api::sync::blocking;
-use cluster_api::{EntryRange, missing_entries};
+use ec_wire::audit::Chain;
+use ec_wire::error::Chain as ErrorChain;
+use ec_wire::sync::blocking;
+use ec_wire::{EntryRange, missing_entries};
 
 use crate::actor::Actor;
 use crate::commit::Propose as _;

@@ -10,9 +10,9 @@
 
 use std::sync::Arc;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::identity::{Ca, IdentityError, Peer};
+use ec_daemon::identity::{Ca, IdentityError, Peer};
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 
 use crate::actor::Actor;
 use crate::ca_keys::{self, CaKeys};

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::managed::{Clearance, UnreviewedFile};
-use cluster_documents::{ConfError, Files};
-use cluster_plan::CLUSTER_FILE;
-use cluster_plan::Service;
-use cluster_plan::inputs::Inputs;
-use cluster_plan::services::{Catalog, accepted};
+use config_documents::{ConfError, Files};
+use config_plan::CLUSTER_FILE;
+use config_plan::Service;
+use config_plan::inputs::Inputs;
+use config_plan::services::{Catalog, accepted};
+use ec_wire::managed::{Clearance, UnreviewedFile};
 
 use super::review::History;
 use crate::core::Core;

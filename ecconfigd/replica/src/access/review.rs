@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use cluster_api::spec::{Declarations, DeclaredBy, DeclaredService};
-use cluster_api::sync::locked;
-use cluster_documents::Files as _;
-use cluster_plan::control::by_path::PathRules;
-use cluster_plan::inputs::Inputs;
-use cluster_plan::services::accepted;
+use config_documents::Files as _;
+use config_plan::control::by_path::PathRules;
+use config_plan::inputs::Inputs;
+use config_plan::services::accepted;
+use ec_wire::spec::{Declarations, DeclaredBy, DeclaredService};
+use ec_wire::sync::locked;
 use repos::Oid;
 
 use crate::core::Core;

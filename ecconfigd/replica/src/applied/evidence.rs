@@ -4,14 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::actions::{MAX_ACTIONS, Update};
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::daemon_report::{DAEMONS, DaemonReport};
-use cluster_api::names::item_name_error;
-use cluster_api::report::{Partial, Probation, Report, SKIPPED_HEALTH};
-use cluster_api::text::printable;
-use cluster_api::uptime::Uptime;
-use cluster_api::{FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, ReportState, ServiceState};
+use ec_wire::actions::{MAX_ACTIONS, Update};
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::daemon_report::{DAEMONS, DaemonReport};
+use ec_wire::names::item_name_error;
+use ec_wire::report::{Partial, Probation, Report, SKIPPED_HEALTH};
+use ec_wire::text::printable;
+use ec_wire::uptime::Uptime;
+use ec_wire::{FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, ReportState, ServiceState};
 
 use super::{STEP_WARNINGS, first_line};
 

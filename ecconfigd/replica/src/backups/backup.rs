@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::NodeRole;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_daemon::identity::Peer;
+use ec_daemon::identity::Peer;
+use ec_wire::NodeRole;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use openraft::storage::RaftLogReader;
 
 use crate::actor::Actor;
@@ -72,7 +72,7 @@ impl Backups<'_> {
 
     async fn own_settings(self) -> std::io::Result<String> {
         let path = self.core.data_dir().join(CONFIG_FILE);
-        blocking(move || cluster_daemon::os::files::read_text(&path)).await?
+        blocking(move || ec_daemon::os::files::read_text(&path)).await?
     }
 
     /// The rate at which this node writes backups.

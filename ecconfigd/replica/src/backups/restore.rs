@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::Seek as _;
 use std::path::Path;
 
-use cluster_api::EntryRange;
-use cluster_api::sync::blocking;
+use ec_wire::EntryRange;
+use ec_wire::sync::blocking;
 use openraft::storage::RaftLogStorage;
 
 use crate::core::data_dir::{self, Identity, Setup};

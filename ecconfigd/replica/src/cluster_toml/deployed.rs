@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::schema::cluster::ADDED_MARK;
+use config_documents::schema::cluster::ADDED_MARK;
 use repos::{Draft, Oid, RepoPath};
 use toml::Table;
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_plan::rollback::Entries;
+use config_plan::rollback::Entries;
 use repos::{Content, Draft, Merge, MergeMode, Oid, RepoPath, TreeChange};
 use toml::Table;
 

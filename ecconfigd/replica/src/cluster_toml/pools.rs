@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_documents::schema::cluster::Node;
-use cluster_plan::rollback::Entries;
+use config_documents::schema::cluster::Node;
+use config_plan::rollback::Entries;
 use toml::{Table, Value};
 
 use super::text::{self, Entry};

@@ -2,7 +2,7 @@
 //!
 //! All of it blocks.
 
-use cluster_plan::rollback::Entries;
+use config_plan::rollback::Entries;
 use repos::{Oid, Reader, RepoPath};
 
 use super::FILE;

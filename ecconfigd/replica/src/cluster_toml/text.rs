@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use cluster_documents::KeyPath;
-use cluster_documents::schema::cluster::ADDED_MARK as MARK;
+use config_documents::KeyPath;
+use config_documents::schema::cluster::ADDED_MARK as MARK;
 use toml::{Table, Value};
 
 /// The keys that a server writes.

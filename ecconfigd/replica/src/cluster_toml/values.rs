@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use cluster_documents::KeyPath;
-use cluster_documents::schema::cluster::Node;
+use config_documents::KeyPath;
+use config_documents::schema::cluster::Node;
 use serde::Deserialize;
 use toml::{Spanned, Table, Value};
 

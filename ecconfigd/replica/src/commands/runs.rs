@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::AccountRole;
-use cluster_api::runs::RunOrder;
-use cluster_api::spec::{DeclaredBy, NodeSpec};
-use cluster_api::text::shell_word;
-use cluster_daemon::control::programs;
-use cluster_daemon::delegation::parse;
-use cluster_documents::ConfError;
-use cluster_documents::schema::commands::{self, Command};
-use cluster_plan::services::Catalog;
+use config_documents::ConfError;
+use config_documents::schema::commands::{self, Command};
+use config_plan::services::Catalog;
+use ec_daemon::control::programs;
+use ec_daemon::delegation::parse;
+use ec_wire::AccountRole;
+use ec_wire::runs::RunOrder;
+use ec_wire::spec::{DeclaredBy, NodeSpec};
+use ec_wire::text::shell_word;
 use time::OffsetDateTime;
 
 use super::Order;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_api::sync::blocking;
-use cluster_plan::gate::GateLimits;
+use config_plan::gate::GateLimits;
+use ec_wire::sync::blocking;
 use repos::{Oid, RefName};
 
 use super::Order;

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use cluster_documents::FilesError;
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_plan::control::Verdict;
-use cluster_plan::control::by_path::{ChangedFile, PathRules, Reason, Side, Version};
-use cluster_plan::gate;
+use config_documents::FilesError;
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_plan::control::Verdict;
+use config_plan::control::by_path::{ChangedFile, PathRules, Reason, Side, Version};
+use config_plan::gate;
 use repos::{Change, Mode, ObjectKind, Oid, Reader, RepoPath};
 
 use super::authority::Authority;

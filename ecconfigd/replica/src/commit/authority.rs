@@ -1,4 +1,4 @@
-//! Applies the [rules by effect](cluster_plan::control::by_effect) to proposed trees.
+//! Applies the [rules by effect](config_plan::control::by_effect) to proposed trees.
 //!
 //! `control` belongs to paths, so one commit may have changes with it and without it. The changes without it must
 //! make no difference to the tree that has the others. That must also hold in the states that the cluster can reach
@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use cluster_api::text::printable;
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::{Files, Mounted, Overlay};
-use cluster_plan::Comparison;
-use cluster_plan::control::Verdict;
-use cluster_plan::control::by_effect::{self, Effect};
-use cluster_plan::gate::{self, Finding};
-use cluster_plan::reading::{Reading, check_reading};
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::{Files, Mounted, Overlay};
+use config_plan::Comparison;
+use config_plan::control::Verdict;
+use config_plan::control::by_effect::{self, Effect};
+use config_plan::gate::{self, Finding};
+use config_plan::reading::{Reading, check_reading};
+use ec_wire::text::printable;
 use repos::{Change, Oid, Reader};
 
 use super::build::BatchBuilder;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster_api::{ConflictPath, Finding, Revert, RevisionSpec};
-use cluster_plan::gate::GateLimits;
+use config_plan::gate::GateLimits;
+use ec_wire::{ConflictPath, Finding, Revert, RevisionSpec};
 use repos::{
     ApplyError, ApplyProblem, Change, Conflict, ConflictKind, Content, Draft, NewCommit, ObjectKind, Oid, Reader,
     RefName, RepoPath, Signature, TreeChange,

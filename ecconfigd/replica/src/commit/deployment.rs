@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_api::{Finding, REVERTS_TRAILER};
+use ec_wire::{Finding, REVERTS_TRAILER};
 use repos::{Change, Oid, Signature};
 
 use super::build::{BatchBuilder, Candidate, Decision, answer, apply_error};

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_api::{Finding, Revert};
-use cluster_plan::gate::GateLimits;
+use config_plan::gate::GateLimits;
+use ec_wire::{Finding, Revert};
 use repos::{Change, Draft, Oid};
 
 use super::access::Client;

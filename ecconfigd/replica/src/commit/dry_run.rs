@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use cluster_api::{DryRun, Preview};
-use cluster_documents::{EffectiveFile, Files, Mounted};
-use cluster_plan::gate::GateLimits;
-use cluster_plan::lookup::{Found, text_of};
-use cluster_plan::templates::rendered_name;
-use cluster_plan::{NodeSpec, PlanError, Planner, private_keys};
+use config_documents::{EffectiveFile, Files, Mounted};
+use config_plan::gate::GateLimits;
+use config_plan::lookup::{Found, text_of};
+use config_plan::templates::rendered_name;
+use config_plan::{NodeSpec, PlanError, Planner, private_keys};
+use ec_wire::{DryRun, Preview};
 use repos::{PatchOptions, Reader};
 
 use super::build::{BatchBuilder, Candidate};
@@ -140,7 +140,7 @@ fn file_of_node(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_plan::gate::{self, ChangeKind, ProposedRepo, RegisteredNode};
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_plan::gate::{self, ChangeKind, ProposedRepo, RegisteredNode};
 use repos::{Change, CheckError, Mode, Oid, Reader, RepoPath, TreeRules, Violation};
 
 use super::build::BatchBuilder;
@@ -188,13 +188,13 @@ pub(super) fn path_rules_error(repo: &RepoName, error: CheckError) -> Error {
     }
 }
 
-fn finding(repo: &RepoName, refusal: Violation) -> cluster_api::Finding {
+fn finding(repo: &RepoName, refusal: Violation) -> ec_wire::Finding {
     file_finding(repo, refusal.path, refusal.reason)
 }
 
 /// A finding about a whole file.
-pub(super) fn file_finding(repo: &RepoName, file: String, message: String) -> cluster_api::Finding {
-    cluster_api::Finding { repo: repo.to_string(), file, line: 0, column: 0, message, hint: None }
+pub(super) fn file_finding(repo: &RepoName, file: String, message: String) -> ec_wire::Finding {
+    ec_wire::Finding { repo: repo.to_string(), file, line: 0, column: 0, message, hint: None }
 }
 
 /// The changed paths for a revision record, and whether the list is truncated.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_documents::schema::cluster::{Cluster, Node};
-use cluster_documents::{Finding, MemoryFiles, Mounted, conf};
-use cluster_plan::gate::GLOBAL;
+use config_documents::schema::cluster::{Cluster, Node};
+use config_documents::{Finding, MemoryFiles, Mounted, conf};
+use config_plan::gate::GLOBAL;
 use repos::{Oid, Reader};
 
 use super::build::BatchBuilder;

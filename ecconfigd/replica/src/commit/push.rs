@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster_api::released_texts::{ATOMIC_PUSH_FAILED, NO_RIGHT, NOTE, UNFOLLOWED_BRANCH};
+use ec_wire::released_texts::{ATOMIC_PUSH_FAILED, NO_RIGHT, NOTE, UNFOLLOWED_BRANCH};
 use repos::{CheckError, ObjectKind, Oid, Reader, RefName, TreeRules};
 
 use super::build::{BatchBuilder, Decision};
@@ -378,7 +378,7 @@ impl BatchBuilder {
             return Ok(Err(refused));
         }
         let (mut proposed, before) = (self.pending_trees(), old_tree.unwrap_or(Oid::EMPTY_TREE));
-        let claims_revert = cluster_api::Revert::is_claimed_by(&commit.message);
+        let claims_revert = ec_wire::Revert::is_claimed_by(&commit.message);
         proposed.insert(
             request.repo.clone(),
             Proposed { reader, before, tree: commit.tree, changes: &changes, is_copy: false, claims_revert },

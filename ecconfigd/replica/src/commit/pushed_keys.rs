@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use cluster_documents::Finding;
-use cluster_plan::gate::KeyRules;
+use config_documents::Finding;
+use config_plan::gate::KeyRules;
 use repos::{Change, ObjectKind, Oid, Reader};
 
 use crate::error::{Error, Result};

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_api::{Finding, RevisionSpec};
-use cluster_documents::DocumentKind;
-use cluster_plan::gate::GateLimits;
+use config_documents::DocumentKind;
+use config_plan::gate::GateLimits;
+use ec_wire::{Finding, RevisionSpec};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};

@@ -1,17 +1,17 @@
 //! What a commit may do with secrets. This is the part of the gate that needs the stored versions and the services.
 //!
-//! [`cluster_plan::control::by_secret`] has the rules for `control`.
+//! [`config_plan::control::by_secret`] has the rules for `control`.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::secrets::{Reference, name_at};
-use cluster_plan::Comparison;
-use cluster_plan::control::Verdict;
-use cluster_plan::control::by_secret::{self, Stored};
-use cluster_plan::gate::{Finding, MAX_FINDINGS};
-use cluster_plan::secrets::ungranted;
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::secrets::{Reference, name_at};
+use config_plan::Comparison;
+use config_plan::control::Verdict;
+use config_plan::control::by_secret::{self, Stored};
+use config_plan::gate::{Finding, MAX_FINDINGS};
+use config_plan::secrets::ungranted;
 use repos::Oid;
 
 use super::authority::{Authority, mounted};

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use cluster_api::RevisionSpec;
+use ec_wire::RevisionSpec;
 use repos::{RepoPath, TreeChange};
 use tokio::sync::oneshot;
 
@@ -89,11 +89,11 @@ fn show(result: Result<CommitAnswer>) -> String {
             format!("{}{}", parts.join(", "), if answer.replayed { " (replayed)" } else { "" })
         }
         Err(Error::Conflict { paths }) => {
-            let part = |path: &cluster_api::ConflictPath| format!("{}:{} ({})", path.repo, path.path, path.reason);
+            let part = |path: &ec_wire::ConflictPath| format!("{}:{} ({})", path.repo, path.path, path.reason);
             format!("conflict: {}", paths.iter().map(part).collect::<Vec<_>>().join(", "))
         }
         Err(Error::Refused { findings }) => {
-            let part = |finding: &cluster_api::Finding| finding.to_string();
+            let part = |finding: &ec_wire::Finding| finding.to_string();
             format!("refused: {}", findings.iter().map(part).collect::<Vec<_>>().join("; "))
         }
         Err(error) => format!("error: {error}"),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::Finding;
-use cluster_api::released_texts::is_refused_for_rights;
+use ec_wire::Finding;
+use ec_wire::released_texts::is_refused_for_rights;
 use repos::{Oid, Quarantine, RefName};
 use serde::{Deserialize, Serialize};
 

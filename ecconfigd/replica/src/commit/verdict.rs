@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use cluster_documents::FileKind;
-use cluster_plan::gate::{self, Files, FilesError, Finding};
+use config_documents::FileKind;
+use config_plan::gate::{self, Files, FilesError, Finding};
 use repos::{Oid, Reader};
 
 use super::authority::Authority;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::{MemoryFiles, Mounted, SearchPath, conf};
-use cluster_plan::services::{Catalog, may_be_variable_input};
+use config_documents::{MemoryFiles, Mounted, SearchPath, conf};
+use config_plan::services::{Catalog, may_be_variable_input};
 use repos::{Change, Oid};
 
 use super::build::BatchBuilder;

@@ -12,7 +12,7 @@
 //!   a group that could never have a majority without it.
 //! * A member's seat belongs to the process that answers at the member's address.
 //!
-//! Non-goals: noticing what no running member remembers. The nodes do that (`cluster_daemon::continuity`).
+//! Non-goals: noticing what no running member remembers. The nodes do that (`ec_daemon::continuity`).
 
 pub(crate) mod exchange;
 mod ledger;
@@ -21,7 +21,7 @@ mod position;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::sync::watch;
 

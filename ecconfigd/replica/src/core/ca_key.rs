@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::sync::blocking;
-use cluster_daemon::identity::Ca;
-use cluster_daemon::os::files;
+use ec_daemon::identity::Ca;
+use ec_daemon::os::files;
+use ec_wire::sync::blocking;
 use zeroize::Zeroizing;
 
 use crate::ca_keys;

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use repos::protocol::client::{ClientError, FetchRequest, fetch_request, read_fetch_response};
 use repos::protocol::upload_pack::{self, UploadLimits, WantPolicy};
 use repos::protocol::{AdvertisedRefs, Version};

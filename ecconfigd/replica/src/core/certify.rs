@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_daemon::identity::Peer;
+use ec_daemon::identity::Peer;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use cluster_api::node_specs::NodeSpecs;
-use cluster_api::spec::NodeSpec;
+use ec_wire::node_specs::NodeSpecs;
+use ec_wire::spec::NodeSpec;
 use std::time::Duration;
 
-use cluster_api::sync::{blocking, locked};
+use ec_wire::sync::{blocking, locked};
 use tokio::sync::oneshot;
 
 use super::Core;
@@ -41,7 +41,7 @@ impl Core {
         request: CommitRequest,
         node: Option<NodeName>,
         renames: bool,
-    ) -> Result<(cluster_api::DryRun, Option<String>)> {
+    ) -> Result<(ec_wire::DryRun, Option<String>)> {
         let (state, time_ms) = (self.inner.proposer.state.clone(), self.inner.proposer.wall_ms());
         let (gate, actor) = (self.inner.options.limits.gate, actor.clone());
         let validated = blocking(move || dry_run(state, gate, time_ms, &request, node.as_ref(), renames, actor));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::released_texts::ServerTrouble;
-use cluster_api::sync::blocking;
-use cluster_daemon::identity::{NodeRole, Peer};
+use ec_daemon::identity::{NodeRole, Peer};
+use ec_wire::released_texts::ServerTrouble;
+use ec_wire::sync::blocking;
 
 use super::peers::PeerService;
 use super::{Core, rebuild};

@@ -74,7 +74,7 @@ pub(crate) fn begin(data: &Path, command: Setup) -> Result<()> {
         return Err(Error::Exists { kind: "cluster".into(), name: data.display().to_string() });
     }
     std::fs::create_dir_all(data).map_err(io("create", data))?;
-    cluster_daemon::os::files::write_atomic(&marker, command.marker().as_bytes(), 0o600).map_err(Error::internal)
+    ec_daemon::os::files::write_atomic(&marker, command.marker().as_bytes(), 0o600).map_err(Error::internal)
 }
 
 /// Whether this command has begun in the directory, and not finished.
@@ -92,7 +92,7 @@ pub(crate) fn finish_bootstrap(data: &Path) -> Result<()> {
 pub(crate) fn create_identity(raft: &Path, identity: &Identity) -> Result<()> {
     std::fs::create_dir_all(raft).map_err(io("create", raft))?;
     let json = serde_json::to_vec_pretty(identity).map_err(Error::internal)?;
-    cluster_daemon::os::files::write_atomic(&raft.join(IDENTITY), &json, 0o600).map_err(Error::internal)
+    ec_daemon::os::files::write_atomic(&raft.join(IDENTITY), &json, 0o600).map_err(Error::internal)
 }
 
 /// Writes the identity of a joining node. Idempotent; refuses a directory that belongs to another member.

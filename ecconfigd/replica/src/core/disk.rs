@@ -13,7 +13,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::error::root_cause;
-use cluster_api::sync::blocking;
+use ec_wire::error::root_cause;
+use ec_wire::sync::blocking;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use repos::{PackError, PackLimits};
 use serde::{Deserialize, Serialize};
@@ -685,7 +685,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::collections::BTreeMap;
 
-    use cluster_api::RevisionSpec;
+    use ec_wire::RevisionSpec;
 
     use super::*;
     use crate::commit::RepoChange;

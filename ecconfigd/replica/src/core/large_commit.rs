@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 use repos::{Content, Draft, NewCommit, Oid, PackLimits, Quarantine, RefName, Signature, TreeChange};
 use tokio::time::Instant;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_api::released_texts::ServerTrouble;
-use cluster_plan::gate::GateLimits;
+use config_plan::gate::GateLimits;
+use ec_wire::released_texts::ServerTrouble;
 use repos::Oid;
 
 use crate::commit::TemplateFile;

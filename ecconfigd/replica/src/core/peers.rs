@@ -11,11 +11,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::MemberState;
-use cluster_api::clock::lead_ms;
-use cluster_api::error::{Chain, root_cause};
-use cluster_api::released_texts::ServerTrouble;
-use cluster_daemon::identity::{NodeRole, Peer};
+use ec_daemon::identity::{NodeRole, Peer};
+use ec_wire::MemberState;
+use ec_wire::clock::lead_ms;
+use ec_wire::error::{Chain, root_cause};
+use ec_wire::released_texts::ServerTrouble;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use openraft::ReadPolicy;

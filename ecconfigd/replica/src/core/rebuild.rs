@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files;
+use ec_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{self, Identity};

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::RevisionSpec;
-use cluster_api::sync::locked;
+use ec_wire::RevisionSpec;
+use ec_wire::sync::locked;
 use repos::{Content, Draft, NewCommit, Oid, PackLimits, RefName, RepoPath, Signature, TreeChange};
 use tokio::sync::oneshot;
 
@@ -138,7 +138,7 @@ async fn a_new_cluster_has_its_first_state() {
     assert_eq!(target.record.repos.len(), 2);
     assert_eq!(core.accounts().user("admin").unwrap().unwrap().role, Role::Admin);
     assert_eq!(core.group().leader.as_deref(), Some("n1"));
-    let registry = cluster_daemon::telemetry::Metrics::new("ecconfigd", "n1");
+    let registry = ec_daemon::telemetry::Metrics::new("ecconfigd", "n1");
     core.register_metrics(&registry);
     let text = registry.render();
     assert!(text.contains("\necconfigd_log_syncs_total ") && text.contains("\necconfigd_state_hash "), "{text}");

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::runs::is_run;
-use cluster_api::sync::locked;
-use cluster_api::{AccountRole, AnswerReceipt, CommandAnswer, CommandEvent, CommandInfo, CommandState, NodeAnswer};
-use cluster_daemon::control::Failure;
+use ec_daemon::control::Failure;
+use ec_wire::runs::is_run;
+use ec_wire::sync::locked;
+use ec_wire::{AccountRole, AnswerReceipt, CommandAnswer, CommandEvent, CommandInfo, CommandState, NodeAnswer};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;

@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use cluster_api::sync::locked;
-use cluster_daemon::delegation::Delegated;
+use ec_daemon::delegation::Delegated;
+use ec_wire::sync::locked;
 use tokio::time::{Duration, Instant};
 
 use super::MAX_RUNNING;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::NodeHealth;
-use cluster_documents::schema::rollout_policy;
+use config_documents::schema::rollout_policy;
+use ec_wire::NodeHealth;
 
 use super::{Effects, Follower, Judged, Scope};
 use crate::applied::NodeEvidence;

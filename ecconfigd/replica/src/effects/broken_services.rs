@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::BlamedRevision;
-use cluster_api::report::Probation;
+use ec_wire::BlamedRevision;
+use ec_wire::report::Probation;
 
 use super::Effects;
 use crate::applied::NodeEvidence;

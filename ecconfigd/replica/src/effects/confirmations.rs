@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::{NodeHealth, RolloutNode};
+use ec_wire::{NodeHealth, RolloutNode};
 
 use super::{Effects, Judged, Scope};
 use crate::applied::{Contacts, NodeEvidence};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::Finding;
-use cluster_plan::Comparison;
-use cluster_plan::hand_edits::collisions;
+use config_plan::Comparison;
+use config_plan::hand_edits::collisions;
+use ec_wire::Finding;
 
 use super::Effects;
 use crate::entry::{NodeName, RepoName};

@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::changes::{ChangesRequest, CommitEffect, NodeChanges};
-use cluster_api::spec::Declarations;
-use cluster_api::sync::locked;
-use cluster_api::{BlamedRevision, FailureCause, NodeFailure};
-use cluster_plan::Impact;
+use config_plan::Impact;
+use ec_wire::changes::{ChangesRequest, CommitEffect, NodeChanges};
+use ec_wire::spec::Declarations;
+use ec_wire::sync::locked;
+use ec_wire::{BlamedRevision, FailureCause, NodeFailure};
 use repos::Oid;
 
 pub use self::revisions::{Follower, Judged, Scope, Stages};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_api::report::Report;
-use cluster_api::{NodeHealth, RolloutNode, RolloutStage, SubclusterRollout};
-use cluster_plan::Impact;
+use config_plan::Impact;
+use ec_wire::report::Report;
+use ec_wire::{NodeHealth, RolloutNode, RolloutStage, SubclusterRollout};
 use time::OffsetDateTime;
 
 use super::Effects;
@@ -139,7 +139,7 @@ impl Effects<'_> {
             shown.reason = Some(format!("{failed} fails since the update, which stays in use: {why}"));
             let suspects = self.blame_broken_services(node, evidence).remove(&failed).unwrap_or_default();
             let own = suspects.iter().find(|suspect| suspect.repo == repo.as_str() && suspect.revision == revision);
-            shown.failure = Some(cluster_api::NodeFailure { blamed: own.or(suspects.first()).cloned(), ..failure });
+            shown.failure = Some(ec_wire::NodeFailure { blamed: own.or(suspects.first()).cloned(), ..failure });
             return shown;
         }
         if let (Some(waiting), Some(reason)) = (waiting_for(&judged.verdict, &failed), &mut shown.reason) {
@@ -279,7 +279,7 @@ fn add_impact(change: &mut Change, impact: &Impact) {
 /// Whether a node has the same state whatever a revision changes there.
 fn is_plain(node: &NodeEvidence) -> bool {
     let are_daemons_well =
-        node.daemons().values().all(|daemon| daemon.state == cluster_api::daemon_report::Uptake::InForce);
+        node.daemons().values().all(|daemon| daemon.state == ec_wire::daemon_report::Uptake::InForce);
     !node.is_silent() && !node.has_failed_or_holds() && node.probations().is_empty() && are_daemons_well
 }
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::remedies::remedy_for;
-use cluster_api::verdict::{self, Lag};
-use cluster_api::{NodeHealth, RolloutNode, RolloutStage, ServiceRevisions, SubclusterRollout};
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::remedies::remedy_for;
+use ec_wire::verdict::{self, Lag};
+use ec_wire::{NodeHealth, RolloutNode, RolloutStage, ServiceRevisions, SubclusterRollout};
 
 use super::{Effects, Follower, Scope};
 use crate::applied::NodeEvidence;

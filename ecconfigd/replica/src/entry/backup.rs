@@ -80,7 +80,7 @@ impl BackupRecord {
 /// One restore of the cluster: from a backup, or from snapshots of its machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRecord {
-    /// The epoch that began with it: see [`cluster_api::epoch`].
+    /// The epoch that began with it: see [`ec_wire::epoch`].
     pub epoch: u64,
     /// When the backup was made, by the clock of the server that made it.
     pub backup_time_ms: u64,

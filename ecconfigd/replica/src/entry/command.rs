@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
-use cluster_api::error::root_cause;
-use cluster_api::version;
+use ec_wire::error::root_cause;
+use ec_wire::version;
 use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::clock::is_of_the_future;
-use cluster_api::spec::DeclaredService;
+use ec_wire::clock::is_of_the_future;
+use ec_wire::spec::DeclaredService;
 use repos::Oid;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -80,7 +80,7 @@ impl VettingRecord {
     /// Whether a path of a repository decides what managed nodes run.
     pub(crate) fn is_authoritative(repo: &RepoName, path: &str) -> bool {
         let name = if repo.is_global() { path } else { path.split_once('/').map_or("", |(_, name)| name) };
-        cluster_plan::services::accepted::is_authoritative(name)
+        config_plan::services::accepted::is_authoritative(name)
     }
 
     pub(crate) fn layer_of<'a>(repo: &'a RepoName, path: &'a str) -> &'a str {

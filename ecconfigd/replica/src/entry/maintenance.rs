@@ -5,6 +5,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MaintenanceRecord {
     pub version: u64,
-    /// A [`Maintenance`](cluster_api::maintenance::Maintenance) as JSON. `None` while the lock is free.
+    /// A [`Maintenance`](ec_wire::maintenance::Maintenance) as JSON. `None` while the lock is free.
     pub progress: Option<String>,
 }

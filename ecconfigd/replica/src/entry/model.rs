@@ -21,7 +21,7 @@ pub struct Head {
     pub commit: Oid,
 }
 
-impl From<Head> for cluster_api::Head {
+impl From<Head> for ec_wire::Head {
     fn from(head: Head) -> Self {
         Self { revision: head.revision, commit: head.commit.to_string() }
     }
@@ -94,8 +94,8 @@ pub struct RevisionRecord {
 
 impl RevisionRecord {
     /// The event for watchers.
-    pub fn event(&self) -> cluster_api::WatchEvent {
-        cluster_api::WatchEvent {
+    pub fn event(&self) -> ec_wire::WatchEvent {
+        ec_wire::WatchEvent {
             repo: self.repo.to_string(),
             revision: self.revision,
             commit: self.commit.to_string(),
@@ -120,9 +120,9 @@ pub struct TargetRecord {
 
 impl TargetRecord {
     /// The target as the API shows it.
-    pub fn api(&self, frozen: &[RepoName]) -> cluster_api::Target {
+    pub fn api(&self, frozen: &[RepoName]) -> ec_wire::Target {
         let repos = self.repos.iter().map(|(name, head)| (name.to_string(), (*head).into())).collect();
-        cluster_api::Target { serial: self.serial, repos, frozen: frozen.iter().map(ToString::to_string).collect() }
+        ec_wire::Target { serial: self.serial, repos, frozen: frozen.iter().map(ToString::to_string).collect() }
     }
 }
 
@@ -137,7 +137,7 @@ pub enum Role {
     Reader,
 }
 
-impl From<Role> for cluster_api::AccountRole {
+impl From<Role> for ec_wire::AccountRole {
     fn from(role: Role) -> Self {
         match role {
             Role::Admin => Self::Admin,
@@ -264,7 +264,7 @@ impl CertificateRecord {
 pub struct ReportRecord {
     pub node: NodeName,
     pub program: String,
-    /// A `cluster_api::NodeReport` with its time, opaque to the state.
+    /// A `ec_wire::NodeReport` with its time, opaque to the state.
     pub json: Vec<u8>,
 }
 

@@ -4,7 +4,7 @@
 //! be wrong. So a credential is refused once either clock has reached its end, and its record is removed only by the
 //! cluster clock: a wall clock that jumps ahead and returns destroys nothing.
 
-use cluster_api::clock::is_of_the_future;
+use ec_wire::clock::is_of_the_future;
 
 use super::TokenRecord;
 

@@ -2,7 +2,7 @@
 //!
 //! The lost history may have confirmed, finished or reverted any of them, so an operator has to decide again.
 
-use cluster_api::epoch;
+use ec_wire::epoch;
 
 use super::names::RepoName;
 use super::rollout::{ConfirmationRecord, Phase, RevertsRecord, RolloutRecord};

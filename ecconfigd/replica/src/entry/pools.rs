@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use cluster_api::pools::{PoolInfo, pool_in_name};
-use cluster_api::units::HumanDuration;
-use cluster_documents::schema::values::Network;
+use config_documents::schema::values::Network;
+use ec_wire::pools::{PoolInfo, pool_in_name};
+use ec_wire::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use super::{Moment, NodeName, NodeRecord, RepoName};

@@ -1,7 +1,7 @@
 //! The encrypted values of secrets, and the approvals of nodes.
 
-use cluster_api::SecretVersion;
-use cluster_documents::secrets::Reference;
+use config_documents::secrets::Reference;
+use ec_wire::SecretVersion;
 use repos::Oid;
 use serde::{Deserialize, Serialize};
 

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::sync::{blocking, locked};
+use ec_wire::sync::{blocking, locked};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;

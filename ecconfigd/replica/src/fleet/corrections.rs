@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::changes::{ChangesRequest, NodeChanges};
-use cluster_api::error::Chain;
-use cluster_api::report::Report;
-use cluster_api::sync::blocking;
+use ec_wire::changes::{ChangesRequest, NodeChanges};
+use ec_wire::error::Chain;
+use ec_wire::report::Report;
+use ec_wire::sync::blocking;
 use time::OffsetDateTime;
 
 use crate::applied::{Contacts, NodeEvidence, follow_uptime};
@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
 
 /// Revisions as a report names them.
-type Named = BTreeMap<String, cluster_api::Head>;
+type Named = BTreeMap<String, ec_wire::Head>;
 
 impl Core {
     /// Says which commits change which services of a node. Blocks.

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::continuity::{FollowedTarget, NewEpoch, RevisionContinuity, TargetContinuity};
-use cluster_api::epoch;
-use cluster_api::sync::blocking;
+use ec_wire::continuity::{FollowedTarget, NewEpoch, RevisionContinuity, TargetContinuity};
+use ec_wire::epoch;
+use ec_wire::sync::blocking;
 use repos::Oid;
 
 use crate::actor::Actor;

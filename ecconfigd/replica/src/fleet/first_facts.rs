@@ -4,9 +4,9 @@
 //! refuses facts that would change their controlled plans. The members of [pools](super::pools) are exempt: the templates
 //! of other nodes see only their addresses, which are in the pool's networks.
 
-use cluster_api::RevisionSpec;
-use cluster_api::sync::blocking;
-use cluster_plan::templates::facts;
+use config_plan::templates::facts;
+use ec_wire::RevisionSpec;
+use ec_wire::sync::blocking;
 use repos::{Content, TreeChange};
 
 use crate::actor::Actor;

@@ -1,6 +1,6 @@
 //! The lock under which machines are maintained. The servers only keep it. The command line decides what it says.
 
-use cluster_api::maintenance::{Maintenance, MaintenanceLock};
+use ec_wire::maintenance::{Maintenance, MaintenanceLock};
 
 use crate::actor::Actor;
 use crate::core::{Core, leadership};

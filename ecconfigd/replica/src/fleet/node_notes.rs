@@ -5,7 +5,7 @@
 //!
 //! Non-goal: atomic changes. Of two concurrent changes of one note, one may be lost.
 
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

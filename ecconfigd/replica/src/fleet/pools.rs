@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::pools::{MEMBER_SUFFIX_BYTES, MemberStage, PoolMembership};
-use cluster_api::sync::blocking;
-use cluster_daemon::identity::JoinToken;
-use cluster_documents::Files as _;
-use cluster_plan::CLUSTER_FILE;
-use cluster_plan::gate::GateLimits;
-use cluster_plan::templates::facts;
+use config_documents::Files as _;
+use config_plan::CLUSTER_FILE;
+use config_plan::gate::GateLimits;
+use config_plan::templates::facts;
+use ec_daemon::identity::JoinToken;
+use ec_wire::pools::{MEMBER_SUFFIX_BYTES, MemberStage, PoolMembership};
+use ec_wire::sync::blocking;
 use toml::Value;
 
 use crate::actor::Actor;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use futures::future::select_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;

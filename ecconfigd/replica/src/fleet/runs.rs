@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::report::{HeldService, Partial, Report};
+use ec_wire::report::{HeldService, Partial, Report};
 use time::OffsetDateTime;
 
 use crate::applied::{AGENT, Contacts, NodeEvidence};
@@ -19,7 +19,7 @@ impl Core {
         for node in view.nodes.values().filter(|node| repo.is_global() || node.subcluster == *repo) {
             let Some(report) = self.report_of_agent(&node.name)? else { continue };
             let runs = runs_of_services(&node.name, &report);
-            let mut newest: BTreeMap<String, cluster_api::Head> = BTreeMap::new();
+            let mut newest: BTreeMap<String, ec_wire::Head> = BTreeMap::new();
             for (name, head) in view.target_heads(&node.subcluster) {
                 newest.insert(name.to_string(), head.into());
             }

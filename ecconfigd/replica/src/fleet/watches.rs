@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster_api::Timers;
-use cluster_api::changes::Assignment;
+use ec_wire::Timers;
+use ec_wire::changes::Assignment;
 
 use crate::core::Core;
 use crate::entry::{NodeName, RepoName};

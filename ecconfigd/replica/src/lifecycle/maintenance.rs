@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

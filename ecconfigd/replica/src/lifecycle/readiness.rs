@@ -122,7 +122,7 @@ impl Core {
             tracing::error!("objects are missing in {}", names.join(", "));
             let Some(client) = &self.inner.client else { return false };
             if let Err(error) = catchup::fetch_missing(state, client, &self.other_members()).await {
-                tracing::error!("{}", cluster_api::error::Chain(&error));
+                tracing::error!("{}", ec_wire::error::Chain(&error));
                 return false;
             }
         }

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::identity::ReloadingIdentity;
+use ec_daemon::identity::ReloadingIdentity;
+use ec_wire::sync::{blocking, locked};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -129,7 +129,7 @@ impl Core {
             batch.ops.push(Op::RegisterNode { record, token: None });
             batch.ops.push(Op::PutMember(member));
             // Even a new cluster's log begins at the first version.
-            batch.ops.extend(upgrade::raises(cluster_api::version::FIRST, &[FIRST_RAFT_ID].into(), global));
+            batch.ops.extend(upgrade::raises(ec_wire::version::FIRST, &[FIRST_RAFT_ID].into(), global));
             Ok(batch)
         });
         let batch = built.await.map_err(Error::internal)??;

@@ -1,4 +1,4 @@
-//! Takes a cluster of a lower [cluster version](cluster_api::version) to this release's.
+//! Takes a cluster of a lower [cluster version](ec_wire::version) to this release's.
 //!
 //! Until then this server only replicates and applies. It serves no request and proposes no change, so everything that it
 //! writes has the old formats, and the old release can still open its data.
@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use cluster_api::sync::locked;
-use cluster_api::version::{FIRST, NEWEST};
+use ec_wire::sync::locked;
+use ec_wire::version::{FIRST, NEWEST};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::commit::Propose as _;

@@ -11,7 +11,7 @@ use crate::core::Core;
 
 impl Core {
     /// Registers the core's metrics. Call it once.
-    pub fn register_metrics(&self, registry: &cluster_daemon::telemetry::Metrics) {
+    pub fn register_metrics(&self, registry: &ec_daemon::telemetry::Metrics) {
         let collector = CoreCollector { core: self.clone() };
         registry.register(|registry| registry.register_collector(Box::new(collector)));
     }

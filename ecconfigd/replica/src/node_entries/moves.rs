@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 
 use super::owed::{self, Change, Owed};
 use super::{Document, Edit, NodeEntries, commit, in_time};

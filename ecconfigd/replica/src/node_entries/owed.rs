@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
+use ec_wire::sync::blocking;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

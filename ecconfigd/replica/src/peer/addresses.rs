@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 use super::Target;
 

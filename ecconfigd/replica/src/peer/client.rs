@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_daemon::client::node_connection::{self, ConnectError};
-use cluster_daemon::identity::{Identity, ReloadingIdentity};
+use ec_daemon::client::node_connection::{self, ConnectError};
+use ec_daemon::identity::{Identity, ReloadingIdentity};
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
 use tokio::io::BufStream;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;

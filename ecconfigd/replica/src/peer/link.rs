@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use tokio::io::{AsyncWriteExt as _, BufStream};

@@ -32,7 +32,7 @@ pub(crate) mod tests;
 
 use std::fmt;
 
-use cluster_daemon::identity::{Admission, IdentityError, ReloadingIdentity, tls};
+use ec_daemon::identity::{Admission, IdentityError, ReloadingIdentity, tls};
 
 pub use bulk::BulkStream;
 pub use client::{Client, Target};

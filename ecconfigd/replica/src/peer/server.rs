@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_daemon::identity::Peer;
+use ec_daemon::identity::Peer;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWriteExt as _, BufStream};
 use tokio::net::TcpStream;

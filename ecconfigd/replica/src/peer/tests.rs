@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_daemon::identity::{Ca, NodeRole};
+use ec_daemon::identity::{Ca, NodeRole};
 
 use super::{Client, Method, PeerError, RefusalCode, Target};
 use crate::core::test_group::{Group, identity};

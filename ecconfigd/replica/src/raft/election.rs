@@ -12,7 +12,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use openraft::raft::{VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 

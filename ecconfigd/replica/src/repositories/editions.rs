@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use cluster_plan::editions::{Corrections, corrections};
+use config_plan::editions::{Corrections, corrections};
 
 use crate::core::Core;
 use crate::entry::RepoName;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::RevisionSpec;
-use cluster_api::sync::blocking;
+use ec_wire::RevisionSpec;
+use ec_wire::sync::blocking;
 use repos::{Oid, RefMap, Revisions, Store};
 
 use crate::core::{Core, Resolved, stopping};

@@ -1,8 +1,8 @@
 //! The sources of repositories: setting them, and how far the nodes are with the newest deployment.
 
-use cluster_api::NodeHealth;
-use cluster_api::source::SourceStatus;
-use cluster_api::sync::blocking;
+use ec_wire::NodeHealth;
+use ec_wire::source::SourceStatus;
+use ec_wire::sync::blocking;
 
 use crate::actor::Actor;
 use crate::applied::{Contacts, NodeEvidence};

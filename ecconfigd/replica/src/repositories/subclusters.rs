@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cluster_api::RevisionSpec;
-use cluster_api::sync::blocking;
+use ec_wire::RevisionSpec;
+use ec_wire::sync::blocking;
 use repos::{Content, Entry, Mode, Reader, RefName, RepoPath, TreeChange};
 
 use super::RequestKey;

@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 use std::time::{Duration, Instant};
 
-use cluster_api::text::printable;
-use cluster_documents::{Mounted, Overlay};
-use cluster_plan::Comparison;
-use cluster_plan::control::Verdict;
-use cluster_plan::control::by_effect::{self, Effect};
+use config_documents::{Mounted, Overlay};
+use config_plan::Comparison;
+use config_plan::control::Verdict;
+use config_plan::control::by_effect::{self, Effect};
+use ec_wire::text::printable;
 use repos::{Draft, Oid, Reader};
 
 use super::changes::{self, Commit};

@@ -5,8 +5,8 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use cluster_api::NodeHealth;
-use cluster_api::units::HumanDuration;
+use ec_wire::NodeHealth;
+use ec_wire::units::HumanDuration;
 
 use super::observation::{Observation, Observations};
 use super::witnesses::{follows, has_accepted, is_blocked, is_borrowed, is_down, service_of, works_later};
@@ -36,7 +36,7 @@ impl Halt {
 
     /// A stop for the commits that change one service on a witness.
     fn unproven(ring: &RingRecord, service: &str, witness: &NodeName) -> Self {
-        let shown = cluster_api::text::printable(service);
+        let shown = ec_wire::text::printable(service);
         let why = format!("no node of the ring {} has accepted the change of {shown}", ring.name);
         let services = BTreeSet::from([service_of(service).to_owned()]);
         Self { failed: vec![FailedNode::because(witness, services, why.clone())], ..Self::because(why) }

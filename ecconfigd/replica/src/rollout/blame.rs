@@ -9,10 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::changes::CommitEffect;
-use cluster_documents::Overlay;
-use cluster_plan::Planner;
-use cluster_plan::inputs::Inputs;
+use config_documents::Overlay;
+use config_plan::Planner;
+use config_plan::inputs::Inputs;
+use ec_wire::changes::CommitEffect;
 
 use super::activation::lacks_control;
 use super::assessment::{FailedNode, Halt};

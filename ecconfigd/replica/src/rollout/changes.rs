@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cluster_api::Revert;
-use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan};
-use cluster_documents::Files;
-use cluster_plan::{Change, Impact};
+use config_documents::Files;
+use config_plan::{Change, Impact};
+use ec_wire::Revert;
+use ec_wire::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan};
 use repos::Oid;
 
 use super::history::{is_by_cluster, reverted_by};

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::released_texts::RevertReason;
-use cluster_api::units::HumanDuration;
+use ec_wire::released_texts::RevertReason;
+use ec_wire::units::HumanDuration;
 use repos::{Change, Oid};
 
 use super::carried;
@@ -271,7 +271,7 @@ pub(crate) fn check_unconfirmed(
                 "`eccfg confirm {revision} --repo {repo}` keeps it, `eccfg rollout abort {revision} --repo {repo}` reverts it"
             );
             let repo = repo.to_string();
-            let finding = cluster_api::Finding { repo, file, line: 0, column: 0, message, hint: Some(hint) };
+            let finding = ec_wire::Finding { repo, file, line: 0, column: 0, message, hint: Some(hint) };
             return Err(Error::Refused { findings: vec![finding] });
         }
     }

@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::changes::{CommitEffect, CommitPart};
-use cluster_api::{RolloutStage, SubclusterRollout};
+use ec_wire::changes::{CommitEffect, CommitPart};
+use ec_wire::{RolloutStage, SubclusterRollout};
 use repos::{Draft, MergeMode};
 
 use super::changes::commit_effects;

@@ -4,7 +4,7 @@
 //! is not reverted before they had time to connect, and it is paused as soon as one of them is ahead of the servers.
 //! A node's word counts for its own subcluster and `global` only. Later commits keep their timers.
 
-use cluster_api::clock::is_of_the_future;
+use ec_wire::clock::is_of_the_future;
 
 use super::step::{Observed, set_reverts};
 use crate::entry::{ConfirmationRecord, Op, RepoName};

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use cluster_api::released_texts::RevertReason;
-use cluster_api::{REVERTS_TRAILER, Stop};
+use ec_wire::released_texts::RevertReason;
+use ec_wire::{REVERTS_TRAILER, Stop};
 
 use crate::entry::{Author, RepoName, RevisionRecord};
 use crate::state::{State, StateError, View};

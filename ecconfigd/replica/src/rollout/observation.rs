@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_api::report::Report;
-use cluster_api::{FailureCause, NodeHealth, ServiceHealth};
+use ec_wire::report::Report;
+use ec_wire::{FailureCause, NodeHealth, ServiceHealth};
 use time::OffsetDateTime;
 
 use super::step::{Observed, needs_nodes, running};

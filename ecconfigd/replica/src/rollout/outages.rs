@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::NodeHealth;
+use ec_wire::NodeHealth;
 
 use super::observation::{Observation, Observations};
 use super::silence::names_in_pause;
@@ -166,11 +166,7 @@ pub(super) fn reason_to_pause(
             }
         }
         if fallen.len() > 1 && fallen.len() * 10 > affected.len() {
-            return Some(format!(
-                "the outage of {} on {}",
-                cluster_api::text::printable(service),
-                names_in_pause(&fallen)
-            ));
+            return Some(format!("the outage of {} on {}", ec_wire::text::printable(service), names_in_pause(&fallen)));
         }
     }
     None

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::changes::CommitEffect;
-use cluster_documents::{Files, Overlay};
-use cluster_plan::{Change, NodeSpec};
+use config_documents::{Files, Overlay};
+use config_plan::{Change, NodeSpec};
+use ec_wire::changes::CommitEffect;
 
 use super::changes;
 use super::trees::{self, Heads};

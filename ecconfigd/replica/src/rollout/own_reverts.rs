@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_api::redo::OwnRevert;
+use ec_wire::redo::OwnRevert;
 
 use super::history::{is_by_cluster, reason_in, reverted_by};
 use crate::entry::{RepoName, RevisionRecord};

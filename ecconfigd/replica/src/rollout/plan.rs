@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::schema::rollout_policy::{Ring, RolloutPolicy};
+use config_documents::schema::rollout_policy::{Ring, RolloutPolicy};
 use sha2::{Digest as _, Sha256};
 
 use crate::entry::{NodeName, RingRecord};

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::NodeHealth;
+use ec_wire::NodeHealth;
 
 use super::history::{is_by_cluster, reverted_by};
 use super::observation::{Observation, Observations, Sighting};
@@ -69,7 +69,7 @@ pub(super) fn forward_entries(
 }
 
 /// Whether a node has fetched what the running rollout brings. The entries of pools may have moved its target since.
-pub(crate) fn has_fetched_change(view: &View, node: &NodeName, tried: &BTreeMap<String, cluster_api::Head>) -> bool {
+pub(crate) fn has_fetched_change(view: &View, node: &NodeName, tried: &BTreeMap<String, ec_wire::Head>) -> bool {
     let Some(rollout) = rollout_that_reached(view, node) else { return false };
     let mut brought = rollout.target.repos.iter().filter(|(repo, head)| rollout.brings(repo, head.revision));
     brought.all(|(repo, head)| tried.get(repo.as_str()).is_some_and(|tried| tried.revision == head.revision))

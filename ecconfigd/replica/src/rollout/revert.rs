@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::RevisionSpec;
-use cluster_documents::MemoryFiles;
+use config_documents::MemoryFiles;
+use ec_wire::RevisionSpec;
 use repos::{Change, Conflict, Content, Draft, Oid, Reader, RepoPath, TreeChange};
 
 use super::history::{Reverted, open_changes};

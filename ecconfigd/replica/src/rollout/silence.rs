@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::NodeHealth;
+use ec_wire::NodeHealth;
 
 use super::observation::{Observation, Observations};
 use super::witnesses::follows;

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::report::Report;
-use cluster_api::spec::DeclaredService;
-use cluster_api::{FailureCause, NodeHealth, RevisionSpec, SubclusterRollout};
-use cluster_plan::gate::GateLimits;
+use config_plan::gate::GateLimits;
+use ec_wire::report::Report;
+use ec_wire::spec::DeclaredService;
+use ec_wire::{FailureCause, NodeHealth, RevisionSpec, SubclusterRollout};
 use openraft::EntryPayload;
 use proptest::prelude::*;
 use repos::{RefName, RepoPath, TreeChange};
@@ -79,7 +79,7 @@ impl Node {
     }
 }
 
-fn reported(heads: &BTreeMap<RepoName, Head>) -> BTreeMap<String, cluster_api::Head> {
+fn reported(heads: &BTreeMap<RepoName, Head>) -> BTreeMap<String, ec_wire::Head> {
     heads.iter().map(|(repo, head)| (repo.to_string(), (*head).into())).collect()
 }
 
@@ -534,7 +534,7 @@ fn failure_reverts_only_its_own_change() {
     assert!(rollout.is_running() && rollout.from == before, "the next one has begun: {rollout:#?}");
     let reverted = world.stage("default", 2);
     assert!(reverted.reason.unwrap().contains("canary: default0"));
-    assert_eq!((reverted.state, reverted.rings), (cluster_api::RolloutStage::Reverted, Vec::new()));
+    assert_eq!((reverted.state, reverted.rings), (ec_wire::RolloutStage::Reverted, Vec::new()));
     let log = world.state.revision(&name("default"), 4).unwrap().unwrap();
     assert!(
         log.message.contains("Revert revision 2 of default") && log.message.contains("default0"),
@@ -603,9 +603,9 @@ fn conflicting_revert_waits_for_an_operator() {
     let stopped = world.stage("default", 2);
     let reason = stopped.reason.unwrap();
     assert!(reason.starts_with("r2 of default cannot be reverted: later commits have changed f. "), "{reason}");
-    assert_eq!(stopped.state, cluster_api::RolloutStage::Stopped);
+    assert_eq!(stopped.state, ec_wire::RolloutStage::Stopped);
     let later = world.stage("default", 3);
-    assert!(later.state == cluster_api::RolloutStage::Waiting && later.blocked, "{later:?}");
+    assert!(later.state == ec_wire::RolloutStage::Waiting && later.blocked, "{later:?}");
     world.act(&node("default", 0));
     assert_eq!(world.nodes[&node("default", 0)].at, before);
     world.commit(&["default"], vec![put("f", "good\n")]).unwrap();

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::units::HumanDuration;
-use cluster_api::verdict::RunningCommit;
-use cluster_api::{RolloutRing, RolloutStage, SubclusterRollout};
+use ec_wire::units::HumanDuration;
+use ec_wire::verdict::RunningCommit;
+use ec_wire::{RolloutRing, RolloutStage, SubclusterRollout};
 
 use super::blame::Case;
 use super::confirm::{self, confirm_within};

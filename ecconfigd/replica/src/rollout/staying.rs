@@ -10,9 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::report::Report;
-use cluster_documents::Overlay;
+use config_documents::Overlay;
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::report::Report;
 
 use super::changes::{self, Commit, is_partial};
 use super::history::{counts_at, open_changes};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_api::NodeHealth;
-use cluster_documents::schema::rollout_policy;
+use config_documents::schema::rollout_policy;
+use ec_wire::NodeHealth;
 use repos::{Change, Mode};
 
 use super::activation::{self, Way};

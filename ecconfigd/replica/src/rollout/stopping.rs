@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::released_texts::RevertReason;
+use ec_wire::released_texts::RevertReason;
 
 use super::assessment::Halt;
 use super::blame::{Case, Parts, ToRevert};

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-use cluster_api::Head;
-use cluster_api::changes::CommitEffect;
-use cluster_api::report::HeldService;
+use ec_wire::Head;
+use ec_wire::changes::CommitEffect;
+use ec_wire::report::HeldService;
 
 /// A commit that makes one service wait for another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +88,7 @@ fn lacking<'a>(
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::changes::CommitPart;
+    use ec_wire::changes::CommitPart;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! What a node has to know beside its target: when to take it back by itself, how long to watch it, and what stays.
 
-use cluster_api::changes::Assignment;
-use cluster_api::{AgentTarget, Timers, Unconfirmed};
+use ec_wire::changes::Assignment;
+use ec_wire::{AgentTarget, Timers, Unconfirmed};
 
 use super::carried;
 use super::confirm::has_begun;

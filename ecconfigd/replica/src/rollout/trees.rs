@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::files::MAX_DOCUMENT_BYTES;
-use cluster_documents::schema::cluster::{Cluster, Node};
-use cluster_documents::schema::duravip::owners;
-use cluster_documents::schema::rollout_policy::{self, RolloutPolicy};
-use cluster_documents::{DocumentKind, Files as _, MemoryFiles, Mounted, conf};
+use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_documents::schema::cluster::{Cluster, Node};
+use config_documents::schema::duravip::owners;
+use config_documents::schema::rollout_policy::{self, RolloutPolicy};
+use config_documents::{DocumentKind, Files as _, MemoryFiles, Mounted, conf};
 use repos::{Change, Oid, Reader, RepoPath};
 
 use super::plan::Traits;
@@ -54,7 +54,7 @@ pub(crate) fn paths_of(state: &State, view: &View, record: &RevisionRecord) -> R
 }
 
 /// Reads revisions that a node has named. Returns `None` unless they are of both of its repositories.
-pub(crate) fn heads_of(node: &NodeRecord, named: &BTreeMap<String, cluster_api::Head>) -> Option<Heads> {
+pub(crate) fn heads_of(node: &NodeRecord, named: &BTreeMap<String, ec_wire::Head>) -> Option<Heads> {
     let mut heads = Heads::new();
     for repo in [node.subcluster.clone(), RepoName::global()] {
         let head = named.get(repo.as_str())?;

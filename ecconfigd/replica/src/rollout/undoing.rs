@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::Revert;
+use ec_wire::Revert;
 use repos::{Change, Draft, MergeMode, Oid, Reader, RepoPath};
 
 use super::history::{is_by_cluster, reverted_after, reverted_by};

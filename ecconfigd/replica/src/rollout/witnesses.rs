@@ -9,11 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::NodeHealth;
-use cluster_api::changes::WORKING_COPY;
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::{DocumentKind, Files, Overlay, services};
-use cluster_plan::{Change, NodeSpec};
+use config_documents::schema::cluster::Cluster;
+use config_documents::{DocumentKind, Files, Overlay, services};
+use config_plan::{Change, NodeSpec};
+use ec_wire::NodeHealth;
+use ec_wire::changes::WORKING_COPY;
 
 use super::changes;
 use super::observation::{Observation, Observations};
@@ -346,7 +346,7 @@ pub(super) fn describe(record: &WitnessRecord) -> Option<String> {
         if service.is_empty() {
             return format!("no node of the ring {ring} is reachable, so {node} joins it");
         }
-        let service = cluster_api::text::printable(service);
+        let service = ec_wire::text::printable(service);
         format!("no node of the ring {ring} can test the change of {service}, so {node} joins it")
     };
     (!record.joined.is_empty()).then(|| record.joined.iter().map(sentence).collect::<Vec<_>>().join("; "))

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use cluster_api::report::{Partial, Report};
-use cluster_api::{ReportState, SecretInfo, SecretUse};
-use cluster_documents::secrets::Reference;
-use cluster_plan::Planner;
-use cluster_plan::download_secrets::DownloadSecret;
-use cluster_plan::secrets::SecretSearch;
+use config_documents::secrets::Reference;
+use config_plan::Planner;
+use config_plan::download_secrets::DownloadSecret;
+use config_plan::secrets::SecretSearch;
+use ec_wire::report::{Partial, Report};
+use ec_wire::{ReportState, SecretInfo, SecretUse};
 
 use super::Secrets;
 use super::moved::FormerUse;
@@ -151,7 +151,7 @@ impl Secrets<'_> {
     }
 
     /// Returns revisions that a node has named, if they are of this history.
-    fn known(self, node: &NodeRecord, named: &BTreeMap<String, cluster_api::Head>) -> Result<Option<Heads>> {
+    fn known(self, node: &NodeRecord, named: &BTreeMap<String, ec_wire::Head>) -> Result<Option<Heads>> {
         let Some(heads) = rollout::heads_of(node, named) else { return Ok(None) };
         for (repo, head) in &heads {
             if !rollout::is_known(self.core.replicated().state(), repo, *head)? {

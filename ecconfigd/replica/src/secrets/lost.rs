@@ -2,9 +2,9 @@
 //!
 //! Invariant: in doubt a value is lost. The node then keeps a copy that it need not, and never drops the last one.
 
-use cluster_api::HeldSecret;
-use cluster_documents::Files;
-use cluster_documents::secrets::Reference;
+use config_documents::Files;
+use config_documents::secrets::Reference;
+use ec_wire::HeldSecret;
 
 use super::Secrets;
 use crate::entry::{NodeName, RepoName, SecretId};

@@ -12,10 +12,10 @@ mod lost;
 mod moved;
 mod planned;
 
-use cluster_api::sync::blocking;
-use cluster_api::{SecretBytes, SecretFetch};
-use cluster_documents::secrets::VERSION_DIGITS;
-use cluster_documents::{NodeConf, services};
+use config_documents::secrets::VERSION_DIGITS;
+use config_documents::{NodeConf, services};
+use ec_wire::sync::blocking;
+use ec_wire::{SecretBytes, SecretFetch};
 use x509_parser::pem::Pem;
 
 pub(crate) use self::planned::PlannedSecrets;

@@ -3,7 +3,7 @@
 //! A move drops the node's reports, and the node keeps its files until it has accepted a target of the new subcluster.
 //! Meanwhile its agent reports revision 0, or nothing. So the move saves the node's uses of secrets in a note.
 
-use cluster_api::SecretUse;
+use ec_wire::SecretUse;
 use serde::{Deserialize, Serialize};
 
 use super::Secrets;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
-use cluster_api::spec::{Declarations, InstalledDirectory, NodeSpec};
-use cluster_api::sync::locked;
-use cluster_documents::Files;
-use cluster_documents::secrets::Reference;
-use cluster_plan::Planner;
-use cluster_plan::secrets::SecretSearch;
+use config_documents::Files;
+use config_documents::secrets::Reference;
+use config_plan::Planner;
+use config_plan::secrets::SecretSearch;
+use ec_wire::spec::{Declarations, InstalledDirectory, NodeSpec};
+use ec_wire::sync::locked;
 
 use crate::entry::{NodeName, NodeRecord};
 use crate::error::{Error, Result};

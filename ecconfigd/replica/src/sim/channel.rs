@@ -99,7 +99,7 @@ mod tests {
     use std::sync::Mutex;
     use std::time::Duration;
 
-    use cluster_api::sync::locked;
+    use ec_wire::sync::locked;
 
     use super::*;
     use crate::sim::executor::{Executor, sleep, spawn};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cluster_api::{RevisionSpec, version};
+use ec_wire::{RevisionSpec, version};
 use lab::linear;
 use openraft::{AsyncRuntime as _, ReadPolicy};
 use repos::{Content, Oid, RefName, RepoPath, TreeChange};

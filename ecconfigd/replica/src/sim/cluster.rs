@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use super::damage::Damage;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use redb::{BackendError, Database, StorageBackend};
 
 use super::mutants::{self, Mutant};

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use openraft::{AsyncRuntime, Instant as _, OptionalSend, TokioRuntime};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;

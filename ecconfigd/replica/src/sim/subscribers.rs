@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use openraft::AsyncRuntime as _;
 use tokio::sync::mpsc;
 

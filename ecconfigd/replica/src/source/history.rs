@@ -1,6 +1,6 @@
 //! What became of a commit of the source in a repository.
 
-use cluster_api::text::names;
+use ec_wire::text::names;
 use repos::Oid;
 
 use super::standing::changes_source;

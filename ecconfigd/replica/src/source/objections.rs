@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::Finding;
+use ec_wire::Finding;
 use repos::{Draft, MergeMode, Oid};
 
 use super::history::History;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_plan::services::accepted;
-use cluster_plan::templates::facts;
+use config_plan::services::accepted;
+use config_plan::templates::facts;
 use repos::{ApplyError, Change, Content, Draft, Oid, TreeChange};
 
 use crate::cluster_toml;

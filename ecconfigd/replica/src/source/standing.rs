@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::source::{DeployedCommit, DirectCommit, SourceStatus};
+use ec_wire::source::{DeployedCommit, DirectCommit, SourceStatus};
 use repos::Draft;
 
 use super::owned::{differences, is_owned};

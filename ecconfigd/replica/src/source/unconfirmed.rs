@@ -1,6 +1,6 @@
 //! The confirmations that a repository awaits before it keeps the files of its source.
 
-use cluster_api::source::UnconfirmedRevision;
+use ec_wire::source::UnconfirmedRevision;
 
 use super::history::History;
 use super::standing::changes_source;

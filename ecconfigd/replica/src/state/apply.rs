@@ -40,7 +40,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cluster_api::released_texts::WriteRefusal;
+use ec_wire::released_texts::WriteRefusal;
 use openraft::EntryPayload;
 use redb::{ReadableTable, Table, WriteTransaction};
 use repos::{Oid, RefName};

@@ -7,8 +7,8 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use cluster_api::EntryRange;
-use cluster_api::audit::{self, Chain};
+use ec_wire::EntryRange;
+use ec_wire::audit::{self, Chain};
 use redb::{ReadOnlyTable, ReadableDatabase as _, ReadableTable as _};
 
 use super::apply::AuditState;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::MutexGuard;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use redb::{Durability, ReadTransaction, ReadableDatabase, ReadableTable};
 
 use super::db::{LOCAL, Pending, Progress, State, StateError, refuse_poisoned};

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use cluster_api::error::Chain;
-use cluster_api::sync::locked;
-use cluster_api::version;
+use ec_wire::error::Chain;
+use ec_wire::sync::locked;
+use ec_wire::version;
 use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 use repos::Store;
 

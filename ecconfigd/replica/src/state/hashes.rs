@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use redb::{ReadTransaction, ReadableTable as _};
 use sha2::{Digest as _, Sha256};
 

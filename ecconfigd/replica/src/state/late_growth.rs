@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use redb::{BackendError, StorageBackend};
 
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_api::version;
+use ec_wire::version;
 use redb::{Database, ReadableDatabase, ReadableTable, WriteTransaction};
 use repos::{RefMap, Store};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::error::root_cause;
+use ec_wire::error::root_cause;
 use redb::{ReadableDatabase, ReadableTable};
 use repos::Oid;
 use serde::Serialize;

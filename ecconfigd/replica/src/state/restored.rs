@@ -5,7 +5,7 @@
 //! * The restored server is the only member, with a Raft id that no other ever had. So no message of an old
 //!   member is taken for one of the new group.
 //! * Other servers become nodes without a server: their agents and daemons go on, and they can join again.
-//! * Targets get serials of a new [epoch](cluster_api::epoch), which every node takes for newer than its own.
+//! * Targets get serials of a new [epoch](ec_wire::epoch), which every node takes for newer than its own.
 //! * One-time tokens are removed: some may have been used since the backup.
 //! * The cluster clock continues where the backup has it, as after a shutdown. Tokens end by their dates. Advancing it
 //!   by a wall clock that is ahead would remove them for good.
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter};
 
-use cluster_api::{AuditEntry, AuditResult, epoch};
+use ec_wire::{AuditEntry, AuditResult, epoch};
 
 use super::apply::AuditState;
 use super::db::StateError;
@@ -98,7 +98,7 @@ impl OldState {
     /// Reads the state of a backup. Leaves the file at its beginning. Blocks.
     pub fn read(file: &mut File) -> Result<Self, RecordsError> {
         let mut old = Self {
-            version: cluster_api::version::FIRST,
+            version: ec_wire::version::FIRST,
             last: log_id(0, 0, 0),
             clock_ms: 0,
             highest_raft_id: 0,

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _};
 use repos::{Oid, Revisions, RevisionsError};
 

@@ -9,7 +9,7 @@ mod advice;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 pub use self::actions::{Action, refusal};
 use super::db::{State, StateError};

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use redb::{BackendError, StorageBackend};
 
 /// A file, and the blocks that were written over it.

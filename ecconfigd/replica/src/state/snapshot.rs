@@ -17,8 +17,8 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::sync::Arc;
 
-use cluster_api::sync::locked;
-use cluster_api::version;
+use ec_wire::sync::locked;
+use ec_wire::version;
 use redb::{Durability, ReadTransaction, ReadableTable};
 use repos::Oid;
 

@@ -3,8 +3,8 @@
 //! Invariant: a holder of the old CA's key can write anything into a certificate, except a public key whose private
 //! key it lacks. So during a rotation only the key of an old certificate counts.
 
-use cluster_api::NodeRole;
-use cluster_daemon::identity::Peer;
+use ec_daemon::identity::Peer;
+use ec_wire::NodeRole;
 
 use super::View;
 use crate::entry::{

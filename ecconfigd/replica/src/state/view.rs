@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::report::{Report, RolledBack};
-use cluster_api::spec::{Declarations, NodeSpec};
+use ec_wire::report::{Report, RolledBack};
+use ec_wire::spec::{Declarations, NodeSpec};
 use repos::{RefMap, Store};
 
 use crate::applied::{AGENT, edited_files};
@@ -138,7 +138,7 @@ impl View {
             environment,
             cluster: String::new(),
             accounts: 0,
-            version: cluster_api::version::FIRST,
+            version: ec_wire::version::FIRST,
             pin: None,
             authority: None,
             keys: Arc::default(),
@@ -185,7 +185,7 @@ impl View {
         replace(&mut self.edited, node, edited.filter(|all| !all.is_empty()));
         let (mut declarations, went_back) =
             report.map(|report| (report.declarations, report.went_back)).unwrap_or_default();
-        cluster_plan::complete_bare_directories(&mut declarations);
+        config_plan::complete_bare_directories(&mut declarations);
         replace(&mut self.declarations, node, Some(Arc::new(declarations)).filter(|all| !all.is_empty()));
         replace(&mut self.went_back, node, Some(went_back).filter(|all| !all.is_empty()));
     }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::maintenance::FailingServices;
-use cluster_api::{AccountRole, CommandEvent};
-use cluster_daemon::control::programs::agent::PROBE;
-use cluster_daemon::delegation::ParsedCommand;
+use ec_daemon::control::programs::agent::PROBE;
+use ec_daemon::delegation::ParsedCommand;
+use ec_wire::error::Chain;
+use ec_wire::maintenance::FailingServices;
+use ec_wire::{AccountRole, CommandEvent};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;

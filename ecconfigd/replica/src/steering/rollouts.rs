@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::redo::OwnRevert;
-use cluster_api::sync::blocking;
-use cluster_api::units::HumanDuration;
-use cluster_api::{Revert, RolloutAction, Stop, SubclusterRollout};
+use ec_wire::redo::OwnRevert;
+use ec_wire::sync::blocking;
+use ec_wire::units::HumanDuration;
+use ec_wire::{Revert, RolloutAction, Stop, SubclusterRollout};
 
 use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _, PushOutcome, PushRequest};

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_api::sync::locked;
-use cluster_documents::schema::ecconfigd::Limits;
+use config_documents::schema::ecconfigd::Limits;
+use ec_wire::sync::locked;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 

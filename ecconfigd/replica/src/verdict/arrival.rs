@@ -1,7 +1,7 @@
 //! The rules for a node that is away, or has not got a change yet.
 
-use cluster_api::uptime::{Absence, AbsenceKind};
-use cluster_api::{NodeHealth, NodeReport, ReportState, Target};
+use ec_wire::uptime::{Absence, AbsenceKind};
+use ec_wire::{NodeHealth, NodeReport, ReportState, Target};
 
 use super::{Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject};
 use crate::applied::{NodeEvidence, failure, first_line};
@@ -75,7 +75,7 @@ pub(super) fn not_fetched(node: &NodeEvidence, change: &Change) -> Option<Outcom
 
 /// A stopped rollout takes revisions back, and a restore may give their numbers to other commits.
 fn has_to_go_back(report: &NodeReport, target: &Target) -> bool {
-    let is_beyond = |(repo, head): (&String, &cluster_api::Head)| {
+    let is_beyond = |(repo, head): (&String, &ec_wire::Head)| {
         target.repos.get(repo).is_some_and(|wanted| head.revision >= wanted.revision && head != wanted)
     };
     is_outdated(report, target) && report.repos.iter().any(is_beyond)

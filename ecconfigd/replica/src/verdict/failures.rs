@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::report::HeldService;
-use cluster_api::{FailureCause, Head, NodeFailure, ReportState};
+use ec_wire::report::HeldService;
+use ec_wire::{FailureCause, Head, NodeFailure, ReportState};
 
 use super::arrival::{activity, is_outdated};
 use super::{Awaited, Change, Failure, Obstacle, Outcome, Subject, revision_in};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_api::daemon_report::Uptake;
-use cluster_api::report::Probation;
-use cluster_api::{FailureCause, NodeFailure};
+use ec_wire::daemon_report::Uptake;
+use ec_wire::report::Probation;
+use ec_wire::{FailureCause, NodeFailure};
 
 use super::arrival::absences;
 use super::{Awaited, Change, Failure, Outcome, Subject, revision_in};

@@ -16,8 +16,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::{Head, NodeFailure, NodeHealth, Target};
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::{Head, NodeFailure, NodeHealth, Target};
 
 pub(crate) use self::arrival::absences;
 pub use self::arrival::health_with_target;

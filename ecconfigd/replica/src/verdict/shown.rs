@@ -1,9 +1,9 @@
 //! A verdict as clients get it.
 
-use cluster_api::actions::Action;
-use cluster_api::daemon_report::Uptake;
-use cluster_api::verdict::{NodeOutcome, ServiceVerdict, needs_decision};
-use cluster_api::{NodeHealth, RolloutNode, Target};
+use ec_wire::actions::Action;
+use ec_wire::daemon_report::Uptake;
+use ec_wire::verdict::{NodeOutcome, ServiceVerdict, needs_decision};
+use ec_wire::{NodeHealth, RolloutNode, Target};
 
 use super::arrival::BY_HAND;
 use super::failures::{has_accepted_earlier, reported_failure};

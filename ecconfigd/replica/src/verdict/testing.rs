@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_api::report::{HeldService, Partial, Probation, Report, SKIPPED_HEALTH};
-use cluster_api::uptime::{Absence, AbsenceKind, Uptime};
-use cluster_api::{
+use ec_wire::report::{HeldService, Partial, Probation, Report, SKIPPED_HEALTH};
+use ec_wire::uptime::{Absence, AbsenceKind, Uptime};
+use ec_wire::{
     FailureCause, Head, MANUAL_STEP, NodeFailure, NodeHealth, ReportState, ServiceHealth, ServiceState, version,
 };
 use serde_json::json;

@@ -1,9 +1,9 @@
 #![allow(clippy::unwrap_used)]
 
-use cluster_api::daemon_report::DaemonReport;
-use cluster_api::uptime::AbsenceKind;
-use cluster_api::verdict::{NodeOutcome, result};
-use cluster_api::{FailureCause, ReportState, RolloutNode};
+use ec_wire::daemon_report::DaemonReport;
+use ec_wire::uptime::AbsenceKind;
+use ec_wire::verdict::{NodeOutcome, result};
+use ec_wire::{FailureCause, ReportState, RolloutNode};
 
 use super::testing::{Node, heads};
 use super::*;

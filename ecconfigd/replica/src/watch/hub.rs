@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

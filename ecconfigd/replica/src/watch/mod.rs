@@ -36,7 +36,7 @@ const READ_REVISIONS: u64 = 256;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Event {
     pub record: RevisionRecord,
-    /// The JSON of `cluster_api::WatchEvent`.
+    /// The JSON of `ec_wire::WatchEvent`.
     pub json: Bytes,
 }
 
@@ -47,7 +47,7 @@ impl Event {
     }
 }
 
-/// A subcluster's target, with its `cluster_api::Target` serialized once for all watchers.
+/// A subcluster's target, with its `ec_wire::Target` serialized once for all watchers.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TargetEvent {
     pub record: TargetRecord,
@@ -62,7 +62,7 @@ impl TargetEvent {
         Arc::new(TargetEvent { record, frozen, json })
     }
 
-    pub fn api(&self) -> cluster_api::Target {
+    pub fn api(&self) -> ec_wire::Target {
         self.record.api(&self.frozen)
     }
 }

@@ -226,7 +226,7 @@ async fn target_watch_returns_newest_of_both_repositories() {
     source.apply(vec![op]);
     let target = watch.next().await.unwrap();
     assert_eq!((target.record.serial, target.record.repos.len()), (2, 2));
-    let json: cluster_api::Target = serde_json::from_slice(&target.json).unwrap();
+    let json: ec_wire::Target = serde_json::from_slice(&target.json).unwrap();
     assert_eq!(json, target.api());
     // One entry that changes both repositories makes one target.
     let ops = vec![source.change("default", &["a"]), source.change("global", &["b"])];

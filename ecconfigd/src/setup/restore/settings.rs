@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cluster_daemon::identity::check_node_name;
-use cluster_daemon::os::files;
-use cluster_documents::load_local;
-use cluster_documents::schema::ecconfigd::Ecconfigd;
+use config_documents::load_local;
+use config_documents::schema::ecconfigd::Ecconfigd;
+use ec_daemon::identity::check_node_name;
+use ec_daemon::os::files;
 use toml::{Table, Value};
 
 use super::{RestoreError, content};

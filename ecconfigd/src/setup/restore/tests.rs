@@ -4,9 +4,9 @@ use std::io::{Cursor, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_api::sync::blocking;
-use cluster_api::{EntryRange, missing_entries};
-use cluster_daemon::backup::{Decryption, Encryption, new_key, verify};
+use ec_daemon::backup::{Decryption, Encryption, new_key, verify};
+use ec_wire::sync::blocking;
+use ec_wire::{EntryRange, missing_entries};
 use ecconfigd_api::backup::write;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::{Core, CoreLimits, CoreOptions};

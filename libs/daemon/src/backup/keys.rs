@@ -6,7 +6,7 @@ use std::path::Path;
 use age::scrypt;
 use age::secrecy::{ExposeSecret as _, SecretString};
 use age::x25519::{Identity, Recipient};
-use cluster_documents::schema::ecconfigd::backup_recipient;
+use config_documents::schema::ecconfigd::backup_recipient;
 use zeroize::Zeroizing;
 
 use crate::os::files::{self, FileError};

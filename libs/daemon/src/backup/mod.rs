@@ -28,7 +28,7 @@ pub use read::BackupReader;
 pub use verify::{Verified, verify};
 pub use write::BackupWriter;
 
-use cluster_api::{BackupGaps, BackupInfo, Head, missing_entries};
+use ec_wire::{BackupGaps, BackupInfo, Head, missing_entries};
 
 const MAGIC: &[u8; 8] = b"ECBACKUP";
 /// The version of the format.

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 
 use super::{About, BackupError, BackupReader, Decryption, Part};
 use crate::identity::Ca;
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 
 /// A certificate or a key has a few kilobytes.
 const PEM_LIMIT_BYTES: u64 = 1 << 20;

@@ -10,8 +10,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::client::{ApiClient, Call, Credentials};
 use crate::identity::ReloadingIdentity;
-use cluster_api::sync::locked;
-use cluster_api::{ClientError, Whoami};
+use ec_wire::sync::locked;
+use ec_wire::{ClientError, Whoami};
 
 /// A revoked or changed login remains valid here for at most this long.
 pub const CACHE_TTL: Duration = Duration::from_secs(15);

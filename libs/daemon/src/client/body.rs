@@ -10,7 +10,7 @@ use reqwest::Body;
 use serde::de::DeserializeOwned;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
-use cluster_api::{ClientError, ServerUrl, X_REVISION};
+use ec_wire::{ClientError, ServerUrl, X_REVISION};
 
 /// The longest JSON response; lists of 100,000 entries fit.
 const JSON_LIMIT_BYTES: u64 = 64 << 20;

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::REQUEST_TIMEOUT;
 use super::silence::{Activity, PIECE_BYTES};
-use cluster_api::{ClientError, IDEMPOTENCY_KEY};
+use ec_wire::{ClientError, IDEMPOTENCY_KEY};
 
 /// The body of a request.
 #[derive(Debug, Default)]

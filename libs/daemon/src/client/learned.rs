@@ -13,8 +13,8 @@ use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 
 use crate::os::files::{self, FileError};
-use cluster_api::error::Chain;
-use cluster_api::{MAX_LISTED_SERVERS, ServerUrl};
+use ec_wire::error::Chain;
+use ec_wire::{MAX_LISTED_SERVERS, ServerUrl};
 
 /// The name of the file in a program's data directory.
 pub const SERVERS_FILE: &str = "servers.json";
@@ -62,7 +62,7 @@ impl Learned {
         let list = List { configured: configured.to_vec(), servers };
         let (files, text) = (self.files.clone(), serde_json::to_vec(&list).unwrap_or_default());
         self.list.store(list.into());
-        let writing = cluster_api::sync::blocking(move || {
+        let writing = ec_wire::sync::blocking(move || {
             for error in files.iter().filter_map(|file| write(file, &text).err()) {
                 tracing::debug!(error = %Chain(&error), "the list of servers is not kept there");
             }

@@ -37,7 +37,7 @@ use zeroize::Zeroizing;
 
 pub use body::{Reply, UploadWriter, upload_pipe};
 pub use call::{Call, Payload};
-pub use cluster_api::{ClientError, ServerUrl};
+pub use ec_wire::{ClientError, ServerUrl};
 pub use learned::SERVERS_FILE;
 pub use reqwest::{Body, Method, StatusCode};
 pub use sse::{EventStream, Incoming, SseEvent, SseParser, X_HEARTBEAT};
@@ -48,9 +48,9 @@ use self::silence::Activity;
 use crate::identity::tls::{self, PinnedCa};
 use crate::identity::{Admission, Fingerprint, Identity, IdentityError, ReloadingIdentity};
 use crate::proxy::{self, Keepalive, Proxy, Relay, TunnelError};
-use cluster_api::sync::{blocking, locked};
-use cluster_api::text::printable_with;
-use cluster_api::{ApiError, Attempt, Problem, X_REQUEST_ID, X_SERVERS};
+use ec_wire::sync::{blocking, locked};
+use ec_wire::text::printable_with;
+use ec_wire::{ApiError, Attempt, Problem, X_REQUEST_ID, X_SERVERS};
 
 /// The time to connect to a server before the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -559,7 +559,7 @@ fn no_server() -> ClientError {
 }
 
 fn tls_error(error: IdentityError) -> ClientError {
-    ClientError::Setup { what: ClientError::TLS_SETUP, why: cluster_api::error::Chain(&error).to_string() }
+    ClientError::Setup { what: ClientError::TLS_SETUP, why: ec_wire::error::Chain(&error).to_string() }
 }
 
 fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind, proxy: Option<&Arc<Proxy>>) -> Result<Pool, ClientError> {
@@ -589,14 +589,14 @@ fn new_pool(mut tls: rustls::ClientConfig, kind: &PoolKind, proxy: Option<&Arc<P
         .tcp_keepalive_interval(PROBE_INTERVAL)
         .tcp_user_timeout(lost_after)
         .tcp_nodelay(true)
-        .user_agent(format!("eccluster/{}", cluster_api::version::of_program()))
+        .user_agent(format!("eccluster/{}", ec_wire::version::of_program()))
         .build()
         .map_err(http_error)?;
     Ok(Pool { http, _relay: relay })
 }
 
 fn http_error(error: reqwest::Error) -> ClientError {
-    ClientError::Setup { what: "HTTP", why: cluster_api::error::root_cause(&error) }
+    ClientError::Setup { what: "HTTP", why: ec_wire::error::root_cause(&error) }
 }
 
 async fn api_error(server: ServerUrl, response: reqwest::Response, silence: Duration) -> ApiError {

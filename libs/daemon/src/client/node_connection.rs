@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::identity::{Admission, IdentityError, Peer, ReloadingIdentity, tls};
-use cluster_documents::schema::values::{Host, HostPort, ValueError};
+use config_documents::schema::values::{Host, HostPort, ValueError};
 
 /// A connection to a node failed. The caller adds the address to the message.
 #[derive(Debug, thiserror::Error)]

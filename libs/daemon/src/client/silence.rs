@@ -13,7 +13,7 @@ use reqwest::Body;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 /// The pieces in which a body is handed to a connection. Each one that it takes is progress.
 pub(super) const PIECE_BYTES: usize = 32 << 10;

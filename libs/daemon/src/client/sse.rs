@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::{ApiClient, Call, Reply};
 use crate::identity::Identity;
-use cluster_api::backoff::Backoff;
-use cluster_api::epoch::X_EPOCH;
-use cluster_api::{ANSWER_LIMIT_BYTES, ClientError};
+use ec_wire::backoff::Backoff;
+use ec_wire::epoch::X_EPOCH;
+use ec_wire::{ANSWER_LIMIT_BYTES, ClientError};
 
 /// The longest event. Most have a few kilobytes; the answer of a node's program may be much longer.
 const EVENT_LIMIT_BYTES: usize = ANSWER_LIMIT_BYTES + (1 << 20);

@@ -9,7 +9,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::{ANSWER_LIMIT_BYTES, ControlError, Line, Parts, Request, socket_path};
-use cluster_api::error::Failure;
+use ec_wire::error::Failure;
 
 /// Executes one command of a program on this machine.
 pub async fn call(program: &str, command: &str, args: impl Serialize) -> Result<Value, ControlError> {

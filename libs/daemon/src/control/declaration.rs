@@ -4,9 +4,9 @@
 
 use serde_json::{Map, Value};
 
-use cluster_api::AccountRole;
-use cluster_api::error::Failure;
-use cluster_api::text::shell_word;
+use ec_wire::AccountRole;
+use ec_wire::error::Failure;
+use ec_wire::text::shell_word;
 
 /// A command of a program.
 #[derive(Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_api::symptoms::Symptom;
-use cluster_api::sync::blocking;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::blocking;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use tokio_util::sync::CancellationToken;
 

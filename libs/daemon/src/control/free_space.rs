@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_api::symptoms::Symptom;
+use ec_wire::symptoms::Symptom;
 use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
 
 use crate::os::mounts::{self, Mount};

@@ -30,8 +30,8 @@ pub use declaration::{Argument, Declaration, Kind, Position, covers};
 pub use router::{Parts, Router};
 pub use server::{Server, ServerOptions};
 
-pub use cluster_api::error::Failure;
-use dir_lock::LockError;
+use ec_lock::LockError;
+pub use ec_wire::error::Failure;
 
 /// The environment variable that overrides the directory of the sockets.
 pub const RUN_DIR_VARIABLE: &str = "ECCLUSTER_RUN";

@@ -12,9 +12,9 @@ use tokio::time::{Instant, timeout};
 
 use super::{ControlError, call, disks, free_space, run_dir};
 use crate::os::panics::{self, Panic};
-use cluster_api::diagnosis::{Condition, DaemonState};
-use cluster_api::symptoms::{self, Symptom};
-use cluster_api::sync::blocking;
+use ec_wire::diagnosis::{Condition, DaemonState};
+use ec_wire::symptoms::{self, Symptom};
+use ec_wire::sync::blocking;
 
 /// On a busy machine, a daemon takes seconds to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);

@@ -5,7 +5,7 @@
 
 use super::Kind::{Choice, Flag, Node, Number, Rest, Text, Word};
 use super::{Argument, Declaration, Kind, Position};
-use cluster_api::AccountRole::{Committer, Reader};
+use ec_wire::AccountRole::{Committer, Reader};
 
 /// A program whose commands servers may pass to a node.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ pub mod agent {
         "let updates replace edits that `eccfg adopt` is committing",
         &[required("paths", Rest("\n")), flag("undo")],
     );
-    /// Servers send it only from their route for it. `order` is a [`RunOrder`](cluster_api::runs::RunOrder) as JSON.
+    /// Servers send it only from their route for it. `order` is a [`RunOrder`](ec_wire::runs::RunOrder) as JSON.
     pub static RUN: Declaration =
         change("run", "run a command that a service declares, for `eccfg run`", &[required("order", Text)]);
     pub static FACTS: Declaration = read("facts", "the facts of the machine, for templates", &[]);

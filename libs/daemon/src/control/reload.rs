@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{Router, programs};
 use crate::os::service_manager::Reload;
 use crate::os::shutdown::Shutdown;
-use cluster_api::error::Failure;
+use ec_wire::error::Failure;
 
 impl Router {
     /// Adds `config reload`. With the argument `wait` it answers when the reload has ended, and fails if that has.

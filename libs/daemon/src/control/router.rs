@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::Request;
 use crate::control::{Declaration, programs};
-use cluster_api::error::Failure;
+use ec_wire::error::Failure;
 
 type Handler = Arc<dyn Fn(Value, Parts) -> BoxFuture<'static, Result<Value, Failure>> + Send + Sync>;
 
@@ -103,7 +103,7 @@ impl Router {
             (None, "help") => Ok(self.help()),
             (None, "version") => Ok(json!({
                 "version": env!("CARGO_PKG_VERSION"),
-                "cluster_version": cluster_api::version::NEWEST,
+                "cluster_version": ec_wire::version::NEWEST,
             })),
             (None, unknown) => Err(Failure::new(format!("unknown command {unknown:?}"))
                 .hint(format!("the commands are {}", self.names().join(", ")))

@@ -19,8 +19,8 @@ use super::client::{TooLong, read_line};
 use super::router::{Parts, Router};
 use super::{ANSWER_LIMIT_BYTES, ControlError, Line, REQUEST_LIMIT_BYTES, Request, socket_path};
 use crate::os::files;
-use cluster_api::error::Failure;
-use dir_lock::{DirLock, LockError, Owner};
+use ec_lock::{DirLock, LockError, Owner};
+use ec_wire::error::Failure;
 
 /// Concurrent connections: enough for a handful of users and scripts. Further ones get the error "busy".
 const MAX_CONNECTIONS: usize = 64;

@@ -5,9 +5,9 @@ use serde_json::{Map, Value};
 use crate::control::declaration::ArgumentError;
 use crate::control::programs::{self, PROGRAMS};
 use crate::control::{Argument, Declaration, Kind, Position};
-use cluster_api::error::Failure;
-use cluster_api::text::shell_word;
-use cluster_documents::hint::nearest;
+use config_documents::hint::nearest;
+use ec_wire::error::Failure;
+use ec_wire::text::shell_word;
 
 /// What scripts for Momentum's console begin with, or `duravip` takes, and its form here. The first one
 /// counts.

@@ -5,8 +5,8 @@ use std::time::Instant;
 use serde_json::{Map, Value, json};
 
 use crate::control::{Router, programs};
-use cluster_api::error::Failure;
-use cluster_documents::{Effective, EffectiveFile, NodeConf};
+use config_documents::{Effective, EffectiveFile, NodeConf};
+use ec_wire::error::Failure;
 
 /// The arguments of `config show` and `config locate`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Deserialize)]
@@ -49,7 +49,7 @@ pub fn info(program: &str, node: &str, started: Instant, configuration: Value, p
     json!({
         "program": program,
         "node": node,
-        "version": cluster_api::version::of_program(),
+        "version": ec_wire::version::of_program(),
         "pid": std::process::id(),
         "uptime_s": started.elapsed().as_secs(),
         "configuration": configuration,
@@ -105,7 +105,7 @@ pub fn locate(document: &Effective, key: Option<&str>) -> Result<Value, Failure>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster_documents::MemoryFiles;
+    use config_documents::MemoryFiles;
 
     #[test]
     fn values_are_located_in_their_layers() {

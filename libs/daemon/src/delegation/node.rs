@@ -25,10 +25,10 @@ use tokio_util::sync::CancellationToken;
 use super::uplink::{Uplink, UplinkError};
 use crate::control::programs::{self, PROGRAMS};
 use crate::control::{Client, ControlError, Declaration, Parts, Request, Router, covers, run_dir};
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Failure;
-use cluster_api::sync::locked;
-use cluster_api::{ANSWER_LIMIT_BYTES, AccountRole, CommandAnswer};
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Failure;
+use ec_wire::sync::locked;
+use ec_wire::{ANSWER_LIMIT_BYTES, AccountRole, CommandAnswer};
 
 /// Commands that run concurrently, most of which wait for a program. Further ones wait for half of their
 /// time, and then get the error "busy".
@@ -364,7 +364,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use cluster_api::AnswerReceipt;
+    use ec_wire::AnswerReceipt;
 
     /// A server that is not there for the first messages, and wants a number of them.
     struct Server {

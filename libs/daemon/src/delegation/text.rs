@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
-use cluster_api::columns::columns;
-use cluster_api::text::printable_keeping;
+use ec_wire::columns::columns;
+use ec_wire::text::printable_keeping;
 
 /// The longest line that a small object becomes.
 const LINE_CHARS: usize = 110;

@@ -10,10 +10,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use cluster_api::actions::Action;
-use cluster_api::report::WARNING_MARK;
-use cluster_api::verdict::SILENT_CODE;
-use cluster_api::{CommandEvent, Head, StepReport};
+use ec_wire::actions::Action;
+use ec_wire::report::WARNING_MARK;
+use ec_wire::verdict::SILENT_CODE;
+use ec_wire::{CommandEvent, Head, StepReport};
 
 /// The code of the answer of a node that does not accept the revisions.
 pub const REFUSED: &str = "refused";
@@ -94,7 +94,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use cluster_api::error::Failure;
+    use ec_wire::error::Failure;
 
     #[test]
     fn revisions_survive_their_text() {

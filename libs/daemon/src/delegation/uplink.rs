@@ -6,8 +6,8 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use crate::client::{ApiClient, Call, escape};
-use cluster_api::error::Failure;
-use cluster_api::{AnswerReceipt, ClientError, CommandAnswer};
+use ec_wire::error::Failure;
+use ec_wire::{AnswerReceipt, ClientError, CommandAnswer};
 
 /// A message is sent to the next server after this time without a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);

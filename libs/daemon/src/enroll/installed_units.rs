@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::os::node_files::DEFAULT_CONFIG_DIR;
 use crate::os::program_error::{ProgramError, succeeded};
-use cluster_documents::{DirFiles, NodeConf};
+use config_documents::{DirFiles, NodeConf};
 
 /// As the units name them.
 const SERVER_DATA: &str = "/var/lib/eccluster/ecconfigd";

@@ -21,10 +21,10 @@ use crate::client::{ApiClient, Call};
 use crate::identity::{Fingerprint, Identity, IdentityError, JoinToken, KeyRequest, Peer, ReloadingIdentity};
 use crate::os::files;
 use crate::own_address::{self, X_NODE_ADDRESSES};
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, ServerUrl};
-use dir_lock::{DirLock, Owner};
+use ec_lock::{DirLock, Owner};
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, ServerUrl};
 
 /// The longest sleep before the renewal date is checked again: changes of the clock and suspends do not
 /// affect a sleep.

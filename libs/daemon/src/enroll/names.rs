@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::{Renewer, renew};
 use crate::client::{ApiClient, Call};
 use crate::identity::{Identity, IdentityError, NodeRole};
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
 
 /// Every program of every node asks. An agent does not wait for it: see [`Renewer::names_changed`].
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);

@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::expect_successor;
 use crate::client::{ApiClient, Credentials};
 use crate::identity::{Identity, IdentityError, Peer, peer, pem, tls};
-use cluster_api::{ReissueRequest, RenewResponse, ServerUrl};
+use ec_wire::{ReissueRequest, RenewResponse, ServerUrl};
 
 /// What a [`ReissueRequest`] proves.
 #[derive(Debug, Clone)]

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::authority::{Trust, X_PROGRAMS};
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use ec_wire::authority::{Trust, X_PROGRAMS};
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 
 use super::refusal::{OTHER_CA_HINT, is_of_other_ca};
 use super::{Renewer, renew};

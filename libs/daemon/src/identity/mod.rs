@@ -47,8 +47,8 @@ pub use token::{JoinToken, TokenScope, TokenSecret};
 pub use trusted::Trusted;
 pub use verifier::{Admission, KnownKeys};
 
-pub use cluster_api::NodeRole;
-use cluster_api::names;
+pub use ec_wire::NodeRole;
+use ec_wire::names;
 
 /// The directory of this machine's identity, unless an option names another one.
 pub fn default_dir() -> std::path::PathBuf {
@@ -87,7 +87,7 @@ pub enum IdentityError {
     Request {
         /// `enroll` or `renew the certificate`.
         action: &'static str,
-        source: Box<cluster_api::ClientError>,
+        source: Box<ec_wire::ClientError>,
     },
 }
 

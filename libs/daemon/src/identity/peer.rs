@@ -13,7 +13,7 @@ use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certi
 
 use super::IdentityError;
 use super::ca::BACKDATE;
-use cluster_api::NodeRole;
+use ec_wire::NodeRole;
 
 /// The SHA-256 hash of the DER of a certificate, or of a part of it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 use super::chains::name_bytes;
 use super::trusted::Refusals;
 use super::{Identity, IdentityError, Peer, Trusted};
-use cluster_api::authority::Trust;
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
+use ec_wire::authority::Trust;
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 
 /// How often the directory is read. For so long, a program still accepts a machine that its node refuses.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use cluster_api::authority::Trust;
+use ec_wire::authority::Trust;
 use sha2::{Digest as _, Sha256};
 
 use super::{Fingerprint, IdentityError, Peer};

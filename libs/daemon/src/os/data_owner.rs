@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 
 use super::files;
 

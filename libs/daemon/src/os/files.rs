@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster_api::text::encoding;
+use ec_wire::text::encoding;
 
 /// A file operation failed.
 #[derive(Debug, thiserror::Error)]

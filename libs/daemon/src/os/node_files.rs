@@ -18,7 +18,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::os::files::{self, FileError};
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 
 /// The default directory of the node-local files.
 pub const DEFAULT_CONFIG_DIR: &str = "/etc/eccluster";
@@ -111,9 +111,9 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use cluster_documents::load_local;
-    use cluster_documents::schema::boot::Boot;
-    use cluster_documents::schema::eccfg::Eccfg;
+    use config_documents::load_local;
+    use config_documents::schema::boot::Boot;
+    use config_documents::schema::eccfg::Eccfg;
 
     #[test]
     fn files_are_valid_and_never_overwritten() {

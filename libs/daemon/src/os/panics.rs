@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-pub(crate) use cluster_api::panics::place_of;
+pub(crate) use ec_wire::panics::place_of;
 use serde::{Deserialize, Serialize};
 
 use super::files;
@@ -39,7 +39,7 @@ pub(crate) fn install_hook(dir: PathBuf, program: &str) {
     if RECORDER.set(Recorder { dir, program: program.to_owned() }).is_err() {
         return;
     }
-    cluster_api::panics::set_recorder(record);
+    ec_wire::panics::set_recorder(record);
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         record(&place_of(panic));

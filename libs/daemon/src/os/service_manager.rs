@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 /// The socket of the service manager.
 const SOCKET: &str = "NOTIFY_SOCKET";
@@ -67,7 +67,7 @@ pub(crate) fn notify_stopping() {
 
 /// Reports what the program does, in a few words for `systemctl status`.
 pub fn set_status(text: &str) {
-    let text: String = cluster_api::text::printable_with(text, ' ').chars().take(STATUS_LIMIT).collect();
+    let text: String = ec_wire::text::printable_with(text, ' ').chars().take(STATUS_LIMIT).collect();
     send(&format!("STATUS={text}"), Wait::No);
 }
 

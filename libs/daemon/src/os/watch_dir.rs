@@ -21,7 +21,7 @@ use notify::{Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode,
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use cluster_api::error::Chain;
+use ec_wire::error::Chain;
 
 /// A burst of changes ends after this time without one.
 const DEBOUNCE: Duration = Duration::from_millis(10);

@@ -20,11 +20,11 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use base64::Engine as _;
-use cluster_api::ClientError;
-use cluster_api::error::Chain;
-use cluster_api::proxy::{InvalidUrl, NONE, parse_url};
-use cluster_documents::schema::boot::Boot;
-use cluster_documents::{LocalError, load_local};
+use config_documents::schema::boot::Boot;
+use config_documents::{LocalError, load_local};
+use ec_wire::ClientError;
+use ec_wire::error::Chain;
+use ec_wire::proxy::{InvalidUrl, NONE, parse_url};
 use http::HeaderValue;
 use percent_encoding::percent_decode_str;
 use zeroize::Zeroizing;

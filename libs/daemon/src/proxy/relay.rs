@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::ServerUrl;
+use ec_wire::ServerUrl;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio_util::task::AbortOnDropHandle;

@@ -1,8 +1,8 @@
 //! Finds out whether a proxy opens a tunnel, and why not. reqwest opens most tunnels that carry requests, but drops the
 //! status with which a proxy refuses one.
 
-use cluster_api::proxy::NONE;
-use cluster_api::{ClientError, ServerUrl};
+use ec_wire::proxy::NONE;
+use ec_wire::{ClientError, ServerUrl};
 use http::StatusCode;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;

@@ -19,8 +19,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Content, Settings, Version};
 use crate::os::files::{self, FileError};
-use cluster_api::error::Chain;
-use cluster_documents::{ConfError, MemoryFiles};
+use config_documents::{ConfError, MemoryFiles};
+use ec_wire::error::Chain;
 
 const FILE_NAME: &str = "configuration.cache";
 /// The prefix of the header in all versions of the format.

@@ -9,10 +9,10 @@ use super::{Source, Subscription};
 use crate::control::{Request, Router, programs};
 use crate::delegation::configuration::{self, ConfigArgs};
 use crate::os::shutdown::Shutdown;
-use cluster_api::daemon_report::{self, DaemonReport};
-use cluster_api::error::Failure;
-use cluster_api::symptoms::{self, Symptom};
-use cluster_api::sync::blocking;
+use ec_wire::daemon_report::{self, DaemonReport};
+use ec_wire::error::Failure;
+use ec_wire::symptoms::{self, Symptom};
+use ec_wire::sync::blocking;
 
 /// A daemon that starts may have to wait so long for its first configuration.
 const START_TIME: Duration = Duration::from_secs(10);

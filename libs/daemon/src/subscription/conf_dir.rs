@@ -19,7 +19,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Content, Settings, Update, Version, Wanted};
 use crate::os::watch_dir::DirWatch;
-use cluster_documents::{ConfError, DirFiles, Files, FilesError, MemoryFiles, NodeConf, conf};
+use config_documents::{ConfError, DirFiles, Files, FilesError, MemoryFiles, NodeConf, conf};
 
 /// Reads that may fail in a row because the directory was exchanged. An exchange takes microseconds, so more
 /// failures have another cause.
@@ -91,7 +91,7 @@ impl Reader {
             if before.is_ok_and(|before| has_stayed(&before, &self.dir)) {
                 return result.unwrap_or_else(|error| Update::Invalid {
                     version: Version::default(),
-                    why: cluster_api::error::Chain(&error).to_string(),
+                    why: ec_wire::error::Chain(&error).to_string(),
                 });
             }
         }

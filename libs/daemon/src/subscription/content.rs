@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::Settings;
-use cluster_api::Head;
-use cluster_documents::conf::canonical;
-use cluster_documents::{ConfError, EffectiveFile, MemoryFiles, NodeConf, SearchPath};
+use config_documents::conf::canonical;
+use config_documents::{ConfError, EffectiveFile, MemoryFiles, NodeConf, SearchPath};
+use ec_wire::Head;
 
 /// The version of a configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +18,7 @@ pub struct Version {
     pub serial: Option<u64>,
     /// The revisions of the target; empty for a directory.
     pub repos: BTreeMap<String, Head>,
-    /// The id of the configuration, 40 hex digits. For a directory it is [`cluster_documents::conf::hash`], a
+    /// The id of the configuration, 40 hex digits. For a directory it is [`config_documents::conf::hash`], a
     /// hash of the effective documents of all nodes; for a target it is a hash of the commits. Nodes with
     /// equal ids have equal documents.
     pub commit: String,

@@ -2,8 +2,8 @@
 //! them.
 //!
 //! ```no_run
-//! # use cluster_daemon::{os::shutdown::Shutdown, subscription::{DaemonOptions, Wanted}};
-//! # use {cluster_documents::schema::duravip::Duravip};
+//! # use ec_daemon::{os::shutdown::Shutdown, subscription::{DaemonOptions, Wanted}};
+//! # use {config_documents::schema::duravip::Duravip};
 //! # async fn run(options: DaemonOptions) -> Result<(), Box<dyn std::error::Error>> {
 //! let shutdown = Shutdown::on_signals()?;
 //! let mut daemon = options.open("duravip", Wanted::documents(["duravip.toml", "cluster.toml"]), &shutdown).await?;
@@ -58,8 +58,8 @@ use self::server::ServerSource;
 use self::snapshot::Shared;
 use crate::client::ApiClient;
 use crate::os::service_manager::Reload;
-use cluster_api::ReportState;
-use cluster_documents::{MemoryFiles, SearchPath};
+use config_documents::{MemoryFiles, SearchPath};
+use ec_wire::ReportState;
 
 /// The time that a starting daemon waits for a server before it gets the cached configuration.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);

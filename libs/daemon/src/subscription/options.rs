@@ -15,11 +15,11 @@ use crate::os::shutdown::Shutdown;
 use crate::os::{fstab, node_files};
 use crate::program_trust;
 use crate::proxy::{self, ProxyError, ProxySetting};
-use cluster_api::error::Chain;
-use cluster_api::{ClientError, ServerUrl};
-use cluster_documents::SearchPath;
-use cluster_documents::search_path::SearchPathError;
-use dir_lock::{DirLock, LockError, Owner};
+use config_documents::SearchPath;
+use config_documents::search_path::SearchPathError;
+use ec_lock::{DirLock, LockError, Owner};
+use ec_wire::error::Chain;
+use ec_wire::{ClientError, ServerUrl};
 
 /// Selects the source of a daemon's configuration and the node it acts as.
 #[derive(Debug, Clone, Default, Args)]

@@ -11,9 +11,9 @@ use tokio_util::sync::CancellationToken;
 use super::snapshot::Shared;
 use super::{Settings, Version};
 use crate::client::{ApiClient, Call, escape};
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::{NodeReport, ReportState};
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::{NodeReport, ReportState};
 
 /// The longest detail of a report, which is a reason and not a log.
 const DETAIL_LIMIT_CHARS: usize = 4000;
@@ -69,7 +69,7 @@ impl Reports {
             detail: detail.chars().take(DETAIL_LIMIT_CHARS).collect(),
             steps: Vec::new(),
             search_path,
-            version: cluster_api::version::of_program(),
+            version: ec_wire::version::of_program(),
             time: None,
         };
         latest.send_if_modified(|latest| {
@@ -115,7 +115,7 @@ async fn deliver(
     }
 }
 
-async fn post(client: &ApiClient, path: &str, report: &NodeReport) -> Result<(), cluster_api::ClientError> {
+async fn post(client: &ApiClient, path: &str, report: &NodeReport) -> Result<(), ec_wire::ClientError> {
     // Reports are idempotent, so all servers may be tried.
     let key = format!("{}-{}-{:?}", report.program, report.serial, report.state).to_lowercase();
     let key = format!("{key}-{:08x}", checksum(report.detail.as_bytes()));

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use super::{Settings, Update, Version, Wanted};
 use crate::client::{ApiClient, Call, EventStream, Incoming, escape, escape_path};
 use crate::continuity::TargetGuard;
-use cluster_api::GLOBAL;
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::{ClientError, EntryKind, Head, Target, TreeEntry};
-use cluster_documents::{ConfError, MemoryFiles, NodeConf};
+use config_documents::{ConfError, MemoryFiles, NodeConf};
+use ec_wire::GLOBAL;
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::{ClientError, EntryKind, Head, Target, TreeEntry};
 
 /// Concurrent requests. They share one connection, where more would only queue.
 const MAX_CONCURRENT_REQUESTS: usize = 16;

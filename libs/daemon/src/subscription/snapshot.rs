@@ -10,9 +10,9 @@ use super::wanted::is_below;
 use super::{Content, Settings, Version};
 use crate::client::ApiClient;
 use crate::os::service_manager::{self, Reload};
-use cluster_api::ReportState;
-use cluster_documents::schema::Schema;
-use cluster_documents::{ConfError, EffectiveFile, NodeConf};
+use config_documents::schema::Schema;
+use config_documents::{ConfError, EffectiveFile, NodeConf};
+use ec_wire::ReportState;
 
 /// A configuration for the daemon to apply or refuse. Dropping it without a verdict refuses it.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Snapshot {
         // An fsync may take long and must not delay the daemon's heartbeats.
         let stored = tokio::task::spawn_blocking(move || shared.cache.store(&content)).await;
         if let Ok(Err(error)) = stored {
-            let error = cluster_api::error::Chain(&error);
+            let error = ec_wire::error::Chain(&error);
             tracing::warn!(%error, "the configuration is in use, but could not be cached for the next start");
         }
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use globset::{GlobSet, GlobSetBuilder};
 
-use cluster_documents::schema::values::PathGlob;
-use cluster_documents::{NodeConf, SearchPath};
+use config_documents::schema::values::PathGlob;
+use config_documents::{NodeConf, SearchPath};
 
 /// The documents and files that a daemon reads. Only changes of these yield a snapshot.
 #[derive(Debug, Clone, Default)]

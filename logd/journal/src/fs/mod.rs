@@ -13,7 +13,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use dir_lock::{LockError, Owner};
+use ec_lock::{LockError, Owner};
 
 pub use system::System;
 
@@ -58,7 +58,7 @@ pub trait FsFile: Send + Sync + Debug {
     /// Truncates or extends the file.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
     fn length(&self) -> io::Result<u64>;
-    /// Makes writes fail once another machine has taken over; see [`dir_lock::fence`].
+    /// Makes writes fail once another machine has taken over; see [`ec_lock::fence`].
     fn fence(&self) {}
 }
 

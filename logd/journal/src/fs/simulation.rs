@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dir_lock::{LockError, Owner};
+use ec_lock::{LockError, Owner};
 
 use super::{Fs, FsFile, LockGuard};
 

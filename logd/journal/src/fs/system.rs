@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dir_lock::{DirLock, LockError, Owner};
+use ec_lock::{DirLock, LockError, Owner};
 use nix::fcntl::{Flock, FlockArg};
 
 use super::{Fs, FsFile, LockGuard};
@@ -81,7 +81,7 @@ impl Fs for System {
     }
 
     fn boot_id(&self) -> String {
-        dir_lock::boot_id()
+        ec_lock::boot_id()
     }
 
     fn now_us(&self) -> u64 {
@@ -118,6 +118,6 @@ impl FsFile for File {
     }
 
     fn fence(&self) {
-        dir_lock::fence(self);
+        ec_lock::fence(self);
     }
 }

@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use cluster_documents::schema::logd::ContainerFormat;
+use config_documents::schema::logd::ContainerFormat;
 use serde::Deserialize;
 
 use crate::path::now_us;

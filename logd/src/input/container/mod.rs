@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cluster_documents::schema::logd::ContainerFormat;
+use config_documents::schema::logd::ContainerFormat;
 use logd_journal::Batch;
 
 use super::Feed;

@@ -9,7 +9,7 @@
 
 use std::path::Path;
 
-use cluster_daemon::os::files::read_limited;
+use ec_daemon::os::files::read_limited;
 use serde_json::Value;
 
 /// Podman's list has about a kilobyte for each container.

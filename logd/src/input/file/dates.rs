@@ -8,7 +8,7 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster_documents::schema::logd::{FilePattern, PathPattern};
+use config_documents::schema::logd::{FilePattern, PathPattern};
 
 use super::pattern::Pattern;
 use super::position::{Inode, Position, key_of};

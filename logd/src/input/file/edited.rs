@@ -12,7 +12,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use cluster_api::daemons::logd::without_file_origin;
+use ec_wire::daemons::logd::without_file_origin;
 use logd_journal::{Batch, Item};
 use memchr::{memchr_iter, memmem, memrchr, memrchr_iter};
 

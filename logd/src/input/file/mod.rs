@@ -36,8 +36,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::blocking;
-use cluster_documents::schema::logd::PathPattern;
+use config_documents::schema::logd::PathPattern;
+use ec_wire::sync::blocking;
 use logd_journal::Batch;
 
 use super::Feed;

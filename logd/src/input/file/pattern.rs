@@ -8,8 +8,8 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use cluster_documents::hint::nearest;
-use cluster_documents::schema::logd::FilePattern;
+use config_documents::hint::nearest;
+use config_documents::schema::logd::FilePattern;
 use globset::{GlobBuilder, GlobMatcher};
 
 use super::rotated::is_rotated_name;

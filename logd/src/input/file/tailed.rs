@@ -26,7 +26,7 @@ use super::position::{
 use super::writer::Writer;
 use crate::input::entries::Entries;
 use crate::input::lines::{Counts, Encoding};
-use cluster_documents::schema::logd::Multiline;
+use config_documents::schema::logd::Multiline;
 
 /// Positions that are remembered: a copy of the file may have been made before the last reads.
 const MAX_MARKS: usize = 32;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::fstab;
+use ec_daemon::os::fstab;
 
 use super::position::{Position, State};
 use super::{Inode, Tailer};

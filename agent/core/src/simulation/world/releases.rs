@@ -1,6 +1,6 @@
 //! Releases, their migrations and a path of `creates`, with a crash at each of their steps.
 
-use cluster_api::ReportState;
+use ec_wire::ReportState;
 
 use super::{STEPS, World};
 use crate::simulation::history::{Flaw, Part, Text};

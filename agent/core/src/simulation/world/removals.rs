@@ -1,6 +1,6 @@
 //! The removal of a package and its revert, with a crash at each of their steps.
 
-use cluster_api::Timers;
+use ec_wire::Timers;
 
 use super::{STEPS, World};
 use crate::Followed;

@@ -1,7 +1,7 @@
 //! Trial runs beside a failure, each compared with what its commit then does.
 
-use cluster_api::Timers;
-use cluster_api::actions::Verb;
+use ec_wire::Timers;
+use ec_wire::actions::Verb;
 
 use super::World;
 use crate::simulation::history::{Flaw, Part, Text, heads};
@@ -62,7 +62,7 @@ fn refusal(result: TrialResult) -> String {
 }
 
 fn accepted(verb: Verb, services: &[&str], failed: Vec<String>) -> TrialResult {
-    let actions = services.iter().map(|service| cluster_api::actions::Action::new(service, verb, Vec::new())).collect();
+    let actions = services.iter().map(|service| ec_wire::actions::Action::new(service, verb, Vec::new())).collect();
     TrialResult::Accepted { actions, failed }
 }
 

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::StepReport;
-use cluster_api::report::WARNING_MARK;
+use ec_wire::StepReport;
+use ec_wire::report::WARNING_MARK;
 
 use super::report_once;
 use crate::refusal::warning_step;

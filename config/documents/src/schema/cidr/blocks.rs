@@ -3,14 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-use cidr_blocks::{Block, BlockError};
+use ec_blocks::{Block, BlockError};
 use serde::{Deserialize, Serialize};
 
 use super::never::{Element, PRIVATE};
 use crate::location::KeyPath;
 use crate::schema::Checker;
 use crate::schema::values::{ValueError, invalid, string_value};
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -192,7 +192,7 @@ pub(super) fn resolve_blocked(raw: RawBlocked, check: &mut Checker<'_>) -> Block
     for element in raw.never.into_iter().flatten() {
         match element {
             Element::Block(block) => never.push(block),
-            Element::Name(name) if name == PRIVATE => never.extend(cidr_blocks::private_networks().map(AddressBlock)),
+            Element::Name(name) if name == PRIVATE => never.extend(ec_blocks::private_networks().map(AddressBlock)),
             Element::Name(name) => never_lists.push(name),
         }
     }

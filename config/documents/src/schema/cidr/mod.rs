@@ -16,8 +16,8 @@ use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::{KeyPath, shortened};
 use crate::{Effective, Finding};
 pub use blocks::{Across, AddressBlock, Alarm, Blocked, RawAlarm, RawBlocked};
-use cluster_api::names;
-use cluster_api::units::HumanDuration;
+use ec_wire::names;
+use ec_wire::units::HumanDuration;
 pub use never::never_lists;
 pub use source::{LogSource, Ready};
 

@@ -8,7 +8,7 @@ use crate::Effective;
 use crate::location::{KeyPath, Location};
 use crate::schema::values::{ValueError, string_value};
 use crate::tree::{Table, Value};
-use cluster_api::names::item_name_error;
+use ec_wire::names::item_name_error;
 
 /// The name of all private networks.
 pub(super) const PRIVATE: &str = "private";

@@ -6,7 +6,7 @@ use super::RawSeries;
 use crate::location::KeyPath;
 use crate::schema::Checker;
 use crate::schema::values::Pattern;
-use cluster_api::names;
+use ec_wire::names;
 
 /// Every line of the log is tried with each of them.
 const MAX_PATTERNS: usize = 64;

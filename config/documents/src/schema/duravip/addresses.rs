@@ -10,7 +10,7 @@ use crate::hint;
 use crate::location::{KeyPath, quoted_key, shortened};
 use crate::schema::values::{Address, Host, Network};
 use crate::schema::{Checker, Context};
-use cluster_api::names;
+use ec_wire::names;
 
 /// Every member connects to each port of an address.
 const MAX_PORTS: usize = 16;

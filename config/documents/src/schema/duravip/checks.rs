@@ -8,8 +8,8 @@ use crate::location::KeyPath;
 use crate::schema::Checker;
 use crate::schema::agent::check_argv;
 use crate::schema::values::HostPort;
-use cluster_api::names;
-use cluster_api::units::HumanDuration;
+use ec_wire::names;
+use ec_wire::units::HumanDuration;
 
 /// A check of a member's health.
 #[derive(Debug, Clone, PartialEq, Eq)]

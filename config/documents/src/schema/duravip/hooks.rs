@@ -6,8 +6,8 @@ use super::raw::RawHook;
 use crate::location::KeyPath;
 use crate::schema::Checker;
 use crate::schema::agent::check_argv;
-use cluster_api::names;
-use cluster_api::units::HumanDuration;
+use ec_wire::names;
+use ec_wire::units::HumanDuration;
 
 /// Commands that run at changes of ownership, each an argv.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use crate::location::KeyPath;
 use crate::schema::values::{Host, Network};
 use crate::schema::{Checker, Context, DocumentKind, Schema};
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 
 mod addresses;
 mod checks;

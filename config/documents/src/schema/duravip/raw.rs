@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::schema::values::{Address, HostPort, Network};
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 
 /// `duravip.toml` as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

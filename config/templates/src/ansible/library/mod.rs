@@ -22,7 +22,7 @@ pub(super) use self::functions::is_function;
 use super::deferred;
 use super::python::{Result, defined, error, integer, pairs, printed, text};
 use super::translate::INTERNAL;
-use cluster_documents::hint::nearest;
+use config_documents::hint::nearest;
 
 /// A name, the parameters behind the subject, and the function. `*` takes further arguments, `**` further keywords.
 pub(super) type Entry = (&'static str, &'static str, fn(&Call<'_>) -> Result);

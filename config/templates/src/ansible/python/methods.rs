@@ -9,7 +9,7 @@ use super::operators::{refuse_padded, sorted};
 use super::{
     Dict, List, Result, defined, dict, entries, error, is_dict, is_list, items, list, none, pairs, text, tuple,
 };
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 const OF_TEXT: &[Entry] = &[
     ("split", "sep maxsplit", |call| split(call, false)),

@@ -13,7 +13,7 @@ use minijinja::machinery::{ast, parse_expr};
 use minijinja::value::{Enumerator, Object, ObjectRepr, Tuple, ValueKind};
 use minijinja::{Error, ErrorKind, Value};
 
-use cluster_api::sync::locked;
+use ec_wire::sync::locked;
 
 pub(super) type Result<T = Value> = std::result::Result<T, Error>;
 

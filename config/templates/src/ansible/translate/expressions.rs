@@ -8,7 +8,7 @@ use minijinja::machinery::ast::{BinOp, BinOpKind, Call, CallArg, Compare, Compar
 use super::super::library::{Kind, is_function, takes_undefined};
 use super::{Form, INTERNAL, NO_FILES, Writer, quoted};
 use crate::secrets;
-use cluster_documents::secrets::{name_error, path_of};
+use config_documents::secrets::{name_error, path_of};
 
 fn range(span: Span) -> Range<usize> {
     span.start_offset as usize..span.end_offset as usize

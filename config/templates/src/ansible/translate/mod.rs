@@ -17,8 +17,8 @@ use minijinja::machinery::{parse, parse_expr};
 use serde::{Deserialize, Serialize};
 
 use super::source::{Options, header_of};
-use cluster_documents::Position;
-use cluster_documents::parse::Lines;
+use config_documents::Position;
+use config_documents::parse::Lines;
 
 /// Begins the names of functions in translated templates. No variable can hide them.
 pub(super) const INTERNAL: &str = "__eccluster_";

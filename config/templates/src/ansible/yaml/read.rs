@@ -10,7 +10,7 @@ use minijinja::value::{Object, ObjectRepr};
 use super::super::python::{dict, is_dict, is_list, items, list, none, pairs};
 use super::super::source::{Snippet, has_tags};
 use super::scalars::typed;
-use cluster_documents::{Finding, Position};
+use config_documents::{Finding, Position};
 
 const MAX_DEPTH: usize = 128;
 const VAULT_HINT: &str =

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_documents::schema::duravip::{Duravip, Hook, Placement, Vip};
+use config_documents::schema::duravip::{Duravip, Hook, Placement, Vip};
 use duravip_core::{Binding, HookConfig, HookSpec, Subject};
 
 /// `timeout_elsewhere` is the longest timeout of a required hook in the other members' layers.

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use cluster_api::units::HumanDuration;
-use cluster_daemon::os::process_group::ProcessGroup;
 use duravip_core::{HookRun, Time};
+use ec_daemon::os::process_group::ProcessGroup;
+use ec_wire::units::HumanDuration;
 
 use crate::daemon::addresses::hook_processes::HookProcesses;
 use crate::daemon::node_config::NodeConfig;

@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_daemon::os::files;
 use duravip_core::{Binding, BindingKey, HookConfig, Outcome};
+use ec_daemon::os::files;
+use ec_wire::error::Chain;
 
 /// 10,240 addresses take a megabyte for each table of hooks.
 const LIMIT_BYTES: u64 = 64 << 20;

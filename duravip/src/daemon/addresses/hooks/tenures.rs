@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::files::{self, FileError};
 use duravip_core::{BindingKey, Tenure};
+use ec_daemon::os::files::{self, FileError};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u32 = 1;

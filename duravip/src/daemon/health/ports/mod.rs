@@ -16,8 +16,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::locked;
 use duravip_core::{Event, HookStage, Impairment, Member, MemberId};
+use ec_wire::sync::locked;
 use tokio::task::{JoinSet, block_in_place};
 
 use self::address::{Address, Addresses, Record};

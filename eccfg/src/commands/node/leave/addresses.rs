@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::{Overview, Ownership};
+use ec_wire::daemons::duravip::{Overview, Ownership};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -112,7 +112,7 @@ async fn has_no_vote(programs: &Programs) -> Result<(), Setback> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::daemons::duravip::{Member, Vip};
+    use ec_wire::daemons::duravip::{Member, Vip};
 
     use super::*;
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_api::daemons::logd::{LogStatus, NodeLogs};
+use ec_wire::daemons::logd::{LogStatus, NodeLogs};
 use serde::Deserialize;
 use serde_json::json;
 

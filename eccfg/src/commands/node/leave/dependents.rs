@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::Path;
 
-use cluster_api::error::Chain;
-use cluster_daemon::control::{self, DEFAULT_RUN_DIR};
-use cluster_documents::schema::cidr::Cidr;
-use cluster_documents::schema::logd::{Input, Logd};
-use cluster_documents::{Checkout, DocumentKind, Files, MemoryFiles, NodeConf, Overlay};
-use cluster_plan::daemons::Tasks;
-use cluster_plan::{CLUSTER_FILE, Change, NodeSpec, Planner, Usage};
+use config_documents::schema::cidr::Cidr;
+use config_documents::schema::logd::{Input, Logd};
+use config_documents::{Checkout, DocumentKind, Files, MemoryFiles, NodeConf, Overlay};
+use config_plan::daemons::Tasks;
+use config_plan::{CLUSTER_FILE, Change, NodeSpec, Planner, Usage};
+use ec_daemon::control::{self, DEFAULT_RUN_DIR};
+use ec_wire::error::Chain;
 use memchr::memmem;
 use serde::Serialize;
 

@@ -17,9 +17,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cluster_api::text::printable;
-use cluster_api::units::HumanDuration;
-use cluster_api::{ClientError, NodeRole, ReportState};
+use ec_wire::text::printable;
+use ec_wire::units::HumanDuration;
+use ec_wire::{ClientError, NodeRole, ReportState};
 use serde::Serialize;
 
 use self::dependents::Dependent;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::Ownership;
-use cluster_documents::schema::duravip::owners;
+use config_documents::schema::duravip::owners;
+use ec_wire::daemons::duravip::Ownership;
 
 use super::super::maintain::ask::within;
 use super::super::maintain::outage::{self, Voter};

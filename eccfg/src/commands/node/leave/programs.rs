@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_daemon::control;
-use cluster_daemon::enroll::installed_units;
-use cluster_daemon::os::program_error::{ProgramError, succeeded};
+use ec_daemon::control;
+use ec_daemon::enroll::installed_units;
+use ec_daemon::os::program_error::{ProgramError, succeeded};
+use ec_wire::error::Chain;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::de::DeserializeOwned;

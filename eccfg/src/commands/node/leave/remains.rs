@@ -11,11 +11,11 @@ use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use cluster_api::error::Chain;
-use cluster_daemon::identity::Identity;
-use cluster_daemon::os::files::{self, FileError};
-use cluster_daemon::os::node_files::{BOOT, DEFAULT_CONFIG_DIR, ECCFG, IDENTITY};
-use cluster_daemon::proxy::PASSWORD_FILE;
+use ec_daemon::identity::Identity;
+use ec_daemon::os::files::{self, FileError};
+use ec_daemon::os::node_files::{BOOT, DEFAULT_CONFIG_DIR, ECCFG, IDENTITY};
+use ec_daemon::proxy::PASSWORD_FILE;
+use ec_wire::error::Chain;
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;

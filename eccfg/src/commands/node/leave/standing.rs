@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::{ClientError, ClusterInfo};
-use cluster_documents::schema::logd::Logd;
-use cluster_documents::{DocumentKind, MemoryFiles, NodeConf, SearchPath};
-use cluster_plan::CLUSTER_FILE;
+use config_documents::schema::logd::Logd;
+use config_documents::{DocumentKind, MemoryFiles, NodeConf, SearchPath};
+use config_plan::CLUSTER_FILE;
+use ec_wire::{ClientError, ClusterInfo};
 
 use super::super::remove::read;
 use crate::client::ConfigClient;

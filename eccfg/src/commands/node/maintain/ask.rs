@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::text::printable;
-use cluster_api::{ClientError, CommandRequest};
+use ec_wire::error::Chain;
+use ec_wire::text::printable;
+use ec_wire::{ClientError, CommandRequest};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use cluster_api::ClientError;
-use cluster_api::maintenance::{Maintenance, MaintenanceLock};
-use cluster_api::text::printable;
+use ec_wire::ClientError;
+use ec_wire::maintenance::{Maintenance, MaintenanceLock};
+use ec_wire::text::printable;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -11,11 +11,11 @@ mod turn;
 
 use std::collections::BTreeSet;
 
-use cluster_api::columns::columns;
-use cluster_api::maintenance::{MaintainedNode, Maintenance, MaintenanceLock, MaintenanceStep};
-use cluster_api::text::printable;
-use cluster_api::units::HumanDuration;
-use cluster_api::{NodeInfo, NodeRole};
+use ec_wire::columns::columns;
+use ec_wire::maintenance::{MaintainedNode, Maintenance, MaintenanceLock, MaintenanceStep};
+use ec_wire::text::printable;
+use ec_wire::units::HumanDuration;
+use ec_wire::{NodeInfo, NodeRole};
 
 use self::lock::Lock;
 use self::turn::Turns;

@@ -1,8 +1,8 @@
 //! What the absence of one machine would cost.
 
-use cluster_api::daemons::duravip::Ownership;
-use cluster_api::served_addresses::served_in;
-use cluster_api::{ClientError, NodeRole};
+use ec_wire::daemons::duravip::Ownership;
+use ec_wire::served_addresses::served_in;
+use ec_wire::{ClientError, NodeRole};
 
 use crate::client::ConfigClient;
 
@@ -76,7 +76,7 @@ pub(crate) fn lost_address(ownership: &Ownership, node: &str) -> Option<String> 
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::daemons::duravip::{Member, Vip};
+    use ec_wire::daemons::duravip::{Member, Vip};
 
     use super::*;
 

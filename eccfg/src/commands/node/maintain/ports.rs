@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::daemons::duravip::{AddressState, Ownership};
+use ec_wire::daemons::duravip::{AddressState, Ownership};
 use serde::Deserialize;
 
 use super::ask::Setback;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cluster_api::NodeHealth;
-use cluster_api::daemons::duravip::{Member, Overview, Ownership};
-use cluster_api::maintenance::{
+use ec_wire::NodeHealth;
+use ec_wire::daemons::duravip::{Member, Overview, Ownership};
+use ec_wire::maintenance::{
     FailingServices, MachineState, MaintainedNode, Maintenance, MaintenanceRun, MaintenanceStep as Step, RunState,
 };
-use cluster_api::text::printable;
+use ec_wire::text::printable;
 use serde_json::Value;
 
 use super::ask::{Setback, ask, within};

@@ -1,7 +1,7 @@
 //! `eccfg node token list`.
 
-use cluster_api::columns::columns;
-use cluster_api::{Admits, NodeTokenInfo};
+use ec_wire::columns::columns;
+use ec_wire::{Admits, NodeTokenInfo};
 
 use crate::connect::Access;
 use crate::context::Context;

@@ -4,10 +4,10 @@ mod list;
 mod pool;
 mod revoke;
 
-use cluster_api::units::HumanDuration;
-use cluster_api::{NodeTokenRequest, NodeTokenResponse};
-use cluster_daemon::identity::JoinToken;
-use cluster_daemon::invitation::Invitation;
+use ec_daemon::identity::JoinToken;
+use ec_daemon::invitation::Invitation;
+use ec_wire::units::HumanDuration;
+use ec_wire::{NodeTokenRequest, NodeTokenResponse};
 
 use crate::client::ConfigClient;
 use crate::connect::Access;

@@ -1,11 +1,11 @@
 //! `eccfg node token --pool`.
 
-use cluster_api::pools::{PoolInfo, PoolTokenRequest, PoolTokenResponse};
-use cluster_api::units::HumanDuration;
-use cluster_daemon::client::escape;
-use cluster_daemon::identity::JoinToken;
-use cluster_daemon::invitation::Invitation;
-use cluster_documents::schema::values::Network;
+use config_documents::schema::values::Network;
+use ec_daemon::client::escape;
+use ec_daemon::identity::JoinToken;
+use ec_daemon::invitation::Invitation;
+use ec_wire::pools::{PoolInfo, PoolTokenRequest, PoolTokenResponse};
+use ec_wire::units::HumanDuration;
 
 use super::Args;
 use crate::client::random_key;

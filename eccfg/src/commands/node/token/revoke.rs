@@ -1,6 +1,6 @@
 //! `eccfg node token revoke`.
 
-use cluster_daemon::identity::JoinToken;
+use ec_daemon::identity::JoinToken;
 
 use crate::connect::Access;
 use crate::context::Context;

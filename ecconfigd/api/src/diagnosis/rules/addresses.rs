@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_api::diagnosis::DaemonState;
+use ec_wire::diagnosis::DaemonState;
 
 use super::daemons::{Observed, state};
 use crate::app::virtual_addresses::AddressGroup;

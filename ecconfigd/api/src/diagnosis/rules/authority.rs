@@ -1,6 +1,6 @@
 //! The cluster's CA: its end, its rotation, and the names that it certifies for the servers.
 
-use cluster_api::clock::is_of_the_future;
+use ec_wire::clock::is_of_the_future;
 use ecconfigd_replica::entry::rfc3339;
 
 use super::DAY_MS;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_api::name_lists::many_names;
-use cluster_api::source::SourceStatus;
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::name_lists::many_names;
+use ec_wire::source::SourceStatus;
 use ecconfigd_replica::applied::coarse;
 use ecconfigd_replica::entry::{ConfirmationRecord, RepoName, RevertRecord, Rollout};
 use ecconfigd_replica::rollout::{Pause, TakenAlong, was_unconfirmed, why_blocked};

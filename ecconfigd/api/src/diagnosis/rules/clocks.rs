@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_api::clock::{WRONG_CODE, WRONG_MS, describe_lead};
+use ec_wire::clock::{WRONG_CODE, WRONG_MS, describe_lead};
 use ecconfigd_replica::entry::{NodeKind, rfc3339};
 
 use crate::diagnosis::date_refusals::Source;

@@ -1,7 +1,7 @@
 //! Nodes that are ahead of the servers, commits that only they have, and copies of servers.
 
-use cluster_api::Head;
-use cluster_plan::gate::GLOBAL;
+use config_plan::gate::GLOBAL;
+use ec_wire::Head;
 
 use crate::diagnosis::facts::{Facts, NodeFacts};
 use crate::findings::{Found, Verdicts, codes};

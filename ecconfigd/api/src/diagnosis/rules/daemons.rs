@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::NodeHealth;
-use cluster_api::diagnosis::DaemonState;
-use cluster_api::symptoms::Symptom;
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::NodeHealth;
+use ec_wire::diagnosis::DaemonState;
+use ec_wire::symptoms::Symptom;
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::verdict::health_with_target;
 

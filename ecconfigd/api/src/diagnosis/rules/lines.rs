@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::diagnosis::DaemonState;
-use cluster_api::name_lists::many_names;
+use ec_wire::diagnosis::DaemonState;
+use ec_wire::name_lists::many_names;
 
 use super::daemons::{Observed, state};
 use crate::diagnosis::facts::Facts;

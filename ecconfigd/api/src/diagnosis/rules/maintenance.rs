@@ -1,6 +1,6 @@
 //! A maintenance of machines that holds its lock, and does not go on.
 
-use cluster_api::maintenance::{Maintenance, MaintenanceLock};
+use ec_wire::maintenance::{Maintenance, MaintenanceLock};
 
 use super::servers;
 use crate::diagnosis::facts::Facts;
@@ -47,7 +47,7 @@ fn progress(maintenance: &Maintenance) -> String {
 mod tests {
     use std::time::Duration;
 
-    use cluster_api::maintenance::{MaintainedNode, MaintenanceStep};
+    use ec_wire::maintenance::{MaintainedNode, MaintenanceStep};
     use tokio::time::Instant;
 
     use super::*;

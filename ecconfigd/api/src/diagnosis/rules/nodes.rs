@@ -1,11 +1,11 @@
 //! A node's identity, what its programs made of its target, and its services.
 
-use cluster_api::clock::is_of_the_future;
-use cluster_api::diagnosis::DaemonState;
-use cluster_api::remedies::{remedy_for, revert_command};
-use cluster_api::spec::DeclaredBy;
-use cluster_api::{BlamedRevision, FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::clock::is_of_the_future;
+use ec_wire::diagnosis::DaemonState;
+use ec_wire::remedies::{remedy_for, revert_command};
+use ec_wire::spec::DeclaredBy;
+use ec_wire::{BlamedRevision, FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::NodeKind;
 use ecconfigd_replica::verdict::health_with_target;
@@ -177,7 +177,7 @@ fn sentence(hint: &str) -> String {
 
 fn services(node: &NodeFacts, verdicts: &mut Verdicts) {
     // The agent does not probe services that load an update.
-    let is_loading = cluster_api::verdict::is_loading(&node.reports);
+    let is_loading = ec_wire::verdict::is_loading(&node.reports);
     for (name, service) in node.agent.services() {
         let found = |kind| Found::new(kind, format!("{name} is {service}")).on(node.name()).about(&name);
         match service.state {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::units::HumanDuration;
+use ec_wire::units::HumanDuration;
 use ecconfigd_replica::entry::{Moment, PoolRecord, rfc3339};
 use ecconfigd_replica::pool_silence::Outage;
 

@@ -1,8 +1,8 @@
 //! The programs that an upgrade has not reached yet.
 
-use cluster_api::NodeReport;
-use cluster_api::diagnosis::DaemonState;
-use cluster_api::version::{self, NEWEST};
+use ec_wire::NodeReport;
+use ec_wire::diagnosis::DaemonState;
+use ec_wire::version::{self, NEWEST};
 use ecconfigd_replica::applied::AGENT;
 
 use super::daemons;

@@ -1,6 +1,6 @@
 //! Certificates among the secrets, and secrets without a value.
 
-use cluster_api::SecretInfo;
+use ec_wire::SecretInfo;
 use ecconfigd_replica::entry::rfc3339;
 
 use crate::diagnosis::facts::Facts;

@@ -1,8 +1,8 @@
 //! The servers, and what they do together: leading, voting, backups and alerts.
 
-use cluster_api::clock::is_of_the_future;
-use cluster_api::released_texts::ServerTrouble;
-use cluster_api::{Checkup, MemberState};
+use ec_wire::clock::is_of_the_future;
+use ec_wire::released_texts::ServerTrouble;
+use ec_wire::{Checkup, MemberState};
 use ecconfigd_replica::entry::rfc3339;
 
 use super::{DAY_MS, clocks, hardware};

@@ -14,7 +14,7 @@ mod servers;
 
 use std::time::Duration;
 
-use cluster_api::Level;
+use ec_wire::Level;
 
 pub use self::addresses::named::*;
 pub use self::blocks::named::*;

@@ -18,7 +18,7 @@ kinds! {
         "No program of an enrolled node has ever reported",
         "Run `systemctl enable --now eccfg-agent` on {NODE}, or `eccfg node remove {NODE}`.")
         .sent_after(60);
-    RELEASE_OLD = warn(cluster_api::version::OLD_CODE, topic::VERSION,
+    RELEASE_OLD = warn(ec_wire::version::OLD_CODE, topic::VERSION,
         "A program has an older release than the servers",
         "Install the servers' package on {NODE}. If it has that already, restart {SUBJECT} there.")
         .reported()

@@ -61,7 +61,7 @@ kinds! {
         "The clocks of two servers differ by 2 seconds or more",
         "Run `timedatectl` on both, and `timedatectl set-ntp true` where the clock is not synchronized.")
         .sent_after(30);
-    CLOCK_WRONG = bad(cluster_api::clock::WRONG_CODE, topic::CLOCK,
+    CLOCK_WRONG = bad(ec_wire::clock::WRONG_CODE, topic::CLOCK,
         "The clock of a node differs from the others by a minute or more",
         "Run `timedatectl` on {NODE} and on the machines that the message names, and `timedatectl set-ntp true` where \
          the clock is not synchronized.");

@@ -8,8 +8,8 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use cluster_api::audit::Chain;
-use cluster_api::{AuditEntry, Problem, missing_entries};
+use ec_wire::audit::Chain;
+use ec_wire::{AuditEntry, Problem, missing_entries};
 use futures::StreamExt as _;
 use http::{HeaderValue, StatusCode, header};
 use serde::Deserialize;
@@ -44,13 +44,13 @@ pub(crate) async fn record_denial(app: &App, mut request: Request, next: Next) -
         Err(error) => return error.into_response(),
     };
     request.extensions_mut().insert(sender.clone());
-    let wants_servers = request.headers().contains_key(cluster_api::X_SERVERS);
+    let wants_servers = request.headers().contains_key(ec_wire::X_SERVERS);
     let mut response = next.run(request).await;
     if wants_servers
         && !sender.record().user.is_empty()
         && let Some(servers) = app.server_list()
     {
-        response.headers_mut().insert(cluster_api::X_SERVERS, servers);
+        response.headers_mut().insert(ec_wire::X_SERVERS, servers);
     }
     let problem = response.extensions().get::<ProblemBody>().filter(|_| response.status() == StatusCode::FORBIDDEN);
     if let Some(ProblemBody(problem)) = problem {

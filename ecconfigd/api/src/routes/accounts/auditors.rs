@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use cluster_api::{AuditEntry, AuditResult, Problem};
+use ec_wire::{AuditEntry, AuditResult, Problem};
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::logins::is_provider_account;
-use cluster_api::{AccountRights, EffectiveRight, Problem};
+use ec_wire::logins::is_provider_account;
+use ec_wire::{AccountRights, EffectiveRight, Problem};
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role};
 use ecconfigd_replica::state::Grant;
 use utoipa_axum::router::OpenApiRouter;

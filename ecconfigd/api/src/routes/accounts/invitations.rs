@@ -5,9 +5,9 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::Problem;
-use cluster_api::invitations::{InvitationAcceptance, InvitationCreated};
-use cluster_api::logins::is_provider_account;
+use ec_wire::Problem;
+use ec_wire::invitations::{InvitationAcceptance, InvitationCreated};
+use ec_wire::logins::is_provider_account;
 use http::{Extensions, HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
 

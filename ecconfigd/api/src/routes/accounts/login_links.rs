@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::{LoginLink, Problem};
+use ec_wire::{LoginLink, Problem};
 use ecconfigd_replica::entry::rfc3339;
 use http::{Extensions, HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::logins::MadeItem;
+use ec_wire::Problem;
+use ec_wire::logins::MadeItem;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{MakerRecord, MappingRecord};
 use utoipa_axum::router::OpenApiRouter;

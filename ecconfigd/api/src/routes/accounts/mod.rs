@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::{AccountRole, Grant, GroupInfo, GroupRequest, PasswordRequest, Problem, UserInfo, UserRequest};
+use ec_wire::{AccountRole, Grant, GroupInfo, GroupRequest, PasswordRequest, Problem, UserInfo, UserRequest};
 use ecconfigd_replica::entry::{AccountRecord, Author, GrantRecord, Limits, Role, UserRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::Grant as CompiledGrant;

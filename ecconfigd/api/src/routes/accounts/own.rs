@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::{PasswordRequest, Problem, TokenCreated, TokenInfo, TokenRequest, Whoami};
+use ec_wire::{PasswordRequest, Problem, TokenCreated, TokenInfo, TokenRequest, Whoami};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role, TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::logins::{PasswordAccounts, PasswordAccountsRequest};
+use ec_wire::Problem;
+use ec_wire::logins::{PasswordAccounts, PasswordAccountsRequest};
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 

@@ -10,17 +10,17 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use cluster_api::ANSWER_LIMIT_BYTES;
-use cluster_api::runs::is_run;
-use cluster_api::units::HumanDuration;
-use cluster_api::{
+use config_documents::hint::nearest;
+use ec_daemon::control::programs::{self, PROGRAMS, Program};
+use ec_daemon::control::{Declaration, Failure};
+use ec_daemon::delegation;
+use ec_wire::ANSWER_LIMIT_BYTES;
+use ec_wire::runs::is_run;
+use ec_wire::units::HumanDuration;
+use ec_wire::{
     AccountRole, AnswerReceipt, CommandAnswer, CommandInfo, CommandRequest, CommandState, Problem, ProgramCommand,
     ProgramInfo,
 };
-use cluster_daemon::control::programs::{self, PROGRAMS, Program};
-use cluster_daemon::control::{Declaration, Failure};
-use cluster_daemon::delegation;
-use cluster_documents::hint::nearest;
 use ecconfigd_replica::commands::Order;
 use ecconfigd_replica::delegation::{CommandId, OF_PAGE, collect};
 use ecconfigd_replica::entry::{NodeName, RepoName};

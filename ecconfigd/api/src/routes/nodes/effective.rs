@@ -8,9 +8,9 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use cluster_api::{EffectiveDocument, Origin, Problem};
-use cluster_documents::schema::cluster::Cluster;
-use cluster_documents::{ConfError, EffectiveFile, Files, Findings, LayerFile, MemoryFiles, Mounted, NodeConf};
+use config_documents::schema::cluster::Cluster;
+use config_documents::{ConfError, EffectiveFile, Files, Findings, LayerFile, MemoryFiles, Mounted, NodeConf};
+use ec_wire::{EffectiveDocument, Origin, Problem};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 use ecconfigd_replica::tree_files::TreeFiles;
@@ -162,7 +162,7 @@ impl App {
 pub(crate) fn named_nodes(core: &Core, head: Head) -> Result<Cluster, ApiError> {
     let files = TreeFiles::of_commit(core.repos().store(&RepoName::global())?.reader()?, head.commit)?;
     let files = Mounted { subcluster: MemoryFiles::default(), global: &files as &dyn Files };
-    cluster_documents::conf::read_cluster(&files).map_err(document_error)
+    config_documents::conf::read_cluster(&files).map_err(document_error)
 }
 
 /// Removes what an error says about layers that the caller may not read.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::hand_work::{HandFile, HandWork, HandWorkQuery};
-use cluster_api::text::shell_word;
+use ec_wire::Problem;
+use ec_wire::hand_work::{HandFile, HandWork, HandWorkQuery};
+use ec_wire::text::shell_word;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use utoipa_axum::router::OpenApiRouter;
 

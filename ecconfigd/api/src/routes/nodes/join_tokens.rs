@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::invitations::{JoinName, JoinNameRequest};
-use cluster_api::{Admits, NodeTokenInfo, Problem};
-use cluster_daemon::identity::JoinToken;
+use ec_daemon::identity::JoinToken;
+use ec_wire::invitations::{JoinName, JoinNameRequest};
+use ec_wire::{Admits, NodeTokenInfo, Problem};
 use ecconfigd_replica::access::UnusedToken;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::rfc3339;

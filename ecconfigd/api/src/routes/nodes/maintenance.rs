@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::maintenance::{Maintenance, MaintenanceLock};
-use cluster_api::{AccountRole, Problem};
+use ec_wire::maintenance::{Maintenance, MaintenanceLock};
+use ec_wire::{AccountRole, Problem};
 use ecconfigd_replica::entry::NodeName;
 use utoipa_axum::router::OpenApiRouter;
 

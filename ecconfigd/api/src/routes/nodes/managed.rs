@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
+use ec_wire::Problem;
+use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 use utoipa_axum::router::OpenApiRouter;
 

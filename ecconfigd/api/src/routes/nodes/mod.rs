@@ -23,10 +23,10 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
-use cluster_api::version;
-use cluster_api::{ClusterInfo, ClusterMember, ClusterVersion, MemberState, NodeHealth, NodeInfo, NodeRole, Problem};
-use cluster_documents::SearchPath;
-use cluster_documents::schema::cluster::{Cluster, Node};
+use config_documents::SearchPath;
+use config_documents::schema::cluster::{Cluster, Node};
+use ec_wire::version;
+use ec_wire::{ClusterInfo, ClusterMember, ClusterVersion, MemberState, NodeHealth, NodeInfo, NodeRole, Problem};
 use ecconfigd_replica::applied::{Contacts, NodeEvidence, parse_reports};
 use ecconfigd_replica::core::{Core, Group};
 use ecconfigd_replica::entry::{Head, NodeKind, NodeName, NodeRecord, RepoName};
@@ -374,7 +374,7 @@ impl NodesView {
     /// Adds the node's target and what became of it.
     fn add_reports(&self, record: &NodeRecord, info: &mut NodeInfo) -> Result<(), ApiError> {
         let reports = parse_reports(&self.core.reports().of_node(&record.name)?);
-        info.reports = reports.iter().map(cluster_api::report::Report::for_clients).collect();
+        info.reports = reports.iter().map(ec_wire::report::Report::for_clients).collect();
         info.target = self.core.watches().target(&record.name).ok().map(|event| event.api());
         let agent = NodeEvidence::new(&record.name, &reports, &self.contacts, self.now);
         let (health, reason) = health_with_target(&agent, info.target.as_ref());

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::moves::{MoveRequest, MovedNode};
+use ec_wire::Problem;
+use ec_wire::moves::{MoveRequest, MovedNode};
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::{BadName, NodeName, RepoName};
 use utoipa_axum::router::OpenApiRouter;

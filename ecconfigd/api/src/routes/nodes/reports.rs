@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::node_specs::NodeSpecs;
-use cluster_api::report::Report;
-use cluster_api::spec::{Declarations, has_plain_names};
-use cluster_api::{NodeReport, Problem};
+use ec_wire::node_specs::NodeSpecs;
+use ec_wire::report::Report;
+use ec_wire::spec::{Declarations, has_plain_names};
+use ec_wire::{NodeReport, Problem};
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::{NodeName, RepoName, ReportRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use cluster_api::{NodeCounts, NodeHealth, Problem, RolloutNode, RolloutSummary};
+use ec_wire::{NodeCounts, NodeHealth, Problem, RolloutNode, RolloutSummary};
 use ecconfigd_replica::effects::Scope;
 use ecconfigd_replica::entry::RepoName;
 use serde::Deserialize;

@@ -12,11 +12,11 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use cluster_api::{
+use config_documents::schema::rollout_policy;
+use ec_wire::{
     ConfirmRequest, ConfirmResponse, NodeHealth, Problem, RevisionSpec, Rollout, RolloutAction, RolloutNode,
     RolloutRequest, RolloutStage, RolloutState, SubclusterRollout,
 };
-use cluster_documents::schema::rollout_policy;
 use ecconfigd_replica::applied::Contacts;
 use ecconfigd_replica::effects::Scope;
 use ecconfigd_replica::entry::RepoName;
@@ -247,7 +247,7 @@ fn differs(known: &Rollout, now: &Rollout) -> bool {
 
 /// Keeps of each hold only that there is one.
 fn untimed(stage: &SubclusterRollout) -> SubclusterRollout {
-    let any_time = |_| cluster_api::units::HumanDuration::from_secs(0);
+    let any_time = |_| ec_wire::units::HumanDuration::from_secs(0);
     SubclusterRollout {
         hold_left: stage.hold_left.map(any_time),
         ahead_hold_left: stage.ahead_hold_left.map(any_time),

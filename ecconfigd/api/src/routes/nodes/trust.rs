@@ -12,14 +12,14 @@ use std::time::Duration;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::error::Chain;
-use cluster_api::version;
-use cluster_api::{
+use ec_daemon::enroll::reissue::{Claim, verify};
+use ec_daemon::identity::{JoinToken, TokenScope};
+use ec_wire::error::Chain;
+use ec_wire::version;
+use ec_wire::{
     EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, NodeTokenRequest, NodeTokenResponse, Problem,
     ReissueRequest, RenewRequest, RenewResponse,
 };
-use cluster_daemon::enroll::reissue::{Claim, verify};
-use cluster_daemon::identity::{JoinToken, TokenScope};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{AuditEvent, JoinTokenTerms, NodeName, NodeTokenRecord, RepoName, rfc3339};
 use ecconfigd_replica::environment::now_ms;
@@ -79,7 +79,7 @@ async fn node_token(
     app.core.repos().get_or_catch_up(&subcluster).await?;
     let ttl = ttl(request.ttl.as_deref(), NODE_TOKEN_TTL, NODE_TOKEN_TTL_MAX)?;
     if let Some(node) = &request.node {
-        cluster_daemon::identity::check_node_name(node).map_err(|error| invalid(error.to_string()))?;
+        ec_daemon::identity::check_node_name(node).map_err(|error| invalid(error.to_string()))?;
         if let Some(pool) = node.parse().ok().and_then(|node| app.core.pools().of_node(&node)) {
             return Err(invalid(format!("{node} is a member of the pool {}", pool.name)));
         }
@@ -376,7 +376,7 @@ pub(super) fn no_store() -> [(http::HeaderName, HeaderValue); 1] {
 pub(crate) fn ttl(asked: Option<&str>, default: Duration, max: Duration) -> Result<Duration, ApiError> {
     let Some(text) = asked else { return Ok(default) };
     let invalid = |message: String| ApiError::new(Code::Invalid, message);
-    let asked: cluster_api::units::HumanDuration = text.parse().map_err(|error| invalid(format!("ttl: {error}")))?;
+    let asked: ec_wire::units::HumanDuration = text.parse().map_err(|error| invalid(format!("ttl: {error}")))?;
     if asked.get() > max || asked.get() < Duration::from_secs(1) {
         return Err(invalid(format!("ttl: between 1s and {}d", max.as_secs() / 86_400)));
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::changes::{ChangesRequest, NodeChanges};
-use cluster_api::redo::OwnRevert;
-use cluster_api::{AbortRequest, Aborted, ConfirmedCommit, Problem, Reach, Revert, Stop};
-use cluster_documents::schema::rollout_policy;
+use config_documents::schema::rollout_policy;
+use ec_wire::changes::{ChangesRequest, NodeChanges};
+use ec_wire::redo::OwnRevert;
+use ec_wire::{AbortRequest, Aborted, ConfirmedCommit, Problem, Reach, Revert, Stop};
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use http::StatusCode;
 use serde::Deserialize;

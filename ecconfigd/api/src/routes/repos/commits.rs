@@ -8,9 +8,9 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use cluster_api::text::printable_with;
-use cluster_api::units::HumanDuration;
-use cluster_api::{
+use ec_wire::text::printable_with;
+use ec_wire::units::HumanDuration;
+use ec_wire::{
     ChangeRequest, CommitRequest, CommitResponse, Finding, MultiCommitRequest, MultiCommitResponse, Problem,
     RepoChanges, RevisionSpec,
 };
@@ -169,7 +169,7 @@ pub(crate) async fn hand_edit_notes(
     caller: &Caller,
     repo: &RepoName,
     revision: u64,
-) -> Vec<cluster_api::Finding> {
+) -> Vec<ec_wire::Finding> {
     if !app.core.effects().knows_hand_edits() {
         return Vec::new();
     }
@@ -262,7 +262,7 @@ fn checked_reason(reason: &str) -> Result<String, ApiError> {
 }
 
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
-    let Some(value) = headers.get(cluster_api::IDEMPOTENCY_KEY) else { return Ok(None) };
+    let Some(value) = headers.get(ec_wire::IDEMPOTENCY_KEY) else { return Ok(None) };
     let text = value.to_str().ok().filter(|text| (1..=256).contains(&text.len()));
     let text = text.ok_or_else(|| ApiError::bad_request("an Idempotency-Key has 1 to 256 printable characters"))?;
     Ok(Some(text.to_owned()))

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::source::{DeployRequest, DeploymentPreview, MAX_ANCESTORS, SourceStatus};
-use cluster_api::sync::blocking;
-use cluster_api::text::{names, printable_with};
-use cluster_api::units::HumanDuration;
-use cluster_api::{ChangeEffect, CommitResponse, Finding, Problem, RepoChanges};
+use ec_wire::source::{DeployRequest, DeploymentPreview, MAX_ANCESTORS, SourceStatus};
+use ec_wire::sync::blocking;
+use ec_wire::text::{names, printable_with};
+use ec_wire::units::HumanDuration;
+use ec_wire::{ChangeEffect, CommitResponse, Finding, Problem, RepoChanges};
 use ecconfigd_replica::commit::{
     CommitRequest, Deployment, DeploymentExtension, Purpose, RepoChange, TriedDeployment, TriedTrees,
 };

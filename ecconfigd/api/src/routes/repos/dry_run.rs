@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::{CommitRequest, DryRun, Problem};
+use ec_wire::{CommitRequest, DryRun, Problem};
 use ecconfigd_replica::commit;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use serde::Deserialize;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::{EntryKind, Problem, TreeEntry};
+use ec_wire::{EntryKind, Problem, TreeEntry};
 use ecconfigd_replica::entry::RepoName;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use repos::{Entry, Mode, Oid, Reader, RepoPath};

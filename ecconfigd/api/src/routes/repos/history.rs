@@ -6,8 +6,8 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
-use cluster_api::units::HumanSize;
-use cluster_api::{
+use ec_wire::units::HumanSize;
+use ec_wire::{
     Blame, BlamedLines, ChangeStatus, CommitDetail, Diff, DiffEntry, DiffSide, LogEntry, Problem, RevisionSpec,
 };
 use ecconfigd_replica::entry::RepoName;
@@ -301,7 +301,7 @@ async fn commit(
     Query(min): Query<MinRevision>,
 ) -> Result<Response, ApiError> {
     let revision: RevisionSpec =
-        revision.parse().map_err(|error: cluster_api::BadRevision| ApiError::not_found(error.to_string()))?;
+        revision.parse().map_err(|error: ec_wire::BadRevision| ApiError::not_found(error.to_string()))?;
     let resolved =
         app.resolve(&caller, &repo, &ReadQuery { revision: Some(revision), min_revision: min.min_revision }).await?;
     let (shared, name, visible) = (app.clone(), repo.clone(), Visible::new(&caller, &repo));

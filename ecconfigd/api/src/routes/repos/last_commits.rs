@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
-use cluster_api::{LogEntry, Problem};
+use ec_wire::{LogEntry, Problem};
 use ecconfigd_replica::entry::RepoName;
 use repos::{Mode, Oid, Reader, RepoPath};
 use serde::{Deserialize, Serialize};

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::{CreateRepo, Head, Problem, RefInfo, RepoInfo};
-use cluster_plan::gate::KeyRules;
+use config_plan::gate::KeyRules;
+use ec_wire::{CreateRepo, Head, Problem, RefInfo, RepoInfo};
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::first_files;
 use ecconfigd_replica::repositories::RequestKey;
@@ -92,7 +92,7 @@ async fn create(
     let invalid = |message: String| ApiError::new(Code::Invalid, message);
     let name: RepoName =
         request.name.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))?;
-    cluster_daemon::identity::check_subcluster_name(name.as_str()).map_err(|error| invalid(error.to_string()))?;
+    ec_daemon::identity::check_subcluster_name(name.as_str()).map_err(|error| invalid(error.to_string()))?;
     let author = caller.author(app.cluster());
     let key = idempotency_key(&headers)?.map(|key| RequestKey::new(&key, &["create", name.as_str()]));
     let head = if request.empty {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::released_texts::NOTE;
-use cluster_api::remedies::remedy_for;
-use cluster_api::units::HumanDuration;
-use cluster_api::verdict::{self, NodeOutcome};
-use cluster_api::{RevisionSpec, Rollout, redo};
-use cluster_documents::hint;
+use config_documents::hint;
+use ec_wire::released_texts::NOTE;
+use ec_wire::remedies::remedy_for;
+use ec_wire::units::HumanDuration;
+use ec_wire::verdict::{self, NodeOutcome};
+use ec_wire::{RevisionSpec, Rollout, redo};
 use ecconfigd_replica::entry::RepoName;
 
 use crate::accounts::Caller;

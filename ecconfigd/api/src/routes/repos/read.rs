@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
-use cluster_api::{RevisionSpec, X_REVISION};
+use ec_wire::{RevisionSpec, X_REVISION};
 use ecconfigd_replica::core::Resolved;
 use ecconfigd_replica::entry::RepoName;
 use http::{HeaderName, HeaderValue, header};

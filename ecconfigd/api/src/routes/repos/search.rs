@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
-use cluster_api::Problem;
+use ec_wire::Problem;
 use ecconfigd_replica::entry::RepoName;
 use repos::{Entry, Reader};
 use serde::{Deserialize, Serialize};

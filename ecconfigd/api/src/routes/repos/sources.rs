@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::Problem;
-use cluster_api::source::{SourceRequest, SourceStatus};
+use ec_wire::Problem;
+use ec_wire::source::{SourceRequest, SourceStatus};
 use ecconfigd_replica::entry::RepoName;
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::{CopyRepo, PinRequest, Problem, RepoInfo};
+use ec_wire::{CopyRepo, PinRequest, Problem, RepoInfo};
 use ecconfigd_replica::entry::{BadName, Head, NodeName, RepoName};
 use ecconfigd_replica::repositories::RequestKey;
 use http::{HeaderMap, StatusCode};
@@ -86,7 +86,7 @@ async fn copy(
     if from.is_global() || to.is_global() {
         return Err(invalid("global is no subcluster: it can be neither side of a copy".into()));
     }
-    cluster_daemon::identity::check_subcluster_name(to.as_str()).map_err(|error| invalid(error.to_string()))?;
+    ec_daemon::identity::check_subcluster_name(to.as_str()).map_err(|error| invalid(error.to_string()))?;
     let what = if request.with_history { "copy with history" } else { "copy" };
     let key = idempotency_key(&headers)?.map(|key| RequestKey::new(&key, &[what, from.as_str(), to.as_str()]));
     let author = caller.author(app.cluster());

@@ -8,11 +8,11 @@ use std::time::Duration;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster_api::released_texts::NOTE;
-use cluster_api::units::HumanDuration;
-use cluster_api::{AccountRole, CommandInfo, CommandRequest, Problem, TrialRequest, verdict};
-use cluster_daemon::delegation;
-use cluster_daemon::delegation::trial::{self, Revisions};
+use ec_daemon::delegation;
+use ec_daemon::delegation::trial::{self, Revisions};
+use ec_wire::released_texts::NOTE;
+use ec_wire::units::HumanDuration;
+use ec_wire::{AccountRole, CommandInfo, CommandRequest, Problem, TrialRequest, verdict};
 use ecconfigd_replica::applied::{NodeEvidence, parse_reports};
 use ecconfigd_replica::commands::Order;
 use ecconfigd_replica::commit::{PushRequest, Trial};
@@ -115,7 +115,7 @@ impl App {
             let contacts = self.core.agents().contacts().await;
             let core = self.core.clone();
             let records = self.blocking(move || Ok(core.reports().all()?)).await?;
-            let mut reports: BTreeMap<NodeName, Vec<cluster_api::report::Report>> = BTreeMap::new();
+            let mut reports: BTreeMap<NodeName, Vec<ec_wire::report::Report>> = BTreeMap::new();
             for record in records {
                 reports.entry(record.node.clone()).or_default().extend(parse_reports(&[record]));
             }
@@ -143,7 +143,7 @@ impl App {
         timeout: Duration,
     ) -> Result<CommandId, ApiError> {
         let head = |(repo, head): (&RepoName, &ecconfigd_replica::entry::Head)| {
-            let head = cluster_api::Head { revision: head.revision, commit: head.commit.to_string() };
+            let head = ec_wire::Head { revision: head.revision, commit: head.commit.to_string() };
             (repo.to_string(), head)
         };
         let revisions = Revisions(trial.heads.iter().map(head).collect());

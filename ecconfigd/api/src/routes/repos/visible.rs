@@ -7,8 +7,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster_api::WatchEvent;
-use cluster_documents::{Effective, Location};
+use config_documents::{Effective, Location};
+use ec_wire::WatchEvent;
 use ecconfigd_replica::commit::visible_refs;
 use ecconfigd_replica::core::Resolved;
 use ecconfigd_replica::entry::RepoName;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::changes::WORKING_COPY;
-use cluster_api::node_specs::NodeSpecs;
-use cluster_api::report::Partial;
-use cluster_api::{NodeInfo, ServiceRevisions};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::changes::WORKING_COPY;
+use ec_wire::node_specs::NodeSpecs;
+use ec_wire::report::Partial;
+use ec_wire::{NodeInfo, ServiceRevisions};
 use ecconfigd_api::routes::ChangeEffect;
 
 use crate::configuration::effect::listed;

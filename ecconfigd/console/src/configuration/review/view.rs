@@ -2,8 +2,8 @@
 //!
 //! The script exchanges `#check`, `#verdict` and `#steps` while the user works.
 
-use cluster_api::{AccountRole, ConflictPath, DryRun, Finding, Preview};
-use cluster_daemon::client::escape;
+use ec_daemon::client::escape;
+use ec_wire::{AccountRole, ConflictPath, DryRun, Finding, Preview};
 use ecconfigd_api::accounts::Action;
 use maud::{Html, html};
 

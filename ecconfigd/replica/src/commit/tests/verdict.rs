@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cluster_api::StepReport;
+use ec_wire::StepReport;
 use repos::TreeChange;
 use tokio::sync::oneshot;
 

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
-use cluster_api::{Checkup, CheckupEvent};
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
+use ec_wire::{Checkup, CheckupEvent};
 use tokio::sync::{SemaphorePermit, mpsc};
 
 use super::{Disagreement, HashesRequest, SelfCheck};

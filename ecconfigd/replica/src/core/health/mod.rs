@@ -21,11 +21,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_api::backoff::Backoff;
-use cluster_api::error::Chain;
-use cluster_api::released_texts::ServerTrouble;
-use cluster_api::sync::{blocking, locked};
-use cluster_daemon::os::files::FileError;
+use ec_daemon::os::files::FileError;
+use ec_wire::backoff::Backoff;
+use ec_wire::error::Chain;
+use ec_wire::released_texts::ServerTrouble;
+use ec_wire::sync::{blocking, locked};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -121,7 +121,7 @@ impl HashesResponse {
             applied: state.view().applied_index(),
             out_of_service,
             lost_quorum: None,
-            known_version: Some(cluster_api::version::NEWEST),
+            known_version: Some(ec_wire::version::NEWEST),
             hashes: known(&request.hashes, &|index| state.hash_at(index)),
             digests: known(&request.digests, &|index| state.digest_at(index)),
         }
@@ -349,7 +349,7 @@ impl SelfCheck<'_> {
         // The marker first: a crash from here on must not put the node back into service.
         let marker = Marker { version: 1, outage: outage.clone() };
         let json = serde_json::to_vec_pretty(&marker).expect("strings and numbers are JSON");
-        self.update_marker(move |path| cluster_daemon::os::files::write_atomic(path, &json, 0o600)).await;
+        self.update_marker(move |path| ec_daemon::os::files::write_atomic(path, &json, 0o600)).await;
         self.health.outage.send_replace(Some(outage));
         drop(transition);
         self.core.inner.proposer.state.hub().disconnect_watchers();
@@ -383,7 +383,7 @@ impl SelfCheck<'_> {
     /// Returns this node to service.
     pub(crate) async fn return_to_service(self) {
         let _transition = self.health.transition.lock().await;
-        self.update_marker(cluster_daemon::os::files::remove).await;
+        self.update_marker(ec_daemon::os::files::remove).await;
         self.health.outage.send_replace(None);
         self.health.healed.fetch_add(1, Ordering::Relaxed);
         self.core.inner.proposer.election.stand(self.core.read_only().is_none());

@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use cluster_api::error::Chain;
-use cluster_api::sync::{blocking, locked};
+use ec_wire::error::Chain;
+use ec_wire::sync::{blocking, locked};
 use repos::{Oid, Problem, ProblemKind, VerifyProgress};
 
 use super::{Component, Core, SelfCheck, repair_backoff};

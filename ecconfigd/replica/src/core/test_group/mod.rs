@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, JoinToken, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+use ec_daemon::identity::{Ca, DEFAULT_VALIDITY, JoinToken, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -73,7 +73,7 @@ async fn accept(listener: TcpListener, identity: Arc<ReloadingIdentity>, core: C
         let (tls, core) = (tls.clone(), core.clone());
         tokio::spawn(async move {
             let Ok(stream) = tls.accept(stream).await else { return };
-            let peer = cluster_daemon::identity::Peer::from_connection(stream.get_ref().1).unwrap_or_default();
+            let peer = ec_daemon::identity::Peer::from_connection(stream.get_ref().1).unwrap_or_default();
             core.peers().accept(stream.into(), peer);
         });
     }
@@ -160,7 +160,7 @@ impl Group {
 
     pub(crate) async fn with(voters: usize, limits: CoreLimits) -> Group {
         if std::env::var_os("ECCLUSTER_LOG").is_some() {
-            let _ = cluster_daemon::telemetry::init(&cluster_daemon::telemetry::TelemetryOptions::from_env());
+            let _ = ec_daemon::telemetry::init(&ec_daemon::telemetry::TelemetryOptions::from_env());
         }
         let mut group = Group { ca: Ca::create("test").unwrap(), members: Vec::new(), limits };
         let mut one = group.new_member("n1", FIRST_RAFT_ID, NodeRole::Voter);

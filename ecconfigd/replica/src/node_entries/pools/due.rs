@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster_api::RevisionSpec;
-use cluster_api::pools::pool_in_name;
-use cluster_api::sync::blocking;
-use cluster_documents::Files as _;
-use cluster_plan::services::accepted;
-use cluster_plan::templates::facts;
+use config_documents::Files as _;
+use config_plan::services::accepted;
+use config_plan::templates::facts;
+use ec_wire::RevisionSpec;
+use ec_wire::pools::pool_in_name;
+use ec_wire::sync::blocking;
 use repos::{Content, RepoPath, TreeChange};
 
 use super::live_trees;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_documents::{MemoryFiles, Overlay};
-use cluster_plan::gate::{self, ChangeKind, GLOBAL, Proposal, ProposedRepo, RegisteredNode};
+use config_documents::{MemoryFiles, Overlay};
+use config_plan::gate::{self, ChangeKind, GLOBAL, Proposal, ProposedRepo, RegisteredNode};
 
 use crate::cluster_toml::FILE;
 use crate::core::Core;

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::error::Chain;
-use cluster_api::sync::blocking;
+use ec_wire::error::Chain;
+use ec_wire::sync::blocking;
 use time::OffsetDateTime;
 use tokio::time::{Instant, sleep};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_api::FailureCause;
-use cluster_api::NodeHealth::{Failed, Healthy, Manual, Pending, Silent, Unknown};
-use cluster_api::uptime::AbsenceKind;
+use ec_wire::FailureCause;
+use ec_wire::NodeHealth::{Failed, Healthy, Manual, Pending, Silent, Unknown};
+use ec_wire::uptime::AbsenceKind;
 
 use super::Assessment::{Hold, Pass, Stop, Wait};
 use super::*;

@@ -3,7 +3,7 @@
 //! Invariants: what an entry of the first release does, and which writes it hashes, stays as it was; a cluster of
 //! accounts always has an administrator who may log in with a password.
 
-use cluster_api::logins::is_provider_account;
+use ec_wire::logins::is_provider_account;
 
 use super::Applying;
 use crate::entry::{AccountRecord, GrantRecord, Outcome, RepoName, Role, TokenRecord, UserRecord, versions};

@@ -1,7 +1,7 @@
 //! Alerts that the leader raises, delivers and ends.
 
-use cluster_api::released_texts::StoppedRollout;
-use cluster_documents::schema::outbound::AlertEvent;
+use config_documents::schema::outbound::AlertEvent;
+use ec_wire::released_texts::StoppedRollout;
 
 use super::Applying;
 use crate::entry::{AlertChanges, AlertRecord, Outcome, Phase, RepoName, Rollout, RolloutRecord, versions};

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
-use cluster_api::audit::{Chain, hash_of};
-use cluster_api::{AuditEntry, AuditResult};
+use ec_wire::audit::{Chain, hash_of};
+use ec_wire::{AuditEntry, AuditResult};
 use redb::ReadableTable as _;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ use crate::entry::{
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
 
-/// Longer texts are truncated: a line has to be shorter than the longest one that [`cluster_api::audit::verify`] reads.
+/// Longer texts are truncated: a line has to be shorter than the longest one that [`ec_wire::audit::verify`] reads.
 pub(crate) const MAX_TEXT_BYTES: usize = 1000;
 
 /// Where the audit log stands.

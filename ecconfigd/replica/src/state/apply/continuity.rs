@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_api::epoch;
+use ec_wire::epoch;
 
 use super::Applying;
 use crate::entry::{

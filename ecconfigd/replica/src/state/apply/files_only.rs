@@ -2,7 +2,7 @@
 //!
 //! Invariant: no administrator has this limit. Neither has a person of the provider, whom a mapping can make one.
 
-use cluster_api::logins::is_provider_account;
+use ec_wire::logins::is_provider_account;
 
 use super::Applying;
 use crate::entry::{Outcome, Role, UserRecord};

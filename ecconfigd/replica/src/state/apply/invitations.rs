@@ -7,7 +7,7 @@
 //! * An invitation ends with the token that has created it, even if that is a token of `eccfg login`.
 //! * It also ends when the password changes, and when its creator stops being an administrator.
 
-use cluster_api::logins::is_provider_account;
+use ec_wire::logins::is_provider_account;
 
 use super::Applying;
 use crate::entry::{InvitationChange, InvitationRecord, Outcome, Role, TokenRecord, UserRecord};

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the list names only local accounts that exist, and at least one administrator.
 
-use cluster_api::LOGIN_TOKEN_PREFIX;
-use cluster_api::logins::is_provider_account;
+use ec_wire::LOGIN_TOKEN_PREFIX;
+use ec_wire::logins::is_provider_account;
 
 use super::Applying;
 use crate::entry::{Outcome, Role, TokenRecord, UserRecord};

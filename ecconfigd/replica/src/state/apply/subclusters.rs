@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cluster_api::epoch;
+use ec_wire::epoch;
 
 use super::{Applying, open_store};
 use crate::entry::{NodeName, NodeTokenRecord, Outcome, RepoName, RevisionRecord, TargetRecord, versions};

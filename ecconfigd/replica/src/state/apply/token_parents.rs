@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::logins::is_provider_account;
-use cluster_api::{AuditResult, LOGIN_TOKEN_PREFIX};
+use ec_wire::logins::is_provider_account;
+use ec_wire::{AuditResult, LOGIN_TOKEN_PREFIX};
 
 use super::Applying;
 use crate::entry::{INVITATION_LETTER, NodeTokenRecord, Outcome, TokenRecord, versions};

@@ -6,8 +6,8 @@
 //! To add an operation, add an [`Action`] with its line in each match below. The API's `accounts/rights.rs` says
 //! whether nodes may do it, and has the table that tests all roles.
 
-use cluster_api::AccountRole;
-use cluster_daemon::control;
+use ec_daemon::control;
+use ec_wire::AccountRole;
 
 use super::{Grant, Rights};
 use crate::entry::{NodeName, RepoName, Role};

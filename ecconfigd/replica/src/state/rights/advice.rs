@@ -2,9 +2,9 @@
 //!
 //! Invariant: the command keeps what the account has, because `--path` and `--read` replace their lists.
 
-use cluster_api::AccountRole;
-use cluster_api::logins::is_provider_account;
-use cluster_api::text::shell_word;
+use ec_wire::AccountRole;
+use ec_wire::logins::is_provider_account;
+use ec_wire::text::shell_word;
 
 use super::actions::reaches_nodes;
 use super::{Action, Grant, Rights};

@@ -1,7 +1,7 @@
 //! The audit log: what operations write to it, its files, and tampering with them.
 
-use cluster_api::audit::{Chain, verify};
-use cluster_api::{AuditEntry, AuditResult};
+use ec_wire::audit::{Chain, verify};
+use ec_wire::{AuditEntry, AuditResult};
 
 use super::*;
 use crate::entry::{

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Seek as _;
 
-use cluster_api::epoch;
+use ec_wire::epoch;
 
 use super::*;
 use crate::entry::RevisionRecord;

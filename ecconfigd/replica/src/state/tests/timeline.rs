@@ -1,6 +1,6 @@
 //! The findings that have ended.
 
-use cluster_api::version;
+use ec_wire::version;
 
 use super::*;
 use crate::entry::{DiagnosisChange, FindingDescription, FindingEpisode, FindingRecord, MAX_ENDED_FINDINGS};

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use cluster_api::EffectGroup;
-use cluster_api::text::printable_with;
-use cluster_plan::preview::{Content, Item, Preview};
+use config_plan::preview::{Content, Item, Preview};
+use ec_wire::EffectGroup;
+use ec_wire::text::printable_with;
 use repos::{PatchOptions, Reader};
 use sha2::{Digest as _, Sha256};
 

@@ -11,10 +11,10 @@ use std::time::Instant;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::{ChangeEffect, CommitRequest, Problem, RevisionSpec};
-use cluster_documents::{Files, Mounted};
-use cluster_plan::preview::Preview;
-use cluster_plan::{Change, Comparison, NodeSpec};
+use config_documents::{Files, Mounted};
+use config_plan::preview::Preview;
+use config_plan::{Change, Comparison, NodeSpec};
+use ec_wire::{ChangeEffect, CommitRequest, Problem, RevisionSpec};
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::merge::{self, Sides};
 use ecconfigd_replica::tree_files::{LazyFiles, TreeFiles};
