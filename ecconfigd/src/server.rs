@@ -151,9 +151,9 @@ impl Server {
         ));
         acceptor.tasks.spawn(own_certificate::watch(app.core.clone(), app.identity.clone(), app.draining.clone()));
         acceptor.tasks.spawn(upgrade::run(app.core.clone(), app.draining.clone()));
-        let diagnosis = ecconfigd_api::diagnosis::run(app.clone());
+        let diagnosis = ecconfigd_api::app::diagnosis::run(app.clone());
         acceptor.tasks.spawn(upgrade::afterwards(app.core.clone(), app.draining.clone(), diagnosis));
-        let alerts = ecconfigd_api::alerts::run(app.clone());
+        let alerts = ecconfigd_api::app::diagnosis::alerts::run(app.clone());
         acceptor.tasks.spawn(upgrade::afterwards(app.core.clone(), app.draining.clone(), alerts));
         acceptor.tasks.spawn(renew(app.clone(), certificate_names(&listen_on, &in_force)));
         acceptor.tasks.spawn(trust::run(app.clone()));

@@ -8,13 +8,10 @@
 #![recursion_limit = "256"]
 
 pub mod accounts;
-pub mod alerts;
 pub mod app;
 pub mod audit;
 pub mod backup;
-pub mod diagnosis;
 pub mod extract;
-pub mod findings;
 pub mod limits;
 pub mod outbound;
 pub mod problem;
@@ -27,8 +24,8 @@ pub mod web;
 /// `text` compares and merges strings as commits do, and opens no repository.
 pub mod terms {
     pub use config_plan::{adoption, rollback};
-    pub use ecconfigd_replica::applied::{AGENT, coarse};
     pub use ecconfigd_replica::delegation::OF_PAGE;
     pub use ecconfigd_replica::entry::{NodeName, RepoName};
+    pub use ecconfigd_replica::verdict::evidence::{AGENT, coarse};
     pub use repos::{RepoPath, text};
 }

@@ -23,7 +23,7 @@ use tower::ServiceExt as _;
 use tracing::Instrument as _;
 
 use crate::app::App;
-use crate::diagnosis::date_refusals;
+use crate::app::diagnosis::date_refusals;
 use crate::problem::{ApiError, Code};
 use crate::routes::Route;
 use crate::transport::activity::{ConnectionInfo, InFlight};

@@ -11,7 +11,7 @@ use ec_daemon::client::escape;
 use ec_wire::diagnosis::FindingDetails;
 use ec_wire::{DoctorLine, Level};
 use ecconfigd_api::accounts::{Action, authorize};
-use ecconfigd_api::diagnosis;
+use ecconfigd_api::app::diagnosis;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::coarse;
 use futures::StreamExt as _;

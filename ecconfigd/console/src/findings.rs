@@ -4,7 +4,7 @@ use ec_daemon::client::escape;
 use ec_wire::Level;
 use ec_wire::diagnosis::{ClusterFinding, grouped};
 use ec_wire::remedies::offered_revert;
-use ecconfigd_api::findings::codes::DAEMON_DOWN;
+use ecconfigd_api::app::diagnosis::findings::codes::DAEMON_DOWN;
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Html, html};
 

@@ -55,12 +55,12 @@ pub use self::peers::MemberAnswer;
 pub use self::rate::RateLimit;
 pub use crate::commit::TemplateFile;
 use crate::commit::{CommitQueue, CommitterStats, Proposer};
-use crate::effects::{Effects, KnownEffects};
 use crate::entry::{Moment, NodeName, Outcome};
 use crate::error::{Error, Result};
 use crate::peer;
 use crate::peer::Target;
 use crate::raft::log::LogStore;
+use crate::revision_effects::{Effects, KnownEffects};
 use crate::state::{StateError, View};
 use crate::timing::Timing;
 

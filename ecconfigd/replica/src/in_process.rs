@@ -14,19 +14,19 @@ use ec_wire::{Revert, RevisionSpec, version};
 use openraft::EntryPayload;
 use repos::{RefName, TreeChange};
 
-use crate::applied::{AGENT, Contacts, follow_uptime};
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
-use crate::effects::{Effects, KnownEffects};
 use crate::entry::{
     Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord, SnapshotFile,
 };
 use crate::error::{Error, Result};
 use crate::raft::{Entry, log_id};
+use crate::revision_effects::{Effects, KnownEffects};
 use crate::rollout::{
     Baseline, Heads, Outages, Work, abort, announce, assignment, changed_services, confirm, meant, next, node_changes,
     observe, pause, record_obstacle, resume, reverts,
 };
 use crate::state::{State, View};
+use crate::verdict::evidence::{AGENT, Contacts, follow_uptime};
 
 /// More steps than any event can cause.
 const MAX_STEPS: usize = 60;

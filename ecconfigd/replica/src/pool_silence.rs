@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::applied::{Contacts, SILENT_AFTER};
 use crate::entry::{NodeName, PoolMemberRecord, PoolRecord};
 use crate::state::View;
+use crate::verdict::evidence::{Contacts, SILENT_AFTER};
 
 /// After a longer gap between two rounds, this server has stalled, and could hear nothing.
 const MAX_STEP: Duration = Duration::from_secs(15);

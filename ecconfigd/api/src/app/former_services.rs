@@ -11,10 +11,10 @@ use ec_wire::spec::{Declarations, DeclaredBy};
 use ec_wire::sync::blocking;
 use ec_wire::text::printable;
 use ec_wire::{ReportState, RolloutNode, ServiceHealth};
-use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::NodeName;
 use ecconfigd_replica::error::{Error, Result};
+use ecconfigd_replica::verdict::evidence::{AGENT, parse_reports};
 
 /// Among a node's reports: [`FormerServices`] as JSON.
 const NAME: &str = "+former-services";

@@ -13,7 +13,7 @@ use ecconfigd_replica::entry::RepoName;
 use super::App;
 use super::node_repos::NodeRepos;
 use super::required_daemons::RequiredDaemons;
-use crate::findings::lines::LineSearch;
+use crate::app::diagnosis::findings::lines::LineSearch;
 use crate::problem::ApiError;
 
 /// A finding begins a little after its last line, and clocks differ.

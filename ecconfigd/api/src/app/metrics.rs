@@ -13,7 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use super::App;
-use crate::findings::Tracked;
+use crate::app::diagnosis::findings::Tracked;
 
 /// The HTTP server's metrics, and the registry that `/metrics` renders.
 pub struct Metrics {

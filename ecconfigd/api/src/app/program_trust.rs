@@ -9,14 +9,14 @@ use std::time::Duration;
 use ec_daemon::identity::Fingerprint;
 use ec_wire::authority::{MAX_PROGRAMS, ProgramBehind, ProgramTrust};
 use ec_wire::sync::blocking;
-use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::entry::{NodeName, NodeRecord};
 use ecconfigd_replica::error::{Error, Result};
 use ecconfigd_replica::state::View;
+use ecconfigd_replica::verdict::evidence::{AGENT, parse_reports};
 use serde::{Deserialize, Serialize};
 
 use super::App;
-use crate::findings::one_line;
+use crate::app::diagnosis::findings::one_line;
 
 /// Among a node's reports: [`Verdict`] as JSON.
 const NAME: &str = "+trust";

@@ -9,8 +9,8 @@ use ec_wire::alerts::TestAlert;
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
-use crate::alerts::test_alert;
 use crate::app::App;
+use crate::app::diagnosis::alerts::test_alert;
 use crate::problem::ApiError;
 use crate::routes::erased::routes;
 

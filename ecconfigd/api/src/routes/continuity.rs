@@ -14,7 +14,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::diagnosis::{forgotten, moved};
+use crate::app::diagnosis::{forgotten, moved};
 use crate::extract::{self, Json, Path, Payload, Query};
 use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;

@@ -16,7 +16,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::Caller;
 use crate::app::App;
-use crate::diagnosis;
+use crate::app::diagnosis;
 use crate::extract::Query;
 use crate::problem::ApiError;
 use crate::routes::erased::routes;

@@ -17,9 +17,9 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::diagnosis::{self, conditions};
+use crate::app::diagnosis::findings::{self, codes, one_line};
+use crate::app::diagnosis::{self, conditions};
 use crate::extract::{Json, Path, Payload, Query};
-use crate::findings::{self, codes, one_line};
 use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;
 

@@ -17,8 +17,8 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
+use crate::app::diagnosis::findings::{episodes, one_line};
 use crate::extract::Query;
-use crate::findings::{episodes, one_line};
 use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;
 

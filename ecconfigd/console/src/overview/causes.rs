@@ -5,7 +5,7 @@
 use ec_daemon::client::escape;
 use ec_wire::BlamedRevision;
 use ec_wire::diagnosis::{ClusterFinding, grouped};
-use ecconfigd_api::findings::codes::{self, Kind};
+use ecconfigd_api::app::diagnosis::findings::codes::{self, Kind};
 use maud::{Html, html};
 
 use crate::findings::concerns;

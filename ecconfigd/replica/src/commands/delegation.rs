@@ -22,12 +22,12 @@ use tokio::time::Instant;
 
 use super::runs::audited_parts;
 use crate::actor::Actor;
-use crate::applied::{Contacts, SILENT_AFTER};
 use crate::core::{Core, Inner};
 use crate::delegation::{Answers, Batch, CommandId, NewCommand, Passing, Run, event};
 use crate::entry::{CommandRecord, NodeName, Op, rfc3339};
 use crate::error::{Error, Result};
 use crate::peer::{Method, PeerError, Refusal, Target};
+use crate::verdict::evidence::{Contacts, SILENT_AFTER};
 
 /// How long another server may take to pass a command on, or to take an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -21,13 +21,13 @@ use time::OffsetDateTime;
 
 use super::Order;
 use crate::actor::Actor;
-use crate::applied::{Contacts, NodeEvidence, parse_reports};
 use crate::core::Core;
 use crate::delegation::CommandId;
 use crate::entry::{NodeName, NodeRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
 use crate::state::MAX_AUDIT_TEXT_BYTES;
+use crate::verdict::evidence::{Contacts, NodeEvidence, parse_reports};
 
 /// The time in which a node has to begin.
 const BEGIN_WITHIN: Duration = Duration::from_secs(10);

@@ -23,12 +23,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::last_heard::{LastHeard, WriteSchedule};
-use crate::applied::{Contacts, SILENT_AFTER};
 use crate::core::Core;
 use crate::delegation::MAX_RUNNING;
 use crate::entry::NodeName;
 use crate::error::{Error, Result};
 use crate::peer::{Client, Method, PeerError, Refusal, Target};
+use crate::verdict::evidence::{Contacts, SILENT_AFTER};
 
 /// How often a server collects the others' knowledge: often enough that the nodes of a server that ended have
 /// found another one before they count as silent.

@@ -12,11 +12,11 @@ use ec_wire::report::Report;
 use ec_wire::sync::blocking;
 use time::OffsetDateTime;
 
-use crate::applied::{Contacts, NodeEvidence, follow_uptime};
 use crate::core::Core;
 use crate::entry::{NodeName, NodeRecord, ReportRecord};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
+use crate::verdict::evidence::{Contacts, NodeEvidence, follow_uptime};
 
 /// Revisions as a report names them.
 type Named = BTreeMap<String, ec_wire::Head>;

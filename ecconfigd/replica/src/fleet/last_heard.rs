@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::applied::SILENT_AFTER;
 use crate::entry::NodeName;
 use crate::environment::now_ms;
+use crate::verdict::evidence::SILENT_AFTER;
 
 const FILE: &str = "last-heard.json";
 /// After a crash of the server, a node that does not return may seem silent for this much longer than it is.

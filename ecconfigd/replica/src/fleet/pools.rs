@@ -16,7 +16,6 @@ use ec_wire::sync::blocking;
 use toml::Value;
 
 use crate::actor::Actor;
-use crate::applied::{Contacts, SILENT_AFTER};
 use crate::cluster_toml::text;
 use crate::commit::Propose as _;
 use crate::core::{Core, check_done};
@@ -27,6 +26,7 @@ use crate::error::{Error, Result};
 use crate::pool_silence::{self, Outage};
 use crate::rollout::{self, Heads};
 use crate::state::View;
+use crate::verdict::evidence::{Contacts, SILENT_AFTER};
 
 /// How long a request waits for the leader's commit. Shorter than the request's own time limit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -18,11 +18,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::actor::Actor;
-use crate::applied::AGENT;
 use crate::commit::Propose as _;
 use crate::core::{Core, stopping};
 use crate::entry::{NodeName, Op, Outcome, ReportRecord};
 use crate::error::{Error, Result};
+use crate::verdict::evidence::AGENT;
 
 /// The most reports in one entry, …
 const BATCH_REPORTS: usize = 512;

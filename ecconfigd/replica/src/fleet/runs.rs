@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use ec_wire::report::{HeldService, Partial, Report};
 use time::OffsetDateTime;
 
-use crate::applied::{AGENT, Contacts, NodeEvidence};
 use crate::core::Core;
 use crate::entry::{NodeName, RepoName};
 use crate::error::Result;
+use crate::verdict::evidence::{AGENT, Contacts, NodeEvidence};
 
 impl Core {
     /// Returns what the nodes of a repository run, by node. Leaves out the nodes that run only the newest revisions, and

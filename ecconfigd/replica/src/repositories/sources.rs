@@ -5,14 +5,14 @@ use ec_wire::source::SourceStatus;
 use ec_wire::sync::blocking;
 
 use crate::actor::Actor;
-use crate::applied::{Contacts, NodeEvidence};
 use crate::commit::{CommitRequest, Propose as _, RepoChange, TriedDeployment, try_deployment};
 use crate::core::Core;
-use crate::effects::{Judged, Scope};
 use crate::entry::{Op, RepoName, SourceChange, SourceRecord};
 use crate::error::{Error, Result};
+use crate::revision_effects::{Judged, Scope};
 use crate::source::{History, Standing, unconfirmed_revisions};
 use crate::state::{Action, View};
+use crate::verdict::evidence::{Contacts, NodeEvidence};
 
 #[derive(Clone, Copy)]
 pub struct Sources<'a> {

@@ -17,10 +17,10 @@ use super::history::why_reverted;
 use super::revert::tree_at;
 use super::trees::{Heads, heads_of, paths_of};
 use super::{stop_reasons, undoing};
-use crate::applied::NodeEvidence;
 use crate::entry::{CorrectionRecord, NodeName, NodeRecord, Op, RepoName, ReportRecord, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
+use crate::verdict::evidence::NodeEvidence;
 
 /// Records that are kept for one node, and so in memory. With one more, the oldest goes.
 const KEPT: usize = 100;

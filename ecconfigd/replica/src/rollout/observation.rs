@@ -10,10 +10,10 @@ use time::OffsetDateTime;
 use super::step::{Observed, needs_nodes, running};
 use super::{changes, pools, witnesses};
 use crate::ahead::AheadRecord;
-use crate::applied::{Contacts, NodeEvidence};
 use crate::entry::{NodeName, NodeRecord, RepoName, Rollout, TargetRecord, WitnessRecord};
 use crate::error::Result;
 use crate::state::{State, View};
+use crate::verdict::evidence::{Contacts, NodeEvidence};
 use crate::verdict::{self, Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject, Verdict, judge};
 
 /// The nodes of one subcluster that have an agent.

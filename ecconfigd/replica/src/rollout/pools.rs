@@ -16,10 +16,10 @@ use super::observation::{Observation, Observations, Sighting};
 use super::step::running;
 use super::trees::Heads;
 use super::{carried, witnesses};
-use crate::applied::{Contacts, SILENT_AFTER};
 use crate::entry::{Head, NodeName, Op, RepoName, Rollout, RolloutRecord, WitnessRecord};
 use crate::error::Result;
 use crate::state::{State, View};
+use crate::verdict::evidence::{Contacts, SILENT_AFTER};
 
 /// Begins the last line in the message of a commit with a pool's entries.
 pub(crate) const POOL_TRAILER: &str = "Pool-Entries: ";

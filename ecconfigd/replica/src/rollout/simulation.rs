@@ -17,7 +17,6 @@ use tempfile::TempDir;
 
 use super::step::Observed;
 use super::*;
-use crate::applied::{AGENT, Contacts};
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
 use crate::core::tests::{author, name, put};
 use crate::entry::{
@@ -27,6 +26,7 @@ use crate::entry::{
 use crate::in_process::founding_ops;
 use crate::raft::{Entry, log_id};
 use crate::state::State;
+use crate::verdict::evidence::{AGENT, Contacts};
 use crate::verdict::testing;
 
 /// The first ring has one node, the second two, the last all others.

@@ -18,12 +18,12 @@ use super::changes::{self, Commit, is_partial};
 use super::history::{counts_at, open_changes};
 use super::trees::{self, Heads};
 use super::{carried, revert, undoing};
-use crate::applied::AGENT;
 use crate::entry::{
     CarriedRecord, NodeName, NodeRecord, Op, RepoName, Rollout, RolloutRecord, StayingRecord, TargetRecord,
 };
 use crate::error::Result;
 use crate::state::{State, View};
+use crate::verdict::evidence::AGENT;
 
 /// Revisions with their repositories.
 pub(super) type Revisions = BTreeSet<(RepoName, u64)>;

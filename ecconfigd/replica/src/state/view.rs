@@ -12,7 +12,6 @@ use ec_wire::report::{Report, RolledBack};
 use ec_wire::spec::{Declarations, NodeSpec};
 use repos::{RefMap, Store};
 
-use crate::applied::{AGENT, edited_files};
 use crate::entry::{
     AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord, MemberRecord, NodeName,
     NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord,
@@ -22,6 +21,7 @@ use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
+use crate::verdict::evidence::{AGENT, edited_files};
 use crate::watch::{Ahead, SubclusterTargets, TargetEvent};
 
 /// A repository at the view's log index.

@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::actor::Actor;
-use crate::applied::AGENT;
 use crate::commands::delegation::Order;
 use crate::core::Core;
 use crate::delegation::OF_PAGE;
@@ -21,6 +20,7 @@ use crate::entry::{NodeName, RepoName};
 use crate::error::Result;
 use crate::rollout::{self, Baseline, Outages};
 use crate::state::View;
+use crate::verdict::evidence::AGENT;
 
 /// An agent gives its probes ten seconds.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(11);

@@ -13,13 +13,13 @@ use tokio::time::Instant;
 use super::baselines::Baselines;
 use super::rollouts::Rollouts;
 use crate::actor::Actor;
-use crate::applied::Contacts;
 use crate::commit::{CommitRequest, Propose as _};
 use crate::core::Core;
 use crate::entry::{Outcome, RepoName};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Work};
 use crate::state::View;
+use crate::verdict::evidence::Contacts;
 
 /// How often the leader looks for work without a running rollout.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);

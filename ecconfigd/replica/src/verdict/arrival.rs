@@ -4,7 +4,7 @@ use ec_wire::uptime::{Absence, AbsenceKind};
 use ec_wire::{NodeHealth, NodeReport, ReportState, Target};
 
 use super::{Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject};
-use crate::applied::{NodeEvidence, failure, first_line};
+use crate::verdict::evidence::{NodeEvidence, failure, first_line};
 
 /// Why a node is not at its target that has `autoupdate = false`.
 pub(super) const BY_HAND: &str = "it is updated by hand";

@@ -7,7 +7,7 @@ use ec_wire::{FailureCause, Head, NodeFailure, ReportState};
 
 use super::arrival::{activity, is_outdated};
 use super::{Awaited, Change, Failure, Obstacle, Outcome, Subject, revision_in};
-use crate::applied::{NodeEvidence, failure, first_line};
+use crate::verdict::evidence::{NodeEvidence, failure, first_line};
 
 /// A program that watches the servers itself reports by itself. Nothing says which files it reads.
 pub(super) fn refused_by_program(node: &NodeEvidence, change: &Change, subject: &Subject) -> Option<Outcome> {

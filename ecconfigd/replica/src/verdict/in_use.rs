@@ -8,7 +8,7 @@ use ec_wire::{FailureCause, NodeFailure};
 
 use super::arrival::absences;
 use super::{Awaited, Change, Failure, Outcome, Subject, revision_in};
-use crate::applied::NodeEvidence;
+use crate::verdict::evidence::NodeEvidence;
 
 /// How long after its report an agent may take to start a daemon.
 const STARTING_FOR: Duration = Duration::from_secs(5);

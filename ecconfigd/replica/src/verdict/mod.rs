@@ -6,6 +6,7 @@
 //! It is pure. The caller finds out what a change touches, and what was wrong before it.
 
 mod arrival;
+pub mod evidence;
 mod failures;
 mod in_use;
 mod shown;
@@ -21,9 +22,9 @@ use ec_wire::{Head, NodeFailure, NodeHealth, Target};
 
 pub(crate) use self::arrival::absences;
 pub use self::arrival::health_with_target;
+use self::evidence::NodeEvidence;
 pub use self::shown::service_verdict;
 pub(crate) use self::shown::shown;
-use crate::applied::NodeEvidence;
 
 /// Returns the outcome for each subject that the change touches, and always one for the working copy.
 pub fn judge(node: &NodeEvidence, change: &Change) -> Verdict {

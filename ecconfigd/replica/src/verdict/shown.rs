@@ -8,7 +8,7 @@ use ec_wire::{NodeHealth, RolloutNode, Target};
 use super::arrival::BY_HAND;
 use super::failures::{has_accepted_earlier, reported_failure};
 use super::{Awaited, Change, Doubt, Failure, Outcome, Subject, Verdict, decisive, health, judge, revision_in};
-use crate::applied::{NodeEvidence, first_line};
+use crate::verdict::evidence::{NodeEvidence, first_line};
 
 /// Returns the verdict on a revision of a repository. No revision is blamed for its failure yet.
 pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, repo: &str, revision: u64) -> RolloutNode {

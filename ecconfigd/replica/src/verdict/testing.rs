@@ -12,8 +12,8 @@ use ec_wire::{
 use serde_json::json;
 use time::OffsetDateTime;
 
-use crate::applied::{Contacts, NodeEvidence};
 use crate::entry::NodeName;
+use crate::verdict::evidence::{Contacts, NodeEvidence};
 
 pub(crate) fn heads(revision: u64) -> BTreeMap<String, Head> {
     [("default".to_owned(), Head { revision, commit: repos::Oid::NULL.to_string() })].into()

@@ -9,13 +9,13 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use ec_wire::Problem;
 use ec_wire::moves::{MoveRequest, MovedNode};
-use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::{BadName, NodeName, RepoName};
+use ecconfigd_replica::verdict::evidence::AGENT;
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::diagnosis::moved;
+use crate::app::diagnosis::moved;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;

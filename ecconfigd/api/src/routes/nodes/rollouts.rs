@@ -17,9 +17,9 @@ use ec_wire::{
     ConfirmRequest, ConfirmResponse, NodeHealth, Problem, RevisionSpec, Rollout, RolloutAction, RolloutNode,
     RolloutRequest, RolloutStage, RolloutState, SubclusterRollout,
 };
-use ecconfigd_replica::applied::Contacts;
-use ecconfigd_replica::effects::Scope;
 use ecconfigd_replica::entry::RepoName;
+use ecconfigd_replica::revision_effects::Scope;
+use ecconfigd_replica::verdict::evidence::Contacts;
 use futures::Stream;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;

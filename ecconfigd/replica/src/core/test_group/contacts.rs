@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::applied::Contacts;
 use crate::fleet::Retried;
+use crate::verdict::evidence::Contacts;
 
 /// Waits until a server knows this of the agents: a busy one may not answer the others in time.
 async fn wait_known(core: &Core, what: &str, is: impl Fn(&Contacts) -> bool) {

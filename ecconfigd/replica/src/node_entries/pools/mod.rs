@@ -23,12 +23,12 @@ use self::due::{Due, Subject};
 use super::owed::{self, Change, Owed};
 use super::{NodeEntries, add_entries, reason};
 use crate::actor::Actor;
-use crate::applied::{Contacts, NodeEvidence, SILENT_AFTER, parse_reports};
 use crate::core::Core;
 use crate::entry::{Head, NodeName, PoolChange, PoolRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::pool_silence::Silences;
 use crate::rollout;
+use crate::verdict::evidence::{Contacts, NodeEvidence, SILENT_AFTER, parse_reports};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// For causes outside of the repositories and the targets, such as a report of an agent.
