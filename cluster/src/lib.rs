@@ -1,6 +1,6 @@
 //! The library for daemons that follow a cluster's configuration. `examples/follow.rs` is such a daemon.
 //!
-//! The code is in the crates of the folders below this one, and the product imports those.
+//! The code is in `libs/` and `config/documents/`, and the product imports those crates.
 //!
 //! Non-goals: an interface that stays the same from one release to the next.
 
