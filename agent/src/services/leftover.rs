@@ -9,6 +9,7 @@
 //! ```
 //! The file is not synced: no process survives what would lose it.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 use ec_lock::boot_id;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use procfs::{Current as _, Uptime};
 
 const FILE: &str = "command";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -74,13 +76,12 @@ fn find(record: &str, wc: &Path) -> Option<Process> {
         return Process::read(Pid::from_raw(pid.parse().ok()?)).filter(|process| start.parse() == Ok(process.start));
     }
     // The agent was killed right after it had started the command.
-    let variable = [b"EC_WC=", wc.as_os_str().as_encoded_bytes()].concat();
     let is_command = |process: &Process| {
-        let environment = std::fs::read(format!("/proc/{}/environ", process.pid)).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|entry| entry == variable)
+        let environment = procfs::process::Process::new(process.pid.as_raw()).and_then(|process| process.environ());
+        environment.unwrap_or_default().get(OsStr::new("EC_WC")).is_some_and(|value| value == wc.as_os_str())
     };
-    let pids = std::fs::read_dir("/proc").ok()?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let processes = pids.filter_map(|pid| Process::read(Pid::from_raw(pid)));
+    let all = procfs::process::all_processes().ok()?.flatten();
+    let processes = all.filter_map(|process| Process::read(Pid::from_raw(process.pid)));
     processes.filter(|process| process.leads_only_group && process.start >= earliest).find(is_command)
 }
 
@@ -95,20 +96,16 @@ struct Process {
 impl Process {
     /// `None` if it has exited.
     fn read(pid: Pid) -> Option<Process> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // After the name: state, parent, group, session, and as the twentieth the start time.
-        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-        let is_own = |field: usize| fields.get(field).is_some_and(|id| id.parse() == Ok(pid.as_raw()));
-        let process = Process { pid, start: fields.get(19)?.parse().ok()?, leads_only_group: is_own(2) && !is_own(3) };
-        (fields[0] != "Z").then_some(process)
+        let stat = procfs::process::Process::new(pid.as_raw()).ok()?.stat().ok()?;
+        let leads_only_group = stat.pgrp == stat.pid && stat.session != stat.pid;
+        (stat.state != 'Z').then_some(Process { pid, start: stat.starttime, leads_only_group })
     }
 }
 
 /// The time in hundredths of a second since the machine has booted, which is also the unit of the start times of
 /// processes in `/proc/PID/stat`.
 pub(crate) fn since_boot() -> String {
-    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
-    uptime.split(' ').next().unwrap_or_default().replace('.', "")
+    Uptime::current().map(|uptime| (uptime.uptime_duration().as_millis() / 10).to_string()).unwrap_or_default()
 }
 
 #[cfg(test)]

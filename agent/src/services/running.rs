@@ -62,9 +62,8 @@ impl Units {
 
 /// `None` if there is no such process. Kernels without these statistics say 0.
 fn waited(process: u32) -> Option<Duration> {
-    // "RUNNING WAITING SLICES", both in nanoseconds.
-    let text = std::fs::read_to_string(format!("/proc/{process}/schedstat")).ok()?;
-    text.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+    let statistics = procfs::process::Process::new(process.cast_signed()).ok()?.schedstat().ok()?;
+    Some(Duration::from_nanos(statistics.run_delay))
 }
 
 #[cfg(test)]

@@ -2,6 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use procfs::process::{FDTarget, Stat, all_processes};
+use procfs::{Current as _, Uptime};
+
 use super::files;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,19 +19,20 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Reads `/proc/ID/stat`. `None` for a zombie.
-    fn parse(stat: &str) -> Option<Process> {
-        let (id, rest) = stat.split_once(" (")?;
-        let (name, rest) = rest.rsplit_once(") ")?;
-        let fields: Vec<&str> = rest.split(' ').collect();
-        let process = Process {
-            id: id.parse().ok()?,
-            parent: fields.get(1)?.parse().ok()?,
-            name: name.to_owned(),
-            is_stopped: fields[0] == "T",
-            started: from_ticks(fields.get(19)?)?,
-        };
-        (fields[0] != "Z").then_some(process)
+    fn of(stat: Stat) -> Process {
+        Process {
+            id: stat.pid.cast_unsigned(),
+            parent: stat.ppid.cast_unsigned(),
+            name: stat.comm,
+            is_stopped: stat.state == 'T',
+            started: Duration::from_millis(stat.starttime.saturating_mul(10)),
+        }
+    }
+
+    pub(super) fn socket_inodes(&self) -> Vec<u64> {
+        let descriptors = procfs::process::Process::new(self.id.cast_signed()).and_then(|process| process.fd());
+        let targets = descriptors.into_iter().flatten().flatten().map(|descriptor| descriptor.target);
+        targets.filter_map(|target| if let FDTarget::Socket(inode) = target { Some(inode) } else { None }).collect()
     }
 
     pub(crate) fn arguments(&self) -> Vec<String> {
@@ -68,14 +72,14 @@ pub(crate) fn of_units(units: &[String]) -> Vec<Process> {
     all().filter(|process| files::text(format!("/proc/{}/cgroup", process.id)).split('/').any(is_named)).collect()
 }
 
+/// Leaves out zombies, and processes that end meanwhile.
 fn all() -> impl Iterator<Item = Process> {
-    let directories = files::entries("/proc").into_iter().filter(|path| files::name(path).parse::<u32>().is_ok());
-    directories.filter_map(|directory| Process::parse(&files::text(directory.join("stat"))))
+    let stats = all_processes().into_iter().flatten().flat_map(|process| process?.stat());
+    stats.filter(|stat| stat.state != 'Z').map(Process::of)
 }
 
 pub(crate) fn uptime() -> Duration {
-    let seconds = files::text("/proc/uptime").split(' ').next().unwrap_or_default().replace('.', "");
-    from_ticks(&seconds).unwrap_or_default()
+    Uptime::current().map(|uptime| uptime.uptime_duration()).unwrap_or_default()
 }
 
 /// The time of day at an earlier uptime.

@@ -1,11 +1,10 @@
 //! Where processes listen. So a probe needs no setting for the service's ports, and never reaches another program.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
-use super::files;
+use ec_daemon::os::sockets::{tcp_listeners, udp_listeners};
+
 use super::processes::{self, Process};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,9 +21,7 @@ pub(crate) fn are_visible() -> bool {
 
 /// Those on the loopback interface first, then by port.
 pub(crate) fn tcp(processes: &[Process]) -> Vec<Listener> {
-    // The kernel lists the listeners before the connections, which can be very many.
-    let listening = |table: &'static str| rows(table).take_while(|row| row.state == "0A");
-    owned(listening("tcp").chain(listening("tcp6")), processes)
+    owned(tcp_listeners().map(|socket| (socket.inode, Listener::new(socket.local_address, socket.rx_queue))), processes)
 }
 
 /// The TCP ports on which these units listen.
@@ -33,45 +30,16 @@ pub(crate) fn ports_of_units(units: &[String]) -> BTreeSet<u16> {
 }
 
 pub(crate) fn udp(processes: &[Process]) -> Vec<Listener> {
-    owned(rows("udp").chain(rows("udp6")).filter(|row| row.state == "07"), processes)
+    owned(udp_listeners().map(|socket| (socket.inode, Listener::new(socket.local_address, socket.rx_queue))), processes)
 }
 
-struct Row {
-    listener: Listener,
-    state: String,
-    /// What the link of a descriptor leads to.
-    link: String,
-}
-
-fn rows(table: &'static str) -> impl Iterator<Item = Row> {
-    let file = File::open(format!("/proc/net/{table}")).into_iter();
-    file.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok)).filter_map(|line| parse(&line))
-}
-
-fn parse(line: &str) -> Option<Row> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let (host, port) = fields.get(1)?.split_once(':')?;
-    // The address is printed in words of 32 bits, each in the machine's byte order.
-    let mut bytes: Vec<u8> = Vec::new();
-    for start in (0..host.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(host.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
-    }
-    let host = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(short) => IpAddr::from(short),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes.as_slice()).ok()?),
-    };
-    let address = SocketAddr::new(host.to_canonical(), u16::from_str_radix(port, 16).ok()?);
-    let listener = Listener { address, has_backlog: !fields.get(4)?.ends_with(":00000000") };
-    Some(Row { listener, state: fields[3].to_owned(), link: format!("socket:[{}]", fields.get(9)?) })
-}
-
-fn owned(rows: impl Iterator<Item = Row>, processes: &[Process]) -> Vec<Listener> {
+/// Selects the listeners whose inode one of the processes has open.
+fn owned(listeners: impl Iterator<Item = (u64, Listener)>, processes: &[Process]) -> Vec<Listener> {
     // Children inherit their listeners, and have a descriptor for each client.
     let parents = processes.iter().filter(|process| !process.is_child_of(processes));
-    let descriptors = parents.flat_map(|process| files::entries(format!("/proc/{}/fd", process.id)));
-    let links: BTreeSet<String> =
-        descriptors.filter_map(|path| path.read_link().ok()).map(|link| link.display().to_string()).collect();
-    let mut found: Vec<Listener> = rows.filter(|row| links.contains(&row.link)).map(|row| row.listener).collect();
+    let inodes: BTreeSet<u64> = parents.flat_map(Process::socket_inodes).collect();
+    let mut found: Vec<Listener> =
+        listeners.filter(|(inode, _)| inodes.contains(inode)).map(|(_, listener)| listener).collect();
     found.sort_by_key(|listener| {
         let host = listener.address.ip();
         (!host.is_loopback() && !host.is_unspecified(), listener.address.port(), host)
@@ -91,6 +59,10 @@ pub(crate) fn own_addresses() -> Vec<IpAddr> {
 }
 
 impl Listener {
+    fn new(address: SocketAddr, queued: u32) -> Self {
+        Self { address: SocketAddr::new(address.ip().to_canonical(), address.port()), has_backlog: queued > 0 }
+    }
+
     /// Where to connect. `None` for a virtual address that another machine has now.
     pub(crate) fn reachable(&self) -> Option<SocketAddr> {
         let host = match self.address.ip() {

@@ -151,7 +151,7 @@ mod tests {
     fn only_local_file_systems_are_watched() {
         let table = [("/", "overlay"), ("/var", "xfs"), ("/srv", "nfs4"), ("/dev/shm", "tmpfs"), ("/system", "ext4")];
         let mounts =
-            table.map(|(path, kind)| Mount { path: path.into(), options: Vec::new(), file_system: kind.into() });
+            table.map(|(path, kind)| Mount { path: path.into(), options: BTreeSet::new(), file_system: kind.into() });
         assert_eq!(mounts.each_ref().map(is_watched), [true, true, false, false, true]);
     }
 }

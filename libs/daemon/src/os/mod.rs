@@ -16,4 +16,5 @@ pub mod process_group;
 pub mod program_error;
 pub mod service_manager;
 pub mod shutdown;
+pub mod sockets;
 pub mod watch_dir;

@@ -1,6 +1,9 @@
 //! The mount table of this process; see `proc_pid_mountinfo(5)`.
 
+use std::collections::BTreeSet;
 use std::io;
+
+use procfs::process::MountInfo;
 
 /// The file in which the kernel lists the mounts of the reader's namespace.
 pub const TABLE: &str = "/proc/self/mountinfo";
@@ -10,8 +13,8 @@ pub const TABLE: &str = "/proc/self/mountinfo";
 pub struct Mount {
     /// The mount point: an absolute path without links.
     pub path: String,
-    /// The options of this mount, such as `ro` and `nosuid`. Those of its file system are not included.
-    pub options: Vec<String>,
+    /// The names of the options of this mount, such as `ro` and `nosuid`. Those of its file system are not included.
+    pub options: BTreeSet<String>,
     /// The type of its file system, such as `ext4` or `fuse.sshfs`.
     pub file_system: String,
 }
@@ -38,12 +41,9 @@ pub fn unescape(field: &str) -> String {
 }
 
 fn parse_line(line: &str) -> Option<Mount> {
-    let mut fields = line.split(' ').skip(4);
-    let path = unescape(fields.next()?);
-    let options = fields.next()?.split(',').map(str::to_owned).collect();
-    // Optional fields end with a hyphen.
-    let file_system = fields.skip_while(|field| *field != "-").nth(1).unwrap_or_default().to_owned();
-    Some(Mount { path, options, file_system })
+    let mount = MountInfo::from_line(line).ok()?;
+    let path = unescape(mount.mount_point.to_str()?);
+    Some(Mount { path, options: mount.mount_options.into_keys().collect(), file_system: mount.fs_type })
 }
 
 #[cfg(test)]
@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn paths_are_unescaped_and_options_split() {
         let table = "30 1 8:1 / /a\\040b\\134040 ro,nosuid shared:1 - ext4 /dev/sda1 rw\n31 1 8:1\n";
-        let options = vec!["ro".into(), "nosuid".into()];
+        let options = ["ro".into(), "nosuid".into()].into();
         assert_eq!(parse(table), [Mount { path: "/a b\\040".into(), options, file_system: "ext4".into() }]);
     }
 }
