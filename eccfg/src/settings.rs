@@ -439,10 +439,12 @@ mod tests {
         std::fs::write(file.path(), "hush\nmore\n").unwrap();
         assert_eq!(read_secret(file.path(), "token").unwrap().expose(), "hush");
         let utf16: Vec<u8> = "\u{feff}hush\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for saved in [b"\xef\xbb\xbfhush\r\n".as_slice(), b"hush  \n\n", b"hush\rmore\r", &utf16, &utf16[2..]] {
+        for saved in [b"\xef\xbb\xbfhush\r\n".as_slice(), b"hush  \n\n", b"hush\rmore\r", &utf16] {
             std::fs::write(file.path(), saved).unwrap();
             assert_eq!(read_secret(file.path(), "token").unwrap().expose(), "hush", "{saved:?}");
         }
+        std::fs::write(file.path(), &utf16[2..]).unwrap();
+        assert!(matches!(read_secret(file.path(), "token"), Err(SettingsError::Read { .. })));
         std::fs::write(file.path(), "\n").unwrap();
         assert!(matches!(read_secret(file.path(), "token"), Err(SettingsError::EmptySecret { .. })));
     }

@@ -7,7 +7,7 @@ use super::files::MAX_DOCUMENT_BYTES;
 use super::finding::{Finding, Findings};
 use super::location::Position;
 use super::parse::Lines;
-use ec_wire::text::encoding::is_utf16;
+use ec_wire::text::encoding::utf16_of;
 
 /// The text of a file; checks its length and that it is UTF-8.
 pub fn text_of<'a>(file: &str, bytes: &'a [u8]) -> Result<&'a str, Findings> {
@@ -15,7 +15,7 @@ pub fn text_of<'a>(file: &str, bytes: &'a [u8]) -> Result<&'a str, Findings> {
         let message = format!("the file is larger than {} MiB", MAX_DOCUMENT_BYTES >> 20);
         return Err(Finding::whole(file, message).into());
     }
-    if is_utf16(bytes) {
+    if utf16_of(bytes).is_some() {
         let finding = Finding::at(file, Position::START, "the file is in UTF-16 and must be in UTF-8");
         return Err(finding.with_hint("save it as UTF-8, or convert it with `iconv -f UTF-16 -t UTF-8`").into());
     }

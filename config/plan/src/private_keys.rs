@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ec_wire::text::encoding::utf16_of;
 use memchr::memmem;
 use sha2::{Digest as _, Sha256};
 
@@ -103,23 +104,13 @@ impl PrivateKey {
 fn search(data: &[u8]) -> (Cow<'_, [u8]>, Vec<PrivateKey>) {
     let keys = find(data);
     if keys.is_empty()
-        && let Some(text) = from_utf16(data)
+        && let Some(encoding) = utf16_of(data)
     {
+        let text = encoding.decode_without_bom_handling(data).0.into_owned().into_bytes();
         let keys = find(&text);
         return (Cow::Owned(text), keys);
     }
     (Cow::Borrowed(data), keys)
-}
-
-fn from_utf16(data: &[u8]) -> Option<Vec<u8>> {
-    let unit = match data {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => u16::from_be_bytes,
-        _ => return None,
-    };
-    let (pairs, _) = data.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    Some(String::from_utf16_lossy(&units).into_bytes())
 }
 
 fn find(text: &[u8]) -> Vec<PrivateKey> {

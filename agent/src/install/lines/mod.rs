@@ -37,6 +37,8 @@ pub(crate) enum LineError {
     Link(String),
     #[error("it is not a text file")]
     NoText,
+    #[error("it is in UTF-16 without a byte order mark")]
+    Unmarked,
     #[error("it is not in UTF-8, and its encoding has no {0:?}")]
     Unencodable(char),
     #[error("`matching` of the edit {edit} fits different lines ({}); make it fit only one", listed(numbers))]

@@ -84,6 +84,7 @@ fn file_keeps_its_encoding() {
     }
     assert_eq!(File::of(*b"\xe4\n").edit(&[line("a", "€", "")]), Err(LineError::Unencodable('€')));
     assert_eq!(File::of("a\0b").edit(&[line("a", "x", "")]), Err(LineError::NoText));
+    assert_eq!(File::of("a\0b\0").edit(&[line("a", "x", "")]), Err(LineError::Unmarked));
 }
 
 #[test]

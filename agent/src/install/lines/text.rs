@@ -2,6 +2,7 @@
 //!
 //! Invariant: decoding and encoding a file gives the same bytes.
 
+use ec_wire::text::encoding::{self, DecodeError};
 use serde::{Deserialize, Serialize};
 
 use super::LineError;
@@ -40,7 +41,7 @@ pub(crate) struct Text {
 impl Text {
     /// `earlier` is the encoding that the file had before. It counts if the file has only ASCII now.
     pub(crate) fn decode(data: &[u8], earlier: Encoding) -> Result<Self, LineError> {
-        let (encoding, text) = decode(data, earlier).ok_or(LineError::NoText)?;
+        let (encoding, text) = decode(data, earlier)?;
         if text.contains('\0') {
             return Err(LineError::NoText);
         }
@@ -99,24 +100,16 @@ impl Line {
     }
 }
 
-fn decode(data: &[u8], earlier: Encoding) -> Option<(Encoding, String)> {
-    if let Some(rest) = data.strip_prefix(UTF16_LE_MARK) {
-        return Some((Encoding::Utf16Le, utf16_text(rest, u16::from_le_bytes)?));
-    }
-    if let Some(rest) = data.strip_prefix(UTF16_BE_MARK) {
-        return Some((Encoding::Utf16Be, utf16_text(rest, u16::from_be_bytes)?));
-    }
+fn decode(data: &[u8], earlier: Encoding) -> Result<(Encoding, String), LineError> {
     let stays_latin1 = earlier == Encoding::Latin1 && data.is_ascii();
-    Some(match str::from_utf8(data) {
-        Ok(text) if data.starts_with(UTF8_MARK) => (Encoding::Utf8WithMark, text[UTF8_MARK.len()..].to_owned()),
-        Ok(text) if !stays_latin1 => (Encoding::Utf8, text.to_owned()),
-        _ => (Encoding::Latin1, data.iter().copied().map(char::from).collect()),
-    })
-}
-
-fn utf16_text(data: &[u8], unit_of: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = data.as_chunks::<2>() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit_of)).collect::<Result<_, _>>().ok()
+    match encoding::decode(data).map(String::from) {
+        Err(DecodeError::Unmarked) => Err(LineError::Unmarked),
+        text if data.starts_with(UTF16_LE_MARK) => Ok((Encoding::Utf16Le, text.or(Err(LineError::NoText))?)),
+        text if data.starts_with(UTF16_BE_MARK) => Ok((Encoding::Utf16Be, text.or(Err(LineError::NoText))?)),
+        Ok(text) if data.starts_with(UTF8_MARK) => Ok((Encoding::Utf8WithMark, text)),
+        Ok(text) if !stays_latin1 => Ok((Encoding::Utf8, text)),
+        _ => Ok((Encoding::Latin1, data.iter().copied().map(char::from).collect())),
+    }
 }
 
 fn utf16_bytes(mark: &[u8], text: &str, bytes_of: fn(u16) -> [u8; 2]) -> Vec<u8> {

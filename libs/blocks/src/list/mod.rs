@@ -14,7 +14,6 @@ mod json;
 mod line;
 mod range;
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 
 use crate::address::{Block, BlockError, Family};
@@ -81,7 +80,7 @@ pub struct Parsed {
 
 /// Parses a list. Accepts UTF-8 and UTF-16 with a byte-order mark; other bytes can only be in texts.
 pub fn parse(content: &[u8]) -> Parsed {
-    let text = decode(content);
+    let (text, _, _) = encoding_rs::UTF_8.decode(content);
     let mut builder = Builder::default();
     if json::is_json(&text) {
         json::parse(&text, &mut builder)
@@ -89,19 +88,6 @@ pub fn parse(content: &[u8]) -> Parsed {
         line::parse(&text, &mut builder)
     }
     builder.parsed
-}
-
-fn decode(content: &[u8]) -> Cow<'_, str> {
-    let wide = |bytes: &[u8], from: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(from).collect();
-        Cow::Owned(String::from_utf16_lossy(&units))
-    };
-    match content {
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest),
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(content),
-    }
 }
 
 /// Collects the entries and errors of a list.

@@ -39,7 +39,8 @@ impl ClusterKey {
             IdentityError::invalid(path.display().to_string(), "the file of the cluster key does not exist")
         })?;
         let mut key = Zeroizing::new([0; 32]);
-        let text = Zeroizing::new(ec_wire::text::encoding::decoded(&text).ok_or_else(bad)?);
+        let text = ec_wire::text::encoding::decoded(&text).map(Zeroizing::new);
+        let text = text.map_err(|error| IdentityError::invalid(path.display().to_string(), error.to_string()))?;
         hex::decode_to_slice(text.trim(), key.as_mut_slice()).map_err(|_| bad())?;
         if key.iter().all(|byte| *byte == 0) {
             return Err(IdentityError::invalid(path.display().to_string(), "the cluster key must not be all zeros"));

@@ -162,8 +162,8 @@ pub fn read_limited(path: &Path, limit_bytes: u64) -> Result<Option<Vec<u8>>, Fi
     Ok(Some(bytes))
 }
 
-/// Reads a text that a person saved, such as a password or a CA: in UTF-8 or UTF-16, with or without a byte
-/// order mark, with any line ends. The result has plain newlines.
+/// Reads a text that a person saved, such as a password or a CA: in UTF-8, or in UTF-16 with a byte order mark,
+/// with any line ends. The result has plain newlines.
 pub fn read_text(path: &Path) -> io::Result<String> {
     decoded(&fs::read(path)?)
 }
@@ -172,7 +172,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 pub fn read_first_line(input: &mut impl BufRead) -> io::Result<String> {
     let mut bytes = Vec::new();
     input.read_until(b'\n', &mut bytes)?;
-    if encoding::is_utf16(&bytes) {
+    if encoding::utf16_of(&bytes).is_some() {
         // There this byte is also a half of other characters.
         input.read_to_end(&mut bytes)?;
     }
@@ -180,8 +180,7 @@ pub fn read_first_line(input: &mut impl BufRead) -> io::Result<String> {
 }
 
 fn decoded(bytes: &[u8]) -> io::Result<String> {
-    let not_text = || io::Error::new(io::ErrorKind::InvalidData, "it is not text in UTF-8: save it again as UTF-8");
-    encoding::decoded(bytes).ok_or_else(not_text)
+    encoding::decoded(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Refuses all writes after the first that failed.

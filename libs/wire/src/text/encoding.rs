@@ -1,31 +1,39 @@
-//! The encodings in which editors and shells save text: UTF-8 and UTF-16, with or without a byte order mark.
+//! The encodings in which editors and shells save text: UTF-8, and UTF-16 with a byte order mark.
 
-/// True for UTF-16 with a byte order mark, and without one for text that is mostly ASCII: half of its bytes
-/// are zero, all on one side.
-pub fn is_utf16(bytes: &[u8]) -> bool {
-    const PROBE_BYTES: usize = 512;
-    if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
-        return true;
-    }
-    let (pairs, _) = bytes[..bytes.len().min(PROBE_BYTES)].as_chunks::<2>();
-    let zeros = |side: usize| pairs.iter().filter(|pair| pair[side] == 0).count();
-    let (first, second) = (zeros(0), zeros(1));
-    let most = (pairs.len() * 4).div_ceil(5);
-    pairs.len() > 1 && ((first >= most && second == 0) || (second >= most && first == 0))
+use std::borrow::Cow;
+
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+
+/// Why bytes cannot be decoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    #[error("it is in UTF-16 without a byte order mark: save it again as UTF-8")]
+    Unmarked,
+    #[error("it is not text in UTF-8: save it again as UTF-8")]
+    Malformed,
 }
 
-/// The text of a file that is no document, such as a password or a CA, whatever it was saved with: UTF-8 or
-/// UTF-16, with or without a byte order mark, and any line ends. `None` for other encodings.
-pub fn decoded(bytes: &[u8]) -> Option<String> {
-    let text = if is_utf16(bytes) {
-        let is_little = bytes.starts_with(&[0xff, 0xfe]) || (bytes[0] != 0 && !bytes.starts_with(&[0xfe, 0xff]));
-        let unit = |pair: &[u8; 2]| if is_little { u16::from_le_bytes(*pair) } else { u16::from_be_bytes(*pair) };
-        String::from_utf16(&bytes.as_chunks::<2>().0.iter().map(unit).collect::<Vec<u16>>()).ok()?
-    } else {
-        std::str::from_utf8(bytes).ok()?.to_owned()
-    };
-    let text = text.trim_prefix('\u{feff}');
-    Some(text.replace("\r\n", "\n").replace('\r', "\n"))
+/// Decodes bytes as their byte order mark says, and as UTF-8 if they have none. The result has no mark.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
+    match UTF_8.decode(bytes) {
+        (_, used, _) if used == UTF_8 && utf16_of(bytes).is_some() => Err(DecodeError::Unmarked),
+        (_, _, true) => Err(DecodeError::Malformed),
+        (text, _, false) => Ok(text),
+    }
+}
+
+/// Decodes a file that is no document, such as a password or a CA. All line ends become newlines.
+pub fn decoded(bytes: &[u8]) -> Result<String, DecodeError> {
+    Ok(decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// Recognises UTF-16 by its byte order mark, or by the zero bytes of its first two characters.
+pub fn utf16_of(bytes: &[u8]) -> Option<&'static Encoding> {
+    match bytes {
+        [0xff, 0xfe, ..] | [1..=0xff, 0, 1..=0xff, 0, ..] => Some(UTF_16LE),
+        [0xfe, 0xff, ..] | [0, 1..=0xff, 0, 1..=0xff, ..] => Some(UTF_16BE),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -34,25 +42,19 @@ mod tests {
 
     #[test]
     fn lone_carriage_returns_end_lines() {
-        assert_eq!(decoded(b"one\rtwo\r\nthree\n").as_deref(), Some("one\ntwo\nthree\n"));
-        assert_eq!(decoded(b"caf\xe9"), None);
+        assert_eq!(decoded(b"one\rtwo\r\nthree\n").as_deref(), Ok("one\ntwo\nthree\n"));
+        assert_eq!(decoded(b"caf\xe9"), Err(DecodeError::Malformed));
     }
 
     #[test]
-    fn utf16_is_recognised_with_and_without_mark() {
-        let encoded = |text: &str, little: bool| -> Vec<u8> {
-            text.encode_utf16().flat_map(|unit| if little { unit.to_le_bytes() } else { unit.to_be_bytes() }).collect()
-        };
-        for text in ["a = 1\n", "\u{feff}a = 1\n", "# Größe\r\nsize = \"10 €\"\r\n"] {
-            assert!(is_utf16(&encoded(text, true)) && is_utf16(&encoded(text, false)), "{text:?}");
-            let plain = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-            for bytes in [encoded(text, true), encoded(text, false), text.as_bytes().to_vec()] {
-                assert_eq!(decoded(&bytes).as_deref(), Some(plain.as_str()), "{text:?}");
-            }
-            assert!(!is_utf16(text.as_bytes()), "{text:?}");
+    fn utf16_needs_its_mark() {
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            let marked: Vec<u8> = "\u{feff}Größe: 10 €\r\n".encode_utf16().flat_map(unit).collect();
+            assert_eq!(decoded(&marked).as_deref(), Ok("Größe: 10 €\n"));
+            assert_eq!(decoded(&marked[2..]), Err(DecodeError::Unmarked));
         }
         for bytes in [&b""[..], b"a", b"ab", b"\0\0\0\0\0\0", b"\x7fELF\x02\x01\x01\0\0\0\0\0"] {
-            assert!(!is_utf16(bytes), "{bytes:?}");
+            assert!(decode(bytes).is_ok(), "{bytes:?}");
         }
     }
 }
