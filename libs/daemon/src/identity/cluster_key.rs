@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ec_wire::text::encoding::{DecodeError, decoded};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose, SanType, SerialNumber};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use sha2::{Digest as _, Sha256};
@@ -39,8 +40,11 @@ impl ClusterKey {
             IdentityError::invalid(path.display().to_string(), "the file of the cluster key does not exist")
         })?;
         let mut key = Zeroizing::new([0; 32]);
-        let text = ec_wire::text::encoding::decoded(&text).map(Zeroizing::new);
-        let text = text.map_err(|error| IdentityError::invalid(path.display().to_string(), error.to_string()))?;
+        let text = match decoded(&text) {
+            Ok(text) => Zeroizing::new(text),
+            Err(DecodeError::Malformed) => return Err(bad()),
+            Err(unmarked) => return Err(IdentityError::invalid(path.display().to_string(), unmarked)),
+        };
         hex::decode_to_slice(text.trim(), key.as_mut_slice()).map_err(|_| bad())?;
         if key.iter().all(|byte| *byte == 0) {
             return Err(IdentityError::invalid(path.display().to_string(), "the cluster key must not be all zeros"));
