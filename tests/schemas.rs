@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use config_documents::recipes::Recipes;
 use config_documents::schema::rollout_policy::RolloutPolicy;
 use config_documents::services::NodeServices;
-use config_documents::{Findings, MemoryFiles, SearchPath, services};
+use config_documents::{MemoryFiles, Mistakes, SearchPath, services};
 use serde_json::{Value, json};
 
 const SERVICES: &str = include_str!("../packaging/schemas/services.schema.json");
@@ -13,7 +13,7 @@ const ROLLOUT: &str = include_str!("../packaging/schemas/rollout.schema.json");
 
 struct Comparison {
     schema: Value,
-    gate: fn(&[u8]) -> Result<(), Findings>,
+    gate: fn(&[u8]) -> Result<(), Mistakes>,
 }
 
 impl Comparison {
@@ -54,8 +54,8 @@ impl Comparison {
 
     /// The gate lists the keys of a table in its hint for an unknown one.
     fn known_keys(&self, header: &str) -> BTreeSet<String> {
-        let findings = (self.gate)(format!("{header}qqqqqqqqqqqq = 1\n").as_bytes()).unwrap_err();
-        let hint = findings.iter().find_map(|finding| finding.hint.as_ref()?.strip_prefix("known here: "));
+        let mistakes = (self.gate)(format!("{header}qqqqqqqqqqqq = 1\n").as_bytes()).unwrap_err();
+        let hint = mistakes.iter().find_map(|mistake| mistake.hint.as_ref()?.strip_prefix("known here: "));
         hint.expect(header).split(", ").map(str::to_owned).collect()
     }
 

@@ -46,7 +46,7 @@ struct Greeter {
 fn read(snapshot: &Snapshot) -> Result<Greeter, String> {
     match snapshot.effective("greeter.toml").map_err(|error| error.to_string())? {
         EffectiveFile::Document(document) => {
-            let greeter: Greeter = document.decode().map_err(|findings| findings.to_string())?;
+            let greeter: Greeter = document.decode().map_err(|mistakes| mistakes.to_string())?;
             if greeter.greeting.is_empty() { Err("the greeting is empty".into()) } else { Ok(greeter) }
         }
         _ => Err("there is no greeter.toml along the search path".into()),

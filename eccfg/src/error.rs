@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use config_documents::{Finding, Findings, LocalError};
+use config_documents::{LocalError, Mistake, Mistakes};
 use ec_wire::error::Chain;
 use ec_wire::{ApiError, ClientError};
 use repos::worktree::WorktreeError;
@@ -57,8 +57,8 @@ pub enum CommandError {
     #[error("{message}")]
     Refused {
         message: String,
-        /// `file:line: message` for each finding.
-        findings: Vec<String>,
+        /// `file:line: message` for each mistake.
+        mistakes: Vec<String>,
         hint: Option<String>,
     },
     /// A revision did not arrive everywhere.
@@ -150,37 +150,37 @@ impl CommandError {
                 hint: problem.hint.clone(),
             },
             409 => CommandError::Conflict { message: detail_of(api), paths: Vec::new(), hint: problem.hint.clone() },
-            422 if !problem.findings.is_empty() => {
+            422 if !problem.mistakes.is_empty() => {
                 let message = "the change is refused; nothing was committed";
-                CommandError::of_findings(message, &problem.findings, problem.hint.clone(), shown)
+                CommandError::of_mistakes(message, &problem.mistakes, problem.hint.clone(), shown)
             }
             _ => CommandError::Server(error),
         }
     }
 
-    /// The gate's findings as `file:line: message`. One hint that there is follows at the end, different ones their
-    /// findings.
-    pub(crate) fn of_findings(
+    /// The gate's mistakes as `file:line: message`. One hint that there is follows at the end, different ones their
+    /// mistakes.
+    pub(crate) fn of_mistakes(
         message: &str,
-        findings: &[ec_wire::Finding],
+        mistakes: &[ec_wire::Mistake],
         hint: Option<String>,
         shown: impl Fn(&str, &str) -> String,
     ) -> CommandError {
-        let location = |finding: &ec_wire::Finding| {
-            let file = if finding.repo.is_empty() { finding.file.clone() } else { shown(&finding.repo, &finding.file) };
-            place(&file, finding)
+        let location = |mistake: &ec_wire::Mistake| {
+            let file = if mistake.repo.is_empty() { mistake.file.clone() } else { shown(&mistake.repo, &mistake.file) };
+            place(&file, mistake)
         };
-        let line = |finding: &ec_wire::Finding| match finding.file.as_str() {
-            "" => finding.message.clone(),
-            _ => format!("{}: {}", location(finding), finding.message),
+        let line = |mistake: &ec_wire::Mistake| match mistake.file.as_str() {
+            "" => mistake.message.clone(),
+            _ => format!("{}: {}", location(mistake), mistake.message),
         };
-        let hints: BTreeSet<&String> = findings.iter().filter_map(|finding| finding.hint.as_ref()).collect();
+        let hints: BTreeSet<&String> = mistakes.iter().filter_map(|mistake| mistake.hint.as_ref()).collect();
         let is_common = hints.len() <= 1;
         let hint_below =
-            |finding: &ec_wire::Finding| finding.hint.as_ref().filter(|_| !is_common).map(|hint| format!("  {hint}"));
-        let lines = findings.iter().flat_map(|finding| std::iter::once(line(finding)).chain(hint_below(finding)));
+            |mistake: &ec_wire::Mistake| mistake.hint.as_ref().filter(|_| !is_common).map(|hint| format!("  {hint}"));
+        let lines = mistakes.iter().flat_map(|mistake| std::iter::once(line(mistake)).chain(hint_below(mistake)));
         let common = hints.first().filter(|_| is_common).map(|hint| (*hint).clone());
-        CommandError::Refused { message: message.to_owned(), findings: lines.collect(), hint: hint.or(common) }
+        CommandError::Refused { message: message.to_owned(), mistakes: lines.collect(), hint: hint.or(common) }
     }
 
     /// True if no server could be reached.
@@ -244,13 +244,13 @@ pub fn diagnose(error: &CommandError) -> Diagnostic {
         CommandError::Usage { hint, .. } => (USAGE, Vec::new(), hint.clone()),
         CommandError::Failed { hint, .. } => (FAILED, Vec::new(), hint.clone()),
         CommandError::Conflict { paths, hint, .. } => (CONFLICT, paths.clone(), hint.clone()),
-        CommandError::Refused { findings, hint, .. } => (FAILED, findings.clone(), hint.clone()),
+        CommandError::Refused { mistakes, hint, .. } => (FAILED, mistakes.clone(), hint.clone()),
         CommandError::Unhealthy { nodes, hint, .. } => (FAILED, nodes.clone(), Some(choices(hint).join("\n"))),
         CommandError::Settings(SettingsError::ServerUrl(_)) => {
             (USAGE, Vec::new(), Some("a server is written like https://n1.example:2027; TLS is always used".to_owned()))
         }
-        CommandError::Settings(SettingsError::File(LocalError::Refused(findings))) => {
-            return findings_diagnostic(findings);
+        CommandError::Settings(SettingsError::File(LocalError::Refused(mistakes))) => {
+            return mistakes_diagnostic(mistakes);
         }
         CommandError::NoServer => (
             FAILED,
@@ -299,28 +299,28 @@ fn worktree_diagnostic(error: &WorktreeError) -> Diagnostic {
     Diagnostic { status, message, lines: error.paths().iter().map(ToString::to_string).collect(), hint }
 }
 
-/// Formats a finding as `file:line: message`.
-pub fn finding_line(finding: &Finding) -> String {
-    let finding = ec_wire::Finding::from(finding.clone());
-    format!("{}: {}", place(&finding.file, &finding), finding.message)
+/// Formats a mistake as `file:line: message`.
+pub fn mistake_line(mistake: &Mistake) -> String {
+    let mistake = ec_wire::Mistake::from(mistake.clone());
+    format!("{}: {}", place(&mistake.file, &mistake), mistake.message)
 }
 
 /// A line of a template may have many expressions, so there the column is shown too.
-fn place(file: &str, finding: &ec_wire::Finding) -> String {
-    match finding.line {
+fn place(file: &str, mistake: &ec_wire::Mistake) -> String {
+    match mistake.line {
         0 => file.to_owned(),
-        line if file.ends_with(".j2") || file.ends_with("/vars.yml") => format!("{file}:{line}:{}", finding.column),
+        line if file.ends_with(".j2") || file.ends_with("/vars.yml") => format!("{file}:{line}:{}", mistake.column),
         line => format!("{file}:{line}"),
     }
 }
 
 /// The user's own `eccfg.toml` is invalid.
-fn findings_diagnostic(findings: &Findings) -> Diagnostic {
+fn mistakes_diagnostic(mistakes: &Mistakes) -> Diagnostic {
     Diagnostic {
         status: FAILED,
         message: "the configuration of eccfg is invalid".to_owned(),
-        lines: findings.iter().map(finding_line).collect(),
-        hint: findings.iter().find_map(|finding| finding.hint.clone()),
+        lines: mistakes.iter().map(mistake_line).collect(),
+        hint: mistakes.iter().find_map(|mistake| mistake.hint.clone()),
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use config_documents::{Checkout, FileKind, Files, FilesError, Finding, MemoryFiles, Overlay, services};
+use config_documents::{Checkout, FileKind, Files, FilesError, MemoryFiles, Mistake, Overlay, services};
 use config_plan::gate::{self, Change, ChangeKind, GateLimits, RegisteredNode, Report, Tree, check_tree};
 use config_plan::templates::rendered_name;
 use config_plan::{Comparison, NodeSpec, secrets};
@@ -63,8 +63,8 @@ pub fn check_whole(
         Some(reported) => directory.check(&reported.nodes)?,
         None => directory.check_without_server()?,
     };
-    report.findings.extend(violations.into_iter().map(|one| Finding::whole(&one.path, one.reason)));
-    report.findings.sort();
+    report.mistakes.extend(violations.into_iter().map(|one| Mistake::whole(&one.path, one.reason)));
+    report.mistakes.sort();
     // The servers' limits are not known here, so what is over the default is no error.
     let limits = GateLimits::default();
     let sizes =
@@ -140,12 +140,12 @@ impl Directory<'_> {
         let mut notes = Vec::new();
         let assumed = node_specs::assumed(&*files, self.subcluster).unwrap_or_default();
         if assumed.iter().any(|node| !node.declarations.is_empty()) {
-            notes = self.run_gate(&assumed, self.changes.clone())?.findings;
+            notes = self.run_gate(&assumed, self.changes.clone())?.mistakes;
         }
         let unignored: BTreeSet<&[u8]> = self.changes.iter().map(|change| change.path.as_slice()).collect();
-        for finding in gate::unparsable_templates(&*files).map_err(unreadable)? {
-            if unignored.contains(finding.file.as_bytes()) && !notes.iter().any(|note| note.file == finding.file) {
-                notes.push(finding);
+        for mistake in gate::unparsable_templates(&*files).map_err(unreadable)? {
+            if unignored.contains(mistake.file.as_bytes()) && !notes.iter().any(|note| note.file == mistake.file) {
+                notes.push(mistake);
             }
         }
         report.notes.extend(notes);
@@ -172,7 +172,7 @@ impl Directory<'_> {
             let comparison =
                 Comparison { subcluster: self.subcluster, nodes, before: &*before, after: &*files, changed: &changed };
             let deadline = Instant::now() + GateLimits::default().render_time;
-            report.findings = secrets::ungranted(comparison, deadline).map_err(unreadable)?;
+            report.mistakes = secrets::ungranted(comparison, deadline).map_err(unreadable)?;
         }
         Ok(report)
     }

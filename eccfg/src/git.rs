@@ -27,8 +27,8 @@ pub(crate) fn output(mut command: Command, failure: &str) -> Result<Vec<u8>, Com
         return Ok(output.stdout);
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    let findings = said.lines().map(str::trim_end).filter(|line| !line.is_empty()).map(str::to_owned).collect();
-    Err(CommandError::Refused { message: failure.to_owned(), findings, hint: None })
+    let mistakes = said.lines().map(str::trim_end).filter(|line| !line.is_empty()).map(str::to_owned).collect();
+    Err(CommandError::Refused { message: failure.to_owned(), mistakes, hint: None })
 }
 
 /// The same as text, without the white space at its end.

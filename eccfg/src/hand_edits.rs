@@ -1,6 +1,6 @@
 //! Where local edits meet installed files that were edited by hand on a node.
 
-use config_documents::Finding;
+use config_documents::Mistake;
 use config_plan::Comparison;
 use config_plan::hand_edits::collisions;
 use repos::worktree::WorkingCopy;
@@ -16,7 +16,7 @@ pub async fn notes(
     subcluster: &str,
     reported: &Reported,
     only: Option<&str>,
-) -> Result<Vec<Finding>, CommandError> {
+) -> Result<Vec<Mistake>, CommandError> {
     let mut nodes = reported.nodes.clone();
     nodes.retain(|node| reported.hand_edits.contains_key(&node.name));
     nodes.retain(|node| only.is_none_or(|only| node.name == only));

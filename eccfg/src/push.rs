@@ -49,7 +49,7 @@ pub fn require_done(report: &PushReport) -> Result<(), CommandError> {
     let Some((_, reason)) = report.refused.iter().find(|(_, reason)| !is_refused_with_others(reason)) else {
         return Ok(());
     };
-    let findings = report.messages.iter().filter(|line| !PushMessage::of(line).is_note()).cloned().collect();
+    let mistakes = report.messages.iter().filter(|line| !PushMessage::of(line).is_note()).cloned().collect();
     let message = format!("the change is refused, and nothing was committed: {reason}");
-    Err(CommandError::Refused { message, findings, hint: None })
+    Err(CommandError::Refused { message, mistakes, hint: None })
 }

@@ -125,7 +125,7 @@ fn larger_than_a_push(files: &[File], report: &PushReport) -> CommandError {
         )
     };
     let message = format!("the change is refused, and nothing was committed: {TOO_LARGE}");
-    CommandError::Refused { message, findings: files.iter().map(line).collect(), hint: None }
+    CommandError::Refused { message, mistakes: files.iter().map(line).collect(), hint: None }
 }
 
 /// A commit with the files: their ids, its id, and the pack.

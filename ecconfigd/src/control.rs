@@ -124,7 +124,7 @@ fn without_secrets(mut document: Effective) -> Effective {
 fn read(file: &Path) -> Result<Effective, Failure> {
     let failed = |why: &dyn Display| Failure::new(format!("cannot read {}: {why}", file.display()));
     let data = std::fs::read(file).map_err(|error| failed(&error))?;
-    let document = Document::parse(&file.display().to_string(), &data).map_err(|findings| failed(&findings))?;
+    let document = Document::parse(&file.display().to_string(), &data).map_err(|mistakes| failed(&mistakes))?;
     Ok(Effective::from_document(document))
 }
 

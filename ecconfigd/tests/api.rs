@@ -338,9 +338,9 @@ async fn refusal_names_file_line_and_reason() {
     let response = server.post("/api/v1/repos/default/commits", &body).await;
     assert_eq!(response.status(), 422);
     let problem = problem(response).await;
-    let finding = &problem["findings"][0];
-    assert_eq!((&finding["file"], &finding["line"]), (&json!("default/logd.toml"), &json!(3)), "{problem}");
-    let message = format!("{}{}", finding["message"], finding["hint"]);
+    let mistake = &problem["findings"][0];
+    assert_eq!((&mistake["file"], &mistake["line"]), (&json!("default/logd.toml"), &json!(3)), "{problem}");
+    let message = format!("{}{}", mistake["message"], mistake["hint"]);
     assert!(message.contains("inptu") && message.contains("input"), "{message}");
 }
 

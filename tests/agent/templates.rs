@@ -29,7 +29,7 @@ fn append(file: &Path, text: &str) {
     file.write_all(text.as_bytes()).unwrap();
 }
 
-/// The findings for which a commit is refused.
+/// The mistakes for which a commit is refused.
 fn refusal(service: &Service, files: &[(&str, &str)]) -> String {
     let error = service.node.server.commit("default", "Change", files).unwrap_err();
     let ec_daemon::client::ClientError::Api(problem) = &error else { panic!("{error}") };

@@ -242,7 +242,7 @@ fn validate_finds_what_a_push_finds() {
         commit(&repo, name);
         let checked = session.command(&["validate", name, "--json"]).output().expect("eccfg runs");
         let checked: serde_json::Value = serde_json::from_slice(&checked.stdout).expect("a result");
-        let (findings, is_valid) = match name {
+        let (mistakes, is_valid) = match name {
             "notes" => (&checked["notes"], true),
             _ => (&checked["findings"], false),
         };
@@ -252,15 +252,15 @@ fn validate_finds_what_a_push_finds() {
         let pushed =
             if is_valid { command.output().expect("git runs").stderr } else { fails(&mut command).into_bytes() };
         let pushed = String::from_utf8_lossy(&pushed).into_owned();
-        let findings = findings.as_array().expect("a list");
-        assert!(findings.len() > 1, "{name}: {checked}");
-        for finding in findings {
-            let (file, message) = (finding["file"].as_str().unwrap_or("?"), finding["message"].as_str().unwrap_or("?"));
+        let mistakes = mistakes.as_array().expect("a list");
+        assert!(mistakes.len() > 1, "{name}: {checked}");
+        for mistake in mistakes {
+            let (file, message) = (mistake["file"].as_str().unwrap_or("?"), mistake["message"].as_str().unwrap_or("?"));
             let found = pushed.lines().any(|line| line.contains(file) && line.contains(message));
             assert!(found, "{name}: {file}: {message}\n{pushed}");
         }
         let lines = pushed.lines().filter(|line| line.starts_with("remote: ")).count();
-        assert!(is_valid || lines == findings.len(), "{name}: validate finds all of it\n{pushed}");
+        assert!(is_valid || lines == mistakes.len(), "{name}: validate finds all of it\n{pushed}");
     }
     // A branch that no node follows.
     let repo = session.dir().join("notes");

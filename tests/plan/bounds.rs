@@ -36,7 +36,7 @@ fn worker_reports_the_line_of_a_mistake() {
     let server = Server::start();
     let text = format!("{}a: [\n", "# padding\n".repeat(10_000));
     let error = server.commit("default", "Broken", &[("default/app/large.yaml", &text)]).unwrap_err();
-    let findings = &error.api().unwrap().problem.findings;
-    assert_eq!(findings[0].file, "default/app/large.yaml");
-    assert!(findings[0].line > 10_000, "{findings:?}");
+    let mistakes = &error.api().unwrap().problem.mistakes;
+    assert_eq!(mistakes[0].file, "default/app/large.yaml");
+    assert!(mistakes[0].line > 10_000, "{mistakes:?}");
 }

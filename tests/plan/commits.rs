@@ -44,7 +44,7 @@ impl Commit {
         Comparison { subcluster: "default", nodes, before, after, changed }
     }
 
-    /// Returns the gate's findings, with their hints. Empty if it accepts the commit.
+    /// Returns the gate's mistakes, with their hints. Empty if it accepts the commit.
     pub fn refusal(&self) -> String {
         let mut changes = Vec::new();
         for path in &self.changed {
@@ -63,7 +63,7 @@ impl Commit {
             former_trees: &Default::default(),
         };
         let report = gate::check_tree(&tree, context).unwrap();
-        report.findings.iter().map(|finding| format!("{finding} {:?}\n", finding.hint)).collect()
+        report.mistakes.iter().map(|mistake| format!("{mistake} {:?}\n", mistake.hint)).collect()
     }
 
     /// Returns why an author without `control` may not make the commit.

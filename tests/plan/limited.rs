@@ -32,7 +32,7 @@ fn limited_comparison_equals_the_full_one() {
             assert_eq!(limited, full, "seed {seed}, step {step}: from {tree:#?} to {next:#?}");
             differing += usize::from(!full.items.is_empty());
             // The gate keeps other trees out.
-            if full.mistakes.is_empty() {
+            if full.problems.is_empty() {
                 tree = next;
             }
         }

@@ -136,8 +136,8 @@ impl Store {
             let secrets = &planned.content()?.secrets;
             let mut values = BTreeMap::new();
             for secret in secrets {
-                if let Some(finding) = planned.secret_refusal(secret, &file.service) {
-                    return Err(WantedError::of(&file.service, finding.into()));
+                if let Some(mistake) = planned.secret_refusal(secret, &file.service) {
+                    return Err(WantedError::of(&file.service, mistake.into()));
                 }
                 let held = HeldSecret { name: secret.name.clone(), version: secret.version.clone() };
                 if let Some(value) = self.value(&held).map_err(later)? {

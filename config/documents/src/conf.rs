@@ -23,8 +23,8 @@ use sha2::{Digest, Sha256};
 use self::cluster_cache::ClusterCache;
 use super::effective::{self, Effective, EffectiveError, EffectiveFile};
 use super::files::{Files, FilesError};
-use super::finding::{Finding, Findings};
 use super::location::KeyPath;
+use super::mistake::{Mistake, Mistakes};
 use super::schema::cluster::Cluster;
 use super::schema::{self, Context, DocumentKind, Schema, misplaced};
 use super::search_path::{SearchPath, SearchPathError};
@@ -36,9 +36,9 @@ static CLUSTERS: ClusterCache = ClusterCache::new();
 pub enum ConfError {
     #[error(transparent)]
     Files(FilesError),
-    /// The documents are invalid. One finding per line.
+    /// The documents are invalid. One mistake per line.
     #[error("{0}")]
-    Refused(Findings),
+    Refused(Mistakes),
     /// `EC_CONF_SEARCH_PATH` is invalid.
     #[error("EC_CONF_SEARCH_PATH: {0}")]
     SearchPath(#[from] SearchPathError),
@@ -47,7 +47,7 @@ pub enum ConfError {
 impl From<FilesError> for ConfError {
     fn from(error: FilesError) -> Self {
         if error.is_too_large() {
-            return Self::Refused(Finding::whole(&error.path, error.source.to_string()).into());
+            return Self::Refused(Mistake::whole(&error.path, error.source.to_string()).into());
         }
         Self::Files(error)
     }
@@ -57,14 +57,14 @@ impl From<EffectiveError> for ConfError {
     fn from(error: EffectiveError) -> Self {
         match error {
             EffectiveError::Files(error) => error.into(),
-            EffectiveError::Refused(findings) => Self::Refused(findings),
+            EffectiveError::Refused(mistakes) => Self::Refused(mistakes),
         }
     }
 }
 
-impl From<Findings> for ConfError {
-    fn from(findings: Findings) -> Self {
-        Self::Refused(findings)
+impl From<Mistakes> for ConfError {
+    fn from(mistakes: Mistakes) -> Self {
+        Self::Refused(mistakes)
     }
 }
 
@@ -179,28 +179,28 @@ pub fn read_cluster(files: &dyn Files) -> Result<Cluster, ConfError> {
 /// Like [`read_cluster`], without the cache.
 fn parse_cluster(files: &dyn Files) -> Result<Cluster, ConfError> {
     let document = effective::document(files, &SearchPath::shared(), DocumentKind::Cluster.file_name())?;
-    if let Some(finding) = document
+    if let Some(mistake) = document
         .layers()
         .iter()
         .filter(|layer| layer.exists)
         .find_map(|layer| misplaced(DocumentKind::Cluster, &layer.path))
     {
-        return Err(ConfError::Refused(finding.into()));
+        return Err(ConfError::Refused(mistake.into()));
     }
     let no_nodes = Cluster::default();
     Ok(schema::resolve(&document, &Context { cluster: &no_nodes, subcluster: "default", node: None })?)
 }
 
-/// The finding for a `cluster.toml` that defines another subcluster for a node than its certificate. The
+/// The mistake for a `cluster.toml` that defines another subcluster for a node than its certificate. The
 /// node's daemons use that of the certificate, so they would disagree with the server.
-pub fn subcluster_mismatch(document: &Effective, node: &str, defined: &str, certified: &str) -> Finding {
+pub fn subcluster_mismatch(document: &Effective, node: &str, defined: &str, certified: &str) -> Mistake {
     let path = KeyPath::keys(["node", node, "subcluster"]);
     let message = format!("the node {node} belongs to the subcluster \"{certified}\", not \"{defined}\"");
     let hint = match document.get(&path) {
         None => format!("set subcluster = \"{certified}\""),
         Some(_) => "`eccfg node move` changes the subcluster of a node".to_owned(),
     };
-    document.finding(&path, message).with_hint(hint)
+    document.mistake(&path, message).with_hint(hint)
 }
 
 /// The identity of a configuration without a commit: a hash of the effective documents of `node` and of all

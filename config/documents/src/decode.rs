@@ -8,55 +8,55 @@ use std::fmt;
 
 use serde::de::{self, DeserializeOwned, DeserializeSeed, IntoDeserializer, Visitor};
 
-use super::finding::{Finding, Findings};
 use super::hint;
 use super::location::{KeyPath, Location, Segment, shortened};
+use super::mistake::{Mistake, Mistakes};
 use super::tree::{Item, Table, Value};
 
 /// Mistakes reported per document; each of them costs another pass over it.
 const MAX_MISTAKES: usize = 20;
 
 /// Deserializes a table. `anchor` is the location of mistakes that concern the document as a whole.
-pub fn decode<T: DeserializeOwned>(root: &Table, anchor: &Location) -> Result<T, Findings> {
+pub fn decode<T: DeserializeOwned>(root: &Table, anchor: &Location) -> Result<T, Mistakes> {
     let first = match T::deserialize(TableDeserializer { table: root }) {
         Ok(value) => return Ok(value),
-        Err(mistake) => mistake,
+        Err(error) => error,
     };
-    let mut findings = Findings::new();
+    let mut mistakes = Mistakes::new();
     let mut rest = root.clone();
-    let mut mistake = first;
+    let mut error = first;
     loop {
-        let path = mistake.path();
+        let path = error.path();
         // `unset` gives a key without a value. That the value has the wrong type is no mistake then; that the
         // schema does not have the key is one.
         let about_absent = matches!(root.get(&path), Some(Item { value: Value::Absent, .. }));
-        if mistake.in_key || !about_absent {
-            let finding = mistake.finding(anchor);
-            findings.push(if mistake.is_misspelt { finding } else { with_quoted_name(finding, root, &path) });
+        if error.in_key || !about_absent {
+            let mistake = error.to_mistake(anchor);
+            mistakes.push(if error.is_misspelt { mistake } else { with_quoted_name(mistake, root, &path) });
         }
-        if findings.len() >= MAX_MISTAKES || !rest.remove(&path) {
+        if mistakes.len() >= MAX_MISTAKES || !rest.remove(&path) {
             break;
         }
         match T::deserialize(TableDeserializer { table: &rest }) {
-            Ok(value) => return findings.into_result(value),
-            Err(next) => mistake = next,
+            Ok(value) => return mistakes.into_result(value),
+            Err(next) => error = next,
         }
     }
-    if findings.is_empty() {
+    if mistakes.is_empty() {
         // All mistakes were about absent values, and the last of these could not be removed.
-        findings.push(mistake.finding(anchor));
+        mistakes.push(error.to_mistake(anchor));
     }
-    Err(findings.sorted())
+    Err(mistakes.sorted())
 }
 
 /// Adds a hint if the wrong key is the rest of a name that needs quotes: for TOML, `[node.web4.example.com]` is
 /// a table `com` in `example` in `web4`.
-fn with_quoted_name(finding: Finding, root: &Table, path: &KeyPath) -> Finding {
+fn with_quoted_name(mistake: Mistake, root: &Table, path: &KeyPath) -> Mistake {
     let keys = path.segments().iter().map(|segment| match segment {
         Segment::Key(key) => Some(key.as_str()),
         Segment::Index(_) => None,
     });
-    let Some(mut name) = keys.skip(1).collect::<Option<Vec<&str>>>() else { return finding };
+    let Some(mut name) = keys.skip(1).collect::<Option<Vec<&str>>>() else { return mistake };
     let mut inner = root.get(path).map(|item| &item.value);
     while let Some(Value::Table(table)) = inner
         && let Some((key, item @ Item { value: Value::Table(_), .. })) = table.entries.first()
@@ -66,18 +66,18 @@ fn with_quoted_name(finding: Finding, root: &Table, path: &KeyPath) -> Finding {
         inner = Some(&item.value);
     }
     if name.len() < 2 || !matches!(inner, Some(Value::Table(_))) {
-        return finding;
+        return mistake;
     }
-    finding.with_hint(format!("a name with dots needs quotes: \"{}\"", shortened(&name.join("."))))
+    mistake.with_hint(format!("a name with dots needs quotes: \"{}\"", shortened(&name.join("."))))
 }
 
 /// Validates one layer against a raw form: keys and types must be right and the keys of `unset` must exist in
 /// the form; nothing needs to be complete.
-pub fn check_layer<T: DeserializeOwned>(root: &Table, anchor: &Location) -> Findings {
+pub fn check_layer<T: DeserializeOwned>(root: &Table, anchor: &Location) -> Mistakes {
     let with_unset = mark_absent(root);
     match decode::<T>(&with_unset, anchor) {
-        Ok(_) => Findings::new(),
-        Err(findings) => findings,
+        Ok(_) => Mistakes::new(),
+        Err(mistakes) => mistakes,
     }
 }
 
@@ -104,7 +104,7 @@ fn mark_absent(table: &Table) -> Table {
 
 /// A mistake while it is passed up through the levels of the document; each level adds its key.
 #[derive(Debug)]
-struct Mistake {
+struct DecodeError {
     message: String,
     hint: Option<String>,
     location: Option<Location>,
@@ -116,7 +116,7 @@ struct Mistake {
     is_misspelt: bool,
 }
 
-impl Mistake {
+impl DecodeError {
     fn new(message: impl Into<String>, hint: Option<String>) -> Self {
         Self { message: message.into(), hint, location: None, path: Vec::new(), in_key: false, is_misspelt: false }
     }
@@ -136,22 +136,22 @@ impl Mistake {
         self.path.iter().rev().cloned().collect::<Vec<_>>().into()
     }
 
-    fn finding(&self, anchor: &Location) -> Finding {
-        let finding =
-            Finding::at_location(self.location.as_ref().unwrap_or(anchor), self.message.clone()).with_key(&self.path());
-        Finding { hint: self.hint.clone(), ..finding }
+    fn to_mistake(&self, anchor: &Location) -> Mistake {
+        let mistake =
+            Mistake::at_location(self.location.as_ref().unwrap_or(anchor), self.message.clone()).with_key(&self.path());
+        Mistake { hint: self.hint.clone(), ..mistake }
     }
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Mistake {}
+impl std::error::Error for DecodeError {}
 
-impl de::Error for Mistake {
+impl de::Error for DecodeError {
     fn custom<T: fmt::Display>(message: T) -> Self {
         Self::new(message.to_string(), None)
     }
@@ -236,9 +236,9 @@ struct TableDeserializer<'a> {
 }
 
 impl<'de> de::Deserializer<'de> for TableDeserializer<'_> {
-    type Error = Mistake;
+    type Error = DecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mistake> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_map(Entries { entries: self.table.entries.iter(), current: None })
     }
 
@@ -254,19 +254,19 @@ struct Entries<'a> {
 }
 
 impl<'de> de::MapAccess<'de> for Entries<'_> {
-    type Error = Mistake;
+    type Error = DecodeError;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Mistake> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
         self.current = self.entries.next();
         let Some((key, item)) = self.current else { return Ok(None) };
-        let deserializer: de::value::StrDeserializer<'_, Mistake> = key.as_str().into_deserializer();
-        seed.deserialize(deserializer).map(Some).map_err(|mistake| mistake.of_key(key, item.location()))
+        let deserializer: de::value::StrDeserializer<'_, DecodeError> = key.as_str().into_deserializer();
+        seed.deserialize(deserializer).map(Some).map_err(|error| error.of_key(key, item.location()))
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Mistake> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
         let (key, item) = self.current.take().expect("serde reads a value only after its key");
         seed.deserialize(ItemDeserializer { item })
-            .map_err(|mistake| mistake.inside(Segment::Key(key.clone()), item.value_location()))
+            .map_err(|error| error.inside(Segment::Key(key.clone()), item.value_location()))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -279,13 +279,13 @@ struct Elements<'a> {
 }
 
 impl<'de> de::SeqAccess<'de> for Elements<'_> {
-    type Error = Mistake;
+    type Error = DecodeError;
 
-    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Mistake> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, DecodeError> {
         let Some((index, item)) = self.items.next() else { return Ok(None) };
         seed.deserialize(ItemDeserializer { item })
             .map(Some)
-            .map_err(|mistake| mistake.inside(Segment::Index(index), item.value_location()))
+            .map_err(|error| error.inside(Segment::Index(index), item.value_location()))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -298,9 +298,9 @@ struct ItemDeserializer<'a> {
 }
 
 impl<'de> de::Deserializer<'de> for ItemDeserializer<'_> {
-    type Error = Mistake;
+    type Error = DecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mistake> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.item.value {
             Value::String(text) | Value::Datetime(text) => visitor.visit_str(text),
             Value::Integer(number) => visitor.visit_i64(*number),
@@ -312,14 +312,14 @@ impl<'de> de::Deserializer<'de> for ItemDeserializer<'_> {
         }
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mistake> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match self.item.value {
             Value::Absent => visitor.visit_none(),
             _ => visitor.visit_some(self),
         }
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Mistake> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -328,10 +328,10 @@ impl<'de> de::Deserializer<'de> for ItemDeserializer<'_> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Mistake> {
+    ) -> Result<V::Value, DecodeError> {
         match &self.item.value {
             Value::String(text) => visitor.visit_enum(text.as_str().into_deserializer()),
-            other => Err(Mistake::new(format!("expected a string, found {}", article(other.type_name())), None)),
+            other => Err(DecodeError::new(format!("expected a string, found {}", article(other.type_name())), None)),
         }
     }
 

@@ -5,9 +5,9 @@ use serde::de::DeserializeOwned;
 
 use super::decode;
 use super::files::{Files, FilesError};
-use super::finding::{Finding, Findings};
 use super::layers;
 use super::location::{KeyPath, Location, Position};
+use super::mistake::{Mistake, Mistakes};
 use super::parse::Document;
 use super::print;
 use super::search_path::SearchPath;
@@ -20,7 +20,7 @@ pub enum EffectiveError {
     Files(#[from] FilesError),
     /// A layer is not TOML.
     #[error("{0}")]
-    Refused(Findings),
+    Refused(Mistakes),
 }
 
 /// The file that a node uses under a name.
@@ -68,18 +68,18 @@ pub fn effective(files: &dyn Files, search_path: &SearchPath, file: &str) -> Res
 pub fn document(files: &dyn Files, search_path: &SearchPath, file: &str) -> Result<Effective, EffectiveError> {
     let mut layer_files = Vec::new();
     let mut documents = Vec::new();
-    let mut findings = Findings::new();
+    let mut mistakes = Mistakes::new();
     for path in search_path.layers_of(file) {
         let data = files.read(&path)?;
         layer_files.push(LayerFile { path: path.clone(), exists: data.is_some() });
         match data.map(|data| Document::parse(&path, &data)) {
             Some(Ok(document)) => documents.push(document),
-            Some(Err(errors)) => findings.extend(errors),
+            Some(Err(errors)) => mistakes.extend(errors),
             None => {}
         }
     }
-    if !findings.is_empty() {
-        return Err(EffectiveError::Refused(findings));
+    if !mistakes.is_empty() {
+        return Err(EffectiveError::Refused(mistakes));
     }
     Ok(Effective::from_layers(file, layer_files, documents.iter()))
 }
@@ -174,17 +174,17 @@ impl Effective {
     }
 
     /// Deserializes the document; every mistake has its location.
-    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Findings> {
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Mistakes> {
         decode::decode(&self.root, &self.anchor())
     }
 
-    /// A finding about a key, at the key's location or that of the innermost enclosing value that exists.
-    pub fn finding(&self, path: &KeyPath, message: impl Into<String>) -> Finding {
+    /// A mistake about a key, at the key's location or that of the innermost enclosing value that exists.
+    pub fn mistake(&self, path: &KeyPath, message: impl Into<String>) -> Mistake {
         let location = self.root.nearest_location(path).unwrap_or_else(|| self.anchor());
-        Finding::at_location(&location, message).with_key(path)
+        Mistake::at_location(&location, message).with_key(path)
     }
 
-    /// The start of the most specific file that exists: the location of findings about missing keys.
+    /// The start of the most specific file that exists: the location of mistakes about missing keys.
     fn anchor(&self) -> Location {
         let layer = self.layers.iter().rev().find(|layer| layer.exists);
         let file = layer.map_or(self.file.as_str(), |layer| layer.path.as_str());

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::effective::Effective;
-use super::finding::Findings;
+use super::mistake::Mistakes;
 use super::parse::Document;
 use super::schema::cluster::Cluster;
 use super::schema::{self, Context, Schema};
@@ -16,9 +16,9 @@ pub enum LocalError {
     /// The file exists and cannot be read.
     #[error("cannot read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    /// The document is invalid. One finding per line.
+    /// The document is invalid. One mistake per line.
     #[error("{0}")]
-    Refused(Findings),
+    Refused(Mistakes),
 }
 
 /// Reads a node-local document; `None` when the file does not exist.
@@ -32,12 +32,12 @@ pub fn load_local<S: Schema>(path: &Path) -> Result<Option<S>, LocalError> {
 }
 
 /// Parses a document that has a single layer.
-pub fn parse_local<S: Schema>(file: &str, data: &[u8]) -> Result<S, Findings> {
+pub fn parse_local<S: Schema>(file: &str, data: &[u8]) -> Result<S, Mistakes> {
     let mut document = Document::parse(file, data)?;
     S::complete(&mut document)?;
-    let findings = schema::check_layer::<S>(&document);
-    if !findings.is_empty() {
-        return Err(findings);
+    let mistakes = schema::check_layer::<S>(&document);
+    if !mistakes.is_empty() {
+        return Err(mistakes);
     }
     let cluster = Cluster::default();
     schema::resolve(

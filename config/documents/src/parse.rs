@@ -9,8 +9,8 @@ use indexmap::IndexMap;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::finding::{Finding, Findings};
 use super::location::{Location, Position, shortened};
+use super::mistake::{Mistake, Mistakes};
 use super::schema::cluster::ADDED_MARK;
 use super::text::{conflict_markers, lookalike_hint, text_of};
 use super::tree::{Item, Table, Value};
@@ -19,7 +19,7 @@ use super::tree::{Item, Table, Value};
 pub const MAX_DEPTH: usize = 48;
 
 /// Syntax errors reported per file: later ones are mostly consequences of the first.
-const MAX_SYNTAX_FINDINGS: usize = 8;
+const MAX_SYNTAX_MISTAKES: usize = 8;
 
 /// A parsed file.
 #[derive(Debug, Clone, PartialEq)]
@@ -30,40 +30,40 @@ pub struct Document {
 }
 
 impl Document {
-    /// Parses a TOML file. Findings have `file` as their path.
-    pub fn parse(file: &str, bytes: &[u8]) -> Result<Self, Findings> {
+    /// Parses a TOML file. Mistakes have `file` as their path.
+    pub fn parse(file: &str, bytes: &[u8]) -> Result<Self, Mistakes> {
         let text = text_of(file, bytes)?;
         let lines = Lines::new(text);
         let (root, errors) = DeTable::parse_recoverable(text);
-        let findings = syntax_findings(file, &lines, &errors);
-        if !findings.is_empty() {
-            return Err(conflict_markers(file, bytes).map_or(findings, Findings::from));
+        let mistakes = syntax_mistakes(file, &lines, &errors);
+        if !mistakes.is_empty() {
+            return Err(conflict_markers(file, bytes).map_or(mistakes, Mistakes::from));
         }
         let file: Arc<str> = file.into();
-        let mut converter = Converter { file: &file, lines: &lines, findings: Findings::new() };
+        let mut converter = Converter { file: &file, lines: &lines, mistakes: Mistakes::new() };
         let root = converter.table(root.get_ref(), 0, true);
-        converter.findings.into_result(Self { file: file.clone(), root })
+        converter.mistakes.into_result(Self { file: file.clone(), root })
     }
 }
 
-fn syntax_findings(file: &str, lines: &Lines<'_>, errors: &[toml::de::Error]) -> Findings {
-    let mut findings: Vec<(Finding, usize, &toml::de::Error)> = errors
+fn syntax_mistakes(file: &str, lines: &Lines<'_>, errors: &[toml::de::Error]) -> Mistakes {
+    let mut mistakes: Vec<(Mistake, usize, &toml::de::Error)> = errors
         .iter()
         .map(|error| {
             let offset = error.span().map_or(0, |span| span.start);
             let message: Vec<&str> = error.message().lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-            (Finding::at(file, lines.position(offset), shortened_message(&message.join(", "))), offset, error)
+            (Mistake::at(file, lines.position(offset), shortened_message(&message.join(", "))), offset, error)
         })
         .collect();
-    findings.sort_by(|one, other| (&one.0, one.1).cmp(&(&other.0, other.1)));
-    findings.dedup_by_key(|(finding, ..)| finding.line);
-    findings.truncate(MAX_SYNTAX_FINDINGS);
+    mistakes.sort_by(|one, other| (&one.0, one.1).cmp(&(&other.0, other.1)));
+    mistakes.dedup_by_key(|(mistake, ..)| mistake.line);
+    mistakes.truncate(MAX_SYNTAX_MISTAKES);
     // Only for those that are reported: a hint may read the whole text.
-    let with_hint = |(finding, offset, error): (Finding, usize, _)| {
+    let with_hint = |(mistake, offset, error): (Mistake, usize, _)| {
         let hint = lookalike_hint(lines.text, offset).or_else(|| SyntaxKind::of(error)?.hint(lines.text));
-        Finding { hint, ..finding }
+        Mistake { hint, ..mistake }
     };
-    findings.into_iter().map(with_hint).collect::<Vec<_>>().into()
+    mistakes.into_iter().map(with_hint).collect::<Vec<_>>().into()
 }
 
 /// The syntax errors that have a hint of their own.
@@ -105,7 +105,7 @@ fn shortened_message(message: &str) -> String {
 struct Converter<'a> {
     file: &'a Arc<str>,
     lines: &'a Lines<'a>,
-    findings: Findings,
+    mistakes: Mistakes,
 }
 
 impl Converter<'_> {
@@ -179,7 +179,7 @@ impl Converter<'_> {
     }
 
     fn refuse(&mut self, at: Position, message: String) -> Value {
-        self.findings.push(Finding::at(self.file, at, message));
+        self.mistakes.push(Mistake::at(self.file, at, message));
         Value::Boolean(false)
     }
 }

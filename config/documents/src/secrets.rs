@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 pub use super::secret_name::name_error;
-use super::{ConfError, Document, Effective, FileKind, Files, FilesError, Finding, Findings, NodeConf};
+use super::{ConfError, Document, Effective, FileKind, Files, FilesError, Mistake, Mistakes, NodeConf};
 use ec_wire::SecretGrant;
 use ec_wire::names::node_name_error;
 
@@ -38,7 +38,7 @@ struct Raw {
 }
 
 impl Reference {
-    pub fn parse(path: &str, data: &[u8]) -> Result<Self, Findings> {
+    pub fn parse(path: &str, data: &[u8]) -> Result<Self, Mistakes> {
         let raw: Raw = Effective::from_document(Document::parse(path, data)?).decode()?;
         let grant = SecretGrant {
             services: raw.services,
@@ -47,7 +47,7 @@ impl Reference {
         };
         let name = name_at(path).unwrap_or_default().to_owned();
         match name_error(&name).or_else(|| version_error(&raw.version)).or_else(|| grant_error(&grant)) {
-            Some(why) => Err(Finding::whole(path, why).with_hint("`eccfg secret set` writes this file").into()),
+            Some(why) => Err(Mistake::whole(path, why).with_hint("`eccfg secret set` writes this file").into()),
             None => Ok(Self { name, is_global: path.starts_with(IN_GLOBAL), version: raw.version, grant }),
         }
     }
@@ -95,7 +95,7 @@ impl Reference {
     }
 
     /// Why a service of a node may not use the secret in a template; `None` if it may.
-    pub fn refusal(&self, conf: &NodeConf<'_>, service: &str, template: &str) -> Option<Finding> {
+    pub fn refusal(&self, conf: &NodeConf<'_>, service: &str, template: &str) -> Option<Mistake> {
         let Self { name, grant, .. } = self;
         let user = if !grant.services.iter().any(|granted| granted == service) {
             format!("the service {}", ec_wire::text::printable(service))
@@ -104,8 +104,8 @@ impl Reference {
         } else {
             return None;
         };
-        let finding = Finding::whole(template, format!("the secret {name} is not granted to {user}, only to {grant}"));
-        Some(finding.with_hint(format!("move the template to another layer, or run `eccfg secret grant {name}`")))
+        let mistake = Mistake::whole(template, format!("the secret {name} is not granted to {user}, only to {grant}"));
+        Some(mistake.with_hint(format!("move the template to another layer, or run `eccfg secret grant {name}`")))
     }
 }
 

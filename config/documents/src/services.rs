@@ -17,7 +17,7 @@ use super::recipes::{self, Recipes};
 use super::schema::agent::{self, Agent, RawService, Service};
 use super::schema::cluster::Cluster;
 use super::schema::{self, Checker, Context};
-use super::{ConfError, Document, Effective, Files, Finding, Findings, Item, KeyPath, Location, Position};
+use super::{ConfError, Document, Effective, Files, Item, KeyPath, Location, Mistake, Mistakes, Position};
 use super::{SearchPath, Table, Value, decode, effective};
 
 /// Its name in a layer.
@@ -99,23 +99,23 @@ pub fn sources_in(files: &dyn Files, layer: &str) -> Result<Vec<String>, ConfErr
 }
 
 /// Validates one such file by itself. `path` is that in a working copy.
-pub fn check_source(path: &str, data: &[u8]) -> Result<(), Findings> {
+pub fn check_source(path: &str, data: &[u8]) -> Result<(), Mistakes> {
     let mut document = Document::parse(path, data)?;
     let anchor = Location { file: document.file.clone(), at: Position::START };
     if path.split_once('/').is_some_and(|(_, name)| name == FILE) {
         variables::remove_templates(&mut document.root);
         return decode::check_layer::<Raw>(&document.root, &anchor).into_result(());
     }
-    let mut findings = Findings::new();
+    let mut mistakes = Mistakes::new();
     if let Some(Value::Table(systems)) = document.root.entries.shift_remove("on").map(|item| item.value) {
         for system in systems.entries.values() {
             if let Value::Table(keys) = &system.value {
-                findings.extend(decode::check_layer::<RawService>(keys, &anchor));
+                mistakes.extend(decode::check_layer::<RawService>(keys, &anchor));
             }
         }
     }
-    findings.extend(decode::check_layer::<RawService>(&document.root, &anchor));
-    findings.into_result(())
+    mistakes.extend(decode::check_layer::<RawService>(&document.root, &anchor));
+    mistakes.into_result(())
 }
 
 impl NodeServices {
@@ -141,7 +141,7 @@ impl NodeServices {
         let cluster = Cluster::default();
         let context = Context { cluster: &cluster, subcluster: "default", node: None };
         let resolved = schema::resolve::<Agent>(&Effective::from_document(document), &context);
-        let agent = resolved.map_err(|findings| with_names(findings, &written))?;
+        let agent = resolved.map_err(|mistakes| with_names(mistakes, &written))?;
         let pairs = written.into_iter().zip(agent.services);
         let entries = pairs.map(|((name, written), service)| (name, Entry { service, written })).collect();
         let maintenance = raw.maintenance.map(|raw| resolve_maintenance(raw, merged)).transpose()?;
@@ -162,7 +162,7 @@ impl NodeServices {
     }
 }
 
-fn resolve_maintenance(raw: RawMaintenance, merged: &Effective) -> Result<MaintenanceCommand, Findings> {
+fn resolve_maintenance(raw: RawMaintenance, merged: &Effective) -> Result<MaintenanceCommand, Mistakes> {
     let path = KeyPath::keys(["maintenance"]);
     let mut check = Checker::new(merged);
     if raw.run.is_none() {
@@ -177,12 +177,12 @@ fn resolve_maintenance(raw: RawMaintenance, merged: &Effective) -> Result<Mainte
 }
 
 /// The services as an array in the order of their names. Values keep their locations.
-fn as_agent_toml(merged: &Effective, written: &BTreeMap<String, RawService>) -> Result<Document, Findings> {
+fn as_agent_toml(merged: &Effective, written: &BTreeMap<String, RawService>) -> Result<Document, Mistakes> {
     let all = KeyPath::keys(["service"]);
     let mut services = Vec::new();
     for (name, raw) in written {
         if raw.name.is_some() {
-            return Err(merged.finding(&all.key(name).key("name"), "a service has the name of its table").into());
+            return Err(merged.mistake(&all.key(name).key("name"), "a service has the name of its table").into());
         }
         let mut service = merged.get(&all.key(name)).expect("it was decoded from there").clone();
         let named = Item { value: Value::String(name.clone()), ..service.clone() };
@@ -209,18 +209,18 @@ fn control_by_default(document: &mut Document) {
     }
 }
 
-/// Replaces `service[2]` in the keys of findings by what the user has written.
-fn with_names(findings: Findings, written: &BTreeMap<String, RawService>) -> Findings {
+/// Replaces `service[2]` in the keys of mistakes by what the user has written.
+fn with_names(mistakes: Mistakes, written: &BTreeMap<String, RawService>) -> Mistakes {
     let all = KeyPath::keys(["service"]);
-    let mut findings: Vec<Finding> = findings.into_iter().collect();
+    let mut mistakes: Vec<Mistake> = mistakes.into_iter().collect();
     for (index, name) in written.keys().enumerate() {
-        for finding in &mut findings {
-            if let Some(rest) = finding.key.strip_prefix(&all.index(index).to_string()) {
-                finding.key = format!("{}{rest}", all.key(name));
+        for mistake in &mut mistakes {
+            if let Some(rest) = mistake.key.strip_prefix(&all.index(index).to_string()) {
+                mistake.key = format!("{}{rest}", all.key(name));
             }
         }
     }
-    findings.into()
+    mistakes.into()
 }
 
 /// The recipes of the program and of these layers. The most specific file of a name counts as a whole.

@@ -4,27 +4,27 @@
 //! out, because a guess at the encoding could change a value silently.
 
 use super::files::MAX_DOCUMENT_BYTES;
-use super::finding::{Finding, Findings};
 use super::location::Position;
+use super::mistake::{Mistake, Mistakes};
 use super::parse::Lines;
 use ec_wire::text::encoding::utf16_of;
 
 /// The text of a file; checks its length and that it is UTF-8.
-pub fn text_of<'a>(file: &str, bytes: &'a [u8]) -> Result<&'a str, Findings> {
+pub fn text_of<'a>(file: &str, bytes: &'a [u8]) -> Result<&'a str, Mistakes> {
     if bytes.len() as u64 > MAX_DOCUMENT_BYTES {
         let message = format!("the file is larger than {} MiB", MAX_DOCUMENT_BYTES >> 20);
-        return Err(Finding::whole(file, message).into());
+        return Err(Mistake::whole(file, message).into());
     }
     if utf16_of(bytes).is_some() {
-        let finding = Finding::at(file, Position::START, "the file is in UTF-16 and must be in UTF-8");
-        return Err(finding.with_hint("save it as UTF-8, or convert it with `iconv -f UTF-16 -t UTF-8`").into());
+        let mistake = Mistake::at(file, Position::START, "the file is in UTF-16 and must be in UTF-8");
+        return Err(mistake.with_hint("save it as UTF-8, or convert it with `iconv -f UTF-16 -t UTF-8`").into());
     }
     std::str::from_utf8(bytes).map_err(|error| {
         let valid = std::str::from_utf8(&bytes[..error.valid_up_to()]).unwrap_or_default();
         let at = Lines::new(valid).position(valid.len());
         let message = format!("not UTF-8: byte 0x{:02x}", bytes[error.valid_up_to()]);
         let hint = "save the file as UTF-8; from Windows, `iconv -f WINDOWS-1252 -t UTF-8` converts it";
-        Finding::at(file, at, message).with_hint(hint).into()
+        Mistake::at(file, at, message).with_hint(hint).into()
     })
 }
 
@@ -68,7 +68,7 @@ fn instead_of(c: char) -> Option<&'static str> {
 
 /// The lines that a merge leaves around both versions. All three kinds have to follow each other, because
 /// `=======` alone underlines headings.
-pub fn conflict_markers(path: &str, data: &[u8]) -> Option<Finding> {
+pub fn conflict_markers(path: &str, data: &[u8]) -> Option<Mistake> {
     const MARKERS: [&[u8]; 3] = [b"<<<<<<<", b"=======", b">>>>>>>"];
     if !data.starts_with(MARKERS[0]) && !data.windows(8).any(|window| window == b"\n<<<<<<<") {
         return None;
@@ -88,7 +88,7 @@ pub fn conflict_markers(path: &str, data: &[u8]) -> Option<Finding> {
             let at = Position { line: first, column: 1 };
             let message = "a merge left its conflict markers in the file";
             let hint = "keep the right lines and delete those with <<<<<<<, ======= and >>>>>>>";
-            return Some(Finding::at(path, at, message).with_hint(hint));
+            return Some(Mistake::at(path, at, message).with_hint(hint));
         }
     }
     None

@@ -42,7 +42,7 @@ pub struct Table {
 }
 
 impl Item {
-    /// The location of the key, which findings refer to.
+    /// The location of the key, which mistakes refer to.
     pub fn location(&self) -> Location {
         Location { file: self.file.clone(), at: self.key_at }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use config_documents::{FileKind, Finding};
+use config_documents::{FileKind, Mistake};
 use config_templates::{EXTENSION, RULES_FILE};
 
 use crate::tree::{NodeTree, most_specific};
@@ -14,11 +14,11 @@ pub(crate) const FROM: &str = "";
 
 pub(crate) fn file<'a>(tree: &Rc<NodeTree<'a>>, name: &str) -> Result<PlannedFile<'a>, PlanError> {
     let Some(source) = most_specific(tree, name)? else {
-        let finding = Finding::whole(&format!("default/{name}"), "an edit has this `block`, and no layer has the file");
-        return Err(finding.with_hint("add the file, or remove the edit from services.toml").into());
+        let mistake = Mistake::whole(&format!("default/{name}"), "an edit has this `block`, and no layer has the file");
+        return Err(mistake.with_hint("add the file, or remove the edit from services.toml").into());
     };
     if matches!(source.kind, FileKind::Link(_)) {
-        return Err(Finding::whole(&source.path, "a block cannot be a link").into());
+        return Err(Mistake::whole(&source.path, "a block cannot be a link").into());
     }
     let key = FileKey { usage: Usage::Block, from: FROM.to_owned(), name: name.to_owned(), repetition: 0 };
     Ok(PlannedFile::new(tree, key, source, None))

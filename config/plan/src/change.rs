@@ -119,7 +119,7 @@ impl<'a> Change<'a> {
         match self.diff(spec) {
             Ok(diff) => Ok(diff),
             Err(error) => {
-                error.findings()?;
+                error.mistakes()?;
                 Ok(PlanDiff::new(crate::Plan::default(), self.after.plan(spec)))
             }
         }

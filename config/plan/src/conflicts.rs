@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use config_documents::{FileKind, Finding};
+use config_documents::{FileKind, Mistake};
 
 use crate::tree::with_parents;
 use crate::{PlannedFile, Service, ServicePlan, Usage};
@@ -20,7 +20,7 @@ struct Claim<'p> {
 
 /// Why a service cannot be installed.
 struct Conflict {
-    finding: Finding,
+    mistake: Mistake,
     /// The service that it collides with, which may be itself.
     other: usize,
 }
@@ -28,9 +28,9 @@ struct Conflict {
 /// Replaces the files of each service that cannot be installed by an error. Of two services that collide, the later one
 /// gets it.
 pub(crate) fn refuse(services: &mut [ServicePlan<'_>]) {
-    for (index, Conflict { finding, other }) in find(services) {
+    for (index, Conflict { mistake, other }) in find(services) {
         services[index].is_error_local = [index, other].iter().any(|one| is_local(&services[*one].service));
-        services[index].files = Err(finding.into());
+        services[index].files = Err(mistake.into());
     }
 }
 
@@ -50,11 +50,11 @@ fn find(services: &[ServicePlan<'_>]) -> BTreeMap<usize, Conflict> {
                 let other = *other;
                 // A file that the repository has let go may be edited.
                 if !file.source.is_left {
-                    let finding = declared_otherwise(&path, declared_path, &claim, &services[other].service);
-                    found.entry(index).or_insert(Conflict { finding, other });
+                    let mistake = declared_otherwise(&path, declared_path, &claim, &services[other].service);
+                    found.entry(index).or_insert(Conflict { mistake, other });
                 }
-            } else if let Some(finding) = leaving_link(file) {
-                found.entry(index).or_insert(Conflict { finding, other: index });
+            } else if let Some(mistake) = leaving_link(file) {
+                found.entry(index).or_insert(Conflict { mistake, other: index });
             } else if let Some(first) = claims.get(&path) {
                 // Services may get their packages from the same source.
                 let are_sources = plan.service.is_sources() && services[first.index].service.is_sources();
@@ -63,7 +63,7 @@ fn find(services: &[ServicePlan<'_>]) -> BTreeMap<usize, Conflict> {
                 }
                 found
                     .entry(index)
-                    .or_insert(Conflict { finding: shared_path(&path, first, &claim), other: first.index });
+                    .or_insert(Conflict { mistake: shared_path(&path, first, &claim), other: first.index });
             } else {
                 claims.insert(path, claim);
             }
@@ -74,7 +74,7 @@ fn find(services: &[ServicePlan<'_>]) -> BTreeMap<usize, Conflict> {
         if let Some((directory, outer)) = directories.find_map(|directory| claims.get_key_value(directory)) {
             let message = format!("it installs the file {directory}, and {} a file below it", inner.source);
             found.entry(inner.index.max(outer.index)).or_insert(Conflict {
-                finding: Finding::whole(outer.source, message),
+                mistake: Mistake::whole(outer.source, message),
                 other: inner.index.min(outer.index),
             });
         }
@@ -94,26 +94,26 @@ fn declared_paths<'p>(services: &'p [ServicePlan<'_>]) -> BTreeMap<&'p str, usiz
 }
 
 /// `declared_path` is the file's path, or lies above it.
-fn declared_otherwise(path: &str, declared_path: &str, claim: &Claim<'_>, other: &Service) -> Finding {
+fn declared_otherwise(path: &str, declared_path: &str, claim: &Claim<'_>, other: &Service) -> Mistake {
     let is_edited = other.declared_files().is_some_and(|declared| declared.is_edited(declared_path));
     let key = if is_edited { "edits" } else { "links" };
     let message = format!("{} installs {path}, and `{key}` of {} changes {declared_path}", claim.service, other.name());
-    Finding::whole(claim.source, message).with_hint(format!("delete this file, or that entry of `{key}`"))
+    Mistake::whole(claim.source, message).with_hint(format!("delete this file, or that entry of `{key}`"))
 }
 
-fn shared_path(path: &str, first: &Claim<'_>, second: &Claim<'_>) -> Finding {
+fn shared_path(path: &str, first: &Claim<'_>, second: &Claim<'_>) -> Mistake {
     let message =
         format!("{} of {} and {} of {} are both {path}", first.source, first.service, second.source, second.service);
-    Finding::whole(second.source, message).with_hint("rename one of them, or leave one out with `files`")
+    Mistake::whole(second.source, message).with_hint("rename one of them, or leave one out with `files`")
 }
 
-fn leaving_link(file: &Rc<PlannedFile<'_>>) -> Option<Finding> {
+fn leaving_link(file: &Rc<PlannedFile<'_>>) -> Option<Mistake> {
     let (FileKind::Link(target), Some(destination)) = (&file.source.kind, &file.destination) else { return None };
     let target = String::from_utf8_lossy(target);
     if stays_inside(&target, &file.key.name, &destination.to) {
         return None;
     }
-    Some(Finding::whole(&file.source.path, format!("the link to {target} leads out of {}", destination.to)))
+    Some(Mistake::whole(&file.source.path, format!("the link to {target} leads out of {}", destination.to)))
 }
 
 /// True if a link `name` in the directory `to` leads to a path in `to`, or to `/dev/null`, which systemd

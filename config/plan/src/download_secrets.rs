@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use config_documents::secrets::{self, Reference};
-use config_documents::{FilesError, Finding, KeyPath};
+use config_documents::{FilesError, KeyPath, Mistake};
 
 use crate::change::{first_changed, may_redeclare};
 use crate::error::unless_mistake;
@@ -36,7 +36,7 @@ impl Planner<'_> {
             for (index, download) in service.prerequisites.fetch.iter().enumerate() {
                 let Some(name) = &download.secret else { continue };
                 let key = KeyPath::keys(["service", service.name.as_str(), "fetch"]).index(index).key("secret");
-                let at = self.catalog.written_in(&node.tree.layers)?.merged.finding(&key, "");
+                let at = self.catalog.written_in(&node.tree.layers)?.merged.mistake(&key, "");
                 let granted = granted(&node.tree, &service.name, name, &at);
                 found.push(DownloadSecret {
                     service: service.name.clone(),
@@ -51,8 +51,8 @@ impl Planner<'_> {
 }
 
 /// `at` has the place that names the secret.
-fn granted(tree: &NodeTree<'_>, service: &str, name: &str, at: &Finding) -> Result<Reference, PlanError> {
-    let refused = |message: String, hint: String| PlanError::from(Finding { message, ..at.clone() }.with_hint(hint));
+fn granted(tree: &NodeTree<'_>, service: &str, name: &str, at: &Mistake) -> Result<Reference, PlanError> {
+    let refused = |message: String, hint: String| PlanError::from(Mistake { message, ..at.clone() }.with_hint(hint));
     let Some(secret) = Reference::find(tree.files, name)? else {
         return Err(refused(format!("there is no secret {name}"), format!("`eccfg secret set {name}` creates it")));
     };
@@ -64,7 +64,7 @@ fn granted(tree: &NodeTree<'_>, service: &str, name: &str, at: &Finding) -> Resu
 }
 
 /// Returns why nodes can no longer have the secret of a download after a change. Nodes are left out after the deadline.
-pub(crate) fn newly_refused(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Finding>, FilesError> {
+pub(crate) fn newly_refused(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Mistake>, FilesError> {
     let managed: Vec<&NodeSpec> = comparison.nodes.iter().filter(|node| node.declarations.systems.is_some()).collect();
     if managed.is_empty() {
         return Ok(Vec::new());
@@ -72,7 +72,7 @@ pub(crate) fn newly_refused(comparison: Comparison<'_>, deadline: Instant) -> Re
     let Some(change) = unless_mistake(comparison.change())? else { return Ok(Vec::new()) };
     let changed = comparison.changed;
     let concerns_all = may_redeclare(changed) || changed.iter().any(|path| secrets::name_at(path).is_some());
-    let mut found: BTreeMap<Finding, BTreeSet<&str>> = BTreeMap::new();
+    let mut found: BTreeMap<Mistake, BTreeSet<&str>> = BTreeMap::new();
     for node in managed.into_iter().take_while(|_| Instant::now() < deadline) {
         if !concerns_all && first_changed(&change.after().variable_inputs(node), changed).is_none() {
             continue;
@@ -87,12 +87,12 @@ pub(crate) fn newly_refused(comparison: Comparison<'_>, deadline: Instant) -> Re
         let Some(former) = former else { continue };
         for used in refused.iter().filter(|used| !former.iter().any(|earlier| earlier.is_refused_like(used))) {
             let Err(error) = &used.granted else { continue };
-            for finding in error.findings()? {
-                found.entry(finding.clone()).or_default().insert(&node.name);
+            for mistake in error.mistakes()? {
+                found.entry(mistake.clone()).or_default().insert(&node.name);
             }
         }
     }
-    Ok(found.into_iter().map(|(finding, nodes)| finding.on_nodes(nodes)).collect())
+    Ok(found.into_iter().map(|(mistake, nodes)| mistake.on_nodes(nodes)).collect())
 }
 
 impl DownloadSecret {

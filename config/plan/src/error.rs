@@ -1,6 +1,6 @@
 //! Why a part of a plan cannot be made.
 
-use config_documents::{ConfError, FilesError, Finding, Findings};
+use config_documents::{ConfError, FilesError, Mistake, Mistakes};
 use ec_wire::error::Chain;
 
 /// A plan keeps this in place of a service's files, or of a file's content.
@@ -8,10 +8,10 @@ use ec_wire::error::Chain;
 pub enum PlanError {
     /// The tree has a mistake.
     #[error("{0}")]
-    Mistake(Findings),
+    Mistake(Mistakes),
     /// A template has exceeded its time. A machine with less load may render it.
     #[error("{0}")]
-    Slow(Findings),
+    Slow(Mistakes),
     /// No worker could render a template at the moment.
     #[error("cannot read {path}: {reason}")]
     NoWorker { path: String, reason: String },
@@ -27,9 +27,9 @@ impl PlanError {
     }
 
     /// Returns what the tree is refused for. Fails if the tree is not the cause.
-    pub fn findings(&self) -> Result<&Findings, FilesError> {
+    pub fn mistakes(&self) -> Result<&Mistakes, FilesError> {
         match self {
-            Self::Mistake(findings) | Self::Slow(findings) => Ok(findings),
+            Self::Mistake(mistakes) | Self::Slow(mistakes) => Ok(mistakes),
             Self::NoWorker { path, reason } | Self::Unreadable { path, reason } => {
                 Err(FilesError::new(path, reason.clone()))
             }
@@ -39,25 +39,25 @@ impl PlanError {
     /// Marks an error whose cause is the state of this machine.
     pub(crate) fn temporary(self) -> Self {
         match self {
-            Self::Mistake(findings) => Self::Slow(findings),
+            Self::Mistake(mistakes) => Self::Slow(mistakes),
             Self::Unreadable { path, reason } => Self::NoWorker { path, reason },
             temporary => temporary,
         }
     }
 }
 
-impl From<Finding> for PlanError {
-    fn from(finding: Finding) -> Self {
-        Self::Mistake(finding.into())
+impl From<Mistake> for PlanError {
+    fn from(mistake: Mistake) -> Self {
+        Self::Mistake(mistake.into())
     }
 }
 
 impl From<ConfError> for PlanError {
     fn from(error: ConfError) -> Self {
         match error {
-            ConfError::Refused(findings) => Self::Mistake(findings),
+            ConfError::Refused(mistakes) => Self::Mistake(mistakes),
             ConfError::Files(error) => Self::Unreadable { reason: Chain(&*error.source).to_string(), path: error.path },
-            ConfError::SearchPath(_) => Finding::whole(".", error.to_string()).into(),
+            ConfError::SearchPath(_) => Mistake::whole(".", error.to_string()).into(),
         }
     }
 }
@@ -70,8 +70,8 @@ impl From<FilesError> for PlanError {
 
 impl From<PlanError> for ConfError {
     fn from(error: PlanError) -> Self {
-        match error.findings() {
-            Ok(findings) => Self::Refused(findings.clone()),
+        match error.mistakes() {
+            Ok(mistakes) => Self::Refused(mistakes.clone()),
             Err(error) => Self::Files(error),
         }
     }
@@ -81,6 +81,6 @@ impl From<PlanError> for ConfError {
 pub(crate) fn unless_mistake<T>(result: Result<T, PlanError>) -> Result<Option<T>, FilesError> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(error) => error.findings().map(|_| None),
+        Err(error) => error.mistakes().map(|_| None),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use config_documents::secrets::Reference;
-use config_documents::{FileKind, Finding};
+use config_documents::{FileKind, Mistake};
 use config_templates::{LayerFile, PlannedContent, RevealedBytes};
 use ec_wire::SecretBytes;
 use ec_wire::spec::Destination;
@@ -151,7 +151,7 @@ impl<'a> PlannedFile<'a> {
     }
 
     /// Returns why a service on this node may not use a secret in this file. `None` if a grant allows it.
-    pub fn secret_refusal(&self, secret: &Reference, service: &str) -> Option<Finding> {
+    pub fn secret_refusal(&self, secret: &Reference, service: &str) -> Option<Mistake> {
         let refusal = secret.refusal(self.tree.renderer().conf(), service, &self.source.path)?;
         Some(match &self.generated {
             Some(generated) => generated.locate(refusal),
@@ -160,15 +160,15 @@ impl<'a> PlannedFile<'a> {
     }
 
     /// Returns the same for each of its secrets that no grant allows, by name. A template that fails has no secret.
-    pub(crate) fn secret_refusals(&self, service: &str) -> BTreeMap<String, Finding> {
+    pub(crate) fn secret_refusals(&self, service: &str) -> BTreeMap<String, Mistake> {
         let mut refusals = BTreeMap::new();
         if self.key.usage != Usage::Installed || !(self.is_template() || self.is_generated()) {
             return refusals;
         }
         let Ok(content) = self.content() else { return refusals };
         for secret in &content.secrets {
-            if let Some(finding) = self.secret_refusal(secret, service) {
-                refusals.insert(secret.name.clone(), finding);
+            if let Some(mistake) = self.secret_refusal(secret, service) {
+                refusals.insert(secret.name.clone(), mistake);
             }
         }
         refusals
@@ -192,11 +192,11 @@ pub fn executable_mode(mode: u32) -> u32 {
 /// A block has no secret, because the file around it keeps its own mode.
 fn check_block(path: &str, content: &PlannedContent) -> Result<(), PlanError> {
     if !content.secrets.is_empty() {
-        let finding = Finding::whole(path, "a block cannot contain a secret");
-        return Err(finding.with_hint("install the secret as a file of its own").into());
+        let mistake = Mistake::whole(path, "a block cannot contain a secret");
+        return Err(mistake.with_hint("install the secret as a file of its own").into());
     }
     if content.data.contains(&0) || str::from_utf8(&content.data).is_err() {
-        return Err(Finding::whole(path, "a block must be text in UTF-8").into());
+        return Err(Mistake::whole(path, "a block must be text in UTF-8").into());
     }
     Ok(())
 }

@@ -42,10 +42,10 @@ fn content(tree: &NodeTree<'_>, document: &Effective, generated: Generated) -> R
     match generated {
         Generated::Text(text) => Ok(Content::Text(text)),
         Generated::Secret { name, key } => match Reference::find(tree.files, &name)? {
-            Some(secret) => Ok(Content::Secret { secret, at: Box::new(document.finding(&key, "")) }),
+            Some(secret) => Ok(Content::Secret { secret, at: Box::new(document.mistake(&key, "")) }),
             None => {
-                let finding = document.finding(&key, format!("there is no secret {name}"));
-                Err(finding.with_hint("store it first, with `eccfg secret set`").into())
+                let mistake = document.mistake(&key, format!("there is no secret {name}"));
+                Err(mistake.with_hint("store it first, with `eccfg secret set`").into())
             }
         },
     }

@@ -1,6 +1,6 @@
 //! The content of a file that a declaration generates.
 
-use config_documents::Finding;
+use config_documents::Mistake;
 use config_documents::secrets::Reference;
 use config_templates::PlannedContent;
 
@@ -11,7 +11,7 @@ pub(crate) enum Content {
     /// The value of a secret, and nothing else. `at` has the place that names it.
     Secret {
         secret: Reference,
-        at: Box<Finding>,
+        at: Box<Mistake>,
     },
 }
 
@@ -27,11 +27,11 @@ impl Content {
     }
 
     /// Moves the refusal of its secret to the line that names the secret.
-    pub(crate) fn locate(&self, refusal: Finding) -> Finding {
+    pub(crate) fn locate(&self, refusal: Mistake) -> Mistake {
         let Self::Secret { secret, at } = self else { return refusal };
-        let mut finding = Finding::clone(at);
-        finding.message = refusal.message;
+        let mut mistake = Mistake::clone(at);
+        mistake.message = refusal.message;
         let command = format!("eccfg secret grant {} --service SERVICE --group GROUP", secret.name);
-        finding.with_hint(format!("run `{command}`, with all services that use it, and all their groups or nodes"))
+        mistake.with_hint(format!("run `{command}`, with all services that use it, and all their groups or nodes"))
     }
 }

@@ -91,13 +91,13 @@ impl<'a> Planner<'a> {
 
     /// Fails if one of the node's services installs one of these files with a secret that it may not use.
     fn require_grants(&self, spec: &NodeSpec, files: &[PlannedFile<'a>]) -> Result<(), PlanError> {
-        let mut findings = BTreeSet::new();
+        let mut mistakes = BTreeSet::new();
         for service in self.services(spec).iter().filter(|service| service.has_real_name()) {
             for file in files.iter().filter(|file| self.is_installed_by(service, file)) {
-                findings.extend(file.secret_refusals(service.name()).into_values());
+                mistakes.extend(file.secret_refusals(service.name()).into_values());
             }
         }
-        if findings.is_empty() { Ok(()) } else { Err(PlanError::Mistake(Vec::from_iter(findings).into())) }
+        if mistakes.is_empty() { Ok(()) } else { Err(PlanError::Mistake(Vec::from_iter(mistakes).into())) }
     }
 
     fn is_installed_by(&self, service: &Service, file: &PlannedFile<'_>) -> bool {

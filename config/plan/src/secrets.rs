@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 
-use config_documents::{Files, FilesError, Finding, secrets};
+use config_documents::{Files, FilesError, Mistake, secrets};
 use config_templates::{LayerFile, PlannedContent};
 use ec_wire::spec::{DeclaredService, InstalledDirectory};
 
@@ -104,9 +104,9 @@ impl SecretSearch {
 #[derive(Default)]
 pub(crate) struct Refusals {
     /// The change has made these, so the gate refuses it.
-    pub(crate) new: Vec<Finding>,
+    pub(crate) new: Vec<Mistake>,
     /// The same template was refused these secrets before.
-    pub(crate) old: Vec<Finding>,
+    pub(crate) old: Vec<Mistake>,
 }
 
 impl Refusals {
@@ -115,11 +115,11 @@ impl Refusals {
         let mut refusals = Self::default();
         let Some(after) = &file.after else { return refusals };
         let before = file.before.as_ref().filter(|before| before.source.path == after.source.path);
-        for (secret, finding) in after.secret_refusals(service) {
+        for (secret, mistake) in after.secret_refusals(service) {
             if before.is_some_and(|before| before.secret_refusals(service).contains_key(&secret)) {
-                refusals.old.push(finding);
+                refusals.old.push(mistake);
             } else {
-                refusals.new.push(finding);
+                refusals.new.push(mistake);
             }
         }
         refusals
@@ -140,13 +140,13 @@ fn unless_lasting_mistake<T>(path: &str, result: Result<T, PlanError>) -> Result
 
 /// Returns the uses of secrets that a change makes and no grant allows. Nodes are left out after the deadline: the
 /// servers would not give them the value either.
-pub fn ungranted(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Finding>, FilesError> {
-    let mut findings = ungranted_in_files(comparison, deadline)?;
-    findings.extend(download_secrets::newly_refused(comparison, deadline)?);
-    Ok(findings)
+pub fn ungranted(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Mistake>, FilesError> {
+    let mut mistakes = ungranted_in_files(comparison, deadline)?;
+    mistakes.extend(download_secrets::newly_refused(comparison, deadline)?);
+    Ok(mistakes)
 }
 
-fn ungranted_in_files(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Finding>, FilesError> {
+fn ungranted_in_files(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Mistake>, FilesError> {
     if comparison.nodes.iter().all(|node| node.declarations.is_empty()) {
         return Ok(Vec::new());
     }
@@ -155,7 +155,7 @@ fn ungranted_in_files(comparison: Comparison<'_>, deadline: Instant) -> Result<V
         return Ok(Vec::new());
     }
     let Some(change) = unless_mistake(comparison.change())? else { return Ok(Vec::new()) };
-    let mut found: BTreeMap<Finding, BTreeSet<&str>> = BTreeMap::new();
+    let mut found: BTreeMap<Mistake, BTreeSet<&str>> = BTreeMap::new();
     for node in comparison.nodes.iter().take_while(|_| Instant::now() < deadline) {
         for service in change.diff_or_whole(node)?.services() {
             let name = service.service().name();
@@ -164,11 +164,11 @@ fn ungranted_in_files(comparison: Comparison<'_>, deadline: Instant) -> Result<V
                 if after.in_file(later)?.is_none() {
                     continue;
                 }
-                for finding in Refusals::of(&file, name).new {
-                    found.entry(finding).or_default().insert(&node.name);
+                for mistake in Refusals::of(&file, name).new {
+                    found.entry(mistake).or_default().insert(&node.name);
                 }
             }
         }
     }
-    Ok(found.into_iter().map(|(finding, nodes)| finding.on_nodes(nodes)).collect())
+    Ok(found.into_iter().map(|(mistake, nodes)| mistake.on_nodes(nodes)).collect())
 }

@@ -215,9 +215,9 @@ fn documents_that_no_node_reads_get_a_note() {
 fn names_with_dots_need_quotes() {
     let text = "[node.web4.example.com]\naddress = \"10.0.0.4\"\n";
     let document = config_documents::Document::parse("global/cluster.toml", text.as_bytes()).unwrap();
-    let findings = DocumentKind::Cluster.check_layer(&document).to_string();
+    let mistakes = DocumentKind::Cluster.check_layer(&document).to_string();
     assert_eq!(
-        findings,
+        mistakes,
         "global/cluster.toml:1:12: unknown key \"example\"; hint: a name with dots needs quotes: \"web4.example.com\""
     );
 }

@@ -1,4 +1,4 @@
-//! Tests of the gate: which changes it refuses, and its findings.
+//! Tests of the gate: which changes it refuses, and its mistakes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -98,7 +98,7 @@ fn syntax_is_checked_by_extension() {
 }
 
 #[test]
-fn finding_has_file_line_and_hint() {
+fn mistake_has_file_line_and_hint() {
     let files = &[("default:default/duravip.toml", "# addresses\nhartbeat = \"40ms\"\n")];
     Cluster::new(ONE, files).reports(
         &["default:default/duravip.toml"],
@@ -207,10 +207,10 @@ fn only_affected_nodes_are_validated() {
     cluster.passes(&["default:default/logd.toml"]);
     cluster.passes(&["default:spare/duravip.toml"]);
     cluster.passes(&["default:nginx/deep/duravip.toml"]);
-    let findings = |changed: &str| cluster.check_with(&[changed], &GateLimits::default()).to_string();
-    assert!(findings("default:n1/duravip.toml").contains("(node n1)"));
-    assert!(findings("default:near/duravip.toml").contains("(node n2)"));
-    let all = findings("default:default/duravip.toml");
+    let mistakes = |changed: &str| cluster.check_with(&[changed], &GateLimits::default()).to_string();
+    assert!(mistakes("default:n1/duravip.toml").contains("(node n1)"));
+    assert!(mistakes("default:near/duravip.toml").contains("(node n2)"));
+    let all = mistakes("default:default/duravip.toml");
     assert!(all.contains("(node n1)") && all.contains("(node n2)") && !all.contains("spare"), "{all}");
 }
 
@@ -299,35 +299,35 @@ fn limits_apply_to_files_commits_and_paths() {
         commit_paths,
         ..GateLimits::default()
     };
-    let findings = |limits| cluster.check_with(&["default:a", "global:b"], &limits).to_string();
-    assert_eq!(findings(limits(10, 20, 2)), "");
+    let mistakes = |limits| cluster.check_with(&["default:a", "global:b"], &limits).to_string();
+    assert_eq!(mistakes(limits(10, 20, 2)), "");
     assert_eq!(
-        findings(limits(9, 20, 2)),
+        mistakes(limits(9, 20, 2)),
         "a: the file has 10B; at most 9B are allowed; hint: keep it outside the repository, or raise file_size under \
          [limits] in ecconfigd.toml on the servers\n\
          global/b: the file has 10B; at most 9B are allowed; hint: keep it outside the repository, or raise \
          file_size under [limits] in ecconfigd.toml on the servers"
     );
     assert_eq!(
-        findings(limits(10, 19, 2)),
+        mistakes(limits(10, 19, 2)),
         ".: the changed files have 20B in total; at most 19B are allowed; hint: split it into several commits, \
          or raise commit_size under [limits] in ecconfigd.toml on the servers"
     );
     assert_eq!(
-        findings(limits(10, 20, 1)),
+        mistakes(limits(10, 20, 1)),
         ".: the change has 2 paths; at most 1 are allowed; hint: split it into several commits, or raise commit_paths \
          under [limits] in ecconfigd.toml on the servers"
     );
 }
 
 #[test]
-fn number_of_findings_is_bounded() {
+fn number_of_mistakes_is_bounded() {
     let files: Vec<(String, String)> =
         (0..3_000).map(|n| (format!("default:d{n}/x.toml"), "a = \nb = \n".to_owned())).collect();
     let files: Vec<(&str, &str)> = files.iter().map(|(path, text)| (path.as_str(), text.as_str())).collect();
     let all: Vec<&str> = files.iter().map(|(path, _)| *path).collect();
     let report = Cluster::new(ONE, &files).check_with(&all, &GateLimits::default());
-    assert_eq!((report.findings.len(), report.more), (100, 5_900));
+    assert_eq!((report.mistakes.len(), report.more), (100, 5_900));
     assert!(report.lines().last().unwrap().ends_with("5900 more"));
 }
 
@@ -386,7 +386,7 @@ fn nodes_with_equal_layers_are_validated_once() {
     let report = Cluster::new(&registered, files).check_with(changed, &GateLimits::default());
     assert!(!report.is_pass());
     assert!(
-        report.findings.iter().all(|finding| finding.more_nodes == 299 && finding.node.as_deref() == Some("node0")),
+        report.mistakes.iter().all(|mistake| mistake.more_nodes == 299 && mistake.node.as_deref() == Some("node0")),
         "one line for all nodes"
     );
 }
@@ -405,23 +405,23 @@ fn working_copy_is_validated_without_server() {
     put(".git/config.json", "no json");
     put("global/.git/x.json", "no json");
     let files = DirFiles::new(dir.path());
-    let findings = |subcluster| {
+    let mistakes = |subcluster| {
         let paths = files.list("").unwrap().into_iter();
         let changes = paths.map(|path| Change { path: path.into_bytes(), kind: ChangeKind::File { size: None } });
         let tree = Tree { subcluster, files: &files, before: None, changes: changes.collect(), nodes: Vec::new() };
         check_tree(&tree).to_string()
     };
     assert_eq!(
-        findings("default"),
+        mistakes("default"),
         "relays/duravip.toml:1:6: 10.1.1.1 is in no topology (node n1); hint: a [topology.\"NETWORK\"] sets the interface that carries it"
     );
     put("default/duravip.toml", "[topology.\"10.1.0.0/16\"]\ninterface = \"eth0\"\n");
-    assert_eq!(findings("default"), "");
+    assert_eq!(mistakes("default"), "");
     put("global/x.yaml", "a: [");
     put("n2/logd.toml", "[log.a]\ninputs = 1\n");
     let expected = "global/x.yaml:1:4: unclosed bracket '['; hint: if the file is right, list its path under skip_syntax in .gate.toml\nn2/logd.toml:2:1: unknown key \"inputs\"; hint: did you mean \"input\"?";
-    assert_eq!(findings("default"), expected);
-    assert_eq!(findings("east"), expected, "files are named from the directory's root, whatever the subcluster");
+    assert_eq!(mistakes("default"), expected);
+    assert_eq!(mistakes("east"), expected, "files are named from the directory's root, whatever the subcluster");
 }
 
 #[test]
@@ -437,7 +437,7 @@ fn clone_of_global_is_checked() {
 fn documents_must_be_files_within_size_limit() {
     let files = MemoryFiles::from_texts([("cluster.toml", "[node.n2]\ngroups = [\"lab\"]\n")]);
     let nothing = MemoryFiles::default();
-    let findings = |path: &str, kind| {
+    let mistakes = |path: &str, kind| {
         let changes = vec![Change { path: path.into(), kind }];
         let repos = [
             ("default".to_owned(), ProposedRepo { files: &nothing as &dyn Files, before: None, changes }),
@@ -447,22 +447,22 @@ fn documents_must_be_files_within_size_limit() {
         check(&Proposal { repos: repos.into(), nodes, meanwhile: None }, &GateLimits::default()).to_string()
     };
     assert_eq!(
-        findings("n1/duravip.toml", ChangeKind::Symlink),
+        mistakes("n1/duravip.toml", ChangeKind::Symlink),
         "n1/duravip.toml: a document must be a file, not a link; hint: copy the content, or put what several nodes \
          share into default/ or a group's directory"
     );
     for directory in ["n1", "n2", "lab", "default"] {
-        assert!(findings(directory, ChangeKind::Symlink).contains("must be a directory and not a link"), "{directory}");
+        assert!(mistakes(directory, ChangeKind::Symlink).contains("must be a directory and not a link"), "{directory}");
     }
     for path in ["README", "n1/current", "lab/x.toml"] {
-        assert_eq!(findings(path, ChangeKind::Symlink), "", "{path}");
+        assert_eq!(mistakes(path, ChangeKind::Symlink), "", "{path}");
     }
     let large = ChangeKind::File { size: Some(9 << 20) };
     assert_eq!(
-        findings("default/logd.toml", large),
+        mistakes("default/logd.toml", large),
         "default/logd.toml: the document has 9MiB; at most 8MiB are allowed; hint: this limit is fixed: documents are read whole"
     );
-    assert_eq!(findings("default/data.json", large), "", "a data file");
+    assert_eq!(mistakes("default/data.json", large), "", "a data file");
 }
 
 /// The notes about a change of `default/cidr.toml`, in a subcluster in which only n1 has the log `mail`.

@@ -25,7 +25,7 @@ fn process(name: &str, bytes: Vec<u8>) -> String {
     let name = name.to_owned();
     let (answer, took) = on_a_small_stack(move || {
         let document = match Document::parse("duravip.toml", &bytes) {
-            Err(findings) => return (findings.to_string(), processor_time()),
+            Err(mistakes) => return (mistakes.to_string(), processor_time()),
             Ok(document) => document,
         };
         let answer = DocumentKind::Duravip.check_layer(&document).to_string();

@@ -255,7 +255,7 @@ proptest! {
         let document = document(&files, &SearchPath::of_node("n1", &[]), "x.toml").unwrap();
         let printed = document.to_toml(origins);
         let again = config_documents::Document::parse("again.toml", printed.as_bytes());
-        let again = again.unwrap_or_else(|findings| panic!("{findings}\n{printed}"));
+        let again = again.unwrap_or_else(|mistakes| panic!("{mistakes}\n{printed}"));
         let again = config_documents::Effective::from_document(again);
         prop_assert_eq!(sorted(again.to_json()), sorted(document.to_json()), "{}", printed);
     }

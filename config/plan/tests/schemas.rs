@@ -180,8 +180,8 @@ fn documents_of_public_contract_are_valid() {
     }
 }
 
-/// The findings about a document of n1, one per line, in a cluster with two other members and a witness.
-fn findings(kind: DocumentKind, text: &str) -> String {
+/// The mistakes about a document of n1, one per line, in a cluster with two other members and a witness.
+fn mistakes(kind: DocumentKind, text: &str) -> String {
     let cluster = "[node.n1]\naddress = \"10.0.0.11\"\n[node.n2]\naddress = \"10.0.0.12\"\n[node.n3]\naddress = \"10.0.0.13\"\n\
                    [node.w1]\naddress = \"10.0.0.14\"\nwitness = true\n[node.far]\naddress = \"10.9.0.1\"\nsubcluster = \"far\"\n";
     let path = format!("default/{}", kind.file_name());
@@ -199,7 +199,7 @@ fn findings(kind: DocumentKind, text: &str) -> String {
     }
 }
 
-fn cluster_findings(text: &str) -> String {
+fn cluster_mistakes(text: &str) -> String {
     match conf::read_cluster(&MemoryFiles::from_texts([("global/cluster.toml", text)])) {
         Ok(_) => "accepted".to_owned(),
         Err(error) => error.to_string(),
@@ -207,8 +207,8 @@ fn cluster_findings(text: &str) -> String {
 }
 
 #[test]
-fn findings_about_cluster_toml() {
-    insta::assert_snapshot!(cluster_findings(
+fn mistakes_about_cluster_toml() {
+    insta::assert_snapshot!(cluster_mistakes(
         r#"
 [node.N1]
 address = "10.0.0.256"
@@ -224,14 +224,14 @@ address = "10.0.0.13:2027"
 "#
     ));
     // Rules for the whole document are checked once all keys are valid.
-    insta::assert_snapshot!(cluster_findings(
+    insta::assert_snapshot!(cluster_mistakes(
         "[node.N1]\n[node.n2]\nsubcluster = \"Two Words\"\ngroups = [\"n2\", \"default\", \"x\", \"x\"]\nports = { logd = 0 }\nlabels = [\"a b\"]\n[node.default]\n"
     ));
 }
 
 #[test]
-fn findings_about_hooks_and_ranking_checks() {
-    insta::assert_snapshot!(findings(
+fn mistakes_about_hooks_and_ranking_checks() {
+    insta::assert_snapshot!(mistakes(
         DocumentKind::Duravip,
         r#"
 retry_after = "0s"
@@ -258,9 +258,9 @@ timeout = "0s"
 }
 
 #[test]
-fn findings_about_duravip_toml() {
+fn mistakes_about_duravip_toml() {
     let kind = DocumentKind::Duravip;
-    insta::assert_snapshot!(findings(
+    insta::assert_snapshot!(mistakes(
         kind,
         r#"
 dead_after = 300
@@ -284,7 +284,7 @@ weight = -1
 acquired = "/bin/true"
 "#
     ));
-    insta::assert_snapshot!(findings(
+    insta::assert_snapshot!(mistakes(
         kind,
         r#"
 dead_after = "300ms"
@@ -339,7 +339,7 @@ fn ca_of_check_requires_https() {
         ("tcp = \"127.0.0.1:1\"\nca = \"/etc/ca.pem\"", "ca needs"),
         ("http = \"https://127.0.0.1/\"\nca = \"ca.pem\"", "absolute path"),
     ] {
-        let found = findings(DocumentKind::Duravip, &format!("[check.web]\n{check}\n"));
+        let found = mistakes(DocumentKind::Duravip, &format!("[check.web]\n{check}\n"));
         assert!(found.contains(expected), "{check}: {found}");
     }
 }
@@ -371,7 +371,7 @@ fn two_members_require_no_quorum_setting() {
 
 #[test]
 fn heartbeat_must_be_under_sixth_of_lease() {
-    let of = |text: &str| findings(DocumentKind::Duravip, text);
+    let of = |text: &str| mistakes(DocumentKind::Duravip, text);
     assert_eq!(of("dead_after = \"300ms\"\nheartbeat = \"40ms\""), "accepted");
     assert_eq!(of("dead_after = \"300ms\"\nheartbeat = \"49999us\""), "accepted");
     assert!(of("dead_after = \"300ms\"\nheartbeat = \"50ms\"").contains("must be less than a sixth"));
@@ -380,9 +380,9 @@ fn heartbeat_must_be_under_sixth_of_lease() {
 }
 
 #[test]
-fn findings_about_logd_toml() {
+fn mistakes_about_logd_toml() {
     let kind = DocumentKind::Logd;
-    insta::assert_snapshot!(findings(
+    insta::assert_snapshot!(mistakes(
         kind,
         r#"
 [log.a]
@@ -400,7 +400,7 @@ pul = false
 [manager.n2]
 "#
     ));
-    insta::assert_snapshot!(findings(
+    insta::assert_snapshot!(mistakes(
         kind,
         r#"
 [log."a/b"]
@@ -427,7 +427,7 @@ subscriber = "n1"
 
 #[test]
 fn second_reader_of_subscriber_is_refused() {
-    let of = |text: &str| findings(DocumentKind::Logd, text);
+    let of = |text: &str| mistakes(DocumentKind::Logd, text);
     let log = "[log.a]\nsubscribers = [\"master\"]\n";
     assert_eq!(of(&format!("{log}[managers.n1]\n")), "accepted");
     assert!(of(&format!("{log}[managers.n1]\n[managers.n2]\n")).contains("both read the log a as \"master\""));
@@ -462,7 +462,7 @@ fn below_needs_lines_and_no_contradiction() {
         ("(?P<ip>.+)", "below = 3", "below counts lines, and not addresses"),
     ] {
         let text = format!("[series.a]\nlog = 'mail'\npattern = '{pattern}'\nalarm = {{ {alarm} }}\n");
-        let found = findings(DocumentKind::Cidr, &text);
+        let found = mistakes(DocumentKind::Cidr, &text);
         assert!(found.contains(expected), "{alarm}: {found}");
         assert!(found == "accepted" || found.contains("default/cidr.toml:4:"), "{found}");
     }
@@ -483,9 +483,9 @@ fn wrong_heartbeat_is_refused_without_its_url() {
 }
 
 #[test]
-fn findings_about_cidr_toml() {
+fn mistakes_about_cidr_toml() {
     let kind = DocumentKind::Cidr;
-    insta::assert_snapshot!(findings(
+    insta::assert_snapshot!(mistakes(
         kind,
         r#"
 [server]
@@ -503,7 +503,7 @@ pattern = '(?P<ip>'
 monitor = "0,6"
 "#
     ));
-    insta::assert_snapshot!(findings(
+    insta::assert_snapshot!(mistakes(
         kind,
         r#"
 [servers]
@@ -526,7 +526,7 @@ pattern = 'from (\S+)'
 }
 
 #[test]
-fn findings_about_node_local_files() {
+fn mistakes_about_node_local_files() {
     let all = [
         parse_local::<Boot>("boot.toml", b"autoupdate = \"sometimes\"\nnode = \"N1\"\nserver = []\npoll = \"1ms\"").map(drop),
         parse_local::<Boot>("boot.toml", b"node = \"N1\"\nservers = [\"http://n1:2027\", \"https://n1:2027\"]\npoll = \"1ms\"").map(drop),
@@ -564,9 +564,9 @@ fn certificate_has_precedence_for_subcluster() {
         MemoryFiles::from_texts([("global/cluster.toml", "[node.n1]\naddress = \"a\"\nsubcluster = \"east\"\n")]);
     assert_eq!(NodeConf::read(&files, "n1", None).unwrap().subcluster(), "east");
     assert_eq!(NodeConf::read(&files, "n2", Some("west")).unwrap().subcluster(), "west");
-    let Err(ConfError::Refused(findings)) = NodeConf::read(&files, "n1", Some("west")) else { panic!("accepted") };
+    let Err(ConfError::Refused(mistakes)) = NodeConf::read(&files, "n1", Some("west")) else { panic!("accepted") };
     assert!(
-        findings
+        mistakes
             .to_string()
             .starts_with("global/cluster.toml:3:1: the node n1 belongs to the subcluster \"west\", not \"east\"")
     );
@@ -616,8 +616,8 @@ fn configuration_hash_depends_on_effective_documents() {
 fn known_keys(kind: DocumentKind, table: &str) -> Vec<String> {
     let text = format!("{table}\nqqqqqqqqqqqq = 1\n");
     let document = config_documents::Document::parse(kind.file_name(), text.as_bytes()).unwrap();
-    let findings = kind.check_layer(&document);
-    let hint = findings.iter().find_map(|finding| finding.hint.clone()).unwrap_or_default();
+    let mistakes = kind.check_layer(&document);
+    let hint = mistakes.iter().find_map(|mistake| mistake.hint.clone()).unwrap_or_default();
     let names = hint.strip_prefix("known here: ").unwrap_or_else(|| panic!("{kind} {table}: {hint:?}"));
     names.split(", ").map(str::to_owned).collect()
 }

@@ -85,8 +85,8 @@ impl Fleet {
     fn reports(&self, changes: &[(&str, &str)], refused: &str, notes: &str) {
         let report = self.check(changes, None, Duration::from_secs(60));
         let short = |text: String| text.split("; hint: ").next().unwrap().to_owned();
-        let lines = |findings: Vec<String>| findings.into_iter().map(short).collect::<Vec<_>>().join("\n");
-        let found = lines(report.findings.iter().map(ToString::to_string).collect());
+        let lines = |mistakes: Vec<String>| mistakes.into_iter().map(short).collect::<Vec<_>>().join("\n");
+        let found = lines(report.mistakes.iter().map(ToString::to_string).collect());
         let noted = lines(report.notes.iter().map(ToString::to_string).collect());
         assert_eq!((found.as_str(), noted.as_str()), (refused, notes), "{changes:?}");
     }

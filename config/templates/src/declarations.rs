@@ -79,15 +79,15 @@ impl Renderer<'_> {
             snippets.push(Snippet::new(&location.file, location.at, text.clone()));
         }
         if !self.follows_ansible()? {
-            let finding = snippets[0].finding("variables in services.toml need Ansible's rules");
-            return Err(refused(finding.with_hint(SWITCH_HINT)));
+            let mistake = snippets[0].mistake("variables in services.toml need Ansible's rules");
+            return Err(refused(mistake.with_hint(SWITCH_HINT)));
         }
         Ok(snippets)
     }
 
     pub(super) fn parse_declared_here(&self, snippets: &[Snippet]) -> Result<(), ConfError> {
         let engine = self.shared.ansible()?;
-        snippets.iter().try_for_each(|snippet| engine.parse_value(snippet).map_err(|finding| refused(*finding)))
+        snippets.iter().try_for_each(|snippet| engine.parse_value(snippet).map_err(|mistake| refused(*mistake)))
     }
 
     pub(super) fn render_declared_here(&self, snippets: &[Snippet]) -> Result<Answer, ConfError> {
@@ -98,7 +98,7 @@ impl Renderer<'_> {
             total_bytes += serde_json::json!(result).to_string().len();
             if total_bytes > MAX_BYTES {
                 let message = format!("with this string, the variables make more than {}KiB of text", MAX_BYTES >> 10);
-                return Err(refused(snippet.finding(message).with_hint("put long texts into installed files")));
+                return Err(refused(snippet.mistake(message).with_hint("put long texts into installed files")));
             }
             answer.results.push(result);
         }
@@ -118,8 +118,8 @@ impl Renderer<'_> {
             json => json?,
         };
         let wrong_type = || {
-            let finding = snippet.finding("this must give a string or a list of strings");
-            refused(finding.with_hint("write tables in services.toml itself, with variables as their values"))
+            let mistake = snippet.mistake("this must give a string or a list of strings");
+            refused(mistake.with_hint("write tables in services.toml itself, with variables as their values"))
         };
         match serde_json::from_str(&json) {
             Ok(serde_json::Value::Array(items)) => {

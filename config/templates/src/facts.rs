@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use config_documents::hint::nearest;
-use config_documents::{Document, Finding, Findings, Item, Table, Value, print};
+use config_documents::{Document, Item, Mistake, Mistakes, Table, Value, print};
 
 /// Its name in the directory of a node.
 pub const FILE: &str = "facts.toml";
@@ -92,9 +92,9 @@ pub fn interface_key(interface: &str) -> String {
 }
 
 /// Parses and validates the file.
-pub fn parse(path: &str, data: &[u8]) -> Result<serde_json::Value, Findings> {
+pub fn parse(path: &str, data: &[u8]) -> Result<serde_json::Value, Mistakes> {
     if data.len() > MAX_BYTES {
-        return Err(Finding::whole(path, format!("the facts of a node may have at most {}KiB", MAX_BYTES >> 10)).into());
+        return Err(Mistake::whole(path, format!("the facts of a node may have at most {}KiB", MAX_BYTES >> 10)).into());
     }
     let root = Document::parse(path, data)?.root;
     let facts = print::json(&root);
@@ -104,10 +104,10 @@ pub fn parse(path: &str, data: &[u8]) -> Result<serde_json::Value, Findings> {
         .flatten()
         .filter_map(|name| name.as_str().map(interface_key))
         .collect();
-    let mut findings = Findings::new();
+    let mut mistakes = Mistakes::new();
     let other = |name: &str| (interfaces.iter().any(|known| known == name) && !is_left_out(name)).then_some(INTERFACE);
-    check_table(&root, FACTS, &other, &mut findings);
-    findings.into_result(facts)
+    check_table(&root, FACTS, &other, &mut mistakes);
+    mistakes.into_result(facts)
 }
 
 /// Reduces the facts of a pool's member to those that `hostvars` has.
@@ -138,31 +138,31 @@ fn shape_of(fields: Fields, name: &str) -> Option<Shape> {
     fields.iter().find(|(names, _)| names.split(' ').any(|known| known == name)).map(|(_, shape)| *shape)
 }
 
-fn check_table(table: &Table, fields: Fields, other: &dyn Fn(&str) -> Option<Shape>, findings: &mut Findings) {
+fn check_table(table: &Table, fields: Fields, other: &dyn Fn(&str) -> Option<Shape>, mistakes: &mut Mistakes) {
     for (name, item) in &table.entries {
         if let Some(shape) = shape_of(fields, name).or_else(|| other(name)) {
-            check(item, shape, findings);
+            check(item, shape, mistakes);
             continue;
         }
         let hint = match nearest(name, fields.iter().flat_map(|(names, _)| names.split(' '))) {
             Some(near) => format!("did you mean \"{near}\"?"),
             None => "your own values belong into vars.yml".to_owned(),
         };
-        findings.push(Finding::at_location(&item.location(), format!("{name:?} is no known fact")).with_hint(hint));
+        mistakes.push(Mistake::at_location(&item.location(), format!("{name:?} is no known fact")).with_hint(hint));
     }
 }
 
-fn check(item: &Item, shape: Shape, findings: &mut Findings) {
+fn check(item: &Item, shape: Shape, mistakes: &mut Mistakes) {
     let expected = match (shape, &item.value) {
         (Any, _) | (Flag, Value::Boolean(_)) | (Count, Value::Integer(0..)) => return,
         (Word, Value::String(text)) if is_word(text) => return,
         (Words, Value::String(text)) if is_word(&text.replace(' ', "_")) => return,
         (Path, Value::String(text)) if is_path(text) => return,
         (Address, Value::String(text)) if text.is_empty() || text.parse::<IpAddr>().is_ok() => return,
-        (List(inner), Value::Array(items)) => return items.iter().for_each(|item| check(item, *inner, findings)),
-        (Record(fields), Value::Table(table)) => return check_table(table, fields, &|_| None, findings),
+        (List(inner), Value::Array(items)) => return items.iter().for_each(|item| check(item, *inner, mistakes)),
+        (Record(fields), Value::Table(table)) => return check_table(table, fields, &|_| None, mistakes),
         (Map(inner), Value::Table(table)) => {
-            return check_table(table, &[], &|name| is_word(name).then_some(*inner), findings);
+            return check_table(table, &[], &|name| is_word(name).then_some(*inner), mistakes);
         }
         (Word | Words, _) => "text of at most 255 letters, digits and ._-+:~",
         (Path, _) => "text of letters, digits and ._-+:~/,=@",
@@ -172,5 +172,5 @@ fn check(item: &Item, shape: Shape, findings: &mut Findings) {
         (List(_), _) => "an array",
         (Record(_) | Map(_), _) => "a table",
     };
-    findings.push(Finding::at_location(&item.value_location(), format!("this fact must be {expected}")));
+    mistakes.push(Mistake::at_location(&item.value_location(), format!("this fact must be {expected}")));
 }

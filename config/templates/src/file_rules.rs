@@ -12,7 +12,7 @@ use super::ansible::{Mentions, Snippet, Subject};
 use super::worker::Work;
 use super::{LayerFile, Renderer, refused, rendered_name};
 use config_documents::schema::values::FileMode;
-use config_documents::{ConfError, Effective, FileKind, Finding, Findings, KeyPath};
+use config_documents::{ConfError, Effective, FileKind, KeyPath, Mistake, Mistakes};
 use ec_wire::names::is_path_component;
 
 /// Its name in the directory.
@@ -61,8 +61,8 @@ type Names = Vec<(String, usize)>;
 
 impl Rule {
     /// The rules of one layer, or of an effective document.
-    pub fn all(document: &Effective) -> Result<Vec<Self>, Findings> {
-        let (mut rules, mut findings) = (BTreeMap::new(), Findings::new());
+    pub fn all(document: &Effective) -> Result<Vec<Self>, Mistakes> {
+        let (mut rules, mut mistakes) = (BTreeMap::new(), Mistakes::new());
         for (key, raw) in document.decode::<BTreeMap<String, Raw>>()? {
             let snippet = |field: &str, text: Option<String>| {
                 let item = document.get(&KeyPath::keys([key.as_str(), field]))?;
@@ -79,23 +79,23 @@ impl Rule {
                 is_installed: raw.install.unwrap_or(true),
                 key: Snippet::new(&table.file, table.key_at, key),
             };
-            findings.extend(rule.mistake());
+            mistakes.extend(rule.mistake());
             if let Some(other) = rules.insert(rule.source().to_owned(), rule) {
-                findings.push(other.key.finding(format!("{0} and {0}.j2 are one file; use one table", other.source())));
+                mistakes.push(other.key.mistake(format!("{0} and {0}.j2 are one file; use one table", other.source())));
             }
         }
-        findings.into_result(rules.into_values().collect())
+        mistakes.into_result(rules.into_values().collect())
     }
 
-    fn mistake(&self) -> Option<Finding> {
+    fn mistake(&self) -> Option<Mistake> {
         if let Some(braced) = self.each.iter().chain(&self.when).find(|expression| expression.text.starts_with("{{")) {
-            return Some(braced.finding("this is an expression").with_hint("write it without {{ and }}"));
+            return Some(braced.mistake("this is an expression").with_hint("write it without {{ and }}"));
         }
         if self.mode.is_some_and(|mode| mode > 0o777 || mode & 0o400 == 0) {
-            return Some(self.key.finding("the mode must be at most 0777, and let the owner read"));
+            return Some(self.key.mistake("the mode must be at most 0777, and let the owner read"));
         }
         if let (Some(leave), Some(_)) = (&self.leave, &self.absent) {
-            return Some(leave.finding("a file cannot both be absent and be left to the machine"));
+            return Some(leave.mistake("a file cannot both be absent and be left to the machine"));
         }
         invalid_name(&self.key.text, &self.key)
     }
@@ -121,13 +121,13 @@ impl Rule {
     }
 }
 
-fn invalid_name(name: &str, origin: &Snippet) -> Option<Finding> {
+fn invalid_name(name: &str, origin: &Snippet) -> Option<Mistake> {
     let is_plain = |part: &str| is_path_component(part) && part.len() <= 255 && part != FILE_RULES;
     let is_valid = name.len() <= MAX_NAME_BYTES && !name.contains(char::is_control) && name.split('/').all(is_plain);
     let message =
         || format!("{:?} is no name of a file below this directory", config_documents::location::shortened(name));
     (!is_valid)
-        .then(|| origin.finding(message()).with_hint("a name is relative, and has no empty part, no . and no .."))
+        .then(|| origin.mistake(message()).with_hint("a name is relative, and has no empty part, no . and no .."))
 }
 
 impl Renderer<'_> {
@@ -151,8 +151,8 @@ impl Renderer<'_> {
         for rule in rules.iter() {
             let directory = format!("{}/", rule.source());
             if set.range(directory.clone()..).next().is_some_and(|(name, _)| name.starts_with(&directory)) {
-                let finding = rule.key.finding("this is a directory, for which only `install = false` can be set");
-                return Err(refused(finding.with_hint("write a table for each of its files")));
+                let mistake = rule.key.mistake("this is a directory, for which only `install = false` can be set");
+                return Err(refused(mistake.with_hint("write a table for each of its files")));
             }
         }
         // All sources are taken out first, so that the order of the rules decides no collision.
@@ -170,7 +170,7 @@ impl Renderer<'_> {
             let Some(file) = file else { continue };
             // Elsewhere, its target would be another file.
             if let (Some(name), FileKind::Link(_)) = (&rule.name, &file.kind) {
-                return Err(refused(name.finding("a link cannot get another name")));
+                return Err(refused(name.mistake("a link cannot get another name")));
             }
             let each = rule.each.clone().map(std::sync::Arc::new);
             for (name, index) in self.names(rule)? {
@@ -191,10 +191,10 @@ impl Renderer<'_> {
         }
         for (rule, name, file) in made {
             if let Some(other) = set.insert(name.clone(), file) {
-                let finding =
-                    rule.name.as_ref().unwrap_or(&rule.key).finding(format!("{name} is also made from {}", other.path));
+                let mistake =
+                    rule.name.as_ref().unwrap_or(&rule.key).mistake(format!("{name} is also made from {}", other.path));
                 return Err(refused(
-                    finding.with_hint("give each file a name of its own, as in name = \"{{ item.name }}.conf\""),
+                    mistake.with_hint("give each file a name of its own, as in name = \"{{ item.name }}.conf\""),
                 ));
             }
         }
@@ -209,10 +209,10 @@ impl Renderer<'_> {
         if rank(&file.path) > rank(&leave.file) {
             return Ok(());
         }
-        let Finding { file: rules, line, .. } = leave.finding("");
+        let Mistake { file: rules, line, .. } = leave.mistake("");
         let message = format!("{} is no longer managed, because {rules}:{line} has `leave = true`", rule.source());
         let hint = "to manage the file again, delete that rule; otherwise run `eccfg forget` for this file too";
-        Err(refused(Finding::whole(&file.path, message).with_hint(hint)))
+        Err(refused(Mistake::whole(&file.path, message).with_hint(hint)))
     }
 
     fn names(&self, rule: &Rule) -> Result<Names, ConfError> {
@@ -246,7 +246,7 @@ impl Renderer<'_> {
     fn name(&self, rule: &Rule, item: Option<&Value>) -> Result<String, ConfError> {
         let Some(pattern) = &rule.name else { return Ok(rule.source().to_owned()) };
         let name = self.evaluate(&pattern.file, Subject::Text(pattern), item)?.to_string();
-        invalid_name(&name, pattern).map_or(Ok(name), |finding| Err(refused(finding)))
+        invalid_name(&name, pattern).map_or(Ok(name), |mistake| Err(refused(mistake)))
     }
 
     /// The list of an `each`, which is evaluated once for all its files.
@@ -256,10 +256,10 @@ impl Renderer<'_> {
         }
         let list = self.evaluate(&each.file, Subject::Expression(each), None)?;
         if list.kind() != ValueKind::Seq {
-            return Err(refused(each.finding("each must give a list").with_hint("for a table, add `| dict2items`")));
+            return Err(refused(each.mistake("each must give a list").with_hint("for a table, add `| dict2items`")));
         }
         if list.len() > Some(MAX_ITEMS) {
-            return Err(refused(each.finding(format!("each may give at most {MAX_ITEMS} items"))));
+            return Err(refused(each.mistake(format!("each may give at most {MAX_ITEMS} items"))));
         }
         self.lists.borrow_mut().insert(each.clone(), list.clone());
         Ok(list)

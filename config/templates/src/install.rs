@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::{Item, rendered_name};
-use config_documents::{ConfError, FileKind, Files, Finding, SearchPath};
+use config_documents::{ConfError, FileKind, Files, Mistake, SearchPath};
 
 /// Names that mean something to git alone.
 const GIT_FILES: [&str; 3] = [".gitattributes", ".gitignore", ".gitkeep"];
@@ -55,8 +55,8 @@ pub fn install_set(
     search_path: &SearchPath,
     from: &str,
 ) -> Result<BTreeMap<String, LayerFile>, ConfError> {
-    let (set, findings) = most_specific(files, search_path, from)?;
-    validated(set, findings)
+    let (set, mistakes) = most_specific(files, search_path, from)?;
+    validated(set, mistakes)
 }
 
 /// The files that count, and the names that one layer has twice.
@@ -64,9 +64,9 @@ pub(super) fn most_specific(
     files: &dyn Files,
     search_path: &SearchPath,
     from: &str,
-) -> Result<(BTreeMap<String, LayerFile>, Vec<Finding>), ConfError> {
+) -> Result<(BTreeMap<String, LayerFile>, Vec<Mistake>), ConfError> {
     let mut set: BTreeMap<String, LayerFile> = BTreeMap::new();
-    let mut findings = Vec::new();
+    let mut mistakes = Vec::new();
     for layer in search_path.directories() {
         let directory = format!("{layer}/{from}");
         let mut own = BTreeMap::new();
@@ -80,48 +80,48 @@ pub(super) fn most_specific(
             let name = if file.is_template() { rendered_name(name).unwrap_or(name) } else { name };
             if let Some(other) = own.insert(name.to_owned(), file) {
                 let message = format!("{path} and {} are both {name} on a node", other.path);
-                findings.push(Finding::whole(&path, message).with_hint("remove one of them"));
+                mistakes.push(Mistake::whole(&path, message).with_hint("remove one of them"));
             }
         }
         for (name, file) in own {
             set.entry(name).or_insert(file);
         }
     }
-    Ok((set, findings))
+    Ok((set, mistakes))
 }
 
 pub(super) fn validated(
     set: BTreeMap<String, LayerFile>,
-    mut findings: Vec<Finding>,
+    mut mistakes: Vec<Mistake>,
 ) -> Result<BTreeMap<String, LayerFile>, ConfError> {
-    findings.extend(files_that_are_directories(&set));
-    findings.extend(set.iter().filter_map(|(name, file)| link_that_leaves(name, file)));
-    if findings.is_empty() { Ok(set) } else { Err(ConfError::Refused(findings.into())) }
+    mistakes.extend(files_that_are_directories(&set));
+    mistakes.extend(set.iter().filter_map(|(name, file)| link_that_leaves(name, file)));
+    if mistakes.is_empty() { Ok(set) } else { Err(ConfError::Refused(mistakes.into())) }
 }
 
 /// A name that is a file in one layer cannot be a directory in another one.
-fn files_that_are_directories(set: &BTreeMap<String, LayerFile>) -> Vec<Finding> {
+fn files_that_are_directories(set: &BTreeMap<String, LayerFile>) -> Vec<Mistake> {
     let parents = |name: &str| name.match_indices('/').map(|(end, _)| end).collect::<Vec<_>>();
-    let mut found: BTreeMap<&str, Finding> = BTreeMap::new();
+    let mut found: BTreeMap<&str, Mistake> = BTreeMap::new();
     for (name, inner) in set {
         let above = parents(name).into_iter().find_map(|end| set.get_key_value(&name[..end]));
         let Some((above, file)) = above else { continue };
         let message = format!("{above} is a file here, and a directory in {}", inner.path);
-        found.entry(above).or_insert_with(|| Finding::whole(&file.path, message).with_hint("rename one of them"));
+        found.entry(above).or_insert_with(|| Mistake::whole(&file.path, message).with_hint("rename one of them"));
     }
     found.into_values().collect()
 }
 
 /// A link could otherwise lead a service, or the next installation, to any file of the machine. Where an
 /// absolute one leads depends on the directory into which an agent installs it.
-fn link_that_leaves(name: &str, file: &LayerFile) -> Option<Finding> {
+fn link_that_leaves(name: &str, file: &LayerFile) -> Option<Mistake> {
     let FileKind::Link(target) = &file.kind else { return None };
     if target.starts_with(b"/") || stays_inside(name, target) {
         return None;
     }
     let target = String::from_utf8_lossy(target);
-    let finding = Finding::whole(&file.path, format!("it is a link to {target}, outside of the installed directory"));
-    Some(finding.with_hint("a link may lead to another file of the directory, or to /dev/null"))
+    let mistake = Mistake::whole(&file.path, format!("it is a link to {target}, outside of the installed directory"));
+    Some(mistake.with_hint("a link may lead to another file of the directory, or to /dev/null"))
 }
 
 /// Whether the relative target of a link is below the directory that the link's name is relative to. A `..`
@@ -183,8 +183,8 @@ mod tests {
         }
         let link = |target: &[u8]| LayerFile::new("default/nginx/a".into(), FileKind::Link(target.to_vec()));
         assert_eq!(link_that_leaves("a", &link(b"/dev/null")), None);
-        let finding = link_that_leaves("a", &link(b"../x")).unwrap().to_string();
-        assert!(finding.starts_with("default/nginx/a: it is a link to ../x, outside"), "{finding}");
+        let mistake = link_that_leaves("a", &link(b"../x")).unwrap().to_string();
+        assert!(mistake.starts_with("default/nginx/a: it is a link to ../x, outside"), "{mistake}");
     }
 
     #[test]

@@ -52,7 +52,7 @@ use self::secrets::Printer;
 use self::shared::{Identity, Shared};
 use self::worker::{Node, Task, Work, WorkerError};
 use config_documents::secrets::Reference;
-use config_documents::{ConfError, DocumentKind, FileKind, Files, FilesError, Finding, NodeConf, Position};
+use config_documents::{ConfError, DocumentKind, FileKind, Files, FilesError, Mistake, NodeConf, Position};
 use ec_wire::SecretBytes;
 
 /// The ending of a template's name.
@@ -119,7 +119,7 @@ impl<'a> Renderer<'a> {
 
     /// The same, of the files that a view of the tree lists.
     pub fn install_set_among(&self, files: &dyn Files, from: &str) -> Result<BTreeMap<String, LayerFile>, ConfError> {
-        let (mut set, mut findings) = install::most_specific(files, self.conf.search_path(), from)?;
+        let (mut set, mut mistakes) = install::most_specific(files, self.conf.search_path(), from)?;
         if self.follows_ansible()? {
             if set
                 .get(FILE_RULES)
@@ -130,11 +130,11 @@ impl<'a> Renderer<'a> {
             }
             let misplaced = set.iter().filter(|(name, _)| name.rsplit('/').next() == Some(FILE_RULES));
             let hint = format!("put its tables into the plain file {from}/{FILE_RULES}");
-            findings.extend(
-                misplaced.map(|(_, file)| Finding::whole(&file.path, "these rules would not be read").with_hint(&hint)),
+            mistakes.extend(
+                misplaced.map(|(_, file)| Mistake::whole(&file.path, "these rules would not be read").with_hint(&hint)),
             );
         }
-        install::validated(set, findings)
+        install::validated(set, mistakes)
     }
 
     /// What the node gets of a file: a template is rendered, and of a link it is the target. An absent file is empty.
@@ -256,8 +256,8 @@ impl<'a> Renderer<'a> {
     fn parse_here(&self, path: &str) -> Result<(), ConfError> {
         self.load(path)?;
         match self.shared.rules()? {
-            Rules::Ansible => self.shared.ansible()?.parse(path).map_err(|finding| refused(*finding)),
-            Rules::Basic => self.shared.engine.parse(path).map_err(|error| refused(self.finding(&error, path))),
+            Rules::Ansible => self.shared.ansible()?.parse(path).map_err(|mistake| refused(*mistake)),
+            Rules::Basic => self.shared.engine.parse(path).map_err(|error| refused(self.mistake(&error, path))),
         }
     }
 
@@ -332,9 +332,9 @@ impl<'a> Renderer<'a> {
         let node = Node { name: self.conf.node().to_owned(), subcluster: self.conf.subcluster().to_owned() };
         let task = Task { node, work };
         let paths = task.work.paths();
-        if let Some((finding, is_worth_retrying)) = paths.iter().find_map(|path| self.shared.exceeded(path)) {
+        if let Some((mistake, is_worth_retrying)) = paths.iter().find_map(|path| self.shared.exceeded(path)) {
             self.is_worth_retrying.set(is_worth_retrying);
-            return Err(refused(finding));
+            return Err(refused(mistake));
         }
         let path = paths.first().copied().unwrap_or_default();
         let result = session.run(self.shared.files, &task);
@@ -347,11 +347,11 @@ impl<'a> Renderer<'a> {
                 WorkerError::Stack => "put the cases into a table in vars.toml, and look them up",
                 WorkerError::Crash => "run `eccfg render` on parts of the template to find the cause",
             };
-            let finding = Finding::whole(path, error.to_string()).with_hint(hint);
+            let mistake = Mistake::whole(path, error.to_string()).with_hint(hint);
             if paths.len() == 1 {
-                self.shared.add_exceeded(path, finding.clone(), self.is_worth_retrying());
+                self.shared.add_exceeded(path, mistake.clone(), self.is_worth_retrying());
             }
-            Err(refused(finding))
+            Err(refused(mistake))
         })
     }
 
@@ -361,7 +361,7 @@ impl<'a> Renderer<'a> {
         let limit = Limits::current().memory;
         if self.rendered_bytes > limit.bytes() {
             let message = format!("with this template, the templates of the node make more than {limit} of text");
-            return Err(refused(Finding::whole(path, message).with_hint(MEMORY_HINT)));
+            return Err(refused(Mistake::whole(path, message).with_hint(MEMORY_HINT)));
         }
         Ok(())
     }
@@ -369,14 +369,14 @@ impl<'a> Renderer<'a> {
     /// Reads the template itself.
     fn load(&self, path: &str) -> Result<(), ConfError> {
         let Some((_, name)) = path.split_once('/') else {
-            return Err(refused(Finding::whole(path, "a template belongs into a directory such as default/")));
+            return Err(refused(Mistake::whole(path, "a template belongs into a directory such as default/")));
         };
         if let Some(document) = rendered_name(name).filter(|name| DocumentKind::of_file_name(name).is_some()) {
             let message = format!("{document} is read as it is, and cannot be a template");
-            return Err(refused(Finding::whole(path, message).with_hint("nodes can have layers of their own instead")));
+            return Err(refused(Mistake::whole(path, message).with_hint("nodes can have layers of their own instead")));
         }
         if !self.shared.load(path)? {
-            return Err(refused(Finding::whole(path, "there is no such file")));
+            return Err(refused(Mistake::whole(path, "there is no such file")));
         }
         Ok(())
     }
@@ -392,7 +392,7 @@ impl<'a> Renderer<'a> {
         subject: Subject<'_>,
         item: Option<&Value>,
         printer: &Arc<Printer>,
-    ) -> Result<(Result<Value, Finding>, Used), ConfError> {
+    ) -> Result<(Result<Value, Mistake>, Used), ConfError> {
         let mut inputs = self.inputs.borrow_mut();
         let inputs = inputs.get_or_insert_with(|| Arc::new(Inputs::new(&self.conf, self.shared.nodes(&self.conf))));
         // Inputs are known only when the template asks for them. It is rendered again after each that was
@@ -402,16 +402,16 @@ impl<'a> Renderer<'a> {
             let scope = Scope::new(Arc::clone(inputs), Arc::clone(printer));
             let result = match self.shared.rules()? {
                 Rules::Ansible => {
-                    self.shared.ansible()?.evaluate(path, subject, item, &scope).map_err(|finding| *finding)
+                    self.shared.ansible()?.evaluate(path, subject, item, &scope).map_err(|mistake| *mistake)
                 }
                 Rules::Basic => {
-                    self.shared.engine.render(path, &scope).map(Value::from).map_err(|error| self.finding(&error, path))
+                    self.shared.engine.render(path, &scope).map(Value::from).map_err(|error| self.mistake(&error, path))
                 }
             };
             let missing = scope.take_missing();
             if missing.is_empty() {
                 let result = match result {
-                    Ok(text) => printer.complete(path, text).map_err(|finding| *finding),
+                    Ok(text) => printer.complete(path, text).map_err(|mistake| *mistake),
                     failed => failed,
                 };
                 return Ok((result, scope.used()));
@@ -453,7 +453,7 @@ impl<'a> Renderer<'a> {
     }
 
     /// The location and message of an error in the template, or in one that it includes.
-    fn finding(&self, error: &minijinja::Error, path: &str) -> Finding {
+    fn mistake(&self, error: &minijinja::Error, path: &str) -> Mistake {
         let cause = engine::innermost(error);
         let path = cause.name().and_then(|name| name.strip_prefix('/')).unwrap_or(path);
         let text = self.shared.engine.text(path).unwrap_or_default();
@@ -469,32 +469,32 @@ impl<'a> Renderer<'a> {
         let column = before.rsplit('\n').next().map_or(0, |start| start.chars().count());
         let expression = range.and_then(|range| text.get(range)).unwrap_or_default().trim();
         let at = Position { line, column: u32::try_from(column).unwrap_or(0) + 1 };
-        let finding = |message: String| Finding::at(path, at, message);
+        let mistake = |message: String| Mistake::at(path, at, message);
         match cause.kind() {
             ErrorKind::UndefinedError if !expression.is_empty() && !expression.contains('\n') => {
                 let hint = match expression.contains(['.', '[']) {
                     true => "set it in a layer of vars.toml, or write `| default(VALUE)` behind it".to_owned(),
                     false => format!("a key of vars.toml is written vars.{expression}; {SWITCH_HINT}"),
                 };
-                finding(format!("{expression} is undefined")).with_hint(hint)
+                mistake(format!("{expression} is undefined")).with_hint(hint)
             }
             ErrorKind::OutOfFuel => {
                 let hint = format!(
                     "the limit is {} steps of the engine, and is fixed; text counts by its length",
                     engine::FUEL
                 );
-                finding("the template takes too long, or makes too much text".to_owned()).with_hint(hint)
+                mistake("the template takes too long, or makes too much text".to_owned()).with_hint(hint)
             }
             ErrorKind::UnknownFilter | ErrorKind::UnknownTest | ErrorKind::UnknownMethod => {
-                finding(engine::message_of(cause)).with_hint(SWITCH_HINT)
+                mistake(engine::message_of(cause)).with_hint(SWITCH_HINT)
             }
-            _ => finding(engine::message_of(cause)),
+            _ => mistake(engine::message_of(cause)),
         }
     }
 }
 
-fn refused(finding: Finding) -> ConfError {
-    ConfError::Refused(finding.into())
+fn refused(mistake: Mistake) -> ConfError {
+    ConfError::Refused(mistake.into())
 }
 
 #[cfg(test)]

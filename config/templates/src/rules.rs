@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use indexmap::IndexMap;
 use serde::Deserialize;
 
-use config_documents::{ConfError, Document, Effective, FileKind, Files, Finding, Findings};
+use config_documents::{ConfError, Document, Effective, FileKind, Files, Mistake, Mistakes};
 
 /// Its path in a working copy.
 pub const RULES_FILE: &str = ".templates.toml";
@@ -63,7 +63,7 @@ impl Rules {
         Ok(Dialect::of(files)?.rules)
     }
 
-    pub fn parse(data: &[u8]) -> Result<Self, Findings> {
+    pub fn parse(data: &[u8]) -> Result<Self, Mistakes> {
         Ok(Dialect::parse(data)?.rules)
     }
 }
@@ -88,7 +88,7 @@ impl Dialect {
         Ok(files.read(RULES_FILE)?.and_then(|data| Self::parse(&data).ok()).unwrap_or_default())
     }
 
-    pub fn parse(data: &[u8]) -> Result<Self, Findings> {
+    pub fn parse(data: &[u8]) -> Result<Self, Mistakes> {
         let document = Effective::from_document(Document::parse(RULES_FILE, data)?);
         let raw: Raw = document.decode()?;
         let edition = match (raw.edition, raw.rules) {
@@ -119,6 +119,6 @@ impl Dialect {
     }
 }
 
-fn refused(document: &Effective, key: &str, message: &str) -> Findings {
-    Finding::at_location(&document.root().entries[key].location(), message).into()
+fn refused(document: &Effective, key: &str, message: &str) -> Mistakes {
+    Mistake::at_location(&document.root().entries[key].location(), message).into()
 }

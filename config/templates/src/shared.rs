@@ -26,14 +26,14 @@ use super::{Dialect, FILE_RULES, Rule, Rules, VARIABLES, YAML_VARIABLES, ansible
 use config_documents::schema::cluster::Node;
 use config_documents::services::variables::Rendered;
 use config_documents::{
-    ConfError, DocumentKind, EffectiveFile, FileKind, Files, FilesError, Finding, Findings, NodeConf, SearchPath,
+    ConfError, DocumentKind, EffectiveFile, FileKind, Files, FilesError, Mistake, Mistakes, NodeConf, SearchPath,
     effective,
 };
 
 /// The existing files of an input.
 pub(super) type Identity = Rc<[String]>;
 /// Why a template cannot be rendered, or that it can be.
-type Outcome = Result<(), Finding>;
+type Outcome = Result<(), Mistake>;
 /// The outcomes of a template by the identities of its inputs, for each set of inputs that renderings used.
 type Outcomes = Vec<(Used, HashMap<Vec<Identity>, Outcome>)>;
 
@@ -92,7 +92,7 @@ pub(super) struct Shared<'a> {
     pub session: Option<Session>,
     /// The templates that have exceeded a limit of a worker. They are not checked for further nodes, each of which
     /// could take the whole time. The flag says that it may succeed later.
-    exceeded: RefCell<HashMap<String, (Finding, bool)>>,
+    exceeded: RefCell<HashMap<String, (Mistake, bool)>>,
 }
 
 impl<'a> Shared<'a> {
@@ -331,12 +331,12 @@ impl<'a> Shared<'a> {
         Ok(loaded)
     }
 
-    pub(super) fn exceeded(&self, path: &str) -> Option<(Finding, bool)> {
+    pub(super) fn exceeded(&self, path: &str) -> Option<(Mistake, bool)> {
         self.exceeded.borrow().get(path).cloned()
     }
 
-    pub(super) fn add_exceeded(&self, path: &str, finding: Finding, is_worth_retrying: bool) {
-        self.exceeded.borrow_mut().insert(path.to_owned(), (finding, is_worth_retrying));
+    pub(super) fn add_exceeded(&self, path: &str, mistake: Mistake, is_worth_retrying: bool) {
+        self.exceeded.borrow_mut().insert(path.to_owned(), (mistake, is_worth_retrying));
     }
 
     /// The sets of inputs that former renderings of a template used.
@@ -370,10 +370,10 @@ fn is_cluster(name: &str) -> bool {
     name == DocumentKind::Cluster.file_name()
 }
 
-fn text_of(path: &str, data: Vec<u8>) -> Result<String, Findings> {
+fn text_of(path: &str, data: Vec<u8>) -> Result<String, Mistakes> {
     String::from_utf8(data).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();
-        Finding::whole(path, format!("a template is UTF-8 text, and line {line} is not")).into()
+        Mistake::whole(path, format!("a template is UTF-8 text, and line {line} is not")).into()
     })
 }

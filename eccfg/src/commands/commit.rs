@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ec_wire::units::HumanDuration;
 use ec_wire::verdict;
 use ec_wire::{
-    ChangeRequest, Finding, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout, RolloutStage,
+    ChangeRequest, Mistake, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout, RolloutStage,
     SubclusterRollout,
 };
 use repos::worktree::{ChangeKind, LocalChange, MountStatus, StageOptions, Status, Targets, WorkingCopy, blob_oid};
@@ -550,7 +550,7 @@ fn show_notes(wc: Option<&WorkingCopy>, answer: &MultiCommitResponse, cx: &mut C
     for (repo, note) in answer.repos.iter().flat_map(|(repo, one)| one.notes.iter().map(move |note| (repo, note))) {
         let hint = note.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
         let file = working_copy::shown_path(wc, repo, &note.file);
-        cx.ui.note(format!("{}{hint}", Finding { repo: String::new(), file, ..note.clone() }));
+        cx.ui.note(format!("{}{hint}", Mistake { repo: String::new(), file, ..note.clone() }));
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use config_documents::conf::read_cluster;
-use config_documents::{ConfError, Finding};
+use config_documents::{ConfError, Mistake};
 use config_plan::preview::{self, Item, Preview};
 use config_plan::{Change, Comparison, NodeSpec};
 use ec_wire::actions::Action;
@@ -20,7 +20,7 @@ use super::effective::refused;
 use crate::arguments::{no_such_path, unknown_paths};
 use crate::connect::Access;
 use crate::context::{Context, blocking};
-use crate::error::{CommandError, finding_line};
+use crate::error::{CommandError, mistake_line};
 use crate::hand_edits;
 use crate::node_specs;
 use crate::outdated;
@@ -137,7 +137,7 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
     cx.note_blind_spots(&wc, &edited, &subcluster, reported.as_ref());
     if let Some(reported) = &reported {
         for note in hand_edits::notes(&wc, &subcluster, reported, args.node.as_deref()).await? {
-            cx.ui.note(finding_line(&note));
+            cx.ui.note(mistake_line(&note));
         }
         for (service, nodes) in outdated::services(&wc, &edited, reported, args.node.as_deref()).await? {
             cx.ui.note(service.note(&with_commas(&nodes)));
@@ -149,14 +149,14 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
     let Differences { shown, failures, notes, without_destinations, effects } =
         blocking(move || compare(&wc, &edited, &subcluster, nodes, node.as_deref(), binary)).await?;
     for note in &notes {
-        cx.ui.note(finding_line(note));
+        cx.ui.note(mistake_line(note));
     }
     if has_services && !without_destinations.is_empty() {
         let nodes = with_commas(&without_destinations);
         cx.ui.note(format!("paths, owners and modes are not known for {nodes}: their agents have not reported them"));
     }
     if cx.ui.json() {
-        let failures: Vec<ec_wire::Finding> = failures.iter().cloned().map(Into::into).collect();
+        let failures: Vec<ec_wire::Mistake> = failures.iter().cloned().map(Into::into).collect();
         cx.ui.json_document(&serde_json::json!({ "differences": shown, "findings": failures }))?;
     } else {
         for one in &shown {
@@ -174,8 +174,8 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
     }
     Err(CommandError::Refused {
         message: "some files cannot be installed".into(),
-        findings: failures.iter().map(finding_line).collect(),
-        hint: failures.into_iter().find_map(|finding| finding.hint),
+        mistakes: failures.iter().map(mistake_line).collect(),
+        hint: failures.into_iter().find_map(|mistake| mistake.hint),
     })
 }
 
@@ -183,9 +183,9 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
 struct Differences {
     shown: Vec<DifferenceJson>,
     /// Why the commit would be refused.
-    failures: Vec<Finding>,
+    failures: Vec<Mistake>,
     /// Other reasons why nodes cannot install their files.
-    notes: Vec<Finding>,
+    notes: Vec<Mistake>,
     /// The nodes that get files at unknown places.
     without_destinations: Vec<String>,
     /// What the agents would do, and which nodes override the edits.
@@ -217,7 +217,7 @@ fn compare(
     }
     let comparison = Comparison { subcluster, nodes: &nodes, before: &committed, after: &after, changed: edited };
     let mut items: BTreeMap<Item, Vec<String>> = BTreeMap::new();
-    let mut failures: BTreeMap<Finding, BTreeSet<&str>> = BTreeMap::new();
+    let mut failures: BTreeMap<Mistake, BTreeSet<&str>> = BTreeMap::new();
     let mut notes = failures.clone();
     let mut without_destinations = Vec::new();
     let mut effects = Vec::new();
@@ -229,14 +229,14 @@ fn compare(
         for item in preview.items {
             items.entry(item).or_default().push(node.name.clone());
         }
-        for mistake in preview.mistakes {
-            let collected = if mistake.is_new { &mut failures } else { &mut notes };
-            collected.entry(mistake.finding).or_default().insert(&node.name);
+        for problem in preview.problems {
+            let collected = if problem.is_new { &mut failures } else { &mut notes };
+            collected.entry(problem.mistake).or_default().insert(&node.name);
         }
         without_destinations.extend(preview.lacks_destinations.then(|| node.name.clone()));
     }
-    let failures = failures.into_iter().map(|(finding, nodes)| finding.on_nodes(nodes)).collect();
-    let notes = notes.into_iter().map(|(finding, nodes)| finding.on_nodes(nodes)).collect();
+    let failures = failures.into_iter().map(|(mistake, nodes)| mistake.on_nodes(nodes)).collect();
+    let notes = notes.into_iter().map(|(mistake, nodes)| mistake.on_nodes(nodes)).collect();
     let effects = verdict::forecast(effects);
     Ok(Differences { shown: as_patches(items, binary)?, failures, notes, without_destinations, effects })
 }

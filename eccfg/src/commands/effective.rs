@@ -137,10 +137,10 @@ fn origin(place: &Location) -> Origin {
 /// Converts an invalid document to the same error as the gate's, with file and line.
 pub(super) fn refused(error: ConfError) -> CommandError {
     match error {
-        ConfError::Refused(findings) => CommandError::Refused {
+        ConfError::Refused(mistakes) => CommandError::Refused {
             message: "there is no effective document: a file is wrong".into(),
-            findings: findings.iter().map(crate::error::finding_line).collect(),
-            hint: findings.iter().find_map(|finding| finding.hint.clone()),
+            mistakes: mistakes.iter().map(crate::error::mistake_line).collect(),
+            hint: mistakes.iter().find_map(|mistake| mistake.hint.clone()),
         },
         other => CommandError::caused_by("the document cannot be read", other),
     }

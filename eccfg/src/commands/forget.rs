@@ -143,7 +143,7 @@ fn places_of_rule<'p>(path: &'p str, directories: &BTreeSet<String>) -> Result<V
 
 /// Adds `leave = true` to the table of a file, and keeps the rest of the text.
 fn add_rule(text: &mut String, path: &str, name: &str) -> Result<(), CommandError> {
-    let document = Document::parse(path, text.as_bytes()).map_err(|findings| refused(ConfError::Refused(findings)))?;
+    let document = Document::parse(path, text.as_bytes()).map_err(|mistakes| refused(ConfError::Refused(mistakes)))?;
     let name = rendered_name(name).unwrap_or(name);
     let table = document.root.entries.iter().find(|(key, _)| rendered_name(key).unwrap_or(key) == name);
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();

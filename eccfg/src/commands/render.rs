@@ -203,8 +203,8 @@ fn show(node: &str, files: &[PlannedFile<'_>], asked: &str, cx: &mut Context<'_>
 
 fn refused_template(error: PlanError) -> CommandError {
     match refused(error.into()) {
-        CommandError::Refused { findings, hint, .. } => {
-            CommandError::Refused { message: "the template cannot be rendered".into(), findings, hint }
+        CommandError::Refused { mistakes, hint, .. } => {
+            CommandError::Refused { message: "the template cannot be rendered".into(), mistakes, hint }
         }
         other => other,
     }

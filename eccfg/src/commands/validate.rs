@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use config_documents::Finding;
+use config_documents::Mistake;
 use config_plan::gate::Report;
 use repos::worktree::WorkingCopy;
 
 use crate::context::{Context, blocking};
-use crate::error::{CommandError, finding_line};
+use crate::error::{CommandError, mistake_line};
 use crate::gate::{self, Committed};
 use crate::hand_edits;
 use crate::working_copy::CopyMetadata;
@@ -76,10 +76,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     report.notes.extend(edit_notes);
     let count = error_count(&report);
     if cx.ui.json() {
-        let of = |findings: Vec<Finding>| findings.into_iter().map(Into::into).collect::<Vec<ec_wire::Finding>>();
-        let (findings, notes) = (of(report.findings), of(report.notes));
+        let of = |mistakes: Vec<Mistake>| mistakes.into_iter().map(Into::into).collect::<Vec<ec_wire::Mistake>>();
+        let (mistakes, notes) = (of(report.mistakes), of(report.notes));
         cx.ui.json_document(
-            &serde_json::json!({ "valid": count == 0, "findings": findings, "more": report.more, "notes": notes }),
+            &serde_json::json!({ "valid": count == 0, "findings": mistakes, "more": report.more, "notes": notes }),
         )?;
     } else {
         show_notes(&report.notes, cx);
@@ -87,9 +87,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         if lacks_nodes && !report.notes.is_empty() {
             cx.ui.note("this clone has no global/cluster.toml, so notes about unknown nodes and groups may be wrong");
         }
-        for finding in &report.findings {
-            cx.ui.line(finding_line(finding))?;
-            if let Some(hint) = &finding.hint {
+        for mistake in &report.mistakes {
+            cx.ui.line(mistake_line(mistake))?;
+            if let Some(hint) = &mistake.hint {
                 cx.ui.line(format!("    {hint}"))?;
             }
         }
@@ -112,7 +112,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 fn error_count(report: &Report) -> usize {
-    report.findings.len() + report.more
+    report.mistakes.len() + report.more
 }
 
 /// The directory, its subcluster, and the working copy if the directory is the root of one.
@@ -131,9 +131,9 @@ fn subject(args: &Args, cx: &mut Context<'_>) -> Result<(PathBuf, String, Option
 }
 
 /// Prints what is no error and probably a mistake.
-fn show_notes(notes: &[Finding], cx: &mut Context<'_>) {
+fn show_notes(notes: &[Mistake], cx: &mut Context<'_>) {
     for note in notes {
         let hint = note.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-        cx.ui.note(format!("{}{hint}", finding_line(note)));
+        cx.ui.note(format!("{}{hint}", mistake_line(note)));
     }
 }

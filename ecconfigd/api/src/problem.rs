@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use ec_wire::error::Chain;
 use ec_wire::released_texts::WriteRefusal;
-use ec_wire::{ConflictPath, Finding, PROBLEM_JSON, Problem};
+use ec_wire::{ConflictPath, Mistake, PROBLEM_JSON, Problem};
 use http::{HeaderValue, StatusCode, header};
 
 /// Declares [`Code`]: each variant with its HTTP status, its code in the document and its title.
@@ -148,15 +148,15 @@ impl ApiError {
         error
     }
 
-    /// A change that the gate refuses, with its findings.
-    pub fn refused(findings: Vec<Finding>) -> Self {
-        let detail = match findings.as_slice() {
+    /// A change that the gate refuses, with its mistakes.
+    pub fn refused(mistakes: Vec<Mistake>) -> Self {
+        let detail = match mistakes.as_slice() {
             [] => "the change is refused".to_owned(),
             [one] => one.to_string(),
             [first, rest @ ..] => format!("{first} (and {} more)", rest.len()),
         };
         let mut error = Self::new(Code::Refused, detail);
-        error.0.problem.findings = findings;
+        error.0.problem.mistakes = mistakes;
         error
     }
 
@@ -202,7 +202,7 @@ impl ApiError {
     /// The lines that a git client prints behind `remote:`.
     pub fn lines(&self) -> Vec<String> {
         let problem = &self.0.problem;
-        let mut lines: Vec<String> = problem.findings.iter().map(ToString::to_string).collect();
+        let mut lines: Vec<String> = problem.mistakes.iter().map(ToString::to_string).collect();
         lines.extend(problem.paths.iter().map(|path| format!("{}:{}: {}", path.repo, path.path, path.reason)));
         if lines.is_empty() {
             lines.push(problem.detail.clone());
@@ -241,7 +241,7 @@ impl From<ecconfigd_replica::error::Error> for ApiError {
             Error::Conflict { paths } => {
                 Self::conflict(message, paths).hint("read the head, redo the change on it, try again")
             }
-            Error::Refused { findings } => Self::refused(findings),
+            Error::Refused { mistakes } => Self::refused(mistakes),
             Error::NotFound { .. } => Self::new(Code::NotFound, message),
             Error::Exists { .. } => Self::new(Code::Exists, message),
             Error::KeyReused => Self::new(Code::KeyReused, message),
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn refusal_names_file_line_and_reason() {
-        let finding = Finding {
+        let mistake = Mistake {
             repo: "default".into(),
             file: "default/a.toml".into(),
             line: 3,
@@ -366,7 +366,7 @@ mod tests {
             message: "no such key".into(),
             hint: None,
         };
-        let error = ApiError::refused(vec![finding]);
+        let error = ApiError::refused(vec![mistake]);
         assert_eq!(error.lines(), ["default:default/a.toml:3: no such key"]);
         assert_eq!(error.problem().status, 422);
     }

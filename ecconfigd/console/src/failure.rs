@@ -60,8 +60,8 @@ pub(super) fn message(problem: &Problem) -> Html {
             h1 { (problem.title) }
             p { (with_code(&problem.detail)) }
             @if let Some(hint) = &problem.hint { p.hint { (with_code(hint)) } }
-            @if !problem.findings.is_empty() {
-                ul { @for finding in &problem.findings { li { (with_code(&finding.to_string())) } } }
+            @if !problem.mistakes.is_empty() {
+                ul { @for mistake in &problem.mistakes { li { (with_code(&mistake.to_string())) } } }
             }
             @if !problem.paths.is_empty() {
                 ul { @for path in &problem.paths { li { (path.repo) "/" (path.path) ": " (path.reason) } } }

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use ec_wire::error::Chain;
 use ec_wire::released_texts::WriteRefusal;
 use ec_wire::units::HumanSize;
-use ec_wire::{ConflictPath, Finding};
+use ec_wire::{ConflictPath, Mistake};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entry::{NodeName, RepoName};
@@ -23,8 +23,11 @@ pub enum Error {
     #[error("{} path(s) have conflicting changes since the base", paths.len())]
     Conflict { paths: Vec<ConflictPath> },
     /// The gate or a path rule refuses the result (422).
-    #[error("refused: {} finding(s)", findings.len())]
-    Refused { findings: Vec<Finding> },
+    #[error("refused: {} finding(s)", mistakes.len())]
+    Refused {
+        #[serde(rename = "findings")]
+        mistakes: Vec<Mistake>,
+    },
     /// Something that the request names does not exist (404).
     #[error("no such {kind}: {name}")]
     NotFound {

@@ -223,7 +223,7 @@ impl Document {
         let text = String::from_utf8(data).map_err(|_| Error::Invalid("it is not UTF-8".into()))?;
         let mounted = Mounted { subcluster: MemoryFiles::default(), global: &files };
         let cluster = conf::read_cluster(&mounted).map_err(|error| match error {
-            ConfError::Refused(findings) => Error::Refused { findings: findings.into_iter().map(Into::into).collect() },
+            ConfError::Refused(mistakes) => Error::Refused { mistakes: mistakes.into_iter().map(Into::into).collect() },
             error => Error::internal(error),
         })?;
         Ok(Self { head, text, cluster })
@@ -329,12 +329,12 @@ pub fn reachable(from: IpAddr) -> Option<IpAddr> {
 
 /// An error for the operator, on one line.
 fn reason(error: &Error) -> String {
-    let Error::Refused { findings } = error else { return error.to_string() };
-    let first = findings.first().map_or_else(String::new, |finding| {
-        let hint = finding.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
-        format!("{}:{}: {}{hint}", finding.file, finding.line, finding.message)
+    let Error::Refused { mistakes } = error else { return error.to_string() };
+    let first = mistakes.first().map_or_else(String::new, |mistake| {
+        let hint = mistake.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
+        format!("{}:{}: {}{hint}", mistake.file, mistake.line, mistake.message)
     });
-    match findings.len() {
+    match mistakes.len() {
         0 | 1 => first,
         several => format!("{first}, and {} more", several - 1),
     }

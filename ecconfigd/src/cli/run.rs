@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use config_documents::schema::values::{HostPort, ValueError};
-use config_documents::{Findings, LocalError};
+use config_documents::{LocalError, Mistakes};
 use ec_daemon::command_line::Failure;
 use ec_daemon::identity::IdentityError;
 use ec_daemon::os::heap;
@@ -217,16 +217,16 @@ fn start_failure(error: StartError) -> Failure {
         StartError::Identity(IdentityError::Missing { .. }) => Failure::new(message)
             .hint("the cluster's state is there, the node's key is missing: restore DIR/identity from a backup"),
         StartError::Core(Error::Internal(why)) => Failure::new(format!("the replicated state cannot be opened: {why}")),
-        StartError::Config(LocalError::Refused(findings)) => findings_failure(&findings),
+        StartError::Config(LocalError::Refused(mistakes)) => mistakes_failure(&mistakes),
         _ => Failure::new(message),
     }
 }
 
-/// Prints the findings in a file, one a line, with the first hint on a line of its own.
-fn findings_failure(findings: &Findings) -> Failure {
-    let mut findings: Vec<_> = findings.iter().cloned().collect();
-    let hint = findings.first_mut().and_then(|first| first.hint.take());
-    let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
+/// Prints the mistakes in a file, one a line, with the first hint on a line of its own.
+fn mistakes_failure(mistakes: &Mistakes) -> Failure {
+    let mut mistakes: Vec<_> = mistakes.iter().cloned().collect();
+    let hint = mistakes.first_mut().and_then(|first| first.hint.take());
+    let lines: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
     Failure { hint, ..Failure::new(lines.join("\n")) }
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::text::names;
 use crate::units::HumanDuration;
-use crate::{ChangeEffect, ChangeRequest, Finding, RepoChanges, RevisionSpec};
+use crate::{ChangeEffect, ChangeRequest, Mistake, RepoChanges, RevisionSpec};
 
 /// The most ancestors that a [`DeployRequest`] names.
 pub const MAX_ANCESTORS: usize = 10_000;
@@ -71,9 +71,10 @@ pub struct DeploymentPreview {
     /// Those that would be deleted.
     pub deleted: Vec<String>,
     /// Why the servers or nodes would refuse the deployment.
-    pub findings: Vec<Finding>,
+    #[serde(rename = "findings")]
+    pub mistakes: Vec<Mistake>,
     /// What would be accepted, and may be a mistake.
-    pub notes: Vec<Finding>,
+    pub notes: Vec<Mistake>,
     /// The difference of the nodes' plans. Absent if the gate refuses the tree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<ChangeEffect>,

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use crate::location::shortened;
-use crate::{Document, Finding, Findings, Item, Location, Table, Value, hint, layers};
+use crate::{Document, Item, Location, Mistake, Mistakes, Table, Value, hint, layers};
 use ec_wire::error::Chain;
 use ec_wire::names;
 
@@ -130,31 +130,31 @@ impl Recipe {
     }
 
     /// The keys for a system with these names, the most specific name first.
-    fn keys(&self, systems: &[String]) -> Result<Table, Findings> {
+    fn keys(&self, systems: &[String]) -> Result<Table, Mistakes> {
         let file = match &self.file {
             Some(path) => path.display().to_string(),
             None => format!("recipe {}", self.name),
         };
         let mut root = Document::parse(&file, &self.data)?.root;
-        let mut findings = Findings::new();
+        let mut mistakes = Mistakes::new();
         if let Some(used) = root.entries.get("use") {
-            findings.push(Finding::at_location(&used.location(), "a recipe cannot use another one"));
+            mistakes.push(Mistake::at_location(&used.location(), "a recipe cannot use another one"));
         }
-        let Some(item) = root.entries.shift_remove(SYSTEMS) else { return findings.into_result(root) };
+        let Some(item) = root.entries.shift_remove(SYSTEMS) else { return mistakes.into_result(root) };
         let location = item.location();
         let Value::Table(tables) = item.value else {
-            findings.push(Finding::at_location(&location, "expected tables such as [on.fedora]"));
-            return Err(findings);
+            mistakes.push(Mistake::at_location(&location, "expected tables such as [on.fedora]"));
+            return Err(mistakes);
         };
         for system in systems.iter().rev() {
             match tables.entries.get(system).map(|item| (item.location(), &item.value)) {
                 Some((_, Value::Table(table))) => layers::merge(&mut root, table),
-                Some((location, _)) => findings.push(Finding::at_location(&location, "expected a table")),
+                Some((location, _)) => mistakes.push(Mistake::at_location(&location, "expected a table")),
                 None => {}
             }
         }
         layers::clear_unset(&mut root);
-        findings.into_result(root)
+        mistakes.into_result(root)
     }
 }
 
@@ -203,15 +203,15 @@ fn installed(table: &Table) -> Vec<String> {
 }
 
 /// Adds the keys of the recipes that the services of an `agent.toml` use.
-pub(crate) fn complete(document: &mut Document) -> Result<(), Findings> {
+pub(crate) fn complete(document: &mut Document) -> Result<(), Mistakes> {
     // A document without a directory is none of a machine, but that of a test or of a text in memory.
     let directory = Path::new(&*document.file).parent().filter(|directory| !directory.is_empty());
     let recipes = directory.map(Recipes::of_machine).unwrap_or_default();
     complete_for(document, &recipes, &system::names())
 }
 
-pub(crate) fn complete_for(document: &mut Document, recipes: &Recipes, systems: &[String]) -> Result<(), Findings> {
-    let mut findings = Findings::new();
+pub(crate) fn complete_for(document: &mut Document, recipes: &Recipes, systems: &[String]) -> Result<(), Mistakes> {
+    let mut mistakes = Mistakes::new();
     let services = document.root.entries.get_mut("service").map(|item| &mut item.value);
     let Some(Value::Array(services)) = services else { return Ok(()) };
     for service in services {
@@ -223,17 +223,17 @@ pub(crate) fn complete_for(document: &mut Document, recipes: &Recipes, systems: 
         match recipes.find(name) {
             Ok(Some(recipe)) => match recipe.keys(systems) {
                 Ok(keys) => add_missing(service, keys, &recipe.name, &used),
-                Err(more) => findings.extend(more),
+                Err(more) => mistakes.extend(more),
             },
-            Ok(None) => findings.push(unknown(name, recipes, &at)),
-            Err(error) => findings.push(Finding::at_location(&at, Chain(&error).to_string())),
+            Ok(None) => mistakes.push(unknown(name, recipes, &at)),
+            Err(error) => mistakes.push(Mistake::at_location(&at, Chain(&error).to_string())),
         }
     }
     // Services may use the same recipe.
-    findings.sorted().into_result(())
+    mistakes.sorted().into_result(())
 }
 
-fn unknown(name: &str, recipes: &Recipes, at: &Location) -> Finding {
+fn unknown(name: &str, recipes: &Recipes, at: &Location) -> Mistake {
     let names = recipes.names().unwrap_or_default();
     let near = hint::nearest(name, names.iter().map(String::as_str));
     let hint = match (near, &recipes.directory) {
@@ -243,7 +243,7 @@ fn unknown(name: &str, recipes: &Recipes, at: &Location) -> Finding {
         }
         (None, None) => "`eccfg recipes` lists them".to_owned(),
     };
-    Finding::at_location(at, format!("there is no recipe \"{}\"", shortened(name))).with_hint(hint)
+    Mistake::at_location(at, format!("there is no recipe \"{}\"", shortened(name))).with_hint(hint)
 }
 
 /// Adds what the service does not set, its name included. An entry of `install` that has the same `from` as

@@ -14,7 +14,7 @@ use super::prerequisites::{self, OnRemoval, Prerequisites, RawDirectory, RawSetu
 use super::values::{FileMode, PathGlob};
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
-use crate::{Document, Findings};
+use crate::{Document, Mistakes};
 use ec_wire::names;
 use ec_wire::units::HumanDuration;
 
@@ -217,7 +217,7 @@ impl Schema for Agent {
     const KIND: DocumentKind = DocumentKind::Agent;
     type Raw = RawAgent;
 
-    fn complete(document: &mut Document) -> Result<(), Findings> {
+    fn complete(document: &mut Document) -> Result<(), Mistakes> {
         crate::recipes::complete(document)?;
         declared_files::refuse_in_agent_toml(document)
     }

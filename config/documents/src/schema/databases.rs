@@ -17,7 +17,7 @@ use super::Checker;
 use super::agent::{Install, RawService};
 use super::values::FileMode;
 use crate::location::{KeyPath, shortened};
-use crate::{Effective, Findings, secret_name};
+use crate::{Effective, Mistakes, secret_name};
 
 /// The `from` of a service's generated files, before the name of the service. The layers are not searched for it.
 pub const GENERATED: &str = ".generated/";
@@ -69,7 +69,7 @@ struct WrittenService {
 }
 
 /// Returns the generated files of a service by name. `document` is the `services.toml` of a node.
-pub fn generated_files(document: &Effective, service: &str) -> Result<BTreeMap<String, Generated>, Findings> {
+pub fn generated_files(document: &Effective, service: &str) -> Result<BTreeMap<String, Generated>, Mistakes> {
     let written: Written = document.decode()?;
     let keys = written.service.unwrap_or_default().remove(service).unwrap_or_default();
     let mut files = BTreeMap::new();

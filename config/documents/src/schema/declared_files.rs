@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::agent::{RawService, Service, has_plain_names};
 use super::{Checker, DocumentKind};
 use crate::location::{KeyPath, shortened};
-use crate::{Document, Finding, Findings, Item, Value};
+use crate::{Document, Item, Mistake, Mistakes, Value};
 use ec_wire::names;
 
 /// The longest name of a file on Linux.
@@ -136,8 +136,8 @@ pub(super) fn check_owners(services: &[Service], check: &mut Checker<'_>) {
 }
 
 /// The servers do not see `agent.toml`, so they could not require `control` for its blocks, nor authorize its commands.
-pub(super) fn refuse_in_agent_toml(document: &Document) -> Result<(), Findings> {
-    let mut findings = Findings::new();
+pub(super) fn refuse_in_agent_toml(document: &Document) -> Result<(), Mistakes> {
+    let mut mistakes = Mistakes::new();
     let Some(Value::Array(services)) = document.root.entries.get("service").map(|item| &item.value) else {
         return Ok(());
     };
@@ -150,25 +150,25 @@ pub(super) fn refuse_in_agent_toml(document: &Document) -> Result<(), Findings> 
             _ => false,
         };
         for (key, item) in keys.entries.iter().filter(|(key, item)| is_refused(key, item)) {
-            findings.push(Finding::at_location(&item.location(), format!("only services.toml can have \"{key}\"")));
+            mistakes.push(Mistake::at_location(&item.location(), format!("only services.toml can have \"{key}\"")));
         }
     }
-    findings.into_result(())
+    mistakes.into_result(())
 }
 
 /// Refuses a service that no file affects. Removing the whole service instead would leave its last edit in place.
 pub(super) fn refuse_without_files(service: &KeyPath, check: &mut Checker<'_>) {
-    let mut finding = check.effective.finding(service, "the key \"paths\" is missing").with_key(&service.key("paths"));
+    let mut mistake = check.effective.mistake(service, "the key \"paths\" is missing").with_key(&service.key("paths"));
     if !check.effective.file().ends_with(DocumentKind::Agent.file_name()) {
-        finding = finding.with_hint("name its files in `install`; to undo its last edit or link, write edits = {}");
+        mistake = mistake.with_hint("name its files in `install`; to undo its last edit or link, write edits = {}");
     }
-    check.findings.push(finding);
+    check.mistakes.push(mistake);
 }
 
 /// Refuses a service whose last package has left its list.
 pub(super) fn refuse_without_packages(service: &KeyPath, check: &mut Checker<'_>) {
-    let finding = check.effective.finding(&service.key("packages"), "this service has no package left");
-    check.findings.push(finding.with_hint(
+    let mistake = check.effective.mistake(&service.key("packages"), "this service has no package left");
+    check.mistakes.push(mistake.with_hint(
         "name the packages to uninstall in `removes`, or delete the service; to undo its last edit or link, write \
          edits = {}",
     ));

@@ -10,7 +10,7 @@ use super::Context;
 use super::logd::{Logd, Manager};
 use super::path_pattern::PathPiece;
 use crate::location::KeyPath;
-use crate::{Effective, Finding};
+use crate::{Effective, Mistake};
 
 /// Logs that a note names; the others are counted.
 const NAMED: usize = 3;
@@ -23,11 +23,11 @@ struct Note {
 }
 
 /// The notes about an effective document, each at its key. `before` is the document that it replaces.
-pub fn findings(effective: &Effective, before: Option<&Effective>, context: &Context<'_>) -> Vec<Finding> {
+pub fn mistakes(effective: &Effective, before: Option<&Effective>, context: &Context<'_>) -> Vec<Mistake> {
     let load = |effective: &Effective| super::resolve::<Logd>(effective, context).ok();
     let Some(logd) = load(effective) else { return Vec::new() };
     let notes = notes(&logd, before.and_then(load).as_ref(), context);
-    notes.into_iter().map(|note| effective.finding(&note.key, note.message).with_hint(note.hint)).collect()
+    notes.into_iter().map(|note| effective.mistake(&note.key, note.message).with_hint(note.hint)).collect()
 }
 
 /// The notes about a document. `before` is the one that it replaces.

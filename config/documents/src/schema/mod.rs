@@ -39,8 +39,8 @@ use serde::de::DeserializeOwned;
 use self::cluster::Cluster;
 use super::decode;
 use super::effective::Effective;
-use super::finding::{Finding, Findings};
 use super::location::{KeyPath, Location, Position};
+use super::mistake::{Mistake, Mistakes};
 use super::parse::Document;
 
 /// The documents with a schema.
@@ -94,7 +94,7 @@ impl DocumentKind {
     }
 
     /// Validates a single layer: keys and values must be right, nothing needs to be complete.
-    pub fn check_layer(self, document: &Document) -> Findings {
+    pub fn check_layer(self, document: &Document) -> Mistakes {
         match self {
             Self::Cluster => check_layer::<Cluster>(document),
             Self::Duravip => check_layer::<duravip::Duravip>(document),
@@ -108,8 +108,8 @@ impl DocumentKind {
     }
 
     /// Validates an effective document by all rules that the program applies when it reads it.
-    pub fn check_effective(self, effective: &Effective, context: &Context<'_>) -> Findings {
-        self.examine(effective, context).findings
+    pub fn check_effective(self, effective: &Effective, context: &Context<'_>) -> Mistakes {
+        self.examine(effective, context).mistakes
     }
 
     /// The same, with notes about what the program accepts.
@@ -141,11 +141,11 @@ pub trait Schema: Sized {
     type Raw: DeserializeOwned;
 
     /// Adds the keys that a node-local document takes from other files of the machine.
-    fn complete(_document: &mut Document) -> Result<(), Findings> {
+    fn complete(_document: &mut Document) -> Result<(), Mistakes> {
         Ok(())
     }
 
-    /// Resolves and validates the document. Findings go to `check`; if there are any, the caller discards the
+    /// Resolves and validates the document. Mistakes go to `check`; if there are any, the caller discards the
     /// result, so invalid parts may have any value.
     fn resolve(raw: Self::Raw, context: &Context<'_>, check: &mut Checker<'_>) -> Self;
 }
@@ -180,36 +180,36 @@ impl Context<'_> {
 /// What is wrong with an effective document.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Examined {
-    pub findings: Findings,
+    pub mistakes: Mistakes,
     /// What concerns nodes that `cluster.toml` does not name (yet). It has no effect. Programs of cluster
     /// version 1 refuse the document because of it.
-    pub unknown_nodes: Findings,
+    pub unknown_nodes: Mistakes,
 }
 
-/// Collects the findings about an effective document, each with the location of its key.
+/// Collects the mistakes about an effective document, each with the location of its key.
 pub struct Checker<'a> {
     effective: &'a Effective,
-    findings: Findings,
-    unknown_nodes: Findings,
+    mistakes: Mistakes,
+    unknown_nodes: Mistakes,
 }
 
 impl<'a> Checker<'a> {
     pub fn new(effective: &'a Effective) -> Self {
-        Self { effective, findings: Findings::new(), unknown_nodes: Findings::new() }
+        Self { effective, mistakes: Mistakes::new(), unknown_nodes: Mistakes::new() }
     }
 
     pub fn refuse(&mut self, path: &KeyPath, message: impl Into<String>) {
-        self.findings.push(self.effective.finding(path, message));
+        self.mistakes.push(self.effective.mistake(path, message));
     }
 
     pub fn refuse_with_hint(&mut self, path: &KeyPath, message: impl Into<String>, hint: impl Into<String>) {
-        self.findings.push(self.effective.finding(path, message).with_hint(hint));
+        self.mistakes.push(self.effective.mistake(path, message).with_hint(hint));
     }
 
     /// Reports a missing key of the table at a path.
     pub fn missing(&mut self, table: &KeyPath, key: &str) {
-        let finding = self.effective.finding(table, format!("the key \"{key}\" is missing"));
-        self.findings.push(finding.with_key(&table.key(key)));
+        let mistake = self.effective.mistake(table, format!("the key \"{key}\" is missing"));
+        self.mistakes.push(mistake.with_key(&table.key(key)));
     }
 
     /// Notes an unknown node and suggests the nearest name.
@@ -222,26 +222,26 @@ impl<'a> Checker<'a> {
 
     /// Notes what is wrong only for nodes that `cluster.toml` does not name.
     pub fn note_about_unknown(&mut self, path: &KeyPath, message: impl Into<String>, hint: impl Into<String>) {
-        self.unknown_nodes.push(self.effective.finding(path, message).with_hint(hint));
+        self.unknown_nodes.push(self.effective.mistake(path, message).with_hint(hint));
     }
 
-    pub fn finish(self) -> Findings {
-        self.findings.sorted()
+    pub fn finish(self) -> Mistakes {
+        self.mistakes.sorted()
     }
 
     fn examined(self) -> Examined {
-        Examined { findings: self.findings.sorted(), unknown_nodes: self.unknown_nodes.sorted() }
+        Examined { mistakes: self.mistakes.sorted(), unknown_nodes: self.unknown_nodes.sorted() }
     }
 }
 
 /// Validates one layer against a schema.
-pub fn check_layer<S: Schema>(document: &Document) -> Findings {
+pub fn check_layer<S: Schema>(document: &Document) -> Mistakes {
     let anchor = Location { file: document.file.clone(), at: Position::START };
     decode::check_layer::<S::Raw>(&document.root, &anchor)
 }
 
 /// Deserializes, resolves and validates an effective document.
-pub fn resolve<S: Schema>(effective: &Effective, context: &Context<'_>) -> Result<S, Findings> {
+pub fn resolve<S: Schema>(effective: &Effective, context: &Context<'_>) -> Result<S, Mistakes> {
     let raw = effective.decode::<S::Raw>()?;
     let mut checker = Checker::new(effective);
     let resolved = S::resolve(raw, context, &mut checker);
@@ -251,25 +251,25 @@ pub fn resolve<S: Schema>(effective: &Effective, context: &Context<'_>) -> Resul
 fn examine<S: Schema>(effective: &Effective, context: &Context<'_>) -> Examined {
     let raw = match effective.decode::<S::Raw>() {
         Ok(raw) => raw,
-        Err(findings) => return Examined { findings, ..Examined::default() },
+        Err(mistakes) => return Examined { mistakes, ..Examined::default() },
     };
     let mut checker = Checker::new(effective);
     drop(S::resolve(raw, context, &mut checker));
     checker.examined()
 }
 
-/// The finding for a document at a path where it is never read from.
-pub fn misplaced(kind: DocumentKind, path: &str) -> Option<Finding> {
+/// The mistake for a document at a path where it is never read from.
+pub fn misplaced(kind: DocumentKind, path: &str) -> Option<Mistake> {
     let name = kind.file_name();
     if kind.is_node_local() {
         let message = format!("{name} belongs to one machine and is never read from a repository");
         return Some(
-            Finding::whole(path, message).with_hint(format!("keep it in /etc/eccluster on the node as {name}")),
+            Mistake::whole(path, message).with_hint(format!("keep it in /etc/eccluster on the node as {name}")),
         );
     }
     if kind == DocumentKind::Cluster && path != "global/cluster.toml" {
         let message = "cluster.toml is read from the repository \"global\" only";
-        return Some(Finding::whole(path, message).with_hint("move its content to global/cluster.toml"));
+        return Some(Mistake::whole(path, message).with_hint("move its content to global/cluster.toml"));
     }
     None
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::decode::decode;
 use crate::location::{KeyPath, Location, Position};
-use crate::{Document, Finding, Findings};
+use crate::{Document, Mistake, Mistakes};
 use ec_wire::names;
 use ec_wire::units::HumanDuration;
 
@@ -82,16 +82,16 @@ impl Ring {
 }
 
 impl RolloutPolicy {
-    pub fn parse(data: &[u8]) -> Result<Self, Findings> {
+    pub fn parse(data: &[u8]) -> Result<Self, Mistakes> {
         let document = Document::parse(FILE, data)?;
         let anchor = Location { file: document.file.clone(), at: Position::START };
         let raw: RawPolicy = decode(&document.root, &anchor)?;
         let partial = raw.partial;
         let raw = raw.ring.unwrap_or_default();
-        let mut findings = Findings::new();
+        let mut mistakes = Mistakes::new();
         let mut refuse = |path: &KeyPath, message: String, hint: &str| {
             let location = document.root.nearest_location(path).unwrap_or_else(|| anchor.clone());
-            findings.push(Finding::at_location(&location, message).with_key(path).with_hint(hint));
+            mistakes.push(Mistake::at_location(&location, message).with_key(path).with_hint(hint));
         };
         let root = KeyPath::keys(["ring"]);
         if raw.is_empty() && partial.is_none() {
@@ -132,7 +132,7 @@ impl RolloutPolicy {
             }
             rings.push(ring);
         }
-        findings.into_result(Self { rings, partial })
+        mistakes.into_result(Self { rings, partial })
     }
 }
 
@@ -176,8 +176,8 @@ mod tests {
             ("[[ring]]\nname = \"a\"\npercent = 1\n[[ring]]\nname = \"a\"\n", 5, "two rings"),
             ("[[ring]]\ntimeout = \"0s\"\n", 2, "more than 0s"),
         ] {
-            let findings = RolloutPolicy::parse(text.as_bytes()).unwrap_err();
-            let shown = findings.to_string();
+            let mistakes = RolloutPolicy::parse(text.as_bytes()).unwrap_err();
+            let shown = mistakes.to_string();
             assert!(shown.contains(&format!(".rollout.toml:{line}")) && shown.contains(message), "{text:?}: {shown}");
         }
     }

@@ -215,7 +215,7 @@ pub fn blocks_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdict<Eff
 
 /// Returns the file because of which a plan cannot be made.
 fn cause_of(error: &PlanError) -> Result<&str, FilesError> {
-    Ok(error.findings()?.iter().next().map_or(CLUSTER_FILE, |finding| &finding.file))
+    Ok(error.mistakes()?.iter().next().map_or(CLUSTER_FILE, |mistake| &mistake.file))
 }
 
 /// The merged documents of our daemons must keep the keys that [`documents`](super::documents) lists.

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use super::layers::{Parsed, View};
 use super::nodes::{in_repo, layer_of};
-use super::{Collector, FilesError, Finding, GLOBAL};
+use super::{Collector, FilesError, GLOBAL, Mistake};
 use config_documents::schema::cluster::Cluster;
 use config_documents::schema::duravip::owners::{self, Layers};
 use config_documents::{ConfError, DocumentKind, MemoryFiles, Mounted, conf};
@@ -35,7 +35,7 @@ fn note_witnesses(before: &Cluster, after: &Cluster, collector: &mut Collector) 
         if before.nodes.get(&node.name).is_some_and(|former| former.duravip && former.witness != node.witness) {
             let message = format!("a running duravip on {} refuses the change of witness", node.name);
             let hint = "once the node has the commit, run `systemctl restart duravip` there";
-            collector.note(in_repo(GLOBAL, Finding::whole("cluster.toml", message).with_hint(hint)));
+            collector.note(in_repo(GLOBAL, Mistake::whole("cluster.toml", message).with_hint(hint)));
         }
     }
 }
@@ -54,7 +54,7 @@ fn note_new_majority(subcluster: &str, collector: &mut Collector) {
     let message = format!("the members of DuraVIP that stay in {subcluster} are no majority of the new ones");
     let hint = "until the new members run and reach the old ones, an address may have no owner, or two; add or \
                 replace one member at a time";
-    collector.note(in_repo(GLOBAL, Finding::whole("cluster.toml", message).with_hint(hint)));
+    collector.note(in_repo(GLOBAL, Mistake::whole("cluster.toml", message).with_hint(hint)));
 }
 
 fn changes_owners(view: &View<'_>, repo: &str) -> bool {
@@ -127,7 +127,7 @@ fn check_subcluster(
         let hint = "an owner reads the layer with the address, has its labels, and has neither duravip = false nor \
                     witness = true in global/cluster.toml";
         let path = if is_changed { path } else { "global/cluster.toml" };
-        collector.note(in_repo(subcluster, Finding::whole(path, message).with_hint(hint)));
+        collector.note(in_repo(subcluster, Mistake::whole(path, message).with_hint(hint)));
     }
     Ok(())
 }

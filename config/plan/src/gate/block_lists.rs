@@ -5,14 +5,14 @@
 use ec_blocks::list;
 
 use super::cidr::FIREWALL_LISTS;
-use super::{ChangeKind, Collector, FilesError, Finding, GLOBAL, Proposal};
+use super::{ChangeKind, Collector, FilesError, GLOBAL, Mistake, Proposal};
 use config_documents::Position;
 use config_documents::files::MAX_DOCUMENT_BYTES;
 
 /// The directory of the lists in each directory of the search path.
 pub(crate) const LISTS: &str = "cidr/lists/";
-/// Findings per list: a web page instead of a list would have one on every line.
-const MAX_FINDINGS: usize = 5;
+/// Mistakes per list: a web page instead of a list would have one on every line.
+const MAX_MISTAKES: usize = 5;
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
     for (repo, proposed) in &proposal.repos {
@@ -26,8 +26,8 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
             let Some(data) = proposed.files.read(path)? else { continue };
             let former = proposed.before.map_or(Ok(None), |before| before.read(path))?;
             let (refused, notes) = check_list(path, &data, former.as_deref());
-            refused.into_iter().for_each(|finding| collector.add(Finding { repo: repo.clone(), ..finding }));
-            notes.into_iter().for_each(|finding| collector.note(Finding { repo: repo.clone(), ..finding }));
+            refused.into_iter().for_each(|mistake| collector.add(Mistake { repo: repo.clone(), ..mistake }));
+            notes.into_iter().for_each(|mistake| collector.note(Mistake { repo: repo.clone(), ..mistake }));
         }
     }
     Ok(())
@@ -47,12 +47,12 @@ fn is_list(repo: &str, path: &str) -> bool {
 
 /// What is refused, and what is a note because the former content has it, too: the first release accepted
 /// every list.
-fn check_list(path: &str, data: &[u8], former: Option<&[u8]>) -> (Vec<Finding>, Vec<Finding>) {
+fn check_list(path: &str, data: &[u8], former: Option<&[u8]>) -> (Vec<Mistake>, Vec<Mistake>) {
     if data.trim_ascii().is_empty() {
-        let finding = Finding::whole(path, "the list is empty")
+        let mistake = Mistake::whole(path, "the list is empty")
             .with_hint("delete the file, or write a comment into a list without entries");
         let was_empty = former.is_some_and(|former| former.trim_ascii().is_empty());
-        return if was_empty { (Vec::new(), vec![finding]) } else { (vec![finding], Vec::new()) };
+        return if was_empty { (Vec::new(), vec![mistake]) } else { (vec![mistake], Vec::new()) };
     }
     let parsed = list::parse(data);
     if parsed.errors.is_empty() {
@@ -61,15 +61,15 @@ fn check_list(path: &str, data: &[u8], former: Option<&[u8]>) -> (Vec<Finding>, 
     let known = former.map(|former| list::parse(former).errors).unwrap_or_default();
     let is_known = |error: &&list::ListError| known.iter().any(|known| known.reason == error.reason);
     let (old, new): (Vec<&list::ListError>, Vec<&list::ListError>) = parsed.errors.iter().partition(is_known);
-    let finding = |error: &list::ListError| {
+    let mistake = |error: &list::ListError| {
         let line = u32::try_from(error.line).unwrap_or(u32::MAX);
-        Finding::at(path, Position { line, column: 1 }, error.reason.to_string())
+        Mistake::at(path, Position { line, column: 1 }, error.reason.to_string())
     };
-    let mut refused: Vec<Finding> = new.iter().take(MAX_FINDINGS).map(|error| finding(error)).collect();
-    if new.len() > MAX_FINDINGS {
+    let mut refused: Vec<Mistake> = new.iter().take(MAX_MISTAKES).map(|error| mistake(error)).collect();
+    if new.len() > MAX_MISTAKES {
         let message =
             format!("{} of its lines are invalid, and {} blocks are valid", parsed.refused, parsed.entries.len());
-        refused.push(Finding::whole(path, message));
+        refused.push(Mistake::whole(path, message));
     }
-    (refused, old.iter().take(MAX_FINDINGS).map(|error| finding(error)).collect())
+    (refused, old.iter().take(MAX_MISTAKES).map(|error| mistake(error)).collect())
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::layers::{Parsed, View};
-use super::{FilesError, Finding};
+use super::{FilesError, Mistake};
 use config_documents::location::{KeyPath, Location};
 use config_documents::{DocumentKind, Effective, SearchPath, Table, Value, hint};
 
@@ -27,11 +27,11 @@ pub(crate) const FEEDING_KEYS: &[&[&str]] = &[
 /// About the nodes of one subcluster, with paths of its working copy.
 #[derive(Default)]
 pub(super) struct Remarks {
-    pub(super) refused: Vec<Finding>,
+    pub(super) refused: Vec<Mistake>,
     /// Alarms that count on each node alone because they do not say otherwise.
-    pub(super) per_node: Vec<Finding>,
+    pub(super) per_node: Vec<Mistake>,
     /// Series whose log none of their nodes has.
-    pub(super) unknown_logs: Vec<Finding>,
+    pub(super) unknown_logs: Vec<Mistake>,
 }
 
 /// True if a layer has the key `blocked.firewall`.
@@ -50,7 +50,7 @@ pub(crate) fn firewall_series(effective: &Table) -> Option<Vec<&String>> {
 pub(super) fn check(view: &View<'_>, subcluster: &str, paths: &[SearchPath]) -> Result<Remarks, FilesError> {
     let mut remarks = Remarks::default();
     // By series and log; `None` once a node has that log.
-    let mut unknown: BTreeMap<(String, String), Option<Finding>> = BTreeMap::new();
+    let mut unknown: BTreeMap<(String, String), Option<Mistake>> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for path in paths {
         let files = existing(view, subcluster, path, DocumentKind::Cidr)?;
@@ -107,8 +107,8 @@ fn all_series(root: &Table) -> impl Iterator<Item = (&String, &Table)> {
     all.flat_map(|all| all.entries.keys().filter_map(|name| Some((name, table(all, name)?))))
 }
 
-/// A finding if a layer without `blocked.firewall` changes what the firewall of the effective document drops.
-fn unguarded_feed(layer: &Table, effective: &Table) -> Option<Finding> {
+/// A mistake if a layer without `blocked.firewall` changes what the firewall of the effective document drops.
+fn unguarded_feed(layer: &Table, effective: &Table) -> Option<Mistake> {
     let firewall = table(effective, "blocked")?.entries.get("firewall")?;
     if !matches!(firewall.value, Value::Boolean(true)) || names_firewall(layer) {
         return None;
@@ -116,7 +116,7 @@ fn unguarded_feed(layer: &Table, effective: &Table) -> Option<Finding> {
     let location = feeding_key(layer, effective)?;
     let message = format!("this changes what the firewall drops, which {} switches on", firewall.file);
     let hint = "move it there, or set blocked.firewall = true in this file, too; both need the control permission";
-    Some(Finding::at_location(&location, message).with_hint(hint))
+    Some(Mistake::at_location(&location, message).with_hint(hint))
 }
 
 /// The first key of a layer that belongs to `blocked` or to a series with an alarm, or that may remove one.
@@ -135,19 +135,19 @@ fn feeding_key(layer: &Table, effective: &Table) -> Option<Location> {
     removed.map(|(_, location)| location.clone()).chain(written).next()
 }
 
-fn per_node_alarms(cidr: &Effective) -> impl Iterator<Item = Finding> {
+fn per_node_alarms(cidr: &Effective) -> impl Iterator<Item = Mistake> {
     let has_scope = |alarm: &Table| alarm.entries.contains_key("across") || alarm.entries.contains_key("below");
     let is_per_node = move |series: &Table| {
         !series.entries.contains_key("use") && table(series, "alarm").is_some_and(|alarm| !has_scope(alarm))
     };
     all_series(cidr.root()).filter(move |(_, series)| is_per_node(series)).map(|(name, _)| {
-        cidr.finding(&KeyPath::keys(["series", name, "alarm"]), "this alarm counts per node")
+        cidr.mistake(&KeyPath::keys(["series", name, "alarm"]), "this alarm counts per node")
             .with_hint("across = \"subcluster\" counts the sum over all nodes; across = \"node\" ends this note")
     })
 }
 
 /// Each series with its log, and a note if `logd` lacks that.
-fn logs_of_series(cidr: &Effective, logd: &Table) -> Vec<((String, String), Option<Finding>)> {
+fn logs_of_series(cidr: &Effective, logd: &Table) -> Vec<((String, String), Option<Mistake>)> {
     let logs: Vec<&str> =
         table(logd, "log").into_iter().flat_map(|logs| logs.entries.keys()).map(|log| &**log).collect();
     let with_note = |(name, series): (&String, &Table)| {
@@ -155,7 +155,7 @@ fn logs_of_series(cidr: &Effective, logd: &Table) -> Vec<((String, String), Opti
         let note = (!logs.contains(&log.as_str())).then(|| {
             let message = format!("logd.toml has no log {log:?}, so this series counts nothing");
             let hint = hint::for_unknown(log, &logs).unwrap_or_else(|| "add the log to logd.toml".into());
-            cidr.finding(&KeyPath::keys(["series", name, "log"]), message).with_hint(hint)
+            cidr.mistake(&KeyPath::keys(["series", name, "log"]), message).with_hint(hint)
         });
         Some(((name.clone(), log.clone()), note))
     };

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::rules::{self, GateRules};
 use super::syntax::{Language, check_syntax};
-use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, keys, nodes, unrendered};
+use super::{ChangeKind, Collector, FilesError, Mistake, Proposal, ProposedRepo, duplicates, keys, nodes, unrendered};
 use config_documents::Document;
 use config_documents::files::MAX_DOCUMENT_BYTES;
 use config_documents::secrets::{self, Reference};
@@ -36,7 +36,7 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
 struct FileChecker<'a, 'c> {
     repo: &'a str,
     proposed: &'a ProposedRepo<'a>,
-    /// Read when the first file has a finding.
+    /// Read when the first file has a mistake.
     rules: Option<GateRules>,
     collector: &'c mut Collector,
 }
@@ -46,39 +46,39 @@ impl FileChecker<'_, '_> {
         let Some(data) = self.proposed.files.read(path)? else { return Ok(()) };
         let is_document = nodes::layer_of(self.repo, path).is_some();
         if path == rules::FILE {
-            let findings = GateRules::parse(&data).err().unwrap_or_default();
-            findings.into_iter().for_each(|finding| self.refuse(finding));
+            let mistakes = GateRules::parse(&data).err().unwrap_or_default();
+            mistakes.into_iter().for_each(|mistake| self.refuse(mistake));
             return Ok(());
         }
         if secrets::name_at(path).is_some() {
-            let findings = Reference::parse(path, &data).err().unwrap_or_default();
-            findings.into_iter().for_each(|finding| self.refuse(finding));
+            let mistakes = Reference::parse(path, &data).err().unwrap_or_default();
+            mistakes.into_iter().for_each(|mistake| self.refuse(mistake));
             return Ok(());
         }
         if let Some(note) = unrendered::secret_call(self.repo, path, &data) {
-            self.collector.note(Finding { repo: self.repo.to_owned(), ..note });
+            self.collector.note(Mistake { repo: self.repo.to_owned(), ..note });
         }
         if keys::suspect_line(&data).is_some() {
             self.collector.with_private_keys.push((self.repo.to_owned(), path.to_owned()));
         }
-        if let Some(finding) = lfs_pointer(path, &data) {
-            self.refuse_if_new(path, vec![finding], |data| lfs_pointer(path, data).into_iter().collect())?;
+        if let Some(mistake) = lfs_pointer(path, &data) {
+            self.refuse_if_new(path, vec![mistake], |data| lfs_pointer(path, data).into_iter().collect())?;
             return Ok(());
         }
-        if let Some(finding) = conflict_markers(path, &data) {
+        if let Some(mistake) = conflict_markers(path, &data) {
             if !is_document && self.skips_syntax(path)? {
                 return Ok(());
             }
             // Other mistakes are mostly consequences of new markers.
-            if self.refuse_if_new(path, vec![finding], |data| conflict_markers(path, data).into_iter().collect())? {
+            if self.refuse_if_new(path, vec![mistake], |data| conflict_markers(path, data).into_iter().collect())? {
                 return Ok(());
             }
         }
-        let mut findings: Vec<Finding> = check_syntax(path, &data).into_iter().collect();
-        if !findings.is_empty() {
+        let mut mistakes: Vec<Mistake> = check_syntax(path, &data).into_iter().collect();
+        if !mistakes.is_empty() {
             if is_document || !self.skips_syntax(path)? {
-                findings.iter_mut().for_each(|finding| add_way_out(finding, is_document, &data));
-                findings.into_iter().for_each(|finding| self.refuse(finding));
+                mistakes.iter_mut().for_each(|mistake| add_way_out(mistake, is_document, &data));
+                mistakes.into_iter().for_each(|mistake| self.refuse(mistake));
             }
             return Ok(());
         }
@@ -87,34 +87,34 @@ impl FileChecker<'_, '_> {
             self.refuse_if_new(path, duplicates, |data| duplicate_keys(path, data))?;
         }
         if is_document && has_no_entries(&data) && self.had_entries(path)? {
-            let finding = Finding::whole(path, "the document has no entries left");
-            self.refuse(finding.with_hint("if that is intended, delete the file"));
+            let mistake = Mistake::whole(path, "the document has no entries left");
+            self.refuse(mistake.with_hint("if that is intended, delete the file"));
         }
         Ok(())
     }
 
-    fn refuse(&mut self, finding: Finding) {
-        self.collector.add(Finding { repo: self.repo.to_owned(), ..finding });
+    fn refuse(&mut self, mistake: Mistake) {
+        self.collector.add(Mistake { repo: self.repo.to_owned(), ..mistake });
     }
 
-    /// Refuses the findings that the former content does not have, and notes the others. Returns whether any
+    /// Refuses the mistakes that the former content does not have, and notes the others. Returns whether any
     /// was refused.
     fn refuse_if_new(
         &mut self,
         path: &str,
-        findings: Vec<Finding>,
-        check: impl Fn(&[u8]) -> Vec<Finding>,
+        mistakes: Vec<Mistake>,
+        check: impl Fn(&[u8]) -> Vec<Mistake>,
     ) -> Result<bool, FilesError> {
-        let former: Vec<Finding> = self.former(path)?.iter().flat_map(|data| check(data)).collect();
+        let former: Vec<Mistake> = self.former(path)?.iter().flat_map(|data| check(data)).collect();
         // Of a longer list only the beginning is known, and corrections move others into it.
         let is_cut = former.len() >= duplicates::MAX_DUPLICATES;
         let known: BTreeSet<String> = former.into_iter().map(|known| known.message).collect();
         let mut is_refused = false;
-        for finding in findings {
-            if is_cut || known.contains(&finding.message) {
-                self.collector.note(Finding { repo: self.repo.to_owned(), ..finding });
+        for mistake in mistakes {
+            if is_cut || known.contains(&mistake.message) {
+                self.collector.note(Mistake { repo: self.repo.to_owned(), ..mistake });
             } else {
-                self.refuse(finding);
+                self.refuse(mistake);
                 is_refused = true;
             }
         }
@@ -142,21 +142,21 @@ impl FileChecker<'_, '_> {
 }
 
 /// Files of other programs may have reasons for their syntax.
-fn add_way_out(finding: &mut Finding, is_document: bool, data: &[u8]) {
-    if is_document || finding.hint.is_some() {
+fn add_way_out(mistake: &mut Mistake, is_document: bool, data: &[u8]) {
+    if is_document || mistake.hint.is_some() {
         return;
     }
     let has = |mark: &[u8]| data.windows(mark.len()).any(|window| window == mark);
-    let kind = match Language::of(&finding.file) {
+    let kind = match Language::of(&mistake.file) {
         Some(Language::Json) if has(b"//") || has(b"/*") => "for JSON with comments",
         _ if has(b"{{") || has(b"{%") => "for a template",
         _ => "if the file is right",
     };
-    finding.hint = Some(format!("{kind}, list its path under skip_syntax in .gate.toml"));
+    mistake.hint = Some(format!("{kind}, list its path under skip_syntax in .gate.toml"));
 }
 
 /// git stores these lines in place of a file that it keeps on an LFS server, which nodes do not ask.
-fn lfs_pointer(path: &str, data: &[u8]) -> Option<Finding> {
+fn lfs_pointer(path: &str, data: &[u8]) -> Option<Mistake> {
     const LONGEST: usize = 1024;
     let is_pointer = data.len() < LONGEST
         && data.starts_with(b"version https://git-lfs.github.com/spec/")
@@ -164,12 +164,12 @@ fn lfs_pointer(path: &str, data: &[u8]) -> Option<Finding> {
     is_pointer.then(|| {
         let message = "this is a Git LFS pointer: nodes would get these lines instead of the file";
         let hint = format!("commit the file itself: `git lfs migrate export --include=\"{path}\" --everything`");
-        Finding::whole(path, message).with_hint(hint)
+        Mistake::whole(path, message).with_hint(hint)
     })
 }
 
 /// Of a well-formed file.
-pub(super) fn duplicate_keys(path: &str, data: &[u8]) -> Vec<Finding> {
+pub(super) fn duplicate_keys(path: &str, data: &[u8]) -> Vec<Mistake> {
     let text = std::str::from_utf8(data).unwrap_or_default();
     match Language::of(path) {
         Some(Language::Json) => duplicates::in_json(path, text),

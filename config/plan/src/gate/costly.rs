@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::syntax::Language;
 use super::{
-    Change, ChangeKind, Collector, Files, FilesError, Finding, Proposal, ProposedRepo, RegisteredNode, Report, Stage,
+    Change, ChangeKind, Collector, Files, FilesError, Mistake, Proposal, ProposedRepo, RegisteredNode, Report, Stage,
     density, nodes,
 };
 
@@ -47,11 +47,11 @@ pub(super) fn check(
         match run_in_worker(&alone, Stage::Files, &file.path, collector)? {
             Outcome::Validated => {}
             // It was validated when the repository had it.
-            Outcome::Exceeded(finding) if was_accepted(&file.repo, &file.path) => {
-                collector.note(file.blamed_for(finding))
+            Outcome::Exceeded(mistake) if was_accepted(&file.repo, &file.path) => {
+                collector.note(file.blamed_for(mistake))
             }
-            Outcome::Exceeded(finding) => {
-                collector.add(file.blamed_for(finding));
+            Outcome::Exceeded(mistake) => {
+                collector.add(file.blamed_for(mistake));
                 return Ok(());
             }
         }
@@ -73,11 +73,11 @@ fn check_documents(
         return Stage::Documents.run(proposal, collector);
     }
     documents.sort_by_key(|file| std::cmp::Reverse(file.size_bytes));
-    let Outcome::Exceeded(finding) = run_in_worker(proposal, Stage::Documents, &documents[0].path, collector)? else {
+    let Outcome::Exceeded(mistake) = run_in_worker(proposal, Stage::Documents, &documents[0].path, collector)? else {
         return Ok(());
     };
     match documents.iter().find(|file| !was_accepted(&file.repo, &file.path)) {
-        Some(new) => collector.add(new.blamed_for(finding)),
+        Some(new) => collector.add(new.blamed_for(mistake)),
         // The servers have borne these patterns before, and the rest of the change still has to be validated.
         None => Stage::Documents.run(proposal, collector)?,
     }
@@ -93,8 +93,8 @@ impl Parsed {
         self.size_bytes >= if self.has_patterns { MANY_PATTERNS_BYTES } else { LARGE_BYTES }
     }
 
-    fn blamed_for(&self, finding: Finding) -> Finding {
-        Finding { repo: self.repo.clone(), file: self.path.clone(), ..finding }
+    fn blamed_for(&self, mistake: Mistake) -> Mistake {
+        Mistake { repo: self.repo.clone(), file: self.path.clone(), ..mistake }
     }
 }
 
@@ -132,8 +132,8 @@ fn restricted<'a>(proposal: &Proposal<'a>, keeps: &dyn Fn(&str, &Change) -> bool
 
 enum Outcome {
     Validated,
-    /// The finding names the limit.
-    Exceeded(Finding),
+    /// The mistake names the limit.
+    Exceeded(Mistake),
 }
 
 /// A process without workers runs the stage itself. `path` names the job in errors.
@@ -150,10 +150,10 @@ fn run_in_worker(
             let answer: Answer = serde_json::from_str(&answer).map_err(|error| FilesError::new(path, error))?;
             collector.is_over_limit |= answer.is_over_limit;
             collector.with_private_keys.extend(answer.with_private_keys);
-            collector.add_report(Report { findings: answer.findings, more: answer.more, notes: answer.notes });
+            collector.add_report(Report { mistakes: answer.mistakes, more: answer.more, notes: answer.notes });
         }
         Some(Err(JobError::Failed(error))) => return Err(error),
-        Some(Err(JobError::Exceeded(finding))) => return Ok(Outcome::Exceeded(finding)),
+        Some(Err(JobError::Exceeded(mistake))) => return Ok(Outcome::Exceeded(mistake)),
     }
     Ok(Outcome::Validated)
 }
@@ -177,9 +177,9 @@ pub(crate) fn perform_job(files: &dyn Files, request: &str) -> Result<String, Fi
     job.stage.run(&proposal, &mut collector)?;
     let is_over_limit = collector.is_over_limit;
     let with_private_keys = std::mem::take(&mut collector.with_private_keys);
-    let Report { findings, more, notes } = collector.report();
-    Ok(serde_json::to_string(&Answer { findings, more, notes, is_over_limit, with_private_keys })
-        .expect("findings are JSON"))
+    let Report { mistakes, more, notes } = collector.report();
+    Ok(serde_json::to_string(&Answer { mistakes, more, notes, is_over_limit, with_private_keys })
+        .expect("mistakes are JSON"))
 }
 
 /// A [`Proposal`] without its trees.
@@ -200,9 +200,9 @@ struct JobRepo {
 
 #[derive(Serialize, Deserialize)]
 struct Answer {
-    findings: Vec<Finding>,
+    mistakes: Vec<Mistake>,
     more: usize,
-    notes: Vec<Finding>,
+    notes: Vec<Mistake>,
     is_over_limit: bool,
     with_private_keys: Vec<(String, String)>,
 }

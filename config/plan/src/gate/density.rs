@@ -4,7 +4,7 @@ use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
 use super::syntax::Language;
-use super::{ChangeKind, Collector, FilesError, Finding, Proposal, nodes, rules};
+use super::{ChangeKind, Collector, FilesError, Mistake, Proposal, nodes, rules};
 use config_documents::files::MAX_DOCUMENT_BYTES;
 use config_documents::{Document, DocumentKind, Value};
 
@@ -38,11 +38,11 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
                 continue;
             }
             let Some(data) = proposed.files.read(path)? else { continue };
-            if let Some(finding) =
+            if let Some(mistake) =
                 too_dense(path, &data).or_else(|| has_patterns.then(|| too_many_patterns(path, &data))?)
             {
                 collector.is_over_limit = true;
-                collector.add(Finding { repo: repo.clone(), ..finding });
+                collector.add(Mistake { repo: repo.clone(), ..mistake });
             }
         }
     }
@@ -57,8 +57,8 @@ pub(super) fn has_patterns(repo: &str, path: &str) -> bool {
     }
 }
 
-/// The finding for a TOML file with too many keys and values.
-pub(super) fn too_dense(path: &str, data: &[u8]) -> Option<Finding> {
+/// The mistake for a TOML file with too many keys and values.
+pub(super) fn too_dense(path: &str, data: &[u8]) -> Option<Mistake> {
     use TokenKind::{Comma, Comment, Dot, Equals, Newline, RightCurlyBracket, RightSquareBracket, Whitespace};
     let text = std::str::from_utf8(data)
         .ok()
@@ -73,17 +73,17 @@ pub(super) fn too_dense(path: &str, data: &[u8]) -> Option<Finding> {
         }
     }
     (parts > MAX_PARTS || marks > 2 * MAX_PARTS).then(|| {
-        let finding = Finding::whole(path, format!("the file has more than {MAX_PARTS} keys and values"));
-        finding.with_hint("this limit is fixed; split the file, or keep such data as JSON")
+        let mistake = Mistake::whole(path, format!("the file has more than {MAX_PARTS} keys and values"));
+        mistake.with_hint("this limit is fixed; split the file, or keep such data as JSON")
     })
 }
 
-fn too_many_patterns(path: &str, data: &[u8]) -> Option<Finding> {
+fn too_many_patterns(path: &str, data: &[u8]) -> Option<Mistake> {
     let count = patterns(&Value::Table(Document::parse(path, data).ok()?.root), false);
     (count > MAX_PATTERNS).then(|| {
-        let finding =
-            Finding::whole(path, format!("the document has {count} patterns; at most {MAX_PATTERNS} are allowed"));
-        finding.with_hint("this limit is fixed; one pattern can have several alternatives")
+        let mistake =
+            Mistake::whole(path, format!("the document has {count} patterns; at most {MAX_PATTERNS} are allowed"));
+        mistake.with_hint("this limit is fixed; one pattern can have several alternatives")
     })
 }
 

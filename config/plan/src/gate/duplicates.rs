@@ -11,27 +11,27 @@ use granit_parser::{Event, Parser, ScalarStyle};
 use super::syntax::position;
 use config_documents::location::shortened;
 use config_documents::parse::Lines;
-use config_documents::{Finding, Position};
+use config_documents::{Mistake, Position};
 
-/// Findings per file; the others show up once these are corrected.
+/// Mistakes per file; the others show up once these are corrected.
 pub(super) const MAX_DUPLICATES: usize = 20;
 
-fn duplicate(path: &str, at: Position, key: &str, first_line: u32) -> Finding {
+fn duplicate(path: &str, at: Position, key: &str, first_line: u32) -> Mistake {
     // The message names no line, so that it stays the same when the file is edited elsewhere.
-    Finding::at(path, at, format!("the key \"{}\" is set twice, and programs use only one of them", shortened(key)))
+    Mistake::at(path, at, format!("the key \"{}\" is set twice, and programs use only one of them", shortened(key)))
         .with_hint(format!("line {first_line} sets it first: keep one"))
 }
 
 /// The keys of an open table with the lines that set them first; `None` for an array.
 type JsonTable = Option<HashMap<String, u32>>;
 
-pub(super) fn in_json(path: &str, text: &str) -> Vec<Finding> {
+pub(super) fn in_json(path: &str, text: &str) -> Vec<Mistake> {
     let lines = Lines::new(text);
     let mut open: Vec<JsonTable> = Vec::new();
-    let mut findings = Vec::new();
+    let mut mistakes = Vec::new();
     let bytes = text.as_bytes();
     let mut at = 0;
-    while at < bytes.len() && findings.len() < MAX_DUPLICATES {
+    while at < bytes.len() && mistakes.len() < MAX_DUPLICATES {
         match bytes[at] {
             b'{' => open.push(Some(HashMap::new())),
             b'[' => open.push(None),
@@ -45,7 +45,7 @@ pub(super) fn in_json(path: &str, text: &str) -> Vec<Finding> {
                 {
                     let here = lines.position(at);
                     match keys.get(&key) {
-                        Some(first) => findings.push(duplicate(path, here, &key, *first)),
+                        Some(first) => mistakes.push(duplicate(path, here, &key, *first)),
                         None => drop(keys.insert(key, here.line)),
                     }
                 }
@@ -56,7 +56,7 @@ pub(super) fn in_json(path: &str, text: &str) -> Vec<Finding> {
         }
         at += 1;
     }
-    findings
+    mistakes
 }
 
 /// The position behind the closing quotation mark.
@@ -78,13 +78,13 @@ enum Collection {
     },
 }
 
-pub(super) fn in_yaml(path: &str, text: &str) -> Vec<Finding> {
+pub(super) fn in_yaml(path: &str, text: &str) -> Vec<Mistake> {
     let mut open: Vec<Collection> = Vec::new();
-    let mut findings = Vec::new();
+    let mut mistakes = Vec::new();
     let mut key_line = 0;
     for event in Parser::new_from_str(text) {
         let Ok((event, span)) = event else { break };
-        if findings.len() >= MAX_DUPLICATES {
+        if mistakes.len() >= MAX_DUPLICATES {
             break;
         }
         let is_node = event.is_node();
@@ -103,7 +103,7 @@ pub(super) fn in_yaml(path: &str, text: &str) -> Vec<Finding> {
                 match keys.get(&(key.to_string(), is_typed)) {
                     // Several merges are allowed in practice.
                     _ if key == "<<" => {}
-                    Some(first) => findings.push(duplicate(path, at, key, *first)),
+                    Some(first) => mistakes.push(duplicate(path, at, key, *first)),
                     None => drop(keys.insert((key.to_string(), is_typed), at.line)),
                 }
             }
@@ -115,8 +115,8 @@ pub(super) fn in_yaml(path: &str, text: &str) -> Vec<Finding> {
         {
             let at = position(span.start.line(), span.start.col());
             let message = "a no-break space follows the colon, so this is text and no key";
-            findings.push(
-                Finding::at(path, at, message).with_hint("replace it by an ordinary space, or put the text in quotes"),
+            mistakes.push(
+                Mistake::at(path, at, message).with_hint("replace it by an ordinary space, or put the text in quotes"),
             );
         }
         match event {
@@ -126,7 +126,7 @@ pub(super) fn in_yaml(path: &str, text: &str) -> Vec<Finding> {
             _ => {}
         }
     }
-    findings
+    mistakes
 }
 
 /// False for a plain scalar that may be a number, a boolean, null or a date.
@@ -139,8 +139,8 @@ fn is_surely_text(key: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn found(findings: Vec<Finding>) -> Vec<String> {
-        findings.iter().map(|finding| format!("{}:{}", finding.line, finding.column)).collect()
+    fn found(mistakes: Vec<Mistake>) -> Vec<String> {
+        mistakes.iter().map(|mistake| format!("{}:{}", mistake.line, mistake.column)).collect()
     }
 
     #[test]

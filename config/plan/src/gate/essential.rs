@@ -1,7 +1,7 @@
 //! Refuses two ways to stop managing a file: deleting one that the machine cannot do without, and leaving one behind that has a
 //! secret.
 
-use config_documents::{FilesError, Finding};
+use config_documents::{FilesError, Mistake};
 
 use crate::error::unless_mistake;
 use crate::{FileDiff, PlanDiff, PlannedFile, Service, Usage};
@@ -13,8 +13,8 @@ pub fn is_essential(path: &str) -> bool {
     path.strip_prefix("/etc/").is_some_and(|name| ESSENTIAL.contains(&name))
 }
 
-/// Returns a finding if the change would delete an essential file of a service that stays.
-pub(super) fn deletion(diff: &PlanDiff<'_>, service: &Service, file: &FileDiff<'_>) -> Option<Finding> {
+/// Returns a mistake if the change would delete an essential file of a service that stays.
+pub(super) fn deletion(diff: &PlanDiff<'_>, service: &Service, file: &FileDiff<'_>) -> Option<Mistake> {
     let path = file.file().path().filter(|path| is_essential(path))?;
     let Some(after) = &file.after else {
         let before = file.file();
@@ -27,19 +27,19 @@ pub(super) fn deletion(diff: &PlanDiff<'_>, service: &Service, file: &FileDiff<'
     is_new.then(|| refusal(after, &path).with_hint("`eccfg forget` stops managing a file, and leaves it in place"))
 }
 
-/// Returns a finding if the change leaves a file with a secret to the machine, where no rotation would reach it.
-pub(super) fn left_secret(file: &FileDiff<'_>) -> Result<Option<Finding>, FilesError> {
+/// Returns a mistake if the change leaves a file with a secret to the machine, where no rotation would reach it.
+pub(super) fn left_secret(file: &FileDiff<'_>) -> Result<Option<Mistake>, FilesError> {
     let (Some(before), Some(after)) = (&file.before, &file.after) else { return Ok(None) };
     if !after.source.is_left || !before.is_template() {
         return Ok(None);
     }
     let has_secret = unless_mistake(before.content())?.is_some_and(|content| !content.secrets.is_empty());
-    let finding = Finding::whole(&before.source.path, "a file with a secret cannot be left to the machines");
-    Ok(has_secret.then(|| finding.with_hint("take the secret out of it first, or delete the file")))
+    let mistake = Mistake::whole(&before.source.path, "a file with a secret cannot be left to the machines");
+    Ok(has_secret.then(|| mistake.with_hint("take the secret out of it first, or delete the file")))
 }
 
-fn refusal(file: &PlannedFile<'_>, path: &str) -> Finding {
-    Finding::whole(&file.source.path, format!("this change would delete {path}, which the machines need"))
+fn refusal(file: &PlannedFile<'_>, path: &str) -> Mistake {
+    Mistake::whole(&file.source.path, format!("this change would delete {path}, which the machines need"))
 }
 
 /// Whether the path is installed from another directory, edited, or a link after the change.

@@ -9,7 +9,7 @@ use config_documents::secrets::private_key_line;
 
 use super::content::MAX_TEXT_BYTES;
 use super::rules::{self, GateRules, KeyPolicy};
-use super::{Change, ChangeKind, Collector, Files, FilesError, Finding, Proposal, WasAccepted};
+use super::{Change, ChangeKind, Collector, Files, FilesError, Mistake, Proposal, WasAccepted};
 use crate::private_keys;
 
 const MESSAGE: &str = "this is a private key: once committed, it stays in the history, where every node can read it";
@@ -36,12 +36,12 @@ impl KeyRules {
     }
 
     /// Returns the refusal of a file, if it has a key that is not in the file at its path in `before`.
-    pub fn refusal(&self, path: &str, data: &[u8], before: Option<&dyn Files>) -> Result<Option<Finding>, FilesError> {
+    pub fn refusal(&self, path: &str, data: &[u8], before: Option<&dyn Files>) -> Result<Option<Mistake>, FilesError> {
         if !self.refuses() || self.0.allows_private_key(path) || private_keys::first_line(data).is_none() {
             return Ok(None);
         }
         let former = before.map(|before| before.read(path)).transpose()?.flatten().unwrap_or_default();
-        Ok(private_keys::first_new_line(data, &former).map(|line| finding(path, line, REPLACE_OR_ALLOW)))
+        Ok(private_keys::first_new_line(data, &former).map(|line| mistake(path, line, REPLACE_OR_ALLOW)))
     }
 }
 
@@ -76,11 +76,11 @@ pub(super) fn check(
             if let Some(refusal) = rules.refusal(path, &data, before)?
                 && !was_committed(repo, path)
             {
-                collector.add(Finding { repo: repo.clone(), ..refusal });
+                collector.add(Mistake { repo: repo.clone(), ..refusal });
             } else if suspects.contains(path)
                 && let Some(line) = suspect_line(&data)
             {
-                collector.note(Finding { repo: repo.clone(), ..finding(path, line, REPLACE) });
+                collector.note(Mistake { repo: repo.clone(), ..mistake(path, line, REPLACE) });
             }
         }
     }
@@ -100,13 +100,13 @@ fn note_ended_refusals(proposal: &Proposal<'_>, collector: &mut Collector) -> Re
             && KeyRules::read(before)?.refuses()
             && !KeyRules::read(proposed.files)?.refuses()
         {
-            let note = Finding::whole(rules::FILE, "the gate no longer refuses private keys");
-            collector.note(Finding { repo: repo.clone(), ..note });
+            let note = Mistake::whole(rules::FILE, "the gate no longer refuses private keys");
+            collector.note(Mistake { repo: repo.clone(), ..note });
         }
     }
     Ok(())
 }
 
-fn finding(path: &str, line: u32, hint: &str) -> Finding {
-    Finding { line, column: 1, ..Finding::whole(path, MESSAGE).with_hint(hint) }
+fn mistake(path: &str, line: u32, hint: &str) -> Mistake {
+    Mistake { line, column: 1, ..Mistake::whole(path, MESSAGE).with_hint(hint) }
 }

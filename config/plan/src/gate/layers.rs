@@ -7,7 +7,7 @@ use std::sync::Arc;
 use sha2::{Digest as _, Sha256};
 
 use super::nodes::{in_repo, locate};
-use super::{FilesError, Finding, Proposal};
+use super::{FilesError, Mistake, Proposal};
 use config_documents::schema::duravip::Examiner;
 use config_documents::schema::{Context, Examined};
 use config_documents::{Document, DocumentKind, Effective, LayerFile, SearchPath};
@@ -27,8 +27,8 @@ pub(super) struct ReadLayer {
 pub(super) enum Parsed {
     Absent,
     Document(Arc<Document>),
-    /// Not TOML. The findings are about the repository's file.
-    Broken(Arc<Vec<Finding>>),
+    /// Not TOML. The mistakes are about the repository's file.
+    Broken(Arc<Vec<Mistake>>),
 }
 
 /// The layers of one document.
@@ -84,7 +84,7 @@ impl<'a> View<'a> {
         subcluster: &str,
         search_path: &SearchPath,
         kind: DocumentKind,
-    ) -> Result<Result<Layers, Vec<Finding>>, FilesError> {
+    ) -> Result<Result<Layers, Vec<Mistake>>, FilesError> {
         let (mut files, mut documents, mut broken) = (Vec::new(), Vec::new(), Vec::new());
         // `cluster.toml` is read from the repository `global` only.
         let is_cluster = kind == DocumentKind::Cluster;
@@ -94,7 +94,7 @@ impl<'a> View<'a> {
             match parsed {
                 Parsed::Absent => {}
                 Parsed::Document(document) => documents.push(document),
-                Parsed::Broken(findings) => broken.extend(findings.iter().cloned()),
+                Parsed::Broken(mistakes) => broken.extend(mistakes.iter().cloned()),
             }
         }
         Ok(if broken.is_empty() { Ok(Layers { kind, files, documents }) } else { Err(broken) })
@@ -146,11 +146,11 @@ impl<'a> View<'a> {
     }
 }
 
-/// Locations have the path in a working copy; findings are converted to the repository's path later.
+/// Locations have the path in a working copy; mistakes are converted to the repository's path later.
 fn parse(repo: &str, path: &str, data: Option<Vec<u8>>) -> Parsed {
     match data.map(|data| Document::parse(path, &data)) {
         None => Parsed::Absent,
         Some(Ok(document)) => Parsed::Document(Arc::new(document)),
-        Some(Err(findings)) => Parsed::Broken(Arc::new(findings.into_iter().map(|f| in_repo(repo, f)).collect())),
+        Some(Err(mistakes)) => Parsed::Broken(Arc::new(mistakes.into_iter().map(|f| in_repo(repo, f)).collect())),
     }
 }

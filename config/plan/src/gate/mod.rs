@@ -4,7 +4,7 @@
 //! `eccfg validate` runs the same code on a working copy with [`check_tree`], without a server. A change is
 //! refused when a changed file has invalid syntax for its extension, when a document has unknown keys or
 //! values of the wrong type, when the daemon of any affected node would refuse its effective document, or
-//! when the change is too large. A finding has file, line and column. What is accepted although it probably
+//! when the change is too large. A mistake has file, line and column. What is accepted although it probably
 //! has no effect, or was accepted before, is a note.
 //!
 //! The gate is a pure function of [`Files`]: it does not know git, and its result depends neither on the
@@ -15,7 +15,7 @@
 //!
 //! Non-goals: names that could harm a checkout, submodules and links are refused where git trees are read
 //! (`repos`); path rights belong to accounts, and [`control`](crate::control) tells them which changes run commands. JSON
-//! Schema files under `.schemas/` and external validators will be further stages that add to the same findings.
+//! Schema files under `.schemas/` and external validators will be further stages that add to the same mistakes.
 
 mod addresses;
 mod block_lists;
@@ -48,7 +48,7 @@ use std::time::Duration;
 use crate::NodeSpec;
 pub(crate) use block_lists::LISTS;
 pub(crate) use cidr::FIREWALL_LISTS;
-pub use config_documents::{Files, FilesError, Finding};
+pub use config_documents::{Files, FilesError, Mistake};
 pub use costly::WasAccepted;
 pub(crate) use costly::perform_job;
 pub use keys::{KeyRules, UnlimitedFiles};
@@ -61,8 +61,8 @@ pub use tree::{Tree, check_tree, unparsable_templates};
 
 pub use ec_wire::GLOBAL;
 
-/// Findings reported per change. The others are only counted: they show up once these are corrected.
-pub const MAX_FINDINGS: usize = 100;
+/// Mistakes reported per change. The others are only counted: they show up once these are corrected.
+pub const MAX_MISTAKES: usize = 100;
 
 /// Notes reported per change.
 pub const MAX_NOTES: usize = 20;
@@ -150,23 +150,23 @@ impl From<&config_documents::schema::ecconfigd::Limits> for GateLimits {
 /// The result of the gate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
-    /// Sorted by location, without duplicates, at most [`MAX_FINDINGS`].
-    pub findings: Vec<Finding>,
-    /// The number of further findings.
+    /// Sorted by location, without duplicates, at most [`MAX_MISTAKES`].
+    pub mistakes: Vec<Mistake>,
+    /// The number of further mistakes.
     pub more: usize,
     /// What is accepted and probably a mistake; sorted, at most [`MAX_NOTES`].
-    pub notes: Vec<Finding>,
+    pub notes: Vec<Mistake>,
 }
 
 impl Report {
     /// True when the change is accepted.
     pub fn is_pass(&self) -> bool {
-        self.findings.is_empty()
+        self.mistakes.is_empty()
     }
 
-    /// One line per finding, for a terminal or a git client.
+    /// One line per mistake, for a terminal or a git client.
     pub fn lines(&self) -> Vec<String> {
-        let mut lines: Vec<String> = self.findings.iter().map(Finding::to_string).collect();
+        let mut lines: Vec<String> = self.mistakes.iter().map(Mistake::to_string).collect();
         if self.more > 0 {
             lines.push(format!("… and {} more", self.more));
         }
@@ -202,7 +202,7 @@ pub struct Context<'a> {
 }
 
 /// Validates a change. Blocks while it reads files. An error means that a tree could not be read; invalid
-/// content results in findings.
+/// content results in mistakes.
 pub fn check(proposal: &Proposal<'_>, context: Context<'_>) -> Result<Report, FilesError> {
     check_limited(proposal, context, &BTreeMap::new())
 }
@@ -236,11 +236,11 @@ fn check_with_history(
         template_inputs::check(proposal, limits, &mut collector)?;
     }
     if collector.is_empty() {
-        // Templates of invalid documents would only repeat their findings.
+        // Templates of invalid documents would only repeat their mistakes.
         let mut withheld = Collector::default();
         plans::check(proposal, context, if may_quote { &mut collector } else { &mut withheld })?;
         if !withheld.is_empty() {
-            collector.add(Finding::whole("", "a template with hidden inputs cannot be rendered"));
+            collector.add(Mistake::whole("", "a template with hidden inputs cannot be rendered"));
         }
         rings::check(proposal, &mut collector)?;
     }
@@ -277,13 +277,13 @@ impl Stage {
     }
 }
 
-/// Collects findings for a report; a mistake that many nodes share is one finding.
+/// Collects mistakes for a report. One that many nodes share is listed once.
 #[derive(Default)]
 struct Collector {
     /// The keys have no node.
-    findings: BTreeMap<Finding, Nodes>,
+    mistakes: BTreeMap<Mistake, Nodes>,
     more: usize,
-    notes: BTreeSet<Finding>,
+    notes: BTreeSet<Mistake>,
     /// A file has too many keys or patterns to be parsed.
     is_over_limit: bool,
     /// The changed files with private keys, by repository and path. A worker cannot judge them: it lacks the history.
@@ -298,32 +298,32 @@ struct Nodes {
     more: u32,
 }
 
-/// Distinct findings held while a change is validated. Further ones are only counted, which bounds the
+/// Distinct mistakes held while a change is validated. Further ones are only counted, which bounds the
 /// memory.
-const MAX_COLLECTED: usize = 10 * MAX_FINDINGS;
+const MAX_COLLECTED: usize = 10 * MAX_MISTAKES;
 
 impl Collector {
     fn is_empty(&self) -> bool {
-        self.findings.is_empty() && self.more == 0
+        self.mistakes.is_empty() && self.more == 0
     }
 
-    /// Adds a finding that does not depend on a node.
-    fn add(&mut self, finding: Finding) {
-        if let Some(nodes) = self.entry(finding) {
+    /// Adds a mistake that does not depend on a node.
+    fn add(&mut self, mistake: Mistake) {
+        if let Some(nodes) = self.entry(mistake) {
             *nodes = Nodes { by_itself: true, ..Nodes::default() };
         }
     }
 
     /// Adds something that is no reason to refuse the change.
-    fn note(&mut self, finding: Finding) {
+    fn note(&mut self, mistake: Mistake) {
         if self.notes.len() < MAX_NOTES {
-            self.notes.insert(finding);
+            self.notes.insert(mistake);
         }
     }
 
-    /// Adds a finding about the effective document of some nodes.
-    fn add_for(&mut self, finding: Finding, nodes: &[String]) {
-        let Some(entry) = self.entry(finding).filter(|entry| !entry.by_itself) else { return };
+    /// Adds a mistake about the effective document of some nodes.
+    fn add_for(&mut self, mistake: Mistake, nodes: &[String]) {
+        let Some(entry) = self.entry(mistake).filter(|entry| !entry.by_itself) else { return };
         for node in nodes {
             match &mut entry.first {
                 None => entry.first = Some(node.clone()),
@@ -339,10 +339,10 @@ impl Collector {
 
     /// Adds what a worker has found.
     fn add_report(&mut self, report: Report) {
-        for finding in report.findings {
+        for mistake in report.mistakes {
             let nodes =
-                Nodes { by_itself: finding.node.is_none(), first: finding.node.clone(), more: finding.more_nodes };
-            if let Some(entry) = self.entry(Finding { node: None, more_nodes: 0, ..finding })
+                Nodes { by_itself: mistake.node.is_none(), first: mistake.node.clone(), more: mistake.more_nodes };
+            if let Some(entry) = self.entry(Mistake { node: None, more_nodes: 0, ..mistake })
                 && !entry.by_itself
             {
                 *entry = nodes;
@@ -352,20 +352,20 @@ impl Collector {
         report.notes.into_iter().for_each(|note| self.note(note));
     }
 
-    /// The entry of a finding; `None` when the collector is full.
-    fn entry(&mut self, finding: Finding) -> Option<&mut Nodes> {
-        if self.findings.len() >= MAX_COLLECTED && !self.findings.contains_key(&finding) {
+    /// The entry of a mistake; `None` when the collector is full.
+    fn entry(&mut self, mistake: Mistake) -> Option<&mut Nodes> {
+        if self.mistakes.len() >= MAX_COLLECTED && !self.mistakes.contains_key(&mistake) {
             self.more += 1;
             return None;
         }
-        Some(self.findings.entry(finding).or_default())
+        Some(self.mistakes.entry(mistake).or_default())
     }
 
     fn report(self) -> Report {
-        let total = self.findings.len() + self.more;
+        let total = self.mistakes.len() + self.more;
         let with_nodes =
-            |(finding, nodes): (Finding, Nodes)| Finding { node: nodes.first, more_nodes: nodes.more, ..finding };
-        let findings: Vec<Finding> = self.findings.into_iter().take(MAX_FINDINGS).map(with_nodes).collect();
-        Report { more: total - findings.len(), findings, notes: self.notes.into_iter().collect() }
+            |(mistake, nodes): (Mistake, Nodes)| Mistake { node: nodes.first, more_nodes: nodes.more, ..mistake };
+        let mistakes: Vec<Mistake> = self.mistakes.into_iter().take(MAX_MISTAKES).map(with_nodes).collect();
+        Report { more: total - mistakes.len(), mistakes, notes: self.notes.into_iter().collect() }
     }
 }

@@ -11,7 +11,7 @@ use ec_blocks::list;
 
 use super::layers::View;
 use super::nodes::{in_repo, locate};
-use super::{Collector, FilesError, Finding, LISTS};
+use super::{Collector, FilesError, LISTS, Mistake};
 
 /// Checks the nodes with these search paths. Documents with syntax errors are reported elsewhere.
 pub(super) fn check(
@@ -28,11 +28,11 @@ pub(super) fn check(
             let Some(message) = lists.mistake(path, name)? else { continue };
             let hint =
                 format!("never takes networks, \"private\", and the names of files in {LISTS} of a node's layers");
-            let finding = in_repo(subcluster, Finding::at_location(&location, message).with_hint(hint));
+            let mistake = in_repo(subcluster, Mistake::at_location(&location, message).with_hint(hint));
             if lists.is_changed(path, name) || !lists.was_named(path, name)? {
-                collector.add(finding);
+                collector.add(mistake);
             } else {
-                collector.note(finding);
+                collector.note(mistake);
             }
         }
     }

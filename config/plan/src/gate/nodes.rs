@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::layers::{Digest, Parsed, View};
 use super::{
-    ChangeKind, Collector, FilesError, Finding, GLOBAL, Proposal, addresses, block_lists, cidr, never_lists, unread,
+    ChangeKind, Collector, FilesError, GLOBAL, Mistake, Proposal, addresses, block_lists, cidr, never_lists, unread,
 };
 use config_documents::conf::subcluster_mismatch;
 use config_documents::schema::cluster::Cluster;
@@ -41,7 +41,7 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
         }
         if is_affected(DocumentKind::Cidr) || is_affected(DocumentKind::Logd) {
             let cidr::Remarks { refused, per_node, unknown_logs } = cidr::check(&view, &subcluster, &paths)?;
-            refused.into_iter().for_each(|finding| collector.add(in_repo(&subcluster, finding)));
+            refused.into_iter().for_each(|mistake| collector.add(in_repo(&subcluster, mistake)));
             let per_node = per_node.into_iter().filter(|_| of_cidr);
             for note in per_node.chain(unknown_logs.into_iter().filter(|_| of_cidr || of_logd)) {
                 collector.note(in_repo(&subcluster, note));
@@ -74,7 +74,7 @@ fn check_links(links: &[(&str, &str)], proposal: &Proposal<'_>, cluster: &Cluste
             || cluster.nodes.values().any(|node| node.name == *name || node.groups.iter().any(|group| group == name));
         if is_searched {
             let message = "nodes read documents from this path, so it must be a directory and not a link";
-            collector.add(Finding { repo: (*repo).to_owned(), ..Finding::whole(name, message) });
+            collector.add(Mistake { repo: (*repo).to_owned(), ..Mistake::whole(name, message) });
         }
     }
 }
@@ -163,7 +163,7 @@ fn check_layers(view: &View<'_>, collector: &mut Collector) -> Result<Affected, 
             if change.kind == ChangeKind::Symlink {
                 let message = "a document must be a file, not a link";
                 let hint = "copy the content, or put what several nodes share into default/ or a group's directory";
-                collector.add(Finding { repo: repo.clone(), ..Finding::whole(path, message).with_hint(hint) });
+                collector.add(Mistake { repo: repo.clone(), ..Mistake::whole(path, message).with_hint(hint) });
                 continue;
             }
             if change.kind != ChangeKind::Deleted && check_layer(view, repo, path, kind, directory, collector)? {
@@ -181,7 +181,7 @@ fn check_rollout_policy(
     kind: ChangeKind,
     collector: &mut Collector,
 ) -> Result<(), FilesError> {
-    let whole = |message: &str| in_repo(repo, Finding::whole(rollout_policy::FILE, message));
+    let whole = |message: &str| in_repo(repo, Mistake::whole(rollout_policy::FILE, message));
     if repo == GLOBAL {
         let hint = "a change of global runs through the rings of every subcluster, by its own file";
         collector
@@ -193,8 +193,8 @@ fn check_rollout_policy(
         return Ok(());
     }
     let data = proposal.repos[repo].files.read(rollout_policy::FILE)?;
-    if let Some(Err(findings)) = data.map(|data| RolloutPolicy::parse(&data)) {
-        findings.into_iter().for_each(|finding| collector.add(in_repo(repo, finding)));
+    if let Some(Err(mistakes)) = data.map(|data| RolloutPolicy::parse(&data)) {
+        mistakes.into_iter().for_each(|mistake| collector.add(in_repo(repo, mistake)));
     }
     Ok(())
 }
@@ -209,14 +209,14 @@ fn check_layer(
     collector: &mut Collector,
 ) -> Result<bool, FilesError> {
     let shown = format!("{directory}/{}", kind.file_name());
-    if let Some(finding) = misplaced(kind, &shown) {
-        collector.add(Finding { repo: repo.to_owned(), file: path.to_owned(), ..finding });
+    if let Some(mistake) = misplaced(kind, &shown) {
+        collector.add(Mistake { repo: repo.to_owned(), file: path.to_owned(), ..mistake });
         return Ok(true);
     }
     // Syntax errors have been reported by the previous stage, for every file.
     if let Parsed::Document(document) = view.read_layer(repo, &shown)?.parsed {
-        for finding in kind.check_layer(&document) {
-            collector.add(in_repo(repo, finding));
+        for mistake in kind.check_layer(&document) {
+            collector.add(in_repo(repo, mistake));
         }
     }
     Ok(false)
@@ -229,8 +229,8 @@ fn read_cluster(view: &View<'_>, changed: bool, collector: &mut Collector) -> Re
     let search_path = SearchPath::shared();
     let effective = match view.layers(GLOBAL, &search_path, DocumentKind::Cluster)? {
         Ok(layers) => layers.merged(),
-        Err(findings) => {
-            findings.into_iter().for_each(|finding| collector.add(finding));
+        Err(mistakes) => {
+            mistakes.into_iter().for_each(|mistake| collector.add(mistake));
             return Ok(None);
         }
     };
@@ -241,8 +241,8 @@ fn read_cluster(view: &View<'_>, changed: bool, collector: &mut Collector) -> Re
             }
             Ok(Some(cluster))
         }
-        Err(findings) => {
-            findings.into_iter().for_each(|finding| collector.add(in_repo(GLOBAL, finding)));
+        Err(mistakes) => {
+            mistakes.into_iter().for_each(|mistake| collector.add(in_repo(GLOBAL, mistake)));
             Ok(None)
         }
     }
@@ -255,8 +255,8 @@ fn check_registry(proposal: &Proposal<'_>, cluster: &Cluster, effective: &Effect
         if named.subcluster == registered.subcluster {
             continue;
         }
-        let finding = subcluster_mismatch(effective, &registered.name, &named.subcluster, &registered.subcluster);
-        collector.add(in_repo(GLOBAL, finding));
+        let mistake = subcluster_mismatch(effective, &registered.name, &named.subcluster, &registered.subcluster);
+        collector.add(in_repo(GLOBAL, mistake));
     }
 }
 
@@ -282,7 +282,7 @@ fn nodes_by_subcluster(proposal: &Proposal<'_>, cluster: &Cluster) -> BTreeMap<S
     nodes
 }
 
-/// Groups nodes whose effective documents have the same findings, apart from the names of their files: layers
+/// Groups nodes whose effective documents have the same mistakes, apart from the names of their files: layers
 /// with the same content, same valid references.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Equivalence {
@@ -350,32 +350,32 @@ fn check_effective(
 ) -> Result<bool, FilesError> {
     let subcluster = context.subcluster;
     let mut notes = Vec::new();
-    let findings: Vec<Finding> = match view.layers(subcluster, search_path, kind)? {
+    let mistakes: Vec<Mistake> = match view.layers(subcluster, search_path, kind)? {
         Ok(layers) => {
-            let Examined { findings, unknown_nodes } = view.examine(&layers, context);
+            let Examined { mistakes, unknown_nodes } = view.examine(&layers, context);
             notes.extend(unknown_nodes);
-            if findings.is_empty() && kind == DocumentKind::Logd && affected.changes(kind) {
+            if mistakes.is_empty() && kind == DocumentKind::Logd && affected.changes(kind) {
                 let former = view.former(subcluster, search_path, kind)?;
-                notes.extend(logd_notes::findings(&layers.merged(), former.as_ref(), context));
+                notes.extend(logd_notes::mistakes(&layers.merged(), former.as_ref(), context));
             }
-            if findings.is_empty() && kind == DocumentKind::Cidr && affected.changes(kind) {
+            if mistakes.is_empty() && kind == DocumentKind::Cidr && affected.changes(kind) {
                 notes.extend(schema::cidr::notes(&layers.merged()));
             }
-            findings.into_iter().map(|finding| in_repo(subcluster, finding)).collect()
+            mistakes.into_iter().map(|mistake| in_repo(subcluster, mistake)).collect()
         }
-        Err(findings) => findings,
+        Err(mistakes) => mistakes,
     };
-    let is_clean = findings.is_empty() && notes.is_empty();
+    let is_clean = mistakes.is_empty() && notes.is_empty();
     notes.into_iter().for_each(|note| collector.note(in_repo(subcluster, note)));
-    findings.into_iter().for_each(|finding| collector.add_for(finding, nodes));
+    mistakes.into_iter().for_each(|mistake| collector.add_for(mistake, nodes));
     Ok(is_clean)
 }
 
-/// Converts a finding about a file of a working copy to one about a file of its repository.
-pub(super) fn in_repo(subcluster: &str, finding: Finding) -> Finding {
-    let (repo, file) = locate(subcluster, &finding.file);
+/// Converts a mistake about a file of a working copy to one about a file of its repository.
+pub(super) fn in_repo(subcluster: &str, mistake: Mistake) -> Mistake {
+    let (repo, file) = locate(subcluster, &mistake.file);
     let (repo, file) = (repo.to_owned(), file.to_owned());
-    Finding { repo, file, ..finding }
+    Mistake { repo, file, ..mistake }
 }
 
 pub(super) fn locate<'a>(subcluster: &'a str, path: &'a str) -> (&'a str, &'a str) {

@@ -1,6 +1,6 @@
 //! Validates the names and sizes of changed files.
 
-use super::{Change, ChangeKind, Collector, Finding, GLOBAL, GateLimits, Proposal, nodes};
+use super::{Change, ChangeKind, Collector, GLOBAL, GateLimits, Mistake, Proposal, nodes};
 use config_documents::DocumentKind;
 use config_documents::files::MAX_DOCUMENT_BYTES;
 use config_templates::{VARIABLES, rendered_name};
@@ -47,20 +47,20 @@ pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mu
 
 fn check_size(repo: &str, change: &Change, size: u64, limits: &GateLimits, collector: &mut Collector) {
     if let Some(oversized) = oversized(&String::from_utf8_lossy(&change.path), size, limits) {
-        collector.add(Finding { repo: repo.to_owned(), ..oversized });
+        collector.add(Mistake { repo: repo.to_owned(), ..oversized });
     } else if size > MAX_DOCUMENT_BYTES && is_document(repo, change) {
         let limit = HumanSize::from_bytes(MAX_DOCUMENT_BYTES);
         let message = format!("the document has {}; at most {limit} are allowed", HumanSize::approximate(size));
-        collector.add(finding(repo, change, message).with_hint("this limit is fixed: documents are read whole"));
+        collector.add(mistake(repo, change, message).with_hint("this limit is fixed: documents are read whole"));
     }
 }
 
-/// The finding for a file over the limit of a server.
-pub fn oversized(path: &str, size: u64, limits: &GateLimits) -> Option<Finding> {
+/// The mistake for a file over the limit of a server.
+pub fn oversized(path: &str, size: u64, limits: &GateLimits) -> Option<Mistake> {
     (size > limits.file_bytes).then(|| {
         let limit = HumanSize::from_bytes(limits.file_bytes);
         let hint = format!("keep it outside the repository, or {}", raise("file_size"));
-        Finding::whole(path, format!("the file has {}; at most {limit} are allowed", HumanSize::approximate(size)))
+        Mistake::whole(path, format!("the file has {}; at most {limit} are allowed", HumanSize::approximate(size)))
             .with_hint(hint)
     })
 }
@@ -83,12 +83,12 @@ fn check_name(repo: &str, change: &Change, collector: &mut Collector) {
     if repo != GLOBAL && first == GLOBAL.as_bytes() {
         let message = "\"global\" at the root of a working copy is the repository \"global\"";
         collector
-            .add(finding(repo, change, message.into()).with_hint("commit it to the repository \"global\" instead"));
+            .add(mistake(repo, change, message.into()).with_hint("commit it to the repository \"global\" instead"));
     }
     let components = change.path.split(|byte| *byte == b'/');
     let mut text = components.map(|component| std::str::from_utf8(component).unwrap_or("not-utf-8"));
     if !text.all(names::is_path_component) {
-        collector.add(finding(repo, change, "this name is not allowed in a working copy".into()));
+        collector.add(mistake(repo, change, "this name is not allowed in a working copy".into()));
     }
 }
 
@@ -101,17 +101,17 @@ fn check_template(repo: &str, change: &Change, collector: &mut Collector) {
     {
         let message = format!("{name} cannot be a template, and no program would read it");
         let hint = format!("write {name}; a node's own directory overrides its keys");
-        collector.add(finding(repo, change, message).with_hint(hint));
+        collector.add(mistake(repo, change, message).with_hint(hint));
     }
 }
 
-fn finding(repo: &str, change: &Change, message: String) -> Finding {
+fn mistake(repo: &str, change: &Change, message: String) -> Mistake {
     let path = String::from_utf8_lossy(&change.path);
-    Finding { repo: repo.to_owned(), ..Finding::whole(&path, message) }
+    Mistake { repo: repo.to_owned(), ..Mistake::whole(&path, message) }
 }
 
-fn whole_change(proposal: &Proposal<'_>, message: String) -> Finding {
+fn whole_change(proposal: &Proposal<'_>, message: String) -> Mistake {
     let changed = proposal.repos.iter().find(|(_, proposed)| !proposed.changes.is_empty());
     let repo = changed.map(|(repo, _)| repo.clone()).unwrap_or_default();
-    Finding { repo, ..Finding::whole(".", message) }
+    Mistake { repo, ..Mistake::whole(".", message) }
 }

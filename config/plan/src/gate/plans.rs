@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use config_documents::{Findings, MemoryFiles, Mounted, Overlay};
+use config_documents::{MemoryFiles, Mistakes, Mounted, Overlay};
 use config_templates::{FILE_RULES, RULES_FILE, rendered_name};
 use ec_wire::units::HumanDuration;
 
 use super::essential;
 use super::nodes::in_repo;
 use super::rendered::RenderedSyntax;
-use super::{Collector, Context, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRepo};
+use super::{Collector, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo};
 use crate::change::{first_changed, may_redeclare};
 use crate::error::unless_mistake;
 use crate::listing::Listings;
@@ -74,20 +74,20 @@ pub(super) fn check(
 /// a file that the change leaves alone is not new if the plan could not be made anyway.
 pub(crate) fn is_new_mistake(
     comparison: Comparison<'_>,
-    finding: &Finding,
-    known: &Findings,
+    mistake: &Mistake,
+    known: &Mistakes,
 ) -> Result<bool, FilesError> {
     if known.is_empty() {
         return Ok(true);
     }
-    if known.iter().any(|other| other.file == finding.file && other.message == finding.message) {
+    if known.iter().any(|other| other.file == mistake.file && other.message == mistake.message) {
         return Ok(false);
     }
-    if !comparison.changed.contains(&finding.file) {
+    if !comparison.changed.contains(&mistake.file) {
         return Ok(false);
     }
     // `eccfg validate` passes all files as changed.
-    match (comparison.before.read(&finding.file), comparison.after.read(&finding.file)) {
+    match (comparison.before.read(&mistake.file), comparison.after.read(&mistake.file)) {
         (Ok(Some(before)), Ok(Some(after))) => Ok(before != after),
         (Err(error), _) | (_, Err(error)) if !error.is_too_large() => Err(error),
         _ => Ok(true),
@@ -160,10 +160,10 @@ struct Checker<'a> {
     budget: &'a Budget,
     syntax: RenderedSyntax<'a>,
     whole_directories: Listings,
-    /// Findings with their nodes. Several templates may have the same one, from a file that they include.
-    new: BTreeMap<Finding, BTreeSet<&'a str>>,
+    /// Mistakes with their nodes. Several templates may have the same one, from a file that they include.
+    new: BTreeMap<Mistake, BTreeSet<&'a str>>,
     /// Those that were there before.
-    old: BTreeMap<Finding, BTreeSet<&'a str>>,
+    old: BTreeMap<Mistake, BTreeSet<&'a str>>,
     /// The nodes for which the time has run out, each with a path that was not checked.
     unchecked: BTreeMap<&'a str, String>,
 }
@@ -198,13 +198,13 @@ impl<'a> Checker<'a> {
         // `services.rs` has checked a document without variables.
         let variable_inputs = &diff.after.variable_inputs;
         if let Some(error) = diff.after.mistake.as_ref().filter(|_| !variable_inputs.is_empty()) {
-            self.add(&spec.name, error.findings()?.clone(), diff.before.mistake.as_ref())?;
+            self.add(&spec.name, error.mistakes()?.clone(), diff.before.mistake.as_ref())?;
         }
         let may_be_redeclared =
             self.meanwhile.as_ref().is_some_and(|paths| first_changed(variable_inputs, paths).is_some());
         for service in diff.services() {
             if let Some(error) = service.error() {
-                self.add(&spec.name, error.findings()?.clone(), service.known_error())?;
+                self.add(&spec.name, error.mistakes()?.clone(), service.known_error())?;
             }
             let files = service.files();
             self.note_broken_directories(&spec.name, &files)?;
@@ -235,8 +235,8 @@ impl<'a> Checker<'a> {
             return Ok(());
         }
         for file in files.iter().filter(|file| file.file().key.usage == Usage::Installed) {
-            if let Some(finding) = essential::left_secret(file)?.or_else(|| essential::deletion(diff, service, file)) {
-                self.add(node, finding.into(), None)?;
+            if let Some(mistake) = essential::left_secret(file)?.or_else(|| essential::deletion(diff, service, file)) {
+                self.add(node, mistake.into(), None)?;
             }
         }
         Ok(())
@@ -246,7 +246,7 @@ impl<'a> Checker<'a> {
         for FileDiff { before, after } in files.iter().filter(|file| file.file().key.usage == Usage::Block) {
             if let Some(error) = after.as_ref().and_then(|block| block.content().err()) {
                 let former = before.as_ref().and_then(|block| block.content().err());
-                self.add(node, error.findings()?.clone(), former.as_ref())?;
+                self.add(node, error.mistakes()?.clone(), former.as_ref())?;
             }
         }
         Ok(())
@@ -261,7 +261,7 @@ impl<'a> Checker<'a> {
                 && seen.insert(&file.key.from)
                 && let Err(error) = self.whole_directories.list(&file.tree, &file.key.from, &Names::All)
             {
-                self.add(node, error.findings()?.clone(), Some(&error))?;
+                self.add(node, error.mistakes()?.clone(), Some(&error))?;
             }
         }
         Ok(())
@@ -281,19 +281,19 @@ impl<'a> Checker<'a> {
             }
             if let Err(error) = self.syntax.check(&template.after) {
                 let former = template.before.and_then(|file| self.syntax.check(&file).err());
-                self.add(node, with_hint_for_parts(error.findings()?, &template.after), former.as_ref())?;
+                self.add(node, with_hint_for_parts(error.mistakes()?, &template.after), former.as_ref())?;
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, node: &'a str, findings: Findings, former: Option<&PlanError>) -> Result<(), FilesError> {
-        let none = Findings::new();
-        let known = former.map(PlanError::findings).transpose()?.unwrap_or(&none);
-        for finding in findings {
-            let is_new = is_new_mistake(self.comparison, &finding, known)?;
+    fn add(&mut self, node: &'a str, mistakes: Mistakes, former: Option<&PlanError>) -> Result<(), FilesError> {
+        let none = Mistakes::new();
+        let known = former.map(PlanError::mistakes).transpose()?.unwrap_or(&none);
+        for mistake in mistakes {
+            let is_new = is_new_mistake(self.comparison, &mistake, known)?;
             let collected = if is_new { &mut self.new } else { &mut self.old };
-            collected.entry(in_repo(self.comparison.subcluster, finding)).or_default().insert(node);
+            collected.entry(in_repo(self.comparison.subcluster, mistake)).or_default().insert(node);
         }
         Ok(())
     }
@@ -304,13 +304,13 @@ impl<'a> Checker<'a> {
             let count = self.unchecked.len();
             let message = format!("not all templates were checked for {count} nodes: that takes longer than {time}");
             let hint = "render_time under [limits] in ecconfigd.toml on the servers sets that time";
-            collector.note(in_repo(self.comparison.subcluster, Finding::whole(path, message).with_hint(hint)));
+            collector.note(in_repo(self.comparison.subcluster, Mistake::whole(path, message).with_hint(hint)));
         }
-        for (finding, nodes) in self.new {
-            collector.add_for(finding, &nodes.into_iter().map(str::to_owned).collect::<Vec<_>>());
+        for (mistake, nodes) in self.new {
+            collector.add_for(mistake, &nodes.into_iter().map(str::to_owned).collect::<Vec<_>>());
         }
-        for (finding, nodes) in self.old {
-            collector.note(finding.on_nodes(nodes));
+        for (mistake, nodes) in self.old {
+            collector.note(mistake.on_nodes(nodes));
         }
     }
 }
@@ -329,13 +329,13 @@ fn may_be_affected(file: &PlannedFile<'_>, paths: &BTreeSet<String>) -> bool {
 }
 
 /// A part that other templates include often fails by itself. Then the hint says how to leave it out.
-fn with_hint_for_parts(findings: &Findings, file: &PlannedFile<'_>) -> Findings {
+fn with_hint_for_parts(mistakes: &Mistakes, file: &PlannedFile<'_>) -> Mistakes {
     if !is_included(file) {
-        return findings.clone();
+        return mistakes.clone();
     }
     let hint =
         format!("if {}.j2 is only included, give it install = false in {}/{FILE_RULES}", file.key.name, file.key.from);
-    findings.iter().map(|finding| finding.clone().with_hint(&hint)).collect::<Vec<_>>().into()
+    mistakes.iter().map(|mistake| mistake.clone().with_hint(&hint)).collect::<Vec<_>>().into()
 }
 
 /// Whether another template of the directory may include this one.

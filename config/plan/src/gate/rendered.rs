@@ -8,7 +8,7 @@ use super::content::duplicate_keys;
 use super::density::too_dense;
 use super::rules::GateRules;
 use super::syntax::{Language, check_syntax};
-use super::{Files, Finding};
+use super::{Files, Mistake};
 use crate::{PlanError, PlannedFile};
 use config_documents::files::MAX_DOCUMENT_BYTES;
 use config_templates::{PlannedContent, rendered_name};
@@ -54,7 +54,7 @@ impl<'a> RenderedSyntax<'a> {
             return Ok(());
         }
         let mistake = too_dense(name, &data).or_else(|| check_syntax(name, &data).into_iter().next());
-        let Some(Finding { line, column, message, .. }) =
+        let Some(Mistake { line, column, message, .. }) =
             mistake.or_else(|| duplicate_keys(name, &data).into_iter().next())
         else {
             self.valid.insert(key);
@@ -66,11 +66,11 @@ impl<'a> RenderedSyntax<'a> {
         if rules.skips_syntax(path) || rendered_name(path).is_some_and(|path| rules.skips_syntax(path)) {
             return Ok(());
         }
-        let finding = Finding::whole(
+        let mistake = Mistake::whole(
             &file.path,
             format!("the rendered {name} is invalid in line {line}, column {column}: {message}"),
         );
         let hint = "`eccfg render` shows it; if it is right, list the template under skip_syntax in .gate.toml";
-        Err(finding.with_hint(hint).into())
+        Err(mistake.with_hint(hint).into())
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Collector, FilesError, Finding, GLOBAL, Proposal};
+use super::{Collector, FilesError, GLOBAL, Mistake, Proposal};
 use config_documents::conf::read_cluster;
 use config_documents::hint::nearest;
 use config_documents::schema::cluster::{Cluster, Node};
@@ -35,7 +35,7 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
                         Some(near) => format!("did you mean \"{near}\"?"),
                         None => "`eccfg node list` shows the nodes".to_owned(),
                     };
-                    collector.note(Finding { repo: repo.clone(), ..Finding::whole(FILE, message).with_hint(hint) });
+                    collector.note(Mistake { repo: repo.clone(), ..Mistake::whole(FILE, message).with_hint(hint) });
                 }
             }
         }

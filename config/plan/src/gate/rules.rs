@@ -12,7 +12,7 @@ use super::Files;
 use config_documents::decode::decode;
 use config_documents::location::{Location, Position};
 use config_documents::schema::values::PathGlob;
-use config_documents::{Document, FilesError, Finding, Findings};
+use config_documents::{Document, FilesError, Mistake, Mistakes};
 
 /// Its path in a repository.
 pub const FILE: &str = ".gate.toml";
@@ -51,7 +51,7 @@ impl GateRules {
         Ok(data.and_then(|data| Self::parse(&data).ok()).unwrap_or_default())
     }
 
-    pub(super) fn parse(data: &[u8]) -> Result<Self, Findings> {
+    pub(super) fn parse(data: &[u8]) -> Result<Self, Mistakes> {
         let document = Document::parse(FILE, data)?;
         let anchor = Location { file: document.file.clone(), at: Position::START };
         let raw: Raw = decode(&document.root, &anchor)?;
@@ -72,10 +72,10 @@ impl GateRules {
     }
 }
 
-fn glob_set(patterns: Option<Vec<PathGlob>>) -> Result<GlobSet, Findings> {
+fn glob_set(patterns: Option<Vec<PathGlob>>) -> Result<GlobSet, Mistakes> {
     let mut globs = GlobSetBuilder::new();
     for pattern in patterns.iter().flatten() {
         globs.add(pattern.glob().clone());
     }
-    globs.build().map_err(|error| Finding::whole(FILE, error.to_string()).into())
+    globs.build().map_err(|error| Mistake::whole(FILE, error.to_string()).into())
 }

@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 
 use super::nodes::in_repo;
 use super::plans::{changed_paths, former_of, with_former_tree};
-use super::{Collector, Context, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRepo};
+use super::{Collector, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo};
 use crate::CLUSTER_FILE;
 use crate::services::Catalog;
 use crate::tree::name_in_layer;
 use config_documents::services::variables::Written;
 use config_documents::services::{FILE, check_source, is_source};
-use config_documents::{ConfError, Document, FileKind, Findings, MemoryFiles, Mounted, conf};
+use config_documents::{ConfError, Document, FileKind, MemoryFiles, Mistakes, Mounted, conf};
 use config_templates::{Renderer, rendered_name};
 
 /// The gate does not know a node's system. A document passes if it is complete on one of these.
@@ -70,7 +70,7 @@ pub(super) fn check_templates(
             if former.kind(path)?.is_none() && files.kind(path)?.is_some() {
                 let message = format!("{FILE} cannot be a template, and no node would read this file");
                 let hint = format!("call it {FILE}, and write `variables = true` in its first line");
-                collector.add(in_repo(subcluster, Finding::whole(path, message).with_hint(hint)));
+                collector.add(in_repo(subcluster, Mistake::whole(path, message).with_hint(hint)));
             }
         }
     }
@@ -88,35 +88,35 @@ struct Checker<'a> {
 impl Checker<'_> {
     fn file(&mut self, path: &str) -> Result<(), FilesError> {
         if let Some(FileKind::Link(_)) = self.files.kind(path)? {
-            self.note(Finding::whole(path, "managed nodes do not follow this link"));
+            self.note(Mistake::whole(path, "managed nodes do not follow this link"));
         }
         let Some(data) = read(self.files, path)? else { return Ok(()) };
         let former = read(self.former, path)?;
-        let mut findings = check_source(path, &data).err().unwrap_or_default();
-        if findings.is_empty() {
-            findings.extend(self.invalid_templates(path, &data)?);
+        let mut mistakes = check_source(path, &data).err().unwrap_or_default();
+        if mistakes.is_empty() {
+            mistakes.extend(self.invalid_templates(path, &data)?);
         }
         let is_empty = |data: &[u8]| Document::parse(path, data).is_ok_and(|parsed| parsed.root == Default::default());
         if is_empty(&data) && former.as_ref().is_some_and(|former| !is_empty(former)) {
-            let finding = Finding::whole(path, "the document has no entries left");
-            findings.push(finding.with_hint("if that is intended, delete the file"));
+            let mistake = Mistake::whole(path, "the document has no entries left");
+            mistakes.push(mistake.with_hint("if that is intended, delete the file"));
         }
         let is_foreign = former.is_some_and(|former| check_source(path, &former).is_err());
-        for finding in findings {
-            if is_foreign { self.note(finding) } else { self.collector.add(in_repo(self.subcluster, finding)) }
+        for mistake in mistakes {
+            if is_foreign { self.note(mistake) } else { self.collector.add(in_repo(self.subcluster, mistake)) }
         }
         Ok(())
     }
 
-    fn invalid_templates(&self, path: &str, data: &[u8]) -> Result<Findings, FilesError> {
-        let Ok(document) = Document::parse(path, data) else { return Ok(Findings::new()) };
+    fn invalid_templates(&self, path: &str, data: &[u8]) -> Result<Mistakes, FilesError> {
+        let Ok(document) = Document::parse(path, data) else { return Ok(Mistakes::new()) };
         let templates = Written::of_layer(document).templates;
         // An invalid `cluster.toml` is reported with the documents.
-        let Ok(renderer) = Renderer::new(self.files, "", None) else { return Ok(Findings::new()) };
+        let Ok(renderer) = Renderer::new(self.files, "", None) else { return Ok(Mistakes::new()) };
         match renderer.parse_declared(&templates) {
-            Err(ConfError::Refused(findings)) => Ok(findings),
+            Err(ConfError::Refused(mistakes)) => Ok(mistakes),
             Err(ConfError::Files(error)) => Err(error),
-            _ => Ok(Findings::new()),
+            _ => Ok(Mistakes::new()),
         }
     }
 
@@ -132,17 +132,17 @@ impl Checker<'_> {
             if let Ok(layers) = now.layers(node) {
                 unused.retain(|layer| !layers.directories().iter().any(|used| used == layer));
             }
-            let findings = mistakes(&now, node)?;
-            if findings.is_empty() || !mistakes(&before, node)?.is_empty() || self.has_foreign_source(&now, node)? {
+            let mistakes = mistakes_of(&now, node)?;
+            if mistakes.is_empty() || !mistakes_of(&before, node)?.is_empty() || self.has_foreign_source(&now, node)? {
                 continue;
             }
-            for finding in findings {
-                self.collector.add_for(in_repo(self.subcluster, finding), std::slice::from_ref(node));
+            for mistake in mistakes {
+                self.collector.add_for(in_repo(self.subcluster, mistake), std::slice::from_ref(node));
             }
         }
         // The other layers of a later node may complete these.
         for layer in unused {
-            mistakes(&now, layer)?.into_iter().for_each(|finding| self.note(finding));
+            mistakes_of(&now, layer)?.into_iter().for_each(|mistake| self.note(mistake));
         }
         Ok(())
     }
@@ -156,8 +156,8 @@ impl Checker<'_> {
         Ok(false)
     }
 
-    fn note(&mut self, finding: Finding) {
-        self.collector.note(in_repo(self.subcluster, finding));
+    fn note(&mut self, mistake: Mistake) {
+        self.collector.note(in_repo(self.subcluster, mistake));
     }
 }
 
@@ -166,14 +166,14 @@ fn read(files: &dyn Files, path: &str) -> Result<Option<Vec<u8>>, FilesError> {
     files.read(path).or_else(|error| if error.is_too_large() { Ok(None) } else { Err(error) })
 }
 
-fn mistakes(catalog: &Catalog<'_>, node: &str) -> Result<Vec<Finding>, FilesError> {
+fn mistakes_of(catalog: &Catalog<'_>, node: &str) -> Result<Vec<Mistake>, FilesError> {
     let mut found = Vec::new();
     if catalog.variable_inputs(node).is_ok_and(|inputs| !inputs.is_empty()) {
         return Ok(found);
     }
     for system in SYSTEMS.into_iter().rev() {
         match catalog.services(node, &[system.to_owned()]) {
-            Err(ConfError::Refused(findings)) => found = findings.into_iter().collect(),
+            Err(ConfError::Refused(mistakes)) => found = mistakes.into_iter().collect(),
             Err(ConfError::Files(error)) => return Err(error),
             _ => return Ok(Vec::new()),
         }

@@ -4,7 +4,7 @@ use granit_parser::{Event, Parser, ScanError};
 
 use config_documents::parse::Lines;
 use config_documents::text::{lookalike_hint, text_of};
-use config_documents::{Document, Finding, Findings, Position};
+use config_documents::{Document, Mistake, Mistakes, Position};
 
 /// The formats with a syntax check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,9 +29,9 @@ impl Language {
     }
 }
 
-/// Validates the syntax of a file by its extension; files with other extensions have no findings. Findings
+/// Validates the syntax of a file by its extension; files with other extensions have no mistakes. Mistakes
 /// have `path` as their file.
-pub fn check_syntax(path: &str, data: &[u8]) -> Findings {
+pub fn check_syntax(path: &str, data: &[u8]) -> Mistakes {
     let checked = match Language::of(path) {
         None => Ok(()),
         Some(Language::Toml) => Document::parse(path, data).map(|_| ()),
@@ -41,7 +41,7 @@ pub fn check_syntax(path: &str, data: &[u8]) -> Findings {
     checked.err().unwrap_or_default()
 }
 
-fn check_json(path: &str, text: &str) -> Result<(), Findings> {
+fn check_json(path: &str, text: &str) -> Result<(), Mistakes> {
     let text = text.trim_prefix('\u{feff}');
     check_json_depth(path, text)?;
     serde_json::from_str::<serde::de::IgnoredAny>(text).map(|_| ()).map_err(|error| {
@@ -49,10 +49,10 @@ fn check_json(path: &str, text: &str) -> Result<(), Findings> {
         let at = Position { line: line as u32, column: column_of(text, error.line(), error.column()) };
         let start: usize = text.split_inclusive('\n').take(line - 1).map(str::len).sum();
         let hint = lookalike_hint(text, start + error.column().saturating_sub(1));
-        // The parser appends the position, which the finding has in its own fields.
+        // The parser appends the position, which the mistake has in its own fields.
         let message = error.to_string();
         let message = message.split(" at line ").next().unwrap_or_default().to_owned();
-        Finding { hint, ..Finding::at(path, at, message) }.into()
+        Mistake { hint, ..Mistake::at(path, at, message) }.into()
     })
 }
 
@@ -68,7 +68,7 @@ fn column_of(text: &str, line: usize, bytes: usize) -> u32 {
 const MAX_DEPTH: usize = 128;
 
 /// The validation itself does not recurse, but programs that read the file later do.
-fn check_json_depth(path: &str, text: &str) -> Result<(), Findings> {
+fn check_json_depth(path: &str, text: &str) -> Result<(), Mistakes> {
     let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
     for (offset, byte) in text.bytes().enumerate() {
         match byte {
@@ -80,7 +80,7 @@ fn check_json_depth(path: &str, text: &str) -> Result<(), Findings> {
             _ => {}
         }
         if depth > MAX_DEPTH {
-            return Err(Finding::at(path, Lines::new(text).position(offset), too_deep()).into());
+            return Err(Mistake::at(path, Lines::new(text).position(offset), too_deep()).into());
         }
     }
     Ok(())
@@ -90,10 +90,10 @@ fn too_deep() -> String {
     format!("nested deeper than {MAX_DEPTH} levels")
 }
 
-fn check_yaml(path: &str, text: &str) -> Result<(), Findings> {
+fn check_yaml(path: &str, text: &str) -> Result<(), Mistakes> {
     let mut depth = 0_usize;
     for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| Findings::from(yaml_finding(path, &error)))?;
+        let (event, span) = event.map_err(|error| Mistakes::from(yaml_mistake(path, &error)))?;
         match event {
             Event::SequenceStart { .. } | Event::MappingStart { .. } => depth += 1,
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => depth = depth.saturating_sub(1),
@@ -101,15 +101,15 @@ fn check_yaml(path: &str, text: &str) -> Result<(), Findings> {
         }
         if depth > MAX_DEPTH {
             let at = position(span.start.line(), span.start.col());
-            return Err(Finding::at(path, at, too_deep()).into());
+            return Err(Mistake::at(path, at, too_deep()).into());
         }
     }
     Ok(())
 }
 
-fn yaml_finding(path: &str, error: &ScanError) -> Finding {
+fn yaml_mistake(path: &str, error: &ScanError) -> Mistake {
     let marker = error.marker();
-    Finding::at(path, position(marker.line(), marker.col()), error.info())
+    Mistake::at(path, position(marker.line(), marker.col()), error.info())
 }
 
 /// The parser counts lines from 1 and columns from 0.

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use super::nodes::in_repo;
 use super::plans::changed_paths;
-use super::{Collector, Files, FilesError, Finding, GLOBAL, GateLimits, Proposal};
+use super::{Collector, Files, FilesError, GLOBAL, GateLimits, Mistake, Proposal};
 use config_documents::{ConfError, Document, Effective, FileKind, Item, MemoryFiles, Mounted, Value};
 use config_templates::{
     Dialect, Edition, FILE_RULES, ROLES_KEY, RULES_FILE, Renderer, Rule, SWITCH_HINT, VARIABLES, YAML_VARIABLES, facts,
@@ -39,13 +39,13 @@ pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mu
         for (path, input) in inputs {
             // Each of these may take a worker's whole time. A template that reads one validates it, too.
             if path.ends_with(YAML_VARIABLES) && begun.elapsed() > limits.render_time {
-                collector.note(in_repo(repo, Finding::whole(path, "it was not checked within render_time")));
+                collector.note(in_repo(repo, Mistake::whole(path, "it was not checked within render_time")));
                 continue;
             }
             match checker.check(path, input) {
                 Ok(notes) => notes.into_iter().for_each(|note| collector.note(in_repo(repo, note))),
-                Err(ConfError::Refused(findings)) => {
-                    findings.into_iter().for_each(|finding| collector.add(in_repo(repo, finding)))
+                Err(ConfError::Refused(mistakes)) => {
+                    mistakes.into_iter().for_each(|mistake| collector.add(in_repo(repo, mistake)))
                 }
                 Err(ConfError::Files(error)) => return Err(error),
                 Err(ConfError::SearchPath(_)) => {}
@@ -87,11 +87,11 @@ struct Checker<'a> {
 
 impl Checker<'_> {
     /// Returns the notes.
-    fn check(&self, path: &str, input: Input<'_>) -> Result<Vec<Finding>, ConfError> {
+    fn check(&self, path: &str, input: Input<'_>) -> Result<Vec<Mistake>, ConfError> {
         let Some(kind) = self.files.kind(path)? else { return Ok(Vec::new()) };
         let data = || self.files.read(path).map(Option::unwrap_or_default);
         let unread =
-            |hint: &str| Ok(vec![Finding::whole(path, "this file has no effect on templates").with_hint(hint)]);
+            |hint: &str| Ok(vec![Mistake::whole(path, "this file has no effect on templates").with_hint(hint)]);
         let counts = matches!(input, Input::Switch) || self.renderer.follows_ansible()?;
         match input {
             Input::Misnamed(right) => unread(&format!("they read {right}")),
@@ -114,25 +114,25 @@ impl Checker<'_> {
     }
 
     /// `changed` is the one of the layer's two files that is checked.
-    fn variables(&self, layer: &str, changed: &str) -> Result<Vec<Finding>, ConfError> {
+    fn variables(&self, layer: &str, changed: &str) -> Result<Vec<Mistake>, ConfError> {
         let (toml, names) = self.layer(layer)?;
         let yaml = format!("{layer}/{YAML_VARIABLES}");
         if let Some((name, item)) = names.iter().find_map(|name| toml.root.entries.get_key_value(name)) {
-            let finding = Finding::at_location(&item.location(), format!("{name} is also set in {yaml}"));
-            return Err(ConfError::Refused(finding.with_hint("remove one of them").into()));
+            let mistake = Mistake::at_location(&item.location(), format!("{name} is also set in {yaml}"));
+            return Err(ConfError::Refused(mistake.with_hint("remove one of them").into()));
         }
         let hidden = |name| {
-            Finding::whole(&yaml, format!("in templates, {name} is not this variable"))
+            Mistake::whole(&yaml, format!("in templates, {name} is not this variable"))
                 .with_hint(format!("write vars.{name} there, or rename it"))
         };
-        let mut notes: Vec<Finding> =
+        let mut notes: Vec<Mistake> =
             names.iter().filter(|name| OWN_NAMES.contains(&name.as_str())).map(hidden).collect();
         if names.iter().any(|name| name == ROLES_KEY) {
-            let note = Finding::whole(&yaml, format!("{ROLES_KEY} has no effect on templates"));
+            let note = Mistake::whole(&yaml, format!("{ROLES_KEY} has no effect on templates"));
             notes.push(note.with_hint(format!("add edition = 2 to {RULES_FILE}")));
         }
         if changed == yaml && self.has_ignored_header(&yaml)? {
-            let note = Finding::whole(&yaml, "a #jinja2: line in a variable has no effect, and is printed");
+            let note = Mistake::whole(&yaml, "a #jinja2: line in a variable has no effect, and is printed");
             notes.push(note.with_hint(format!("set edition = 3 in {RULES_FILE}")));
         }
         let references: Vec<_> = toml.root.entries.values().flat_map(references).collect();
@@ -151,7 +151,7 @@ impl Checker<'_> {
                 || name.starts_with("inventory_")
         };
         for (item, name) in references.into_iter().filter(|(_, name)| is_known(name)) {
-            let note = Finding::at_location(
+            let note = Mistake::at_location(
                 &item.value_location(),
                 format!("this looks like a reference to {name}, but stays literal text"),
             );
@@ -166,7 +166,7 @@ impl Checker<'_> {
     }
 
     /// A rule may be about a file that only some layers have. If none has it, its name is misspelt.
-    fn file_rules(&self, document: Document, directory: &str) -> Result<Vec<Finding>, ConfError> {
+    fn file_rules(&self, document: Document, directory: &str) -> Result<Vec<Mistake>, ConfError> {
         let (rules, paths) = (Rule::all(&Effective::from_document(document))?, self.files.list("")?);
         let mut known = BTreeSet::new();
         for name in paths.iter().filter_map(|path| path.split_once('/')?.1.strip_prefix(directory)) {
@@ -176,7 +176,7 @@ impl Checker<'_> {
         let unused = rules.iter().filter(|rule| rule.without_file().is_none() && !known.contains(rule.source()));
         Ok(unused
             .map(|rule| {
-                rule.key.finding(format!("no layer has {directory}{}, so this table has no effect", rule.key.text))
+                rule.key.mistake(format!("no layer has {directory}{}, so this table has no effect", rule.key.text))
             })
             .collect())
     }

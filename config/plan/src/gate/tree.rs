@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Change, Context, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRepo, RegisteredNode, Report,
+    Change, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo, RegisteredNode, Report,
     check_with_history,
 };
 use crate::Planner;
@@ -23,7 +23,7 @@ pub struct Tree<'a> {
     pub nodes: Vec<RegisteredNode>,
 }
 
-/// Runs the gate as a server would for a push of these changes. Findings have paths relative to the root.
+/// Runs the gate as a server would for a push of these changes. Mistakes have paths relative to the root.
 pub fn check_tree(tree: &Tree<'_>, context: Context<'_>) -> Result<Report, FilesError> {
     let part = |files, prefix| Part { files, prefix };
     let (own, global) = (part(tree.files, ""), part(tree.files, "global/"));
@@ -50,19 +50,19 @@ pub fn check_tree(tree: &Tree<'_>, context: Context<'_>) -> Result<Report, Files
     }
     let proposal = Proposal { repos, nodes: tree.nodes.clone(), meanwhile: None };
     let report = check_with_history(&proposal, context, &BTreeMap::new(), &|_, _| false)?;
-    let from_root = |findings: Vec<Finding>| {
-        let shown = |finding: Finding| {
-            if is_global { Finding { repo: String::new(), ..finding } } else { with_root_path(finding) }
+    let from_root = |mistakes: Vec<Mistake>| {
+        let shown = |mistake: Mistake| {
+            if is_global { Mistake { repo: String::new(), ..mistake } } else { with_root_path(mistake) }
         };
-        let mut findings: Vec<Finding> = findings.into_iter().map(shown).collect();
-        findings.sort();
-        findings
+        let mut mistakes: Vec<Mistake> = mistakes.into_iter().map(shown).collect();
+        mistakes.sort();
+        mistakes
     };
-    Ok(Report { findings: from_root(report.findings), more: report.more, notes: from_root(report.notes) })
+    Ok(Report { mistakes: from_root(report.mistakes), more: report.more, notes: from_root(report.notes) })
 }
 
 /// Parses every template of a working copy, whether or not a node installs it. Returns the mistakes in their syntax.
-pub fn unparsable_templates(files: &dyn Files) -> Result<Vec<Finding>, FilesError> {
+pub fn unparsable_templates(files: &dyn Files) -> Result<Vec<Mistake>, FilesError> {
     let mut found = Vec::new();
     // An invalid `cluster.toml` is reported with the documents.
     let Some(planner) = unless_mistake(Planner::new(files))? else { return Ok(found) };
@@ -71,15 +71,15 @@ pub fn unparsable_templates(files: &dyn Files) -> Result<Vec<Finding>, FilesErro
         if matches!(files.kind(path)?, Some(FileKind::File { .. }))
             && let Err(error) = tree.evaluate(|renderer| renderer.parse(path))
         {
-            found.extend(error.findings()?.iter().cloned());
+            found.extend(error.mistakes()?.iter().cloned());
         }
     }
     Ok(found)
 }
 
-fn with_root_path(finding: Finding) -> Finding {
-    let file = if finding.repo == GLOBAL { format!("global/{}", finding.file) } else { finding.file };
-    Finding { repo: String::new(), file, ..finding }
+fn with_root_path(mistake: Mistake) -> Mistake {
+    let file = if mistake.repo == GLOBAL { format!("global/{}", mistake.file) } else { mistake.file };
+    Mistake { repo: String::new(), file, ..mistake }
 }
 
 /// The part of a working copy that belongs to one repository.

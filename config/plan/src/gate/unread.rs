@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ChangeKind, Collector, Finding, GLOBAL, Proposal};
+use super::{ChangeKind, Collector, GLOBAL, Mistake, Proposal};
 use config_documents::DocumentKind;
 use config_documents::hint::nearest;
 use config_documents::schema::cluster::Cluster;
@@ -38,7 +38,7 @@ pub(super) fn check(
     for (repo, path) in candidates {
         let found = if *repo == GLOBAL { in_global(path) } else { in_subcluster(repo, path, cluster, nodes) };
         if let Some((message, hint)) = found {
-            collector.note(Finding { repo: (*repo).to_owned(), ..Finding::whole(path, message).with_hint(hint) });
+            collector.note(Mistake { repo: (*repo).to_owned(), ..Mistake::whole(path, message).with_hint(hint) });
         }
     }
 }

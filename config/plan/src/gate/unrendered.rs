@@ -6,12 +6,12 @@ use config_documents::Position;
 use config_documents::services::is_source;
 use config_templates::{FILE_RULES, VARIABLES, YAML_VARIABLES, rendered_name};
 
-use super::{Finding, GLOBAL};
+use super::{GLOBAL, Mistake};
 use crate::tree::name_in_layer;
 
 const CALL: &str = "secret(";
 
-pub(super) fn secret_call(repo: &str, path: &str, data: &[u8]) -> Option<Finding> {
+pub(super) fn secret_call(repo: &str, path: &str, data: &[u8]) -> Option<Mistake> {
     let name = if repo == GLOBAL { path } else { name_in_layer(path)? };
     let is_document = [VARIABLES, YAML_VARIABLES].contains(&name) || name.ends_with(FILE_RULES) || is_source(name);
     if is_document || rendered_name(name).is_some() {
@@ -20,8 +20,8 @@ pub(super) fn secret_call(repo: &str, path: &str, data: &[u8]) -> Option<Finding
     memchr::memmem::find(data, CALL.as_bytes())?;
     let text = String::from_utf8_lossy(data);
     let at = (1..).zip(text.lines()).find_map(|(line, text)| Some(Position { line, column: column_of_call(text)? }))?;
-    let finding = Finding::at(path, at, "this file is no template, so nodes get this text instead of the secret");
-    Some(finding.with_hint(format!("rename it to {path}.j2")))
+    let mistake = Mistake::at(path, at, "this file is no template, so nodes get this text instead of the secret");
+    Some(mistake.with_hint(format!("rename it to {path}.j2")))
 }
 
 /// Returns where a line first calls `secret`, if that is after the start of a tag.

@@ -10,7 +10,7 @@ mod lasting;
 
 use std::collections::BTreeMap;
 
-use config_documents::{FileKind, Files, FilesError, Finding, Findings, services};
+use config_documents::{FileKind, Files, FilesError, Mistake, Mistakes, services};
 use ec_wire::actions::{Action, Verb};
 
 use self::fields::{Field, file_fields, settings_text};
@@ -31,7 +31,7 @@ pub struct Preview {
     /// Ordered by name, without duplicates.
     pub items: Vec<Item>,
     /// Why files cannot be installed after the change, or why the node refuses it.
-    pub mistakes: Vec<Mistake>,
+    pub problems: Vec<Problem>,
     /// The paths of the machine at which a file is written or removed, each with the file of the tree that it is made of.
     pub written: BTreeMap<String, String>,
     /// True if files differ whose paths, owners and modes the node's agent does not report.
@@ -60,9 +60,10 @@ pub enum Content {
     Link(Vec<u8>),
 }
 
+/// A mistake in a node's plan, and what it means for the change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mistake {
-    pub finding: Finding,
+pub struct Problem {
+    pub mistake: Mistake,
     /// The change has made it, so the gate refuses the change.
     pub is_new: bool,
     /// The node accepts it from a revert.
@@ -136,7 +137,7 @@ impl Preview {
         comparison: Comparison<'_>,
         service: ServiceDiff<'_, '_>,
     ) -> Result<(), FilesError> {
-        let known = self.items.len() + self.mistakes.len();
+        let known = self.items.len() + self.problems.len();
         match (service.after, service.error()) {
             (_, Some(error)) => self.add_mistakes(comparison, error, service.known_error())?,
             (None, None) => {
@@ -162,7 +163,7 @@ impl Preview {
                 }
             }
         }
-        if service.is_redeclared() || self.items.len() + self.mistakes.len() > known {
+        if service.is_redeclared() || self.items.len() + self.problems.len() > known {
             self.services.push(service.service().name().to_owned());
         }
         Ok(())
@@ -208,8 +209,8 @@ impl Preview {
         {
             let name = plan.service.name();
             let message = format!("{name} would be left without any file, which nodes accept only from a revert");
-            let finding = Finding::whole(&last.source.path, message);
-            self.mistakes.push(Mistake { finding, is_new: false, spares_reverts: true });
+            let mistake = Mistake::whole(&last.source.path, message);
+            self.problems.push(Problem { mistake, is_new: false, spares_reverts: true });
         }
         Ok(())
     }
@@ -227,9 +228,9 @@ impl Preview {
         };
         let refusals = Refusals::of(file, service.name());
         if service.has_real_name() && !refusals.is_empty() {
-            for (findings, is_new) in [(refusals.new, true), (refusals.old, false)] {
-                self.mistakes.extend(findings.into_iter().map(|finding| Mistake {
-                    finding,
+            for (mistakes, is_new) in [(refusals.new, true), (refusals.old, false)] {
+                self.problems.extend(mistakes.into_iter().map(|mistake| Problem {
+                    mistake,
                     is_new,
                     spares_reverts: false,
                 }));
@@ -295,11 +296,11 @@ impl Preview {
         error: &PlanError,
         former: Option<&PlanError>,
     ) -> Result<(), FilesError> {
-        let none = Findings::new();
-        let known = former.map(PlanError::findings).transpose()?.unwrap_or(&none);
-        for finding in error.findings()? {
-            let is_new = is_new_mistake(comparison, finding, known)?;
-            self.mistakes.push(Mistake { finding: finding.clone(), is_new, spares_reverts: false });
+        let none = Mistakes::new();
+        let known = former.map(PlanError::mistakes).transpose()?.unwrap_or(&none);
+        for mistake in error.mistakes()? {
+            let is_new = is_new_mistake(comparison, mistake, known)?;
+            self.problems.push(Problem { mistake: mistake.clone(), is_new, spares_reverts: false });
         }
         Ok(())
     }

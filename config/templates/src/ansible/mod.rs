@@ -34,7 +34,7 @@ use self::translate::{Form, INTERNAL, Translation};
 use super::engine::{MAX_RECURSION, Texts, innermost, joined, message_of};
 use super::inputs::Scope;
 use super::{Edition, secrets};
-use config_documents::Finding;
+use config_documents::Mistake;
 use ec_wire::sync::locked;
 
 /// The engine for all templates and nodes of a tree.
@@ -197,19 +197,19 @@ impl Engine {
     }
 
     /// Checks the syntax of the template at `path`.
-    pub fn parse(&self, path: &str) -> Result<(), Box<Finding>> {
+    pub fn parse(&self, path: &str) -> Result<(), Box<Mistake>> {
         let (_, translation) = self.store.translate(path, &self.store.text(path), Form::Template);
         match translation.mistake() {
-            Some((at, message)) => Err(Finding::at(path, at, message).into()),
+            Some((at, message)) => Err(Mistake::at(path, at, message).into()),
             None => Ok(()),
         }
     }
 
     /// Checks the syntax of a value of a document.
-    pub fn parse_value(&self, snippet: &Snippet) -> Result<(), Box<Finding>> {
+    pub fn parse_value(&self, snippet: &Snippet) -> Result<(), Box<Mistake>> {
         let form = Form::Value { obeys_header: self.edition >= Edition::Third };
         match self.store.translate(&snippet.text, &snippet.text, form).1.mistake() {
-            Some((_, message)) => Err(snippet.finding(message).into()),
+            Some((_, message)) => Err(snippet.mistake(message).into()),
             None => Ok(()),
         }
     }
@@ -221,7 +221,7 @@ impl Engine {
         subject: Subject<'_>,
         item: Option<&Value>,
         inputs: &Arc<Scope>,
-    ) -> Result<Value, Box<Finding>> {
+    ) -> Result<Value, Box<Mistake>> {
         let rendering = Arc::new(Rendering {
             engine: self.clone(),
             inputs: Arc::clone(inputs),
@@ -236,7 +236,7 @@ impl Engine {
         *locked(&self.store.current) = Some(Arc::clone(&rendering));
         let result = rendering.run(subject, None);
         *locked(&self.store.current) = None;
-        let (printed, translation) = result.map_err(|failure| failure.finding)?;
+        let (printed, translation) = result.map_err(|failure| failure.mistake)?;
         let text = translation.complete(printed);
         Ok(if matches!(subject, Subject::Expression(_)) { locked(&rendering.result).clone() } else { text.into() })
     }
@@ -266,7 +266,7 @@ impl fmt::Debug for Rendering {
 }
 
 struct Failure {
-    finding: Box<Finding>,
+    mistake: Box<Mistake>,
     is_undefined: bool,
 }
 
@@ -290,18 +290,18 @@ impl Rendering {
         match deferred::watching(render) {
             (Ok(text), None) => Ok((text, translation)),
             (Ok(_), Some(misuse)) => {
-                let finding = match subject {
-                    Subject::Template => Finding::whole(&self.path, misuse.message()),
+                let mistake = match subject {
+                    Subject::Template => Mistake::whole(&self.path, misuse.message()),
                     Subject::Text(snippet) | Subject::Expression(snippet) | Subject::Declared(snippet) => {
-                        snippet.finding(misuse.message())
+                        snippet.mistake(misuse.message())
                     }
                 };
-                Err(Failure { finding: finding.into(), is_undefined: false })
+                Err(Failure { mistake: mistake.into(), is_undefined: false })
             }
             (Err(error), _) => {
                 let cause = innermost(&error);
-                let finding = self.finding(cause, cause.name().unwrap_or(&name), subject).into();
-                Err(Failure { finding, is_undefined: cause.kind() == ErrorKind::UndefinedError })
+                let mistake = self.mistake(cause, cause.name().unwrap_or(&name), subject).into();
+                Err(Failure { mistake, is_undefined: cause.kind() == ErrorKind::UndefinedError })
             }
         }
     }
@@ -323,26 +323,26 @@ impl Rendering {
         deferred::print(&value, &self.inputs).map(Value::from)
     }
 
-    fn finding(&self, error: &Error, name: &str, subject: Subject<'_>) -> Finding {
+    fn mistake(&self, error: &Error, name: &str, subject: Subject<'_>) -> Mistake {
         let translation = locked(&self.engine.store.translations).get(name).cloned().unwrap_or_default();
         let (at, expression) = translation.locate(error);
         if let Some(cause) = locked(&self.memory).cause_of(error, expression) {
             return cause;
         }
-        let finding = |message: String| match subject {
-            Subject::Template => Finding::at(id_of(name), at, message),
+        let mistake = |message: String| match subject {
+            Subject::Template => Mistake::at(id_of(name), at, message),
             Subject::Text(snippet) | Subject::Expression(snippet) | Subject::Declared(snippet) => {
-                snippet.finding(message)
+                snippet.mistake(message)
             }
         };
         let expression = expression.split_whitespace().collect::<Vec<_>>().join(" ");
         match error.kind() {
             ErrorKind::UndefinedError => {
                 let part = if expression.contains([' ', '|', '(']) { "a value in " } else { "" };
-                finding(format!("{part}{expression} is undefined")).with_hint(scope::hint_for(&expression))
+                mistake(format!("{part}{expression} is undefined")).with_hint(scope::hint_for(&expression))
             }
-            ErrorKind::TemplateNotFound => finding(format!("no layer of this node has the template {expression}")),
-            _ => finding(message_of(error)),
+            ErrorKind::TemplateNotFound => mistake(format!("no layer of this node has the template {expression}")),
+            _ => mistake(message_of(error)),
         }
     }
 }

@@ -18,7 +18,7 @@ use super::translate::INTERNAL;
 use super::variables::{Host, Parsed, Variables};
 use super::yaml::Vault;
 use super::{Rendering, Snippet, Subject, confined, without_layer};
-use config_documents::Finding;
+use config_documents::Mistake;
 use ec_wire::sync::locked;
 
 /// Variables that refer to each other in a row.
@@ -83,14 +83,14 @@ pub(super) struct Memory {
     /// The variables that are being evaluated, the outermost first.
     chain: Vec<Key>,
     /// Mistakes in other files than the template. Only their text passes through the engine.
-    failures: Vec<Finding>,
+    failures: Vec<Mistake>,
     /// Why these variables are undefined although they are set.
-    undefined: HashMap<String, Finding>,
+    undefined: HashMap<String, Mistake>,
 }
 
 impl Memory {
     /// The mistake in a document that has caused an error.
-    pub fn cause_of(&self, error: &Error, expression: &str) -> Option<Finding> {
+    pub fn cause_of(&self, error: &Error, expression: &str) -> Option<Mistake> {
         match error.kind() {
             ErrorKind::UndefinedError => words(expression).find_map(|name| self.undefined.get(name)).cloned(),
             _ => self.failures.iter().find(|failure| error.detail() == Some(&failure.to_string())).cloned(),
@@ -242,12 +242,12 @@ impl Names {
     }
 
     fn valid<T>(&self, parsed: Parsed<T>) -> Result<T> {
-        parsed.map_err(|findings| self.failed(findings.into_iter().next().expect("an invalid file has a finding")))
+        parsed.map_err(|mistakes| self.failed(mistakes.into_iter().next().expect("an invalid file has a mistake")))
     }
 
-    fn failed(&self, finding: Finding) -> Error {
-        let error = error(&finding);
-        locked(&self.rendering.memory).failures.push(finding);
+    fn failed(&self, mistake: Mistake) -> Error {
+        let error = error(&mistake);
+        locked(&self.rendering.memory).failures.push(mistake);
         error
     }
 
@@ -363,9 +363,9 @@ impl Names {
         let with_secrets = locked(&self.rendering.shown).pop().unwrap_or_default();
         let (printed, translation) = result.map_err(|failure| {
             if !failure.is_undefined {
-                return self.failed(*failure.finding);
+                return self.failed(*failure.mistake);
             }
-            locked(&self.rendering.memory).undefined.insert(name.to_owned(), *failure.finding);
+            locked(&self.rendering.memory).undefined.insert(name.to_owned(), *failure.mistake);
             ErrorKind::UndefinedError.into()
         })?;
         let text = translation.complete(printed.clone());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::Edition;
 use super::python::literal;
-use config_documents::{Finding, Position};
+use config_documents::{Mistake, Position};
 
 const HEADER: &str = "#jinja2:";
 const DELIMITERS: [(&str, &str); 6] = [
@@ -34,8 +34,8 @@ impl Snippet {
         Self { file: file.to_owned(), line: at.line, column: at.column, text }
     }
 
-    pub fn finding(&self, message: impl Into<String>) -> Finding {
-        Finding::at(&self.file, Position { line: self.line, column: self.column }, message)
+    pub fn mistake(&self, message: impl Into<String>) -> Mistake {
+        Mistake::at(&self.file, Position { line: self.line, column: self.column }, message)
     }
 }
 

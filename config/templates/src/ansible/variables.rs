@@ -16,10 +16,10 @@ use super::super::{Edition, VARIABLES, YAML_VARIABLES};
 use super::roles::{ROLES_KEY, Role, is_in_role};
 use super::{Mentions, Snippet, python, yaml};
 use config_documents::text::text_of;
-use config_documents::{Document, Finding, Findings, Table, layers, print};
+use config_documents::{Document, Mistake, Mistakes, Table, layers, print};
 
 /// What was read from a file, or why it is invalid. Only templates that use it fail.
-pub type Parsed<T> = Result<T, Findings>;
+pub type Parsed<T> = Result<T, Mistakes>;
 
 /// The variables of one directory.
 #[derive(Debug, Default)]
@@ -36,17 +36,17 @@ impl Layer {
         let toml = Document::parse(&format!("{directory}/{VARIABLES}"), toml.unwrap_or_default())?.root;
         let path = format!("{directory}/{YAML_VARIABLES}");
         let yaml = yaml
-            .map(|data| yaml::read_variables(&path, text_of(&path, data)?).map_err(|finding| Findings::from(*finding)));
+            .map(|data| yaml::read_variables(&path, text_of(&path, data)?).map_err(|mistake| Mistakes::from(*mistake)));
         let mut yaml: IndexMap<String, Value> = yaml.transpose()?.into_iter().flatten().collect();
         let mut roles = IndexMap::new();
         if edition >= Edition::Second
             && let Some(written) = yaml.shift_remove(ROLES_KEY)
         {
-            roles = Role::parse_all(&written).map_err(|message| Finding::whole(&path, message))?;
+            roles = Role::parse_all(&written).map_err(|message| Mistake::whole(&path, message))?;
         }
         if let Some((name, item)) = toml.entries.iter().find(|(name, _)| yaml.contains_key(*name)) {
-            let finding = Finding::at_location(&item.location(), format!("{name} is also set in {path}"));
-            return Err(finding.with_hint("remove one of them").into());
+            let mistake = Mistake::at_location(&item.location(), format!("{name} is also set in {path}"));
+            return Err(mistake.with_hint("remove one of them").into());
         }
         Ok(Self { literal: Serde(print::json(&toml)).into(), toml, yaml, roles })
     }

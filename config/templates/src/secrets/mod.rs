@@ -23,7 +23,7 @@ use sha2::{Digest as _, Sha256};
 pub(super) use self::binary::Binary;
 pub(super) use self::rewrite::Rewriter;
 use config_documents::secrets::Reference;
-use config_documents::{ConfError, Finding};
+use config_documents::{ConfError, Mistake};
 use ec_wire::sync::locked;
 use ec_wire::{SecretBytes, SecretValue};
 
@@ -132,19 +132,19 @@ impl Printer {
     }
 
     /// Replaces the markers in the engine's result. If a value is not text, the result is bytes.
-    pub fn complete(&self, path: &str, result: Value) -> Result<Value, Box<Finding>> {
+    pub fn complete(&self, path: &str, result: Value) -> Result<Value, Box<Mistake>> {
         let forms = locked(&self.forms);
         let Some(last) = forms.last() else { return Ok(result) };
         let mut parts: Vec<&str> = result.as_str().unwrap_or_default().split(MARKER).collect();
         if parts.len() != forms.len() + 1 {
             let message = "a part with a secret is imported, filtered or put into a variable";
-            return Err(Finding::whole(path, message).with_hint("include that part as it is").into());
+            return Err(Mistake::whole(path, message).with_hint("include that part as it is").into());
         }
         if self.has_made_binary_text.load(Relaxed) {
-            return Err(Finding::whole(path, "a value that is not text is used as text").into());
+            return Err(Mistake::whole(path, "a value that is not text is used as text").into());
         }
         if self.imitates_placeholder(&parts) {
-            return Err(Finding::whole(path, "a text in this file looks like the placeholder of its secret").into());
+            return Err(Mistake::whole(path, "a text in this file looks like the placeholder of its secret").into());
         }
         // A file that ends with a key has the key's newline, and no second one. A newline would damage a binary file.
         let is_complete = last.ends_with(b"\n") || std::str::from_utf8(last).is_err();
@@ -227,10 +227,10 @@ pub(super) fn unknown(name: &str) -> String {
 
 /// The error of a rendering with values, which keeps only its place: a filter's message may quote its input.
 pub(super) fn without_reason(error: ConfError) -> ConfError {
-    let ConfError::Refused(findings) = error else { return error };
+    let ConfError::Refused(mistakes) = error else { return error };
     let message = "this fails with the value of the secret; the reason is withheld, since it could show the value";
-    let bare = |found: Finding| Finding { line: found.line, column: 1, ..Finding::whole(&found.file, message) };
-    ConfError::Refused(findings.into_iter().map(bare).collect::<Vec<_>>().into())
+    let bare = |found: Mistake| Mistake { line: found.line, column: 1, ..Mistake::whole(&found.file, message) };
+    ConfError::Refused(mistakes.into_iter().map(bare).collect::<Vec<_>>().into())
 }
 
 fn text(arguments: &[Value], index: usize) -> &str {

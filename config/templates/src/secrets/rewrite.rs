@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{COMPUTED_NAME, PREFIX, VALUE};
 use config_documents::secrets::{Reference, name_error};
-use config_documents::{ConfError, Files, Finding};
+use config_documents::{ConfError, Files, Mistake};
 
 const FUNCTION: &str = "secret";
 const DECIDES: &str = "a secret cannot be part of a condition; put {% if %} around the whole {{ … }}";
@@ -43,8 +43,8 @@ impl Rewriter<'_> {
 
     pub fn rewrite(&self, path: &str, text: &str) -> Result<String, ConfError> {
         if text.contains(PREFIX) {
-            let finding = Finding::whole(path, format!("names that begin with {PREFIX} are reserved"));
-            return Err(ConfError::Refused(finding.into()));
+            let mistake = Mistake::whole(path, format!("names that begin with {PREFIX} are reserved"));
+            return Err(ConfError::Refused(mistake.into()));
         }
         let (mut out, mut copied, mut captures) = (String::new(), 0, 0);
         for (is_printed, tag) in self.tags(text) {

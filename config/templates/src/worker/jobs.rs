@@ -1,6 +1,6 @@
 //! Lends a worker, with its limits, to work that is no template.
 
-use config_documents::{ConfError, Files, FilesError, Finding};
+use config_documents::{ConfError, Files, FilesError, Mistake};
 
 use super::pool::{Session, WorkerError};
 use super::protocol::{Node, Task, Work};
@@ -11,8 +11,8 @@ pub type JobHandler = fn(&dyn Files, &str) -> Result<String, FilesError>;
 /// Why a job has no answer.
 #[derive(Debug)]
 pub enum JobError {
-    /// The job has exceeded a limit. The finding names the limit and its setting.
-    Exceeded(Finding),
+    /// The job has exceeded a limit. The mistake names the limit and its setting.
+    Exceeded(Mistake),
     /// A file could not be read, or there was no worker.
     Failed(FilesError),
 }
@@ -41,5 +41,5 @@ fn job_error(path: &str, error: WorkerError) -> JobError {
         WorkerError::Stack => ("it is nested too deeply to be validated".to_owned(), "split the file"),
         WorkerError::Crash | WorkerError::Unavailable(_) => return JobError::Failed(FilesError::new(path, error)),
     };
-    JobError::Exceeded(Finding::whole(path, message).with_hint(hint))
+    JobError::Exceeded(Mistake::whole(path, message).with_hint(hint))
 }

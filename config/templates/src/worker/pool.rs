@@ -14,7 +14,7 @@ use std::time::Instant;
 use super::protocol::{self, Task, ToParent, ToWorker, Work};
 use super::serve::NO_SANDBOX;
 use super::{Limits, WORKER_ARGUMENT};
-use config_documents::{ConfError, FileKind, Files, FilesError, Findings};
+use config_documents::{ConfError, FileKind, Files, FilesError, Mistakes};
 use ec_wire::panics;
 use ec_wire::sync::locked;
 use ec_wire::units::{HumanDuration, HumanSize};
@@ -194,9 +194,9 @@ impl Worker {
             protocol::send(socket, &next.0, &next.1)?;
             let answer = match protocol::receive(&mut self.socket, limits.memory.bytes())? {
                 (ToParent::Rendered, text) => return String::from_utf8(text).map(Ok).map_err(io::Error::other),
-                (ToParent::Refused(findings), _) => {
-                    let mut refusal = Findings::new();
-                    refusal.extend(findings);
+                (ToParent::Refused(mistakes), _) => {
+                    let mut refusal = Mistakes::new();
+                    refusal.extend(mistakes);
                     return Ok(Err(unreadable.map_or(ConfError::Refused(refusal), ConfError::from)));
                 }
                 (ToParent::Panicked(place), _) => {

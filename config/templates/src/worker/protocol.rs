@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::ansible::Snippet;
 use crate::reads::Role;
 use crate::{Item, Rule};
-use config_documents::Finding;
+use config_documents::Mistake;
 use ec_wire::SecretBytes;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,7 +91,7 @@ pub(super) enum ToParent {
     List(String),
     /// The text follows.
     Rendered,
-    Refused(Vec<Finding>),
+    Refused(Vec<Mistake>),
     /// The place of a panic, which the worker cannot record itself. It ends afterwards.
     Panicked(String),
 }

@@ -13,7 +13,7 @@ use nix::unistd::alarm;
 use super::protocol::{self, Node, Task, ToParent, ToWorker, Work};
 use super::{JobHandler, sandbox};
 use crate::Renderer;
-use config_documents::{ConfError, FileKind, Files, FilesError, Finding};
+use config_documents::{ConfError, FileKind, Files, FilesError, Mistake};
 use ec_wire::panics;
 
 /// The exit status of a worker that could not give up its rights.
@@ -48,11 +48,11 @@ fn serve(parent: &Parent, handler: JobHandler) -> io::Result<()> {
         while session == current {
             match renderers.run(&task) {
                 Ok(text) => parent.send(&ToParent::Rendered, text.as_bytes())?,
-                Err(ConfError::Refused(findings)) => {
-                    parent.send(&ToParent::Refused(findings.into_iter().collect()), &[])?
+                Err(ConfError::Refused(mistakes)) => {
+                    parent.send(&ToParent::Refused(mistakes.into_iter().collect()), &[])?
                 }
                 Err(error) => parent.send(
-                    &ToParent::Refused(vec![Finding::whole(
+                    &ToParent::Refused(vec![Mistake::whole(
                         task.work.paths().first().unwrap_or(&"."),
                         error.to_string(),
                     )]),

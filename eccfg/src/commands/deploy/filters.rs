@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ec_wire::Finding;
+use ec_wire::Mistake;
 use repos::RepoPath;
 
 use super::checkout::Checkout;
@@ -20,7 +20,7 @@ pub(super) async fn refusals(
     repo: &str,
     checkout: &Arc<Checkout>,
     part: &RepoPart,
-) -> Result<Vec<Finding>, CommandError> {
+) -> Result<Vec<Mistake>, CommandError> {
     // git applies no filter to a link.
     let files = part.changes.iter().filter(|change| change.request.mode.as_deref() != Some(LINK_MODE));
     let paths: Vec<RepoPath> = files.filter_map(|change| change.path.clone()).collect();
@@ -33,9 +33,9 @@ pub(super) async fn refusals(
     Ok(paths.iter().zip(filters).filter_map(|(path, filter)| Some(refusal(repo, path, &filter?))).collect())
 }
 
-fn refusal(repo: &str, path: &RepoPath, filter: &str) -> Finding {
+fn refusal(repo: &str, path: &RepoPath, filter: &str) -> Mistake {
     let hint = if filter == "lfs" { USE_PLAIN_FILE } else { USE_SECRETS };
-    Finding {
+    Mistake {
         repo: repo.to_owned(),
         file: path.to_string(),
         line: 0,

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use ec_wire::source::{DeployRequest, SourceStatus, UnconfirmedRevision};
 use ec_wire::text::names;
 use ec_wire::units::{HumanDuration, HumanSize};
-use ec_wire::{ClientError, CommitResponse, Finding, NodeHealth, RevisionSpec, Rollout};
+use ec_wire::{ClientError, CommitResponse, Mistake, NodeHealth, RevisionSpec, Rollout};
 use serde::Serialize;
 
 use self::checkout::{Checkout, SourceCommit};
@@ -121,7 +121,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         deploy(args, &checkout, part, &client, cx).await
     } else {
         let shown = |repo: &str, path: &str| shown_path(args, &checkout, repo, path);
-        Err(CommandError::of_findings("the deployment is refused", &refusals, None, shown))
+        Err(CommandError::of_mistakes("the deployment is refused", &refusals, None, shown))
     };
     match result {
         Ok(()) => Ok(0),
@@ -326,16 +326,16 @@ fn require_running(args: &Args, status: &SourceStatus, commit: &SourceCommit) ->
 /// Converts the server's refusal, with the paths as the source names them.
 fn refusal(args: &Args, checkout: &Checkout, mut error: ClientError) -> CommandError {
     if let ClientError::Api(api) = &mut error {
-        adapt_lfs_hints(checkout, &mut api.problem.findings);
+        adapt_lfs_hints(checkout, &mut api.problem.mistakes);
     }
     CommandError::from_client_error(error, |repo, path| shown_path(args, checkout, repo, path))
 }
 
 /// The gate's command for Git LFS has a path of the repository, and the user runs it in the source.
-fn adapt_lfs_hints(checkout: &Checkout, findings: &mut [Finding]) {
+fn adapt_lfs_hints(checkout: &Checkout, mistakes: &mut [Mistake]) {
     const OPTION: &str = "--include=\"";
     let with_directory = format!("{OPTION}{}", checkout.shown(""));
-    for hint in findings.iter_mut().filter_map(|finding| finding.hint.as_mut()) {
+    for hint in mistakes.iter_mut().filter_map(|mistake| mistake.hint.as_mut()) {
         *hint = hint.replace(OPTION, &with_directory);
     }
 }
@@ -344,11 +344,11 @@ fn shown_path(args: &Args, checkout: &Checkout, repo: &str, path: &str) -> Strin
     if repo == args.repo { checkout.shown(path) } else { format!("{repo}:{path}") }
 }
 
-fn note_line(args: &Args, checkout: &Checkout, note: &Finding) -> String {
+fn note_line(args: &Args, checkout: &Checkout, note: &Mistake) -> String {
     let hint = note.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
     if note.file.is_empty() {
         return format!("{}{hint}", note.message);
     }
     let file = shown_path(args, checkout, &note.repo, &note.file);
-    format!("{}{hint}", Finding { repo: String::new(), file, ..note.clone() })
+    format!("{}{hint}", Mistake { repo: String::new(), file, ..note.clone() })
 }

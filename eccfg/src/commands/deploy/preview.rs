@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ec_wire::source::{DeployRequest, DeploymentPreview};
 use ec_wire::text::names;
-use ec_wire::{EffectGroup, Finding, RepoChanges};
+use ec_wire::{EffectGroup, Mistake, RepoChanges};
 
 use super::checkout::Checkout;
 use super::markdown::{self, Section};
@@ -22,7 +22,7 @@ pub(super) async fn run(
     args: &Args,
     checkout: &Arc<Checkout>,
     mut request: DeployRequest,
-    refusals: Vec<Finding>,
+    refusals: Vec<Mistake>,
     client: &ConfigClient,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
@@ -31,12 +31,12 @@ pub(super) async fn run(
     }
     let preview = client.preview_deployment(&args.repo, &request).await;
     let mut preview = preview.map_err(|error| refusal(args, checkout, error))?;
-    adapt_lfs_hints(checkout, &mut preview.findings);
-    preview.findings.extend(refusals);
+    adapt_lfs_hints(checkout, &mut preview.mistakes);
+    preview.mistakes.extend(refusals);
     let notes: Vec<String> = preview.notes.iter().map(|note| note_line(args, checkout, note)).collect();
     let shown = |repo: &str, path: &str| shown_path(args, checkout, repo, path);
-    let refused = (!preview.findings.is_empty())
-        .then(|| CommandError::of_findings("the deployment would be refused", &preview.findings, None, shown));
+    let refused = (!preview.mistakes.is_empty())
+        .then(|| CommandError::of_mistakes("the deployment would be refused", &preview.mistakes, None, shown));
 
     let mut sections = sections(args, checkout, &preview);
     if cx.ui.json() {

@@ -232,8 +232,8 @@ impl Draft {
     }
 }
 
-fn failed(finding: impl ToString) -> CommandError {
-    CommandError::failed(finding.to_string())
+fn failed(mistake: impl ToString) -> CommandError {
+    CommandError::failed(mistake.to_string())
 }
 
 fn refuse_doubts(doubts: &[String]) -> Result<(), CommandError> {
@@ -242,7 +242,7 @@ fn refuse_doubts(doubts: &[String]) -> Result<(), CommandError> {
     }
     Err(CommandError::Refused {
         message: "a vault is not imported, so values may be wrong; nothing was written".into(),
-        findings: doubts.to_vec(),
+        mistakes: doubts.to_vec(),
         hint: Some("--vault-password-file FILE makes secrets of the values, and --skip-vault accepts the risk".into()),
     })
 }

@@ -112,7 +112,7 @@ async fn ask(
 fn answer_of(event: &CommandEvent) -> Option<Result<Answer, String>> {
     let validated = |given: &Value| -> Result<Answer, String> {
         let text = toml::to_string(given).map_err(|error| error.to_string())?;
-        Ok(Answer { facts: facts::parse(FILE, text.as_bytes()).map_err(|findings| findings.to_string())?, text })
+        Ok(Answer { facts: facts::parse(FILE, text.as_bytes()).map_err(|mistakes| mistakes.to_string())?, text })
     };
     event.error.clone().map(Err).or_else(|| event.ok.as_ref().map(validated))
 }

@@ -28,9 +28,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         secrets.push((name.as_str(), None));
     }
     let status = repo.commit("Delete", &secrets, &args.commit, cx).await.map_err(|error| match error {
-        CommandError::Refused { findings, .. } => CommandError::Refused {
+        CommandError::Refused { mistakes, .. } => CommandError::Refused {
             message: "the secret is still in use: without it, these templates would fail".into(),
-            findings,
+            mistakes,
             hint: Some("change or remove the templates first".into()),
         },
         other => other,

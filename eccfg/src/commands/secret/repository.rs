@@ -50,7 +50,7 @@ impl Repository {
     pub async fn reference(&self, name: &str) -> Result<Option<Reference>, CommandError> {
         let path = path_of(name);
         let parsed = self.client.file(&self.name, &path, self.base).await?.map(|data| Reference::parse(&path, &data));
-        parsed.transpose().map_err(|findings| CommandError::caused_by("the file of the secret is invalid", findings))
+        parsed.transpose().map_err(|mistakes| CommandError::caused_by("the file of the secret is invalid", mistakes))
     }
 
     /// Returns the new version. A repeated request only leaves one that nothing uses.

@@ -179,7 +179,7 @@ fn check(store: &Store, refs: &[(RefName, Oid)], from: &str) -> Result<(), Comma
     let refused = |error, message: String, hint: &str| match error {
         CheckError::Refused(violations) => CommandError::Refused {
             message,
-            findings: violations.into_iter().map(|one| format!("{}: {}", one.path, one.reason)).collect(),
+            mistakes: violations.into_iter().map(|one| format!("{}: {}", one.path, one.reason)).collect(),
             hint: Some(hint.to_owned()),
         },
         CheckError::Failed(error) => error.into(),

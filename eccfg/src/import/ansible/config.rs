@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use config_documents::{Finding, Position};
+use config_documents::{Mistake, Position};
 
 use super::files::{entries, read, refused};
 use super::{Project, Result};
@@ -88,7 +88,7 @@ impl Setting {
             "name the inventory with --inventory"
         };
         let message = format!("the inventory {} does not exist", missing.display());
-        Err(Finding::at(file, self.at, message).with_hint(hint).into())
+        Err(Mistake::at(file, self.at, message).with_hint(hint).into())
     }
 
     /// Returns what the user has to know about a setting that the import does not follow.
@@ -132,7 +132,7 @@ fn parse(file: &str, text: &str) -> Result<Vec<Setting>> {
             settings.push(Setting { section: section.to_owned(), key, value: value.trim().to_owned(), at });
             open = Some(indentation);
         } else {
-            return Err(Finding::at(file, at, "expected a section such as [defaults], or KEY = VALUE below one").into());
+            return Err(Mistake::at(file, at, "expected a section such as [defaults], or KEY = VALUE below one").into());
         }
     }
     Ok(settings)

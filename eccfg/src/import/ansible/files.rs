@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use config_documents::Finding;
+use config_documents::Mistake;
 
 use super::Result;
 
@@ -10,8 +10,8 @@ pub(super) const YAML_EXTENSIONS: [&str; 3] = ["yml", "yaml", "json"];
 /// Directories within each other. The limit ends a ring of links.
 pub(super) const MAX_DEPTH: usize = 16;
 
-pub(super) fn refused(path: &Path, message: impl ToString) -> Box<Finding> {
-    Finding::whole(&path.display().to_string(), message.to_string()).into()
+pub(super) fn refused(path: &Path, message: impl ToString) -> Box<Mistake> {
+    Mistake::whole(&path.display().to_string(), message.to_string()).into()
 }
 
 pub(super) fn read(path: &Path) -> Result<String> {

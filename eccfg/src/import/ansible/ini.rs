@@ -1,6 +1,6 @@
 //! The INI form of an inventory.
 
-use config_documents::{Finding, Position};
+use config_documents::{Mistake, Position};
 use indexmap::IndexMap;
 use minijinja::Value;
 
@@ -13,7 +13,7 @@ pub(super) fn read(inventory: &mut Inventory, file: &str, text: &str, notes: &mu
     let mut reader =
         Reader { inventory, group: UNGROUPED, kind: "hosts", awaited: IndexMap::new(), remarks: Vec::new() };
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
-        reader.line(line).map_err(|reason| Finding::at(file, Position { line: number, column: 1 }, reason))?;
+        reader.line(line).map_err(|reason| Mistake::at(file, Position { line: number, column: 1 }, reason))?;
         notes.extend(reader.remarks.drain(..).map(|remark| format!("{file}:{number}: {remark}")));
     }
     for (child, parents) in reader.awaited {

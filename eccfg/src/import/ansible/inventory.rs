@@ -68,7 +68,7 @@ impl Inventory {
                 .iter()
                 .try_for_each(|(name, group)| self.add_group(name, group))
                 .map_err(|reason| refused(path, reason)),
-            Err(finding) if is_yaml => Err(finding),
+            Err(mistake) if is_yaml => Err(mistake),
             _ => ini::read(self, &file, &text, notes),
         }
     }

@@ -26,7 +26,7 @@ mod verify;
 
 use std::path::{Path, PathBuf};
 
-use config_documents::Finding;
+use config_documents::Mistake;
 
 use self::config::Config;
 use self::files::refused;
@@ -39,7 +39,7 @@ use self::vault::Vaults;
 pub use self::verify::Listing;
 use crate::environment::Environment;
 
-type Result<T> = std::result::Result<T, Box<Finding>>;
+type Result<T> = std::result::Result<T, Box<Mistake>>;
 
 /// What to import. All paths are absolute.
 pub struct Project {

@@ -235,7 +235,7 @@ fn is_alias(text: &str) -> bool {
 /// The error has no reason, which might quote a value.
 fn parse_decrypted(path: &Path, plain: &[u8]) -> Result<Variables> {
     let text = std::str::from_utf8(plain).map_err(|_| refused(path, "the decrypted file is not UTF-8 text"))?;
-    parse_variables("", text).map_err(|finding| {
-        refused(path, format!("line {} of the decrypted file is not valid in a file of variables", finding.line))
+    parse_variables("", text).map_err(|mistake| {
+        refused(path, format!("line {} of the decrypted file is not valid in a file of variables", mistake.line))
     })
 }

@@ -1,6 +1,6 @@
-// Makes a text area an editor for code: line numbers, findings at their lines, and indentation.
+// Makes a text area an editor for code: line numbers, mistakes at their lines, and indentation.
 //
-// The text area stays the browser's own, with its undo, search and input methods. Numbers and findings lie behind it.
+// The text area stays the browser's own, with its undo, search and input methods. Numbers and mistakes lie behind it.
 'use strict';
 
 const INVISIBLE = /(?![ \t])[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
@@ -11,8 +11,8 @@ class CodeArea {
   constructor(text) {
     this.text = text;
     this.numbers = make('div', { className: 'numbers', ariaHidden: 'true' });
-    this.findings = make('div', { className: 'at-lines', ariaHidden: 'true' });
-    text.before(this.findings, this.numbers);
+    this.mistakes = make('div', { className: 'at-lines', ariaHidden: 'true' });
+    text.before(this.mistakes, this.numbers);
     text.addEventListener('input', () => this.update());
     text.addEventListener('scroll', () => this.follow());
     text.addEventListener('pointerdown', () => { this.tabLeaves = false; });
@@ -33,16 +33,16 @@ class CodeArea {
     this.text.parentElement.style.setProperty('--digits', String(count).length);
     this.text.parentElement.style.setProperty('--lines', count);
     // They would be at the wrong lines until the next check.
-    this.findings.replaceChildren();
+    this.mistakes.replaceChildren();
     this.follow();
   }
 
   follow() {
-    this.numbers.style.translate = this.findings.style.translate = `0 ${-this.text.scrollTop}px`;
-    this.findings.style.textIndent = `${-this.text.scrollLeft}px`;
+    this.numbers.style.translate = this.mistakes.style.translate = `0 ${-this.text.scrollTop}px`;
+    this.mistakes.style.textIndent = `${-this.text.scrollLeft}px`;
   }
 
-  // `links` are the findings in the results of a check, the errors first.
+  // `links` are the mistakes in the results of a check, the errors first.
   mark(links) {
     const lines = this.text.value.split('\n');
     const rows = new Map();
@@ -62,7 +62,7 @@ class CodeArea {
       const code = found[0].codePointAt(0).toString(16).toUpperCase().padStart(4, '0');
       add(index, 'is-warning', `invisible character U+${code} in column ${found.index + 1}`);
     }
-    this.findings.replaceChildren(...rows.values());
+    this.mistakes.replaceChildren(...rows.values());
   }
 
   goTo(line) {

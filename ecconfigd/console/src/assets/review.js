@@ -109,7 +109,7 @@ class TextDraft {
     review.ownDrafts = () => [this.read()];
     review.onAnswer = (step, fields) => {
       if (step === 'rebase') this.resolve(this.read(fields));
-      this.markFindings();
+      this.markMistakes();
     };
     review.onAdd(() => { if (this.save(true)) location.assign(`${drafts.address}/change`); });
     form.addEventListener('input', ({ target }) => { if (['text', 'to'].includes(target.name)) this.save(); });
@@ -123,7 +123,7 @@ class TextDraft {
     addEventListener('storage', () => this.restore());
     addEventListener('pageshow', event => { if (event.persisted) this.restore(); });
     if (this.original) this.restore();
-    this.markFindings();
+    this.markMistakes();
     // A new file has no commits to follow.
     if (form.dataset.watch) this.watch(form.dataset.watch);
   }
@@ -194,7 +194,7 @@ class TextDraft {
     this.fields.text.focus();
   }
 
-  markFindings() {
+  markMistakes() {
     this.code.mark(this.review.form.querySelectorAll('[data-line]'));
   }
 

@@ -138,7 +138,7 @@ impl Review {
     }
 
     fn is_refused(&self) -> bool {
-        self.outcome.check.as_ref().is_some_and(|check| !check.findings.is_empty() || !check.paths.is_empty())
+        self.outcome.check.as_ref().is_some_and(|check| !check.mistakes.is_empty() || !check.paths.is_empty())
     }
 
     /// Leads to the new commit, or returns the page that has this review.

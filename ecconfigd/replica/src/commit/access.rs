@@ -264,17 +264,17 @@ impl Client {
 
     /// What the gate found, without the contents of files that the client may not read.
     pub(super) fn shown(&self, report: &gate::Report) -> gate::Report {
-        let mut findings: Vec<_> = report.findings.iter().filter(|finding| self.sees(finding)).cloned().collect();
-        if findings.len() < report.findings.len() {
-            findings.push(gate::Finding::whole("", "the change conflicts with a file that you may not read"));
+        let mut mistakes: Vec<_> = report.mistakes.iter().filter(|mistake| self.sees(mistake)).cloned().collect();
+        if mistakes.len() < report.mistakes.len() {
+            mistakes.push(gate::Mistake::whole("", "the change conflicts with a file that you may not read"));
         }
-        gate::Report { findings, ..report.clone() }
+        gate::Report { mistakes, ..report.clone() }
     }
 
-    pub(super) fn sees(&self, finding: &gate::Finding) -> bool {
+    pub(super) fn sees(&self, mistake: &gate::Mistake) -> bool {
         self.rights.as_ref().is_none_or(|rights| {
-            let repo = finding.repo.parse::<RepoName>();
-            repo.is_ok_and(|repo| rights.allow(Action::ReadPath(&repo, finding.file.as_bytes())))
+            let repo = mistake.repo.parse::<RepoName>();
+            repo.is_ok_and(|repo| rights.allow(Action::ReadPath(&repo, mistake.file.as_bytes())))
         })
     }
 }

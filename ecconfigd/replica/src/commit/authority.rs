@@ -12,7 +12,7 @@ use config_documents::{Files, Mounted, Overlay};
 use config_plan::Comparison;
 use config_plan::control::Verdict;
 use config_plan::control::by_effect::{self, Effect};
-use config_plan::gate::{self, Finding};
+use config_plan::gate::{self, Mistake};
 use config_plan::reading::{Reading, check_reading};
 use ec_wire::text::printable;
 use repos::{Change, Oid, Reader};
@@ -66,20 +66,20 @@ impl Authority<'_> {
         Ok(may_quote)
     }
 
-    /// Takes the names of hidden files out of the findings about readable ones.
+    /// Takes the names of hidden files out of the mistakes about readable ones.
     pub(super) fn conceal(&self, report: &mut gate::Report) -> Result<()> {
         let client = &self.builder.client;
         for subcluster in self.subclusters().filter(|name| !client.reads_working_copy(name)) {
             let files = self.both(subcluster, |repo| repo.tree, MAX_DOCUMENT_BYTES)?;
-            let names_hidden = |finding: &Finding| {
-                let text = finding.to_string();
+            let names_hidden = |mistake: &Mistake| {
+                let text = mistake.to_string();
                 let words = text.split(|c: char| c.is_whitespace() || ":,;()\"`".contains(c));
                 let mut paths = words.filter(|word| word.contains('/') && !client.reads_layer(subcluster, word));
                 paths.any(|path| !matches!(mounted(&files).kind(path), Ok(None)))
             };
             report.notes.retain(|note| !names_hidden(note));
-            for finding in report.findings.iter_mut().filter(|finding| names_hidden(finding)) {
-                (finding.message, finding.hint) = ("this conflicts with a file that you may not read".into(), None);
+            for mistake in report.mistakes.iter_mut().filter(|mistake| names_hidden(mistake)) {
+                (mistake.message, mistake.hint) = ("this conflicts with a file that you may not read".into(), None);
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use config_plan::gate::GateLimits;
-use ec_wire::{ConflictPath, Finding, Revert, RevisionSpec};
+use ec_wire::{ConflictPath, Mistake, Revert, RevisionSpec};
 use repos::{
     ApplyError, ApplyProblem, Change, Conflict, ConflictKind, Content, Draft, NewCommit, ObjectKind, Oid, Reader,
     RefName, RepoPath, Signature, TreeChange,
@@ -76,7 +76,7 @@ pub(crate) struct BatchBuilder {
     pub(super) changes: Vec<Op>,
     pub(super) attachments: Vec<Bytes>,
     /// What the gate noted about accepted commits, by the number of their change.
-    pub(super) notes: BTreeMap<usize, Vec<Finding>>,
+    pub(super) notes: BTreeMap<usize, Vec<Mistake>>,
     keys: BTreeSet<(String, String)>,
     /// Set once a push is accepted. Its objects are in a quarantine that drafts do not see, so nothing else
     /// can be merged on top of it in this batch. Also after a commit that decides what becomes of the next ones.
@@ -234,12 +234,12 @@ impl BatchBuilder {
         if !self.pending.contains_key(name) {
             let repo = self.view.repos.get(name).ok_or_else(|| Error::no_repo(name))?;
             if repo.record.frozen {
-                let finding = gate_check::file_finding(
+                let mistake = gate_check::file_mistake(
                     name,
                     String::new(),
                     format!("{name} is in CONFLICT: it takes no commits until `eccfg subcluster thaw {name}`"),
                 );
-                return Err(Error::Refused { findings: vec![finding] });
+                return Err(Error::Refused { mistakes: vec![mistake] });
             }
             let draft = Draft::new(&repo.store).map_err(Error::internal)?;
             let head = repo.record.head;
@@ -389,13 +389,13 @@ impl BatchBuilder {
         Ok((commit, pending.draft.tree_of(commit).map_err(Error::internal)?))
     }
 
-    /// Returns the gate's notes, or an error with its findings. `None` if the request has to be validated again.
+    /// Returns the gate's notes, or an error with its mistakes. `None` if the request has to be validated again.
     pub(super) fn ask_gate(
         &mut self,
         candidates: &BTreeMap<RepoName, Candidate>,
         is_copy: bool,
         former: Option<&Arc<Verdict>>,
-    ) -> Result<Option<Vec<Finding>>> {
+    ) -> Result<Option<Vec<Mistake>>> {
         if candidates.values().all(|candidate| candidate.changes.is_empty()) {
             return Ok(Some(Vec::new()));
         }
@@ -424,7 +424,7 @@ impl BatchBuilder {
     }
 
     /// Takes the notes about an accepted commit.
-    pub(super) fn take_notes(&mut self, number: usize) -> Vec<Finding> {
+    pub(super) fn take_notes(&mut self, number: usize) -> Vec<Mistake> {
         self.notes.remove(&number).unwrap_or_default()
     }
 
@@ -624,7 +624,7 @@ fn update(name: RepoName, main: RefName, candidate: &Candidate, author: &Author,
 }
 
 /// The answer for the outcome of a change set.
-pub(super) fn answer(heads: BTreeMap<RepoName, (Head, bool)>, replayed: bool, notes: Vec<Finding>) -> CommitAnswer {
+pub(super) fn answer(heads: BTreeMap<RepoName, (Head, bool)>, replayed: bool, notes: Vec<Mistake>) -> CommitAnswer {
     let repos = heads.into_iter().map(|(name, (head, changed))| (name, Committed { head, changed })).collect();
     CommitAnswer { repos, replayed, notes }
 }
@@ -632,8 +632,8 @@ pub(super) fn answer(heads: BTreeMap<RepoName, (Head, bool)>, replayed: bool, no
 pub(super) fn apply_error(repo: &RepoName, error: ApplyError) -> Error {
     match error {
         ApplyError::Change { path, problem } => {
-            let finding = gate_check::file_finding(repo, path.to_string(), problem.to_string());
-            Error::Refused { findings: vec![finding] }
+            let mistake = gate_check::file_mistake(repo, path.to_string(), problem.to_string());
+            Error::Refused { mistakes: vec![mistake] }
         }
         ApplyError::Store(error) => Error::internal(error),
     }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ec_wire::{Finding, REVERTS_TRAILER};
+use ec_wire::{Mistake, REVERTS_TRAILER};
 use repos::{Change, Oid, Signature};
 
 use super::build::{BatchBuilder, Candidate, Decision, answer, apply_error};
@@ -81,7 +81,7 @@ impl BatchBuilder {
             return Err(standing.refusal_of_older(facts));
         }
         if !objections.is_empty() {
-            return Err(Error::Refused { findings: objections });
+            return Err(Error::Refused { mistakes: objections });
         }
         rollout::check_unconfirmed(&self.state, &self.view, &request.author, repo, &candidate.changes)?;
         let is_commit = !candidate.changes.is_empty();
@@ -199,8 +199,8 @@ pub(super) fn only_part(request: &CommitRequest) -> Result<(&RepoName, &RepoChan
 }
 
 /// Names each reason once, because the audit log truncates long texts.
-fn summary(deployment: &Deployment, overridden: &[Finding]) -> String {
-    let reasons: BTreeSet<&str> = overridden.iter().map(|finding| finding.message.as_str()).collect();
+fn summary(deployment: &Deployment, overridden: &[Mistake]) -> String {
+    let reasons: BTreeSet<&str> = overridden.iter().map(|mistake| mistake.message.as_str()).collect();
     format!("source {}: {}", deployment.commit, reasons.into_iter().collect::<Vec<_>>().join("; "))
 }
 

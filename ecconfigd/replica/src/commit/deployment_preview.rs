@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config_plan::gate::GateLimits;
-use ec_wire::{Finding, Revert};
+use ec_wire::{Mistake, Revert};
 use repos::{Change, Draft, Oid};
 
 use super::access::Client;
 use super::build::{BatchBuilder, Candidate};
 use super::deployment::{Prepared, only_part};
-use super::gate_check::file_finding;
+use super::gate_check::file_mistake;
 use super::types::{CommitRequest, RepoChange};
 use crate::actor::Actor;
 use crate::entry::{ActorRecord, Author, RepoName};
@@ -28,8 +28,8 @@ const INCLUDES_GLOBAL: &str = "the commit also changes global, and this preview 
 pub struct TriedDeployment {
     pub changes: Vec<Change>,
     /// Why it would be refused.
-    pub findings: Vec<Finding>,
-    pub notes: Vec<Finding>,
+    pub mistakes: Vec<Mistake>,
+    pub notes: Vec<Mistake>,
     /// `None` unless the gate accepts the deployed tree.
     pub trees: Option<TriedTrees>,
     /// Those of `global`, if the same commit of the source changes it too.
@@ -64,9 +64,9 @@ pub(crate) fn try_deployment(
     let mut tried = TriedDeployment::default();
     match builder.try_deployment(request, deployment, global, reader, &mut tried) {
         Ok(()) => {}
-        Err(Error::Refused { findings }) => tried.findings.extend(findings),
+        Err(Error::Refused { mistakes }) => tried.mistakes.extend(mistakes),
         Err(error @ (Error::Forbidden(_) | Error::UseTheSource(_))) => {
-            tried.findings.push(file_finding(repo, String::new(), error.to_string()))
+            tried.mistakes.push(file_mistake(repo, String::new(), error.to_string()))
         }
         Err(error) => return Err(error),
     }
@@ -86,7 +86,7 @@ impl BatchBuilder {
         let (repo, change) = only_part(request)?;
         let global_change = global.map(|change| self.change_of_global(change)).transpose()?.flatten();
         if let Some([_, deployed]) = global_change {
-            tried.notes.push(file_finding(repo, String::new(), INCLUDES_GLOBAL.to_owned()));
+            tried.notes.push(file_mistake(repo, String::new(), INCLUDES_GLOBAL.to_owned()));
             self.client = self.deployer(&RepoName::global(), reader.clone())?;
             self.assume_global(deployed, &request.author)?;
         }
@@ -96,10 +96,10 @@ impl BatchBuilder {
         let Prepared { candidate, message, judgement, .. } = self.prepare(repo, change, &request.author, deployment)?;
         let is_revert = self.is_revert(repo, &candidate, &message)?;
         tried.changes = candidate.changes.clone();
-        tried.findings = judgement.objections;
+        tried.mistakes = judgement.objections;
         tried.notes.extend(judgement.notes);
         if let Some(facts) = judgement.lateness {
-            tried.notes.push(file_finding(repo, String::new(), format!("{facts}, so it is late until it is merged")));
+            tried.notes.push(file_mistake(repo, String::new(), format!("{facts}, so it is late until it is merged")));
         }
         let deployed = candidate.tree;
         let candidates = BTreeMap::from([(repo.clone(), candidate)]);

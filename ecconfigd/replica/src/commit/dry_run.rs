@@ -13,7 +13,7 @@ use ec_wire::{DryRun, Preview};
 use repos::{PatchOptions, Reader};
 
 use super::build::{BatchBuilder, Candidate};
-use super::gate_check::file_finding;
+use super::gate_check::file_mistake;
 use super::types::CommitRequest;
 use crate::actor::Actor;
 use crate::entry::{NodeName, RepoName};
@@ -72,14 +72,14 @@ pub(crate) fn dry_run(
 fn refusal(repo: &RepoName, error: Error, result: DryRun) -> Result<(DryRun, Option<String>)> {
     match error {
         Error::Conflict { paths } => Ok((DryRun { paths, ..result }, None)),
-        Error::Refused { findings } => {
-            // What stands for the findings about hidden files has no repository. Many of those may be guesses.
-            let denial = findings.iter().find(|finding| finding.repo.is_empty()).map(|finding| finding.message.clone());
-            Ok((DryRun { findings, ..result }, denial))
+        Error::Refused { mistakes } => {
+            // What stands for the mistakes about hidden files has no repository. Many of those may be guesses.
+            let denial = mistakes.iter().find(|mistake| mistake.repo.is_empty()).map(|mistake| mistake.message.clone());
+            Ok((DryRun { mistakes, ..result }, denial))
         }
         Error::Forbidden(_) | Error::UseTheSource(_) => {
             let why = error.to_string();
-            Ok((DryRun { findings: vec![file_finding(repo, String::new(), why.clone())], ..result }, Some(why)))
+            Ok((DryRun { mistakes: vec![file_mistake(repo, String::new(), why.clone())], ..result }, Some(why)))
         }
         error => Err(error),
     }
@@ -108,7 +108,7 @@ impl BatchBuilder {
         match file_of_node(&Mounted { subcluster, global }, &self.view.spec(record), file) {
             Ok((path, text)) => Ok(Some(Preview { path, text, ..preview })),
             Err(error) => {
-                let problem = Some(error.findings().map_err(Error::internal)?.to_string());
+                let problem = Some(error.mistakes().map_err(Error::internal)?.to_string());
                 Ok(Some(Preview { problem, ..preview }))
             }
         }

@@ -175,26 +175,26 @@ fn gate_change(reader: &Reader, change: &Change) -> Result<gate::Change> {
 
 /// The gate's refusal as an error.
 pub(super) fn refused(report: &gate::Report) -> Error {
-    Error::Refused { findings: report.findings.iter().cloned().map(Into::into).collect() }
+    Error::Refused { mistakes: report.mistakes.iter().cloned().map(Into::into).collect() }
 }
 
 /// Violated path rules as an error.
 pub(super) fn path_rules_error(repo: &RepoName, error: CheckError) -> Error {
     match error {
         CheckError::Refused(refusals) => {
-            Error::Refused { findings: refusals.into_iter().map(|refusal| finding(repo, refusal)).collect() }
+            Error::Refused { mistakes: refusals.into_iter().map(|refusal| mistake(repo, refusal)).collect() }
         }
         CheckError::Failed(error) => Error::internal(error),
     }
 }
 
-fn finding(repo: &RepoName, refusal: Violation) -> ec_wire::Finding {
-    file_finding(repo, refusal.path, refusal.reason)
+fn mistake(repo: &RepoName, refusal: Violation) -> ec_wire::Mistake {
+    file_mistake(repo, refusal.path, refusal.reason)
 }
 
-/// A finding about a whole file.
-pub(super) fn file_finding(repo: &RepoName, file: String, message: String) -> ec_wire::Finding {
-    ec_wire::Finding { repo: repo.to_string(), file, line: 0, column: 0, message, hint: None }
+/// A mistake about a whole file.
+pub(super) fn file_mistake(repo: &RepoName, file: String, message: String) -> ec_wire::Mistake {
+    ec_wire::Mistake { repo: repo.to_string(), file, line: 0, column: 0, message, hint: None }
 }
 
 /// The changed paths for a revision record, and whether the list is truncated.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use config_documents::schema::cluster::{Cluster, Node};
-use config_documents::{Finding, MemoryFiles, Mounted, conf};
+use config_documents::{MemoryFiles, Mistake, Mounted, conf};
 use config_plan::gate::GLOBAL;
 use repos::{Oid, Reader};
 
@@ -14,8 +14,8 @@ use crate::cluster_toml::pools::MemberEntry;
 use crate::entry::{PoolRecord, RepoName};
 use crate::tree_files::TreeFiles;
 
-/// Returns a finding about the first such edit.
-pub(super) fn check(builder: &BatchBuilder, proposed: &BTreeMap<RepoName, Proposed<'_>>) -> Option<Finding> {
+/// Returns a mistake about the first such edit.
+pub(super) fn check(builder: &BatchBuilder, proposed: &BTreeMap<RepoName, Proposed<'_>>) -> Option<Mistake> {
     let view = &builder.view;
     let global = proposed.get(&RepoName::global())?;
     let is_user = builder.client.actor.client().is_some_and(|client| client.account().is_some());
@@ -48,9 +48,9 @@ fn has_same_pool_keys(one: &Node, other: &Node) -> bool {
     one.groups == other.groups && one.pool == other.pool && one.ready == other.ready
 }
 
-fn refusal(node: &str, pool: &PoolRecord) -> Finding {
+fn refusal(node: &str, pool: &PoolRecord) -> Mistake {
     let message =
         format!("{node} is a member of the pool {}, so the servers set its `groups`, `pool` and `ready`", pool.name);
     let hint = "you may change its address, labels and ports; machines with other groups need another pool";
-    Finding { repo: GLOBAL.to_owned(), ..Finding::whole(FILE, message) }.with_hint(hint)
+    Mistake { repo: GLOBAL.to_owned(), ..Mistake::whole(FILE, message) }.with_hint(hint)
 }

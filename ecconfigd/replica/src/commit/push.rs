@@ -278,14 +278,14 @@ impl BatchBuilder {
             return Ok(Err(refused));
         }
         let tip = PushedTip { id: command.new, is_main: main };
-        if let Some((commit, finding)) = pushed_keys::find(reader, tip, repo.record.head.commit)? {
+        if let Some((commit, mistake)) = pushed_keys::find(reader, tip, repo.record.head.commit)? {
             let remedy = format!(
                 "Remove the key from the commit {}: a later deletion leaves it in the history.",
                 commit.short()
             );
             return Ok(Err(Refused {
                 reason: "a commit has a private key".into(),
-                lines: vec![finding.to_string(), remedy],
+                lines: vec![mistake.to_string(), remedy],
             }));
         }
         if main {
@@ -366,8 +366,8 @@ impl BatchBuilder {
             return Ok(Err(refused));
         }
         match rollout::check_unconfirmed(&self.state, &self.view, &request.author, &request.repo, &changes) {
-            Err(Error::Refused { findings }) => {
-                let lines = findings.iter().map(ToString::to_string).collect();
+            Err(Error::Refused { mistakes }) => {
+                let lines = mistakes.iter().map(ToString::to_string).collect();
                 return Ok(Err(Refused { reason: "another commit is not confirmed yet".into(), lines }));
             }
             checked => checked?,

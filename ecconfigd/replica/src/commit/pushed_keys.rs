@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use config_documents::Finding;
+use config_documents::Mistake;
 use config_plan::gate::KeyRules;
 use repos::{Change, ObjectKind, Oid, Reader};
 
@@ -20,7 +20,7 @@ pub(super) struct PushedTip {
 
 /// Returns the first received commit with a key that the tip's `.gate.toml` refuses, and the refusal. `main` is the head
 /// of the repository, whose keys are not new.
-pub(super) fn find(reader: &Reader, tip: PushedTip, main: Oid) -> Result<Option<(Oid, Finding)>> {
+pub(super) fn find(reader: &Reader, tip: PushedTip, main: Oid) -> Result<Option<(Oid, Mistake)>> {
     let (commit, ObjectKind::Commit) = reader.peel(tip.id).map_err(Error::internal)? else { return Ok(None) };
     let tree = reader.tree_of(commit).map_err(Error::internal)?;
     let rules = KeyRules::read(&TreeFiles::new(reader, tree)).map_err(Error::internal)?;

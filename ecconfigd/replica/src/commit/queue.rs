@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use config_documents::DocumentKind;
 use config_plan::gate::GateLimits;
-use ec_wire::{Finding, RevisionSpec};
+use ec_wire::{Mistake, RevisionSpec};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -220,7 +220,7 @@ impl Validators {
 /// A job whose answer depends on the outcome of a proposed operation.
 enum PendingAnswer {
     /// With the gate's notes.
-    Commit(Answer<CommitAnswer>, usize, Vec<Finding>),
+    Commit(Answer<CommitAnswer>, usize, Vec<Mistake>),
     Push(Box<PushJob>, Answer<PushOutcome>, PushOutcome, usize),
 }
 
@@ -573,7 +573,7 @@ impl PendingAnswer {
     }
 }
 
-fn commit_answer(outcome: &Outcome, notes: Vec<Finding>) -> Result<CommitAnswer> {
+fn commit_answer(outcome: &Outcome, notes: Vec<Mistake>) -> Result<CommitAnswer> {
     match outcome {
         Outcome::Changed(heads) => Ok(build::answer(heads.clone(), false, notes)),
         Outcome::Replayed(heads) => Ok(build::answer(heads.clone(), true, Vec::new())),
@@ -587,15 +587,15 @@ fn change_error(outcome: &Outcome) -> Error {
         Outcome::Stale { repo, name } => Error::NotDone(format!("{name} of {repo} moved meanwhile; try again")),
         Outcome::NotFound => Error::NotDone("a repository was deleted meanwhile; try again".into()),
         Outcome::Refused(why) => {
-            let finding = Finding { message: why.clone(), ..empty_finding() };
-            Error::Refused { findings: vec![finding] }
+            let mistake = Mistake { message: why.clone(), ..empty_mistake() };
+            Error::Refused { mistakes: vec![mistake] }
         }
         other => Error::Internal(format!("unexpected outcome for a change: {other:?}")),
     }
 }
 
-fn empty_finding() -> Finding {
-    gate_check::file_finding(&RepoName::global(), String::new(), String::new())
+fn empty_mistake() -> Mistake {
+    gate_check::file_mistake(&RepoName::global(), String::new(), String::new())
 }
 
 fn push_answer(repo: &RepoName, mut outcome: PushOutcome, done: &Outcome) -> Result<PushOutcome> {

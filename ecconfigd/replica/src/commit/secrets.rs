@@ -10,7 +10,7 @@ use config_documents::secrets::{Reference, name_at};
 use config_plan::Comparison;
 use config_plan::control::Verdict;
 use config_plan::control::by_secret::{self, Stored};
-use config_plan::gate::{Finding, MAX_FINDINGS};
+use config_plan::gate::{MAX_MISTAKES, Mistake};
 use config_plan::secrets::ungranted;
 use repos::Oid;
 
@@ -32,30 +32,30 @@ enum Recovery {
 
 impl Authority<'_> {
     /// Returns what the gate refuses. An error if the client lacks a right.
-    pub(super) fn check_secrets(&self, deadline: Instant) -> Result<Vec<Finding>> {
-        let mut findings = Vec::new();
+    pub(super) fn check_secrets(&self, deadline: Instant) -> Result<Vec<Mistake>> {
+        let mut mistakes = Vec::new();
         // Nothing may hold up the cluster's own revert.
         if self.builder.client.actor.client().is_none() {
-            return Ok(findings);
+            return Ok(mistakes);
         }
         // A copy has none of the values, which the diagnosis reports.
         for (repo, proposed) in self.proposed.iter().filter(|(_, proposed)| !proposed.is_copy) {
             let paths = proposed.changes.iter().filter_map(|change| change.path.as_str());
             for path in paths.filter(|path| name_at(path).is_some()) {
-                findings.extend(self.check_reference(repo, proposed, path)?);
+                mistakes.extend(self.check_reference(repo, proposed, path)?);
             }
         }
         let view = &self.builder.view;
         if self.builder.client.is_limited() || !view.declarations.is_empty() {
             for subcluster in view.repos.keys().filter(|name| !name.is_global()) {
-                findings.extend(self.check_uses(subcluster, deadline)?);
+                mistakes.extend(self.check_uses(subcluster, deadline)?);
             }
         }
-        findings.truncate(MAX_FINDINGS);
-        Ok(findings)
+        mistakes.truncate(MAX_MISTAKES);
+        Ok(mistakes)
     }
 
-    fn check_reference(&self, repo: &RepoName, proposed: &Proposed<'_>, path: &str) -> Result<Option<Finding>> {
+    fn check_reference(&self, repo: &RepoName, proposed: &Proposed<'_>, path: &str) -> Result<Option<Mistake>> {
         // The gate has refused an invalid one.
         let read = |tree| Reference::read(&TreeFiles::new(proposed.reader, tree), path).ok().flatten();
         let (was, is) = (read(proposed.before), read(proposed.tree));
@@ -74,20 +74,20 @@ impl Authority<'_> {
         let is_new = |is: &Reference| was.as_ref().is_none_or(|was| was.version != is.version);
         let Some(is) = is.filter(|is| later.is_none() && is_new(is)) else { return Ok(None) };
         let Reference { name, version, .. } = &is;
-        let finding = match self.recovery(repo, proposed, path, version, was.as_ref())? {
+        let mistake = match self.recovery(repo, proposed, path, version, was.as_ref())? {
             Recovery::Recovers => return Ok(None),
-            Recovery::Unrelated => Finding::whole(
+            Recovery::Unrelated => Mistake::whole(
                 path,
                 format!("the servers have no version {version} of this secret: it was destroyed, or never set"),
             )
             .with_hint(format!("`eccfg secret set {name}` stores a value")),
-            Recovery::Superseded => Finding::whole(
+            Recovery::Superseded => Mistake::whole(
                 path,
                 format!("the servers have lost version {version} of this secret, and it has been set again since"),
             )
             .with_hint("keep the version that main has"),
         };
-        Ok(Some(Finding { repo: repo.to_string(), ..finding }))
+        Ok(Some(Mistake { repo: repo.to_string(), ..mistake }))
     }
 
     /// Whether a version without a value comes from commits that the cluster has lost. `was` is the secret on `main`.
@@ -134,7 +134,7 @@ impl Authority<'_> {
         Ok(heads)
     }
 
-    fn check_uses(&self, subcluster: &RepoName, deadline: Instant) -> Result<Vec<Finding>> {
+    fn check_uses(&self, subcluster: &RepoName, deadline: Instant) -> Result<Vec<Mistake>> {
         let changed = self.paths(subcluster, |_, _| true);
         if changed.is_empty() {
             return Ok(Vec::new());
@@ -146,9 +146,9 @@ impl Authority<'_> {
         if self.builder.client.is_limited() {
             self.check_secret_rights(subcluster, comparison)?;
         }
-        let placed = |finding: Finding| {
-            let (repo, file) = in_repository(subcluster, &finding.file);
-            Finding { repo: repo.to_string(), file: file.to_owned(), ..finding.clone() }
+        let placed = |mistake: Mistake| {
+            let (repo, file) = in_repository(subcluster, &mistake.file);
+            Mistake { repo: repo.to_string(), file: file.to_owned(), ..mistake.clone() }
         };
         Ok(ungranted(comparison, deadline).map_err(Error::internal)?.into_iter().map(placed).collect())
     }

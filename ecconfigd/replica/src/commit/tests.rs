@@ -92,9 +92,9 @@ fn show(result: Result<CommitAnswer>) -> String {
             let part = |path: &ec_wire::ConflictPath| format!("{}:{} ({})", path.repo, path.path, path.reason);
             format!("conflict: {}", paths.iter().map(part).collect::<Vec<_>>().join(", "))
         }
-        Err(Error::Refused { findings }) => {
-            let part = |finding: &ec_wire::Finding| finding.to_string();
-            format!("refused: {}", findings.iter().map(part).collect::<Vec<_>>().join("; "))
+        Err(Error::Refused { mistakes }) => {
+            let part = |mistake: &ec_wire::Mistake| mistake.to_string();
+            format!("refused: {}", mistakes.iter().map(part).collect::<Vec<_>>().join("; "))
         }
         Err(error) => format!("error: {error}"),
     }

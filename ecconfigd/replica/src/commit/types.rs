@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ec_wire::Finding;
+use ec_wire::Mistake;
 use ec_wire::released_texts::is_refused_for_rights;
 use repos::{Oid, Quarantine, RefName};
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ pub struct CommitAnswer {
     pub replayed: bool,
     /// What the gate accepted and is probably a mistake.
     #[serde(default)]
-    pub notes: Vec<Finding>,
+    pub notes: Vec<Mistake>,
 }
 
 /// One repository's part of a [`CommitAnswer`].
@@ -60,7 +60,7 @@ pub struct PushCommand {
 pub struct PushOutcome {
     /// For every command, in order: success, or the reason for git's `ng` line.
     pub refs: Vec<(RefName, Result<(), String>)>,
-    /// Lines for the client's terminal (`remote:`), without newline: findings of the gate, the new revision,
+    /// Lines for the client's terminal (`remote:`), without newline: mistakes of the gate, the new revision,
     /// hints.
     pub lines: Vec<String>,
     /// The head of `main`, if this push moved it.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use config_documents::FileKind;
-use config_plan::gate::{self, Files, FilesError, Finding};
+use config_plan::gate::{self, Files, FilesError, Mistake};
 use repos::{Oid, Reader};
 
 use super::authority::Authority;
@@ -70,7 +70,7 @@ impl Verdict {
     }
 
     /// What the gate accepts and is probably a mistake.
-    pub(super) fn notes(&self) -> &[Finding] {
+    pub(super) fn notes(&self) -> &[Mistake] {
         self.report.as_ref().map_or(&[], |report| &report.notes)
     }
 
@@ -157,7 +157,7 @@ impl BatchBuilder {
         if former.is_some() && !self.is_beside_queue && attempts < MAX_ATTEMPTS {
             return Ok(None);
         }
-        // After a refusal everything is validated again: the findings may be gone.
+        // After a refusal everything is validated again: the mistakes may be gone.
         let former = former.filter(|former| meanwhile.is_some() && former.refusal().is_none());
         let meanwhile = meanwhile.filter(|_| former.is_some());
         let reads = Recorder::default();
@@ -165,8 +165,8 @@ impl BatchBuilder {
         let may_quote = authority.check_reading()?;
         let mut report = gate_check::run(self, proposed, meanwhile, &reads, may_quote)?;
         if report.is_pass() {
-            report.findings = authority.check_secrets(Instant::now() + self.limits.render_time)?;
-            report.findings.extend(pool_entries::check(self, proposed));
+            report.mistakes = authority.check_secrets(Instant::now() + self.limits.render_time)?;
+            report.mistakes.extend(pool_entries::check(self, proposed));
         }
         authority.conceal(&mut report)?;
         if report.is_pass() {
@@ -181,7 +181,7 @@ impl BatchBuilder {
                 reads.entry(repo.clone()).or_default().extend(known);
             }
             let older = former.notes().iter().filter(|note| !report.notes.contains(note)).cloned();
-            let older: Vec<Finding> = older.collect();
+            let older: Vec<Mistake> = older.collect();
             report.notes.extend(older);
         }
         let (view, report, attempts) = (self.view.clone(), Some(report), attempts + 1);

@@ -337,7 +337,7 @@ async fn large_contents_are_stored_before_their_commit() {
     assert_eq!(core.repos().refs(&default).unwrap().len(), 1, "only main is left");
     // A refusal names the file, as for any other commit.
     let refused = core.commit(&Actor::Server, request(2, vec![put("default/a", &text)])).await;
-    assert!(matches!(&refused, Err(Error::Refused { findings }) if findings[0].file == "default/a"), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::Refused { mistakes }) if mistakes[0].file == "default/a"), "{refused:?}");
     assert_eq!(core.repos().refs(&default).unwrap().len(), 1);
     // A large pack may take longer than the timeout of other writes.
     let upload = core.writer(&Actor::Server).upload(Bytes::from(vec![7; 3 << 20])).await.unwrap();

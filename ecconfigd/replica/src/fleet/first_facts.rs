@@ -24,7 +24,7 @@ impl Core {
         self.catch_up().await?;
         let record = self.nodes().get(node)?;
         let path = format!("{node}/{}", facts::FILE);
-        facts::parse(&path, text.as_bytes()).map_err(|findings| Error::Invalid(findings.to_string()))?;
+        facts::parse(&path, text.as_bytes()).map_err(|mistakes| Error::Invalid(mistakes.to_string()))?;
         if let Some(pool) = self.pools().of_node(node) {
             return self.pools().offer_facts(&pool, record, &text).await;
         }

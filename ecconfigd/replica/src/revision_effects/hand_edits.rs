@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config_plan::Comparison;
 use config_plan::hand_edits::collisions;
-use ec_wire::Finding;
+use ec_wire::Mistake;
 
 use super::Effects;
 use crate::entry::{NodeName, RepoName};
@@ -23,7 +23,7 @@ impl Effects<'_> {
         repo: &RepoName,
         revision: u64,
         is_visible: impl Fn(&NodeName) -> bool,
-    ) -> Result<Vec<Finding>> {
+    ) -> Result<Vec<Mistake>> {
         let view = self.state.view();
         let mut edits = BTreeMap::new();
         let mut nodes = Vec::new();
@@ -46,7 +46,7 @@ impl Effects<'_> {
             for note in collisions(comparison, &edits) {
                 let file =
                     note.file.strip_prefix("global/").filter(|_| repo.is_global()).unwrap_or(&note.file).to_owned();
-                notes.push(Finding { repo: repo.to_string(), file, ..note.into() });
+                notes.push(Mistake { repo: repo.to_string(), file, ..note.into() });
             }
         }
         Ok(notes)

@@ -271,8 +271,8 @@ pub(crate) fn check_unconfirmed(
                 "`eccfg confirm {revision} --repo {repo}` keeps it, `eccfg rollout abort {revision} --repo {repo}` reverts it"
             );
             let repo = repo.to_string();
-            let finding = ec_wire::Finding { repo, file, line: 0, column: 0, message, hint: Some(hint) };
-            return Err(Error::Refused { findings: vec![finding] });
+            let mistake = ec_wire::Mistake { repo, file, line: 0, column: 0, message, hint: Some(hint) };
+            return Err(Error::Refused { mistakes: vec![mistake] });
         }
     }
     Ok(())

@@ -197,7 +197,7 @@ impl Secrets<'_> {
         };
         let conf = NodeConf::read(&files, node.as_str(), Some(record.subcluster.as_str())).map_err(Error::internal)?;
         match secret.refusal(&conf, service, from) {
-            Some(finding) => Err(Error::Forbidden(finding.message)),
+            Some(mistake) => Err(Error::Forbidden(mistake.message)),
             None => Ok(SecretId::of(&record.subcluster, secret)),
         }
     }

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ec_wire::Finding;
+use ec_wire::Mistake;
 use repos::{Draft, MergeMode, Oid};
 
 use super::history::History;
@@ -35,21 +35,21 @@ pub(crate) struct Case<'a> {
 #[derive(Default)]
 pub(crate) struct Judgement {
     /// Any of them refuses the deployment.
-    pub(crate) objections: Vec<Finding>,
+    pub(crate) objections: Vec<Mistake>,
     /// What the user should know. This includes the objections that were overridden.
-    pub(crate) notes: Vec<Finding>,
+    pub(crate) notes: Vec<Mistake>,
     /// The objections that were overridden, for the audit log.
-    pub(crate) overridden: Vec<Finding>,
+    pub(crate) overridden: Vec<Mistake>,
     /// Why the commit is late. That refuses its deployment, but not its preview: the merge of a pull request makes a
     /// newer commit.
     pub(crate) lateness: Option<String>,
 }
 
 impl Judgement {
-    fn add(&mut self, objections: impl IntoIterator<Item = Finding>, is_overridden: bool) {
+    fn add(&mut self, objections: impl IntoIterator<Item = Mistake>, is_overridden: bool) {
         if is_overridden {
             for objection in objections {
-                self.notes.push(Finding { hint: None, ..objection.clone() });
+                self.notes.push(Mistake { hint: None, ..objection.clone() });
                 self.overridden.push(objection);
             }
         } else {
@@ -136,7 +136,7 @@ impl Case<'_> {
 
     /// The job of a commit may run again after a forced push has withdrawn that commit. If the first job did not get as
     /// far as this repository, the earlier one knows.
-    fn superseded(&self, lineage: Lineage) -> Result<Option<Finding>> {
+    fn superseded(&self, lineage: Lineage) -> Result<Option<Mistake>> {
         let earlier = self.deployment.after.as_ref().filter(|_| lineage == Lineage::Diverged);
         for repo in [self.repo].into_iter().chain(earlier) {
             let history = History::read(self.state, self.view, repo)?;
@@ -150,7 +150,7 @@ impl Case<'_> {
     }
 
     /// The first deployment may be that of the wrong project, or of an incomplete copy.
-    fn first_deletions(&self, draft: &Draft) -> Result<Vec<Finding>> {
+    fn first_deletions(&self, draft: &Draft) -> Result<Vec<Mistake>> {
         let hint = "add these files to the source, or delete them with --force";
         let mut objections = Vec::new();
         for change in draft.changes(Some(self.present), self.source).map_err(Error::internal)? {
@@ -203,14 +203,14 @@ impl Case<'_> {
         Ok(())
     }
 
-    fn other_directory(&self, newest: &DeploymentRecord) -> Option<Finding> {
+    fn other_directory(&self, newest: &DeploymentRecord) -> Option<Mistake> {
         let former = &newest.directory;
         let directory = &self.deployment.directory;
         let message = format!("{} is deployed from the directory '{former}', and this is '{directory}'", self.repo);
         (former != directory).then(|| self.objection("", message, "if the files have moved, --force deploys them"))
     }
 
-    fn empty_tree(&self, draft: &Draft) -> Result<Option<Finding>> {
+    fn empty_tree(&self, draft: &Draft) -> Result<Option<Mistake>> {
         let files = draft.list(self.source, None, true).map_err(Error::internal)?;
         let is_empty = files.iter().all(|file| is_owned(self.repo, &file.path.to_string()));
         let message =
@@ -219,7 +219,7 @@ impl Case<'_> {
     }
 
     /// A direct commit is kept if merging it into the deployed tree would change nothing.
-    fn dropped_commits(&self, draft: &mut Draft) -> Result<Vec<Finding>> {
+    fn dropped_commits(&self, draft: &mut Draft) -> Result<Vec<Mistake>> {
         let direct = &self.standing.direct_commits;
         if direct.is_empty() {
             return Ok(Vec::new());
@@ -267,7 +267,7 @@ impl Case<'_> {
         Ok(())
     }
 
-    fn untested(&self) -> Result<Option<Finding>> {
+    fn untested(&self) -> Result<Option<Mistake>> {
         let Some(earlier) = &self.deployment.after else { return Ok(None) };
         if !self.view.repos.contains_key(earlier) {
             return Err(Error::no_repo(earlier));
@@ -278,7 +278,7 @@ impl Case<'_> {
         Ok(Some(self.objection("", message, &flaw.remedy(earlier))))
     }
 
-    fn ignored_files(&self, draft: &Draft) -> Result<Vec<Finding>> {
+    fn ignored_files(&self, draft: &Draft) -> Result<Vec<Mistake>> {
         let mut notes = Vec::new();
         for change in draft.changes(Some(self.present), self.source).map_err(Error::internal)? {
             let path = change.path.to_string();
@@ -298,12 +298,12 @@ impl Case<'_> {
     }
 
     /// `path` is empty for the deployment as a whole.
-    fn note(&self, path: &str, message: String) -> Finding {
-        Finding { repo: self.repo.to_string(), file: path.to_owned(), line: 0, column: 0, message, hint: None }
+    fn note(&self, path: &str, message: String) -> Mistake {
+        Mistake { repo: self.repo.to_string(), file: path.to_owned(), line: 0, column: 0, message, hint: None }
     }
 
-    fn objection(&self, path: &str, message: String, hint: &str) -> Finding {
-        Finding { hint: Some(hint.to_owned()), ..self.note(path, message) }
+    fn objection(&self, path: &str, message: String, hint: &str) -> Mistake {
+        Mistake { hint: Some(hint.to_owned()), ..self.note(path, message) }
     }
 }
 

@@ -126,7 +126,7 @@ impl Rollouts<'_> {
         match self.core.commit(&Actor::Server, request.clone()).await {
             Err(error @ (Error::Refused { .. } | Error::TooLarge { .. } | Error::Invalid(_))) => {
                 let why = match &error {
-                    Error::Refused { findings } if !findings.is_empty() => findings[0].to_string(),
+                    Error::Refused { mistakes } if !mistakes.is_empty() => mistakes[0].to_string(),
                     error => error.to_string(),
                 };
                 tracing::error!("a revert is refused: {why}");

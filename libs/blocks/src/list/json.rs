@@ -81,7 +81,7 @@ pub(super) fn parse(text: &str, builder: &mut Builder) {
     }
 }
 
-/// The message without the position, which the finding has itself.
+/// The message without the position, which the mistake has itself.
 fn reason(error: &serde_json::Error) -> String {
     let message = error.to_string();
     message.split(" at line ").next().unwrap_or_default().to_owned()

@@ -69,7 +69,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// before they count as silent; an upload may take longer over a bad link.
 const STREAM_LOST_AFTER: Duration = Duration::from_secs(10);
 const LOST_AFTER: Duration = Duration::from_secs(30);
-/// The longest problem document. Most have a few kilobytes, but the gate may list many findings.
+/// The longest problem document. Most have a few kilobytes, but the gate may list many mistakes.
 const PROBLEM_LIMIT_BYTES: u64 = 4 << 20;
 
 /// How a client authenticates.

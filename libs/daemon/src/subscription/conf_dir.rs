@@ -105,7 +105,7 @@ impl Reader {
 }
 
 /// The id of the configuration. If another node's documents are invalid, this node must still get its own;
-/// equal trees have equal findings, so the id is a hash of these then.
+/// equal trees have equal mistakes, so the id is a hash of these then.
 fn commit(tree: &dyn Files, node: &str) -> String {
     conf::hash(tree, node).unwrap_or_else(|error| hex::encode(&Sha256::digest(format!("wrong\n{error}"))[..20]))
 }

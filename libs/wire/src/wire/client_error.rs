@@ -289,7 +289,7 @@ pub struct ApiError {
 }
 
 impl fmt::Display for ApiError {
-    /// The title and the detail. The caller formats findings and paths.
+    /// The title and the detail. The caller formats mistakes and paths.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.problem.title.as_str(), self.problem.detail.as_str()) {
             ("", "") => write!(f, "{} answered with status {}", self.server, self.status),

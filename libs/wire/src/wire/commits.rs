@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 
-use super::{ConflictPath, Finding, RevisionSpec};
+use super::{ConflictPath, Mistake, RevisionSpec};
 
 /// A commit to one repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,7 +113,7 @@ pub struct CommitResponse {
     /// What was accepted and is probably a mistake, such as a document that no node reads. A repeated request
     /// does not get them again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub notes: Vec<Finding>,
+    pub notes: Vec<Mistake>,
 }
 
 /// The answer to a [`MultiCommitRequest`].
@@ -137,11 +137,11 @@ pub struct DryRun {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<ConflictPath>,
     /// Why the commit would be refused.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub findings: Vec<Finding>,
+    #[serde(rename = "findings", default, skip_serializing_if = "Vec::is_empty")]
+    pub mistakes: Vec<Mistake>,
     /// What would be accepted and is probably a mistake.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub notes: Vec<Finding>,
+    pub notes: Vec<Mistake>,
     /// The first changed file as a node would get it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preview: Option<Preview>,

@@ -28,9 +28,9 @@ pub struct Problem {
     /// How to solve the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// The findings of the gate (status 422).
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub findings: Vec<Finding>,
+    /// The mistakes that the gate has found (status 422).
+    #[serde(rename = "findings", default, skip_serializing_if = "Vec::is_empty")]
+    pub mistakes: Vec<Mistake>,
     /// The conflicting paths (status 409).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<ConflictPath>,
@@ -77,10 +77,10 @@ pub struct ConflictPath {
     pub reason: String,
 }
 
-/// A finding of the gate with its location.
+/// A mistake that the gate has found, with its location.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct Finding {
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Finding))]
+pub struct Mistake {
     /// The repository.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub repo: String,
@@ -102,7 +102,7 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for Mistake {
     /// `repo:file:line: message`, without the parts that are not known.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.repo.is_empty() {

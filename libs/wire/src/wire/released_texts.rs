@@ -49,7 +49,7 @@ pub enum PushMessage<'a> {
     Note(&'a str),
     /// The pack is larger than the limit, which is a size such as `1GiB`.
     OverLimit { limit: &'a str },
-    /// Any other reason for a refusal, such as a finding of the gate.
+    /// Any other reason for a refusal, such as a mistake that the gate has found.
     Finding,
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::values::{Pattern, ValueError, invalid, string_value};
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::{KeyPath, shortened};
-use crate::{Effective, Finding};
+use crate::{Effective, Mistake};
 pub use blocks::{Across, AddressBlock, Alarm, Blocked, RawAlarm, RawBlocked};
 use ec_wire::names;
 use ec_wire::units::HumanDuration;
@@ -332,12 +332,12 @@ fn resolve_logger(raw: RawAsLogger, check: &mut Checker<'_>) -> AsLogger {
 }
 
 /// A note about a placeholder that does not exist. Daemons take it as a part of the directory's name.
-pub fn notes(effective: &Effective) -> Option<Finding> {
+pub fn notes(effective: &Effective) -> Option<Mistake> {
     let dir = effective.decode::<RawCidr>().ok()?.as_logger?.base_dir?;
     let rest = dir.to_string_lossy().replace("%{n}", "").replace("%{s}", "");
     let path = KeyPath::keys(["as_logger", "base_dir"]);
     let note = effective
-        .finding(&path, "this directory has a % in its name")
+        .mistake(&path, "this directory has a % in its name")
         .with_hint("%{n} is the node, %{s} its subcluster");
     rest.contains('%').then_some(note)
 }

@@ -74,7 +74,7 @@ pub(super) fn resolve(
         }
         check_lists(written, references, &path, check);
         let placement = resolve_placement(*address, written, follows, &path, context, check);
-        // The finding above makes the caller discard the result.
+        // The mistake above makes the caller discard the result.
         let Some(topology) = topology else { continue };
         vips.insert(
             *address,

@@ -53,7 +53,7 @@ pub(super) fn resolve(raw: BTreeMap<String, RawCheck>, check: &mut Checker<'_>) 
         }
         check_numbers(&raw, &path, check);
         let resolved = Check {
-            // Without a probe the name stays, so that addresses which use the check have no follow-up finding.
+            // Without a probe the name stays, so that addresses which use the check have no follow-up mistake.
             probe: probes.pop().unwrap_or(Probe::Exec(Vec::new())),
             interval: raw.interval.unwrap_or(HumanDuration::from_secs(1)),
             timeout: raw.timeout.unwrap_or(HumanDuration::from_secs(1)),

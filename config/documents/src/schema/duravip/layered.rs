@@ -16,7 +16,7 @@ use super::follow::Follows;
 use super::raw::{RawDuravip, RawVip};
 use crate::schema::{Checker, Context, DocumentKind, Examined};
 use crate::tree::{Item, Table, Value};
-use crate::{Document, Effective, Finding, Findings, KeyPath, LayerFile, layers};
+use crate::{Document, Effective, KeyPath, LayerFile, Mistake, Mistakes, layers};
 
 /// The key of the addresses.
 const VIP: &str = "vip";
@@ -34,7 +34,7 @@ struct SharedAddresses {
     subcluster: String,
     layers: Vec<Arc<str>>,
     merged: Effective,
-    vips: Result<BTreeMap<IpAddr, RawVip>, Findings>,
+    vips: Result<BTreeMap<IpAddr, RawVip>, Mistakes>,
     /// By what they refer to and, because a document may name its own node, a node that `cluster.toml` lacks.
     examined: HashMap<(References, Option<String>), Examined>,
 }
@@ -99,34 +99,34 @@ impl SharedAddresses {
         changed: Option<&ChangedAddresses>,
         context: &Context<'_>,
     ) -> Option<Examined> {
-        let is_unchanged = |finding: &Finding| changed.is_none_or(|changed| !changed.is_subject_of(finding));
-        let mut errors: Vec<Finding> = Vec::new();
+        let is_unchanged = |mistake: &Mistake| changed.is_none_or(|changed| !changed.is_subject_of(mistake));
+        let mut errors: Vec<Mistake> = Vec::new();
         errors.extend(self.vips.as_ref().err().into_iter().flatten().filter(|error| is_unchanged(error)).cloned());
         let raw = settings.decode::<RawDuravip>().map_err(|found| errors.extend(found)).ok();
         let own = changed.map_or(Ok(BTreeMap::new()), |changed| vips_of(&changed.merged));
         let own = own.map_err(|found| errors.extend(found)).ok();
         if !errors.is_empty() {
-            return Some(Examined { findings: Findings::from(errors).sorted(), ..Examined::default() });
+            return Some(Examined { mistakes: Mistakes::from(errors).sorted(), ..Examined::default() });
         }
         let (raw, own, has_vips) = (raw?, own?, !self.vips.as_ref().ok()?.is_empty());
 
         let mut checker = Checker::new(settings);
         let references = References::of(&super::resolve_settings(raw, has_vips, context, &mut checker));
         let mut all = vec![checker.examined()];
-        let Examined { findings, unknown_nodes } = self.examine_shared(references.clone(), context);
-        let unchanged = |found: Findings| Findings::from(found.into_iter().filter(is_unchanged).collect::<Vec<_>>());
-        all.push(Examined { findings: unchanged(findings), unknown_nodes: unchanged(unknown_nodes) });
+        let Examined { mistakes, unknown_nodes } = self.examine_shared(references.clone(), context);
+        let unchanged = |found: Mistakes| Mistakes::from(found.into_iter().filter(is_unchanged).collect::<Vec<_>>());
+        all.push(Examined { mistakes: unchanged(mistakes), unknown_nodes: unchanged(unknown_nodes) });
         if let (Some(changed), Ok(vips)) = (changed, &self.vips) {
             let mut checker = Checker::new(&changed.merged);
             drop(addresses::resolve(&own, &Follows::new(vips), &references, context, &mut checker));
             all.push(checker.examined());
         }
-        let (mut findings, mut unknown_nodes) = (Findings::new(), Findings::new());
+        let (mut mistakes, mut unknown_nodes) = (Mistakes::new(), Mistakes::new());
         for examined in all {
-            findings.extend(examined.findings);
+            mistakes.extend(examined.mistakes);
             unknown_nodes.extend(examined.unknown_nodes);
         }
-        Some(Examined { findings: findings.sorted(), unknown_nodes: unknown_nodes.sorted() })
+        Some(Examined { mistakes: mistakes.sorted(), unknown_nodes: unknown_nodes.sorted() })
     }
 
     fn examine_shared(&mut self, references: References, context: &Context<'_>) -> Examined {
@@ -166,8 +166,8 @@ impl SharedAddresses {
 }
 
 impl ChangedAddresses {
-    fn is_subject_of(&self, finding: &Finding) -> bool {
-        let rest = |key: &String| finding.key.strip_prefix(key.as_str());
+    fn is_subject_of(&self, mistake: &Mistake) -> bool {
+        let rest = |key: &String| mistake.key.strip_prefix(key.as_str());
         self.keys.iter().filter_map(rest).any(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 }
@@ -176,7 +176,7 @@ fn merged<'a>(files: &[LayerFile], layers: impl IntoIterator<Item = &'a Document
     Effective::from_layers(DocumentKind::Duravip.file_name(), files.to_vec(), layers)
 }
 
-fn vips_of(effective: &Effective) -> Result<BTreeMap<IpAddr, RawVip>, Findings> {
+fn vips_of(effective: &Effective) -> Result<BTreeMap<IpAddr, RawVip>, Mistakes> {
     effective.decode::<RawDuravip>().map(|raw| addresses::by_address(raw.vip))
 }
 
@@ -201,7 +201,7 @@ fn only_addresses(layer: &Document) -> Document {
     }
 }
 
-/// The layer with an empty table of addresses, because some findings are located there.
+/// The layer with an empty table of addresses, because some mistakes are located there.
 fn without_addresses(layer: &Document) -> Document {
     let entry = |(key, item): (&String, &Item)| {
         let item = if key == VIP { with_value(item, Table::default()) } else { item.clone() };
@@ -274,7 +274,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
         #[test]
-        fn findings_are_those_of_merged_documents(texts in prop::collection::vec(layer(), 4)) {
+        fn mistakes_are_those_of_merged_documents(texts in prop::collection::vec(layer(), 4)) {
             let parse = |(number, text): (usize, &String)| {
                 Arc::new(Document::parse(&format!("l{number}/duravip.toml"), text.as_bytes()).unwrap())
             };
@@ -293,7 +293,7 @@ mod tests {
                     own.iter().map(|layer| LayerFile { path: layer.file.to_string(), exists: true }).collect();
                 let context = Context { cluster: &cluster, subcluster: "default", node };
                 let whole = DocumentKind::Duravip.examine(&merged(&files, own.iter().map(Arc::as_ref)), &context);
-                let sorted = |found: Examined| (found.findings.sorted(), found.unknown_nodes.sorted());
+                let sorted = |found: Examined| (found.mistakes.sorted(), found.unknown_nodes.sorted());
                 prop_assert_eq!(sorted(examiner.examine(&files, &own, &context)), sorted(whole), "layers {:?}", path);
             }
         }

@@ -28,7 +28,7 @@ pub(super) const FILTERS: &[Entry] = &[
     ("to_yaml", YAML, |call| to_yaml(call, 2, None)),
     ("to_nice_yaml", YAML, |call| to_yaml(call, 4, Some(false))),
     ("from_yaml", "", |call| match call.value.as_str() {
-        Some(text) => yaml::read_data(text).map_err(|finding| error(format!("invalid YAML: {}", finding.message))),
+        Some(text) => yaml::read_data(text).map_err(|mistake| error(format!("invalid YAML: {}", mistake.message))),
         None => Ok(call.value.clone()),
     }),
     ("to_toml", "", |call| {

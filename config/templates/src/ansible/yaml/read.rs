@@ -10,7 +10,7 @@ use minijinja::value::{Object, ObjectRepr};
 use super::super::python::{dict, is_dict, is_list, items, list, none, pairs};
 use super::super::source::{Snippet, has_tags};
 use super::scalars::typed;
-use config_documents::{Finding, Position};
+use config_documents::{Mistake, Position};
 
 const MAX_DEPTH: usize = 128;
 const VAULT_HINT: &str =
@@ -21,7 +21,7 @@ const VAULT_HINT: &str =
 pub struct Vault {
     pub(super) text: String,
     /// What a template gets that uses it.
-    pub refusal: Finding,
+    pub refusal: Mistake,
 }
 
 impl Vault {
@@ -37,9 +37,9 @@ impl Object for Vault {
 }
 
 /// Reads a table of variables. Text with Jinja's tags becomes an object that is evaluated when it is used.
-pub fn read_variables(file: &str, text: &str) -> Result<Vec<(String, Value)>, Box<Finding>> {
+pub fn read_variables(file: &str, text: &str) -> Result<Vec<(String, Value)>, Box<Mistake>> {
     if text.starts_with("$ANSIBLE_VAULT") {
-        return Err(Finding::at(file, Position::START, "the file is encrypted by Ansible Vault")
+        return Err(Mistake::at(file, Position::START, "the file is encrypted by Ansible Vault")
             .with_hint(VAULT_HINT)
             .into());
     }
@@ -48,12 +48,12 @@ pub fn read_variables(file: &str, text: &str) -> Result<Vec<(String, Value)>, Bo
         root if is_dict(&root) => {
             Ok(pairs(&root).into_iter().flatten().map(|(key, value)| (key.to_string(), value)).collect())
         }
-        _ => Err(Finding::at(file, Position::START, "expected variables, as in `name: value`").into()),
+        _ => Err(Mistake::at(file, Position::START, "expected variables, as in `name: value`").into()),
     }
 }
 
 /// Like [`read_variables`], for a document of any shape, such as a playbook.
-pub fn read_value(file: &str, text: &str) -> Result<Value, Box<Finding>> {
+pub fn read_value(file: &str, text: &str) -> Result<Value, Box<Mistake>> {
     Reader::read(Some(file), text)
 }
 
@@ -63,7 +63,7 @@ pub fn template_text(value: &Value) -> Option<&str> {
 }
 
 /// Reads a document whose text is only text.
-pub fn read_data(text: &str) -> Result<Value, Box<Finding>> {
+pub fn read_data(text: &str) -> Result<Value, Box<Mistake>> {
     Reader::read(None, text)
 }
 
@@ -86,7 +86,7 @@ fn position(mark: Mark) -> Position {
 }
 
 impl<'a> Reader<'a> {
-    fn read(file: Option<&'a str>, text: &'a str) -> Result<Value, Box<Finding>> {
+    fn read(file: Option<&'a str>, text: &'a str) -> Result<Value, Box<Mistake>> {
         let mut reader = Self { file, parser: Parser::new(), anchors: HashMap::new(), at: Position::START };
         reader.parser.set_input(text.as_bytes());
         let mut root = None;
@@ -102,11 +102,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn refused(&self, message: impl Into<String>) -> Box<Finding> {
-        Finding::at(self.file.unwrap_or_default(), self.at, message).into()
+    fn refused(&self, message: impl Into<String>) -> Box<Mistake> {
+        Mistake::at(self.file.unwrap_or_default(), self.at, message).into()
     }
 
-    fn next(&mut self) -> Result<Event, Box<Finding>> {
+    fn next(&mut self) -> Result<Event, Box<Mistake>> {
         let event = self.parser.parse();
         let mark = event.as_ref().map_or_else(|error| error.problem_mark(), |event| Some(event.start_mark));
         self.at = mark.map_or(self.at, position);
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next value; `None` at the end of a list or table.
-    fn value(&mut self, depth: usize, is_literal: bool) -> Result<Option<Value>, Box<Finding>> {
+    fn value(&mut self, depth: usize, is_literal: bool) -> Result<Option<Value>, Box<Mistake>> {
         if depth > MAX_DEPTH {
             return Err(self.refused(format!("nested deeper than {MAX_DEPTH} levels")));
         }
@@ -142,7 +142,7 @@ impl<'a> Reader<'a> {
         Ok(Some(value))
     }
 
-    fn table(&mut self, depth: usize, is_literal: bool) -> Result<Value, Box<Finding>> {
+    fn table(&mut self, depth: usize, is_literal: bool) -> Result<Value, Box<Mistake>> {
         let (mut merged, mut own) = (Vec::new(), Vec::new());
         while let Some(key) = self.value(depth, true)? {
             if is_dict(&key) || is_list(&key) {
@@ -170,7 +170,7 @@ impl<'a> Reader<'a> {
         tag: Option<String>,
         style: ScalarStyle,
         is_literal: bool,
-    ) -> Result<Value, Box<Finding>> {
+    ) -> Result<Value, Box<Mistake>> {
         let as_text = |text: String| {
             if is_literal { text.into() } else { text_value(self.file.unwrap_or_default(), self.at, text) }
         };

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use config_documents::schema::cluster::Cluster;
-use config_documents::{ConfError, EffectiveFile, Files, Findings, LayerFile, MemoryFiles, Mounted, NodeConf};
+use config_documents::{ConfError, EffectiveFile, Files, LayerFile, MemoryFiles, Mistakes, Mounted, NodeConf};
 use ec_wire::{EffectiveDocument, Origin, Problem};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
@@ -74,7 +74,7 @@ async fn effective(
     let reader = caller.clone();
     let work = move || {
         let files = view.open()?;
-        let hide = |error: ApiError| hide_findings(&reader, &subcluster, error);
+        let hide = |error: ApiError| hide_mistakes(&reader, &subcluster, error);
         let conf = NodeConf::read(&files, node.as_str(), Some(subcluster.as_str())).map_err(document_error);
         let conf = conf.map_err(hide)?;
         // `cluster.toml` may name nodes before they join or enrol, so that their documents can be checked in
@@ -166,12 +166,12 @@ pub(crate) fn named_nodes(core: &Core, head: Head) -> Result<Cluster, ApiError> 
 }
 
 /// Removes what an error says about layers that the caller may not read.
-fn hide_findings(caller: &Caller, subcluster: &RepoName, error: ApiError) -> ApiError {
-    let findings = &error.problem().findings;
-    if findings.iter().all(|finding| reads_layer(caller, subcluster, &finding.file)) {
+fn hide_mistakes(caller: &Caller, subcluster: &RepoName, error: ApiError) -> ApiError {
+    let mistakes = &error.problem().mistakes;
+    if mistakes.iter().all(|mistake| reads_layer(caller, subcluster, &mistake.file)) {
         return error;
     }
-    let visible = findings.iter().filter(|finding| reads_layer(caller, subcluster, &finding.file));
+    let visible = mistakes.iter().filter(|mistake| reads_layer(caller, subcluster, &mistake.file));
     let visible: Vec<_> = visible.cloned().collect();
     if visible.is_empty() {
         return ApiError::new(Code::Refused, "a layer that you may not read has a mistake");
@@ -181,9 +181,9 @@ fn hide_findings(caller: &Caller, subcluster: &RepoName, error: ApiError) -> Api
 
 /// Errors in a repository's documents are the client's to correct, not a failure of the server.
 pub(crate) fn document_error(error: ConfError) -> ApiError {
-    let findings = |findings: Findings| findings.iter().cloned().map(Into::into).collect();
+    let mistakes = |mistakes: Mistakes| mistakes.iter().cloned().map(Into::into).collect();
     match error {
-        ConfError::Refused(found) => ApiError::refused(findings(found)),
+        ConfError::Refused(found) => ApiError::refused(mistakes(found)),
         ConfError::SearchPath(error) => ApiError::new(Code::Invalid, error.to_string()),
         ConfError::Files(error) => ApiError::internal(&error),
     }

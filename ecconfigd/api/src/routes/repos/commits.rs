@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use ec_wire::text::printable_with;
 use ec_wire::units::HumanDuration;
 use ec_wire::{
-    ChangeRequest, CommitRequest, CommitResponse, Finding, MultiCommitRequest, MultiCommitResponse, Problem,
+    ChangeRequest, CommitRequest, CommitResponse, Mistake, MultiCommitRequest, MultiCommitResponse, Problem,
     RepoChanges, RevisionSpec,
 };
 use ecconfigd_replica::commit;
@@ -169,7 +169,7 @@ pub(crate) async fn hand_edit_notes(
     caller: &Caller,
     repo: &RepoName,
     revision: u64,
-) -> Vec<ec_wire::Finding> {
+) -> Vec<ec_wire::Mistake> {
     if !app.core.effects().knows_hand_edits() {
         return Vec::new();
     }
@@ -231,7 +231,7 @@ pub(crate) fn repo_change((repo, (base, changes)): (RepoName, Changes)) -> Resul
 }
 
 /// `notes` may be about several repositories.
-pub(super) fn response(repo: &RepoName, committed: Committed, notes: &[Finding]) -> CommitResponse {
+pub(super) fn response(repo: &RepoName, committed: Committed, notes: &[Mistake]) -> CommitResponse {
     CommitResponse {
         revision: committed.head.revision,
         commit: committed.head.commit.to_string(),

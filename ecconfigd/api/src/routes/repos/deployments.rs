@@ -9,7 +9,7 @@ use ec_wire::source::{DeployRequest, DeploymentPreview, MAX_ANCESTORS, SourceSta
 use ec_wire::sync::blocking;
 use ec_wire::text::{names, printable_with};
 use ec_wire::units::HumanDuration;
-use ec_wire::{ChangeEffect, CommitResponse, Finding, Problem, RepoChanges};
+use ec_wire::{ChangeEffect, CommitResponse, Mistake, Problem, RepoChanges};
 use ecconfigd_replica::commit::{
     CommitRequest, Deployment, DeploymentExtension, Purpose, RepoChange, TriedDeployment, TriedTrees,
 };
@@ -228,8 +228,8 @@ fn invalid(message: String) -> ApiError {
 
 /// Blocks.
 fn preview(app: &App, caller: &Caller, repo: &RepoName, tried: TriedDeployment) -> Result<DeploymentPreview, ApiError> {
-    let TriedDeployment { changes, findings, notes, trees, global_trees } = tried;
-    let mut preview = DeploymentPreview { findings, notes, ..DeploymentPreview::default() };
+    let TriedDeployment { changes, mistakes, notes, trees, global_trees } = tried;
+    let mut preview = DeploymentPreview { mistakes, notes, ..DeploymentPreview::default() };
     for change in changes {
         let list = match (change.old, change.new) {
             (None, _) => &mut preview.added,
@@ -240,20 +240,20 @@ fn preview(app: &App, caller: &Caller, repo: &RepoName, tried: TriedDeployment) 
     }
     if let Some(trees) = &trees {
         let effect = compare(app, caller, repo, compared(trees), global_trees.as_ref().map(compared))?;
-        preview.findings.extend(refusals_of_nodes(repo, &effect));
+        preview.mistakes.extend(refusals_of_nodes(repo, &effect));
         preview.effect = Some(effect);
     }
     Ok(preview)
 }
 
 /// The gate accepts some trees that nodes refuse. A deployment fails with those too.
-fn refusals_of_nodes(repo: &RepoName, effect: &ChangeEffect) -> Vec<Finding> {
-    let mut findings = Vec::new();
+fn refusals_of_nodes(repo: &RepoName, effect: &ChangeEffect) -> Vec<Mistake> {
+    let mut mistakes = Vec::new();
     for group in &effect.groups {
         let nodes: Vec<&str> = group.nodes.iter().map(String::as_str).collect();
         for problem in &group.problems {
             let message = format!("{} would refuse it: {problem}", names(&nodes));
-            findings.push(Finding {
+            mistakes.push(Mistake {
                 repo: repo.to_string(),
                 file: String::new(),
                 line: 0,
@@ -263,7 +263,7 @@ fn refusals_of_nodes(repo: &RepoName, effect: &ChangeEffect) -> Vec<Finding> {
             });
         }
     }
-    findings
+    mistakes
 }
 
 fn compared(tried: &TriedTrees) -> Trees<'_> {

@@ -434,9 +434,9 @@ fn pack_refusal(repo: &RepoName, error: &PackError) -> (String, Option<String>) 
     match error {
         PackError::LargeFile { path, size_bytes, limit_bytes } => {
             let limits = GateLimits { file_bytes: *limit_bytes, ..GateLimits::default() };
-            let finding = gate::oversized(path, *size_bytes, &limits);
-            let finding = finding.map(|finding| gate::Finding { repo: repo.to_string(), ..finding }.to_string());
-            ("a file is too large".into(), finding)
+            let mistake = gate::oversized(path, *size_bytes, &limits);
+            let mistake = mistake.map(|mistake| gate::Mistake { repo: repo.to_string(), ..mistake }.to_string());
+            ("a file is too large".into(), mistake)
         }
         PackError::LargeMessage { id, size_bytes, limit_bytes } => {
             let object =

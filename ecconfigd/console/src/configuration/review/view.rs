@@ -3,7 +3,7 @@
 //! The script exchanges `#check`, `#verdict` and `#steps` while the user works.
 
 use ec_daemon::client::escape;
-use ec_wire::{AccountRole, ConflictPath, DryRun, Finding, Preview};
+use ec_wire::{AccountRole, ConflictPath, DryRun, Mistake, Preview};
 use ecconfigd_api::accounts::Action;
 use maud::{Html, html};
 
@@ -37,8 +37,8 @@ impl Review {
                 }
                 @if let Some(info) = &outcome.trial { (trial::answers(info)) }
                 @if let Some(check) = &outcome.check {
-                    @if !check.findings.is_empty() { div.problem { p { b { "Why the commit would be refused" } } (findings(&check.findings, open)) } }
-                    @if !check.notes.is_empty() { div.note { p { b { "Probably a mistake" } } (findings(&check.notes, open)) } }
+                    @if !check.mistakes.is_empty() { div.problem { p { b { "Why the commit would be refused" } } (mistakes(&check.mistakes, open)) } }
+                    @if !check.notes.is_empty() { div.note { p { b { "Probably a mistake" } } (mistakes(&check.notes, open)) } }
                     @if !check.paths.is_empty() { (conflicting_paths(&check.paths)) }
                     @if !check.patch.is_empty() || check.truncated { (self.difference(check)) }
                     @if let Some(preview) = &check.preview { (show_preview(preview)) }
@@ -104,7 +104,7 @@ impl Review {
             }
             (_, _, Some(effect)) => (Tone::Good, format!("This can be committed. {}", effect::summary(effect))),
             (_, Some(check), _) if self.is_refused() => {
-                (Tone::Bad, format!("This would be refused: {}.", counted(check.findings.len(), "error")))
+                (Tone::Bad, format!("This would be refused: {}.", counted(check.mistakes.len(), "error")))
             }
             (_, Some(_), _) => {
                 (Tone::Plain, "Nothing differs from the newest revision, so there is nothing to commit.".into())
@@ -132,18 +132,18 @@ impl Review {
     }
 }
 
-fn findings(findings: &[Finding], open: Option<&Draft>) -> Html {
+fn mistakes(mistakes: &[Mistake], open: Option<&Draft>) -> Html {
     html! {
         ul {
-            @for finding in findings {
+            @for mistake in mistakes {
                 li {
-                    @if finding.line > 0 && open.is_some_and(|draft| draft.to == finding.file) {
-                        a href="#text" data-line=(finding.line) data-message=(without_backticks(&finding.message)) { "Line " (finding.line) } ": "
-                    } @else if !finding.file.is_empty() {
-                        code { (finding.file) @if finding.line > 0 { ":" (finding.line) } } ": "
+                    @if mistake.line > 0 && open.is_some_and(|draft| draft.to == mistake.file) {
+                        a href="#text" data-line=(mistake.line) data-message=(without_backticks(&mistake.message)) { "Line " (mistake.line) } ": "
+                    } @else if !mistake.file.is_empty() {
+                        code { (mistake.file) @if mistake.line > 0 { ":" (mistake.line) } } ": "
                     }
-                    (with_code(&finding.message))
-                    @if let Some(hint) = &finding.hint { " " span.hint { (with_code(hint)) } }
+                    (with_code(&mistake.message))
+                    @if let Some(hint) = &mistake.hint { " " span.hint { (with_code(hint)) } }
                 }
             }
         }

@@ -32,7 +32,7 @@ async fn commit(core: &Core, changes: Vec<TreeChange>) -> Result<CommitAnswer, E
 
 fn refusal(result: Result<CommitAnswer, Error>) -> String {
     match result {
-        Err(Error::Refused { findings }) => findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
+        Err(Error::Refused { mistakes }) => mistakes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
         other => panic!("{other:?}"),
     }
 }

@@ -62,5 +62,5 @@ fn check_at(core: &Core, view: &View, subcluster: &RepoName, head: Head, global:
         return Ok(());
     }
     let hint = format!("nodes run r{} of {subcluster} until a rollout has ended", head.revision);
-    Err(Error::Refused { findings: report.findings.into_iter().map(|found| found.with_hint(&hint).into()).collect() })
+    Err(Error::Refused { mistakes: report.mistakes.into_iter().map(|found| found.with_hint(&hint).into()).collect() })
 }

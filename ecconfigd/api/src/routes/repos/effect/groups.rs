@@ -20,7 +20,7 @@ pub(super) fn of_node(node: &str, preview: Preview) -> EffectGroup {
         services: preview.services,
         patch: preview.items.iter().map(patch).collect(),
         truncated: false,
-        problems: preview.mistakes.iter().map(|mistake| mistake.finding.to_string()).collect(),
+        problems: preview.problems.iter().map(|problem| problem.mistake.to_string()).collect(),
         notes: preview.lacks_destinations.then_some(unknown).into_iter().collect(),
     }
 }

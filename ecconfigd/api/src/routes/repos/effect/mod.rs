@@ -173,7 +173,7 @@ pub(super) fn compare(
             match in_time.map(|change| Preview::of(&change.diff_or_whole(node)?, comparison)) {
                 Some(Ok(mut preview)) => {
                     if own.is_revert {
-                        preview.mistakes.retain(|mistake| !mistake.spares_reverts);
+                        preview.problems.retain(|problem| !problem.spares_reverts);
                     }
                     groups.add(groups::of_node(&node.name, preview));
                 }

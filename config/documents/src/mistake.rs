@@ -1,4 +1,4 @@
-//! Findings: what is wrong with a document, each with its location.
+//! Mistakes: what is wrong with a document, each with its location.
 
 use std::fmt;
 
@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::location::{KeyPath, Location, Position};
 
-/// One mistake that makes a document unusable.
+/// One reason why a document is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Finding {
+pub struct Mistake {
     /// Empty when the files are validated without a repository, such as a directory.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub repo: String,
@@ -28,7 +28,7 @@ pub struct Finding {
     /// The first node whose effective document is invalid; none when the file is invalid by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// The number of further nodes with the same finding.
+    /// The number of further nodes with the same mistake.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more_nodes: u32,
 }
@@ -37,13 +37,13 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-impl Finding {
-    /// A finding at a position in a file.
+impl Mistake {
+    /// A mistake at a position in a file.
     pub fn at(file: &str, at: Position, message: impl Into<String>) -> Self {
         Self { line: at.line, column: at.column, ..Self::whole(file, message) }
     }
 
-    /// A finding about a file as a whole.
+    /// A mistake about a file as a whole.
     pub fn whole(file: &str, message: impl Into<String>) -> Self {
         Self {
             repo: String::new(),
@@ -58,7 +58,7 @@ impl Finding {
         }
     }
 
-    /// A finding at the location of a key or value.
+    /// A mistake at the location of a key or value.
     pub fn at_location(location: &Location, message: impl Into<String>) -> Self {
         Self::at(&location.file, location.at, message)
     }
@@ -103,7 +103,7 @@ impl Finding {
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for Mistake {
     /// `default/duravip.toml:12:3: message (node n1 and 4 more); hint: …`, on one line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shown_path())?;
@@ -118,41 +118,41 @@ impl fmt::Display for Finding {
     }
 }
 
-impl From<Finding> for ec_wire::Finding {
-    fn from(finding: Finding) -> Self {
-        let message = finding.message_with_nodes();
+impl From<Mistake> for ec_wire::Mistake {
+    fn from(mistake: Mistake) -> Self {
+        let message = mistake.message_with_nodes();
         Self {
-            repo: finding.repo,
-            file: finding.file,
-            line: finding.line,
-            column: finding.column,
+            repo: mistake.repo,
+            file: mistake.file,
+            line: mistake.line,
+            column: mistake.column,
             message,
-            hint: finding.hint,
+            hint: mistake.hint,
         }
     }
 }
 
-/// One or more findings as an error.
+/// One or more mistakes as an error.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Findings(Vec<Finding>);
+pub struct Mistakes(Vec<Mistake>);
 
-/// Further findings are dropped: most follow from the first, and the others show up once those are corrected.
-pub const MAX_FINDINGS: usize = 100;
+/// Further mistakes are dropped: most follow from the first, and the others show up once those are corrected.
+pub const MAX_MISTAKES: usize = 100;
 
-impl Findings {
+impl Mistakes {
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a finding, up to [`MAX_FINDINGS`].
-    pub fn push(&mut self, finding: Finding) {
-        if self.0.len() < MAX_FINDINGS {
-            self.0.push(finding);
+    /// Adds a mistake, up to [`MAX_MISTAKES`].
+    pub fn push(&mut self, mistake: Mistake) {
+        if self.0.len() < MAX_MISTAKES {
+            self.0.push(mistake);
         }
     }
 
-    pub fn extend(&mut self, others: impl IntoIterator<Item = Finding>) {
-        others.into_iter().for_each(|finding| self.push(finding));
+    pub fn extend(&mut self, others: impl IntoIterator<Item = Mistake>) {
+        others.into_iter().for_each(|mistake| self.push(mistake));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -164,12 +164,12 @@ impl Findings {
     }
 
     /// In the order in which they were added.
-    pub fn iter(&self) -> std::slice::Iter<'_, Finding> {
+    pub fn iter(&self) -> std::slice::Iter<'_, Mistake> {
         self.0.iter()
     }
 
-    /// `Ok(value)` when there are no findings.
-    pub fn into_result<T>(self, value: T) -> Result<T, Findings> {
+    /// `Ok(value)` when there are no mistakes.
+    pub fn into_result<T>(self, value: T) -> Result<T, Mistakes> {
         if self.is_empty() { Ok(value) } else { Err(self) }
     }
 
@@ -182,49 +182,49 @@ impl Findings {
     }
 }
 
-impl From<Finding> for Findings {
-    fn from(finding: Finding) -> Self {
-        Self(vec![finding])
+impl From<Mistake> for Mistakes {
+    fn from(mistake: Mistake) -> Self {
+        Self(vec![mistake])
     }
 }
 
-impl From<Vec<Finding>> for Findings {
-    fn from(findings: Vec<Finding>) -> Self {
+impl From<Vec<Mistake>> for Mistakes {
+    fn from(mistakes: Vec<Mistake>) -> Self {
         let mut bounded = Self::new();
-        bounded.extend(findings);
+        bounded.extend(mistakes);
         bounded
     }
 }
 
-impl IntoIterator for Findings {
-    type Item = Finding;
-    type IntoIter = std::vec::IntoIter<Finding>;
+impl IntoIterator for Mistakes {
+    type Item = Mistake;
+    type IntoIter = std::vec::IntoIter<Mistake>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.into_iter()
     }
 }
 
-impl<'a> IntoIterator for &'a Findings {
-    type Item = &'a Finding;
-    type IntoIter = std::slice::Iter<'a, Finding>;
+impl<'a> IntoIterator for &'a Mistakes {
+    type Item = &'a Mistake;
+    type IntoIter = std::slice::Iter<'a, Mistake>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.iter()
     }
 }
 
-impl fmt::Display for Findings {
-    /// One finding per line.
+impl fmt::Display for Mistakes {
+    /// One mistake per line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, finding) in self.0.iter().enumerate() {
+        for (at, mistake) in self.0.iter().enumerate() {
             if at > 0 {
                 f.write_str("\n")?;
             }
-            write!(f, "{finding}")?;
+            write!(f, "{mistake}")?;
         }
         Ok(())
     }
 }
 
-impl std::error::Error for Findings {}
+impl std::error::Error for Mistakes {}
