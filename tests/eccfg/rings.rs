@@ -33,7 +33,7 @@ fn wait_for_all_rings(node: &Node) {
 }
 
 #[test]
-fn ring_without_a_witness_gets_one() {
+fn ring_without_an_affected_node_gets_one() {
     let node = node_with_ring("n11", "1h");
     let revision = node.commit(&[("web", "second")]);
     node.wait_healthy(revision);

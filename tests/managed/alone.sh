@@ -207,7 +207,7 @@ neighbouring_variable_joins_no_rollout() {
   eventually "has '3 2' < a/web/vars"
 }
 
-blocked_canary_is_replaced_as_a_witness() {
+blocked_canary_is_replaced_by_another_node() {
   web_and_mail "$(service app a)\nafter = ['web']"
   put b/services.toml "$(service web b)\n$(service app b)"
   put c/services.toml "$(service app c)"
@@ -226,7 +226,7 @@ blocked_canary_is_replaced_as_a_witness() {
   eventually 'has two < c/app/conf'
 }
 
-canary_that_had_failed_is_no_witness() {
+canary_that_had_failed_proves_nothing() {
   web_and_mail
   put b/services.toml "$(service web b)\n$(service mail b)"
   node b --managed

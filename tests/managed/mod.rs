@@ -127,7 +127,7 @@ stories! {
     new_node_sends_facts_that_declarations_need,
     #[ignore = "release tier"]
     acceptance_covers_later_rings,
-    ring_gets_a_witness_for_a_declaration,
+    ring_gets_an_affected_node_for_a_declaration,
     enrolment_commits_only_harmless_facts,
     #[ignore = "release tier"]
     only_facts_that_change_a_plan_are_outdated,
@@ -167,9 +167,9 @@ stories! {
     waiting_correction_gets_its_own_try,
     neighbouring_variable_joins_no_rollout,
     #[ignore = "system tier"]
-    blocked_canary_is_replaced_as_a_witness,
+    blocked_canary_is_replaced_by_another_node,
     #[ignore = "release tier"]
-    canary_that_had_failed_is_no_witness,
+    canary_that_had_failed_proves_nothing,
     #[ignore = "release tier"]
     unproven_service_loses_only_its_commits,
     #[ignore = "release tier"]

@@ -233,7 +233,7 @@ acceptance_covers_later_rings() {
   eventually 'has app < b/steps'
 }
 
-ring_gets_a_witness_for_a_declaration() {
+ring_gets_an_affected_node_for_a_declaration() {
   server
   node a --managed; node b --managed; node c
   put .rollout.toml "[[ring]]\nnodes = ['c']" --wait

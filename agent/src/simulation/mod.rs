@@ -31,7 +31,7 @@ enum Promise {
     /// A service has loaded its plan.
     Reload,
     /// A ring passes only after a node whose plan has changed has accepted it.
-    Witness,
+    AffectedNode,
     /// A service that fails during a hold stops the rollout.
     Hold,
     /// A reverted revision reaches no further node.
@@ -69,7 +69,7 @@ enum Promise {
     /// No node gets a further change between a pause and its end.
     Pause,
     /// Each commit that reaches several nodes is tried in the first ring.
-    OwnWitness,
+    OwnAffectedNode,
     /// A node that never had a change is no evidence against it.
     Bystander,
     /// A failure during a hold takes only the failed service and its ties back.
@@ -127,7 +127,7 @@ fn second_failure_in_a_hold_spares_the_held_service() {
 }
 
 #[test]
-fn commit_that_a_revert_uncovers_gets_a_witness() {
+fn commit_that_a_revert_uncovers_gets_an_affected_node() {
     keep_promises(175..176);
 }
 
@@ -163,9 +163,9 @@ fn promises_hold_for_many_seeds_3() {
 #[test]
 fn every_broken_promise_is_noticed() {
     use Promise::{Adopt, Alone, Blame, Canary, History, Hold, Meant, Mode, Once, Reload, Revert, Secret, Shown};
-    use Promise::{Forward, Leftover, Rescue, Restore, Stop, WayBack, Witness};
+    use Promise::{AffectedNode, Forward, Leftover, Rescue, Restore, Stop, WayBack};
     let of_services = [Alone, History, Once, Blame, Canary, Shown, Secret, Restore, Rescue, Leftover, Forward];
-    [Revert, WayBack, Reload, Witness, Hold, Stop, Meant, Adopt, Mode]
+    [Revert, WayBack, Reload, AffectedNode, Hold, Stop, Meant, Adopt, Mode]
         .into_iter()
         .chain(of_services)
         .for_each(is_noticed);
@@ -173,8 +173,8 @@ fn every_broken_promise_is_noticed() {
 
 #[test]
 fn every_broken_promise_of_rings_is_noticed() {
-    use Promise::{Bystander, Confirmed, Entries, OwnWitness, Pause, Probed, Spared, Stay};
-    [Stay, Pause, OwnWitness, Bystander, Spared, Probed, Entries, Confirmed].into_iter().for_each(is_noticed);
+    use Promise::{Bystander, Confirmed, Entries, OwnAffectedNode, Pause, Probed, Spared, Stay};
+    [Stay, Pause, OwnAffectedNode, Bystander, Spared, Probed, Entries, Confirmed].into_iter().for_each(is_noticed);
 }
 
 fn is_noticed(promise: Promise) {
@@ -194,8 +194,8 @@ fn refused_rollback_spares_the_staying_service() {
 }
 
 #[test]
-fn lost_witness_is_replaced_although_its_ring_answers() {
-    assert_eq!(World::lose_the_only_witness(), Ok(()));
+fn lost_affected_node_is_replaced_although_its_ring_answers() {
+    assert_eq!(World::lose_the_only_affected_node(), Ok(()));
 }
 
 #[test]

@@ -256,10 +256,10 @@ impl Model {
         for service in SERVICES.into_iter().filter(|_| rollout.active() > 1) {
             let of = |node: &Node, at| of_service(plan(leader, &node.name, at), service);
             let affected: Vec<&Node> = nodes.iter().filter(|node| of(node, from) != of(node, to)).collect();
-            let is_witness =
+            let is_affected =
                 |node: &&Node| ring(node) == 0 && self.accepted.contains(&(node.name.clone(), service, to));
             let how = || format!("no node of the first ring has loaded {service} at {to:?}");
-            require(affected.is_empty() || affected.iter().any(is_witness), Promise::Witness, how)?;
+            require(affected.is_empty() || affected.iter().any(is_affected), Promise::AffectedNode, how)?;
         }
         Ok(())
     }

@@ -124,7 +124,7 @@ pub(super) fn check_confirmed(leader: &Leader, commit: &Commit, nodes: &[Node]) 
 
 impl Model {
     /// Checks a rollout that has passed its first ring while all nodes were connected.
-    pub(super) fn check_own_witnesses(
+    pub(super) fn check_own_affected_nodes(
         &self,
         leader: &Leader,
         rollout: &Rollout,
@@ -139,7 +139,7 @@ impl Model {
             let reached: Vec<&Node> = nodes.iter().filter(|node| has_it(node, then) && has_it(node, to)).collect();
             let is_tried = reached.iter().any(|node| rollout.ring_of(&node.name.parse().unwrap()) == 0);
             let how = || format!("no node of the first ring has loaded {commit:?}");
-            require(reached.len() < 2 || is_tried, Promise::OwnWitness, how)?;
+            require(reached.len() < 2 || is_tried, Promise::OwnAffectedNode, how)?;
         }
         Ok(())
     }

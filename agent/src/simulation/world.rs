@@ -112,9 +112,9 @@ pub(super) fn has_server_faults(seed: u64) -> bool {
     seed % 7 >= 4
 }
 
-/// The tests of modes and witnesses break the declarations of `agent.toml`.
+/// The tests of modes and affected nodes break the declarations of `agent.toml`.
 fn is_managed(seed: u64, index: usize, broken: Option<Promise>) -> bool {
-    (seed / 4 + index as u64) % 2 == 1 && !matches!(broken, Some(Promise::Mode | Promise::Witness))
+    (seed / 4 + index as u64) % 2 == 1 && !matches!(broken, Some(Promise::Mode | Promise::AffectedNode))
 }
 
 impl World {
@@ -288,7 +288,7 @@ impl World {
             return Ok(());
         };
         self.model.check_rings(&self.leader, &rollout, &self.nodes)?;
-        self.model.check_own_witnesses(&self.leader, &rollout, &self.nodes)
+        self.model.check_own_affected_nodes(&self.leader, &rollout, &self.nodes)
     }
 
     /// Whether the leader knows what a node runs.
@@ -691,7 +691,7 @@ impl World {
                 report.partial = None;
                 report.progress.state = ReportState::Healthy;
             }
-            Some(Promise::Witness) => report.declarations = Default::default(),
+            Some(Promise::AffectedNode) => report.declarations = Default::default(),
             Some(Promise::Blame) => {
                 report.partial = None;
                 report.failure = report.failure.map(|failure| failure.cause.into());
@@ -734,7 +734,7 @@ impl World {
             });
             let is_changed = |rollout: Rollout| {
                 let from = REPOS.map(|name| rollout.from[&name.parse().unwrap()].revision);
-                // A node that has joined the last ring meanwhile is no witness.
+                // A node that has joined the last ring meanwhile is not affected.
                 rollout.ring_of(&node.name.parse().unwrap()) == 0
                     && plan(&self.leader, &node.name, from) != plan(&self.leader, &node.name, at(&record.applied))
             };

@@ -79,8 +79,8 @@ impl<'a> PlanDiff<'a> {
         self.before.settings != self.after.settings
     }
 
-    /// Returns the names of the services for which the node is a witness. A daemon is named by its document, such as
-    /// `logd.toml`. DuraVIP is never among them: its members change their document together.
+    /// Returns the names of the services for which the node is an affected node. A daemon is named by its document,
+    /// such as `logd.toml`. DuraVIP is never among them: its members change their document together.
     pub fn changed_services(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for service in self.services().into_iter().filter(ServiceDiff::differs) {

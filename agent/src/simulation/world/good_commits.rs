@@ -70,7 +70,7 @@ impl World {
         require(self.reverts().len() == 1, Promise::Deadly, || format!("the reverts are {:?}", self.reverts()))
     }
 
-    /// No service reads a list of cidr, so no node is its witness.
+    /// No service reads a list of cidr, so no node is affected by it.
     pub(in crate::simulation) fn block_the_servers(&mut self) -> Checked {
         self.commit_file(USERS[0], 0, "default/cidr/deadly.txt", "192.0.2.0/24\n");
         self.deliver(0)?;

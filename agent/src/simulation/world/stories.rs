@@ -18,7 +18,7 @@ impl World {
     /// Plays the story of a promise. `broken` is the promise that is broken on purpose.
     pub(in crate::simulation) fn rely_on(promise: Promise, broken: Option<Promise>) -> Checked {
         let seed = match promise {
-            Promise::Witness | Promise::OwnWitness => OWN_FILE,
+            Promise::AffectedNode | Promise::OwnAffectedNode => OWN_FILE,
             Promise::Stay | Promise::Pause | Promise::Bystander | Promise::Spared | Promise::Probed => RINGS,
             Promise::Hold | Promise::Canary | Promise::Stop | Promise::Blame => RINGS,
             _ => PLAIN,
@@ -47,7 +47,7 @@ impl World {
                 self.edit(0);
                 self.put(alice, "b/x", "new", false);
             }
-            Promise::Witness => {
+            Promise::AffectedNode => {
                 self.put(alice, "a/x", "new", false);
                 self.deliver(0)?;
                 self.pass(70_000);
@@ -76,7 +76,7 @@ impl World {
                 self.pause();
                 self.undo(bob, page)?;
             }
-            Promise::OwnWitness => {
+            Promise::OwnAffectedNode => {
                 self.put_beside_a_hidden_change();
                 (0..3).try_for_each(|node| self.deliver(node))?;
                 self.pass(70_000);
@@ -199,14 +199,14 @@ impl World {
     }
 
     /// The canary has its own version of the changed file. The node that it has borrowed loses its power.
-    pub(in crate::simulation) fn lose_the_only_witness() -> Checked {
+    pub(in crate::simulation) fn lose_the_only_affected_node() -> Checked {
         let mut world = World::new(OWN_FILE, 4, None);
         world.put(USERS[0], "a/x", "new", false);
         world.deliver(0)?;
         world.switch(1);
         world.lead()?;
         let ring = world.rollout().unwrap().rings.remove(0).nodes;
-        require(ring.len() == 3, Promise::Witness, || format!("the first ring has {ring:?}"))?;
+        require(ring.len() == 3, Promise::AffectedNode, || format!("the first ring has {ring:?}"))?;
         world.finish()
     }
 
@@ -240,11 +240,11 @@ impl World {
         world.expect(1, "b/x", Some("new"), Promise::Bystander)
     }
 
-    /// Commits two changes of one service. The canary's own file hides the first. The leader gives a witness to each commit,
-    /// so the promise is broken by squashing them.
+    /// Commits two changes of one service. The canary's own file hides the first. The leader gives an affected node to
+    /// each commit, so the promise is broken by squashing them.
     fn put_beside_a_hidden_change(&mut self) {
         let [alice, bob] = USERS;
-        if self.broken == Some(Promise::OwnWitness) {
+        if self.broken == Some(Promise::OwnAffectedNode) {
             let names = vec!["a/x".to_owned(), "a/y".to_owned()];
             let text = Some("for two".to_owned());
             let changes = vec![change("default/a/x", text.as_deref()), change("default/a/y", Some("for all"))];

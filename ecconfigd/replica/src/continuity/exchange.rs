@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The same while it does not answer; also how soon a new member is noticed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
 /// After its start, a member votes once all voters have answered or refused the connection, or after this time. A longer
-/// one would hear more distant witnesses, and delay the first election for as long while a machine is off.
+/// one would hear more distant members, and delay the first election for as long while a machine is off.
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request for a rebuild is repeated with the next comparison.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(5);

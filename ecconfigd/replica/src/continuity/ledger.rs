@@ -138,7 +138,7 @@ impl Member {
         !self.went_back && !self.differs
     }
 
-    fn is_witness(&self) -> bool {
+    fn can_vouch(&self) -> bool {
         self.answers && self.is_trusted && self.is_sound()
     }
 }
@@ -173,7 +173,7 @@ impl Ledger {
         if self.compares_first && !self.has_asked {
             return Err(Barred::NotCompared);
         }
-        let mut voters = self.members.iter().filter(|(id, member)| member.is_witness() && member.voters.contain(**id));
+        let mut voters = self.members.iter().filter(|(id, member)| member.can_vouch() && member.voters.contain(**id));
         if voters.any(|(_, voter)| voter.applied > candidate) { Err(Barred::CandidateBehind) } else { Ok(()) }
     }
 
@@ -203,14 +203,14 @@ impl Ledger {
 
     /// Whether the sound voters that answer are a majority without this one.
     pub(super) fn can_spare(&self, spared: u64) -> bool {
-        let counts = |id| id == self.raft_id || self.members.get(&id).is_some_and(Member::is_witness);
+        let counts = |id| id == self.raft_id || self.members.get(&id).is_some_and(Member::can_vouch);
         self.trouble().is_none() && self.voters.have_majority(|id| id != spared && counts(id))
     }
 
     /// Whether this member gives up its data at the word of another one. That one may have gone back to the time when
     /// it was the only voter, and commit alone.
     pub(super) fn yields_to(&self, id: u64) -> bool {
-        let has_ally = self.members.iter().any(|(id, member)| member.is_witness() && self.voters.contain(*id));
+        let has_ally = self.members.iter().any(|(id, member)| member.can_vouch() && self.voters.contain(*id));
         !(self.differs(id) && has_ally && self.can_spare(id))
     }
 
@@ -268,7 +268,7 @@ impl Ledger {
     /// Whether the other voters could not rebuild this one even if all of them ran.
     fn is_indispensable(&self) -> bool {
         // Its own membership is as old as its snapshot.
-        let newest = self.members.values().filter(|member| member.is_witness()).max_by_key(|member| member.applied);
+        let newest = self.members.values().filter(|member| member.can_vouch()).max_by_key(|member| member.applied);
         let voters = newest.map_or(&self.voters, |member| &member.voters);
         voters.contain(self.raft_id) && !voters.have_majority(|id| id != self.raft_id && self.is_sound(id))
     }
@@ -369,32 +369,32 @@ mod tests {
     }
 
     /// Voter 1, which has seen voter 2 with 20 records.
-    fn witness() -> Ledger {
-        let mut witness = started(1, 100, 20);
-        compare(&mut started(2, 200, 20), &mut witness);
-        witness
+    fn observer() -> Ledger {
+        let mut observer = started(1, 100, 20);
+        compare(&mut started(2, 200, 20), &mut observer);
+        observer
     }
 
     #[test]
     fn rebuild_waits_for_a_majority_of_others() {
-        let mut witness = witness();
+        let mut observer = observer();
         // Another start does not end it.
         for run in [300, 400] {
             let mut restored = started(2, run, 10);
             assert_eq!(restored.admit(1), Err(Barred::NotCompared));
-            compare(&mut restored, &mut witness);
-            assert_eq!((restored.admit(1), witness.admit(2)), (Err(Barred::WentBack), Err(Barred::OtherWentBack)));
-            assert!(!witness.can_spare(2));
+            compare(&mut restored, &mut observer);
+            assert_eq!((restored.admit(1), observer.admit(2)), (Err(Barred::WentBack), Err(Barred::OtherWentBack)));
+            assert!(!observer.can_spare(2));
         }
-        compare(&mut started(3, 500, 20), &mut witness);
-        assert!(witness.can_spare(2));
+        compare(&mut started(3, 500, 20), &mut observer);
+        assert!(observer.can_spare(2));
     }
 
     #[test]
     fn learner_and_lost_history_convict_no_voter() {
         for found in [Assessment::default(), Assessment { is_trusted: true, differs: true, ..Assessment::default() }] {
             let mut restored = started(2, 300, 10);
-            compare_as(&mut restored, &mut witness(), found);
+            compare_as(&mut restored, &mut observer(), found);
             assert_eq!((restored.trouble(), restored.is_excused), (None, false));
         }
     }

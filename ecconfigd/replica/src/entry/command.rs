@@ -21,10 +21,10 @@ use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountRecord, ActorRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord, CommandRecord,
-    DiagnosisChange, GrantRecord, Head, JoinTokenChange, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName,
-    ReportRecord, RevertsRecord, RolloutRecord, SecretChange, TargetRecord, TokenRecord, TrustChange, UserRecord,
-    WitnessRecord,
+    AccountRecord, ActorRecord, AffectedNodesRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord,
+    CommandRecord, DiagnosisChange, GrantRecord, Head, JoinTokenChange, MemberRecord, NodeName, NodeRecord,
+    NodeTokenRecord, RepoName, ReportRecord, RevertsRecord, RolloutRecord, SecretChange, TargetRecord, TokenRecord,
+    TrustChange, UserRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -255,11 +255,12 @@ pub enum Op {
         node: NodeName,
         has_schedule: bool,
     },
-    /// Replaces the witnesses of a subcluster's rollout. It belongs to an [`Op::SetRollout`] of the same entry, and is
-    /// refused with it.
-    SetWitnesses {
+    /// Replaces the affected nodes of a subcluster's rollout. It belongs to an [`Op::SetRollout`] of the same entry,
+    /// and is refused with it.
+    #[serde(rename = "SetWitnesses")]
+    SetAffectedNodes {
         subcluster: RepoName,
-        record: WitnessRecord,
+        record: AffectedNodesRecord,
     },
     /// Changes the records of findings or silences.
     Diagnosis(DiagnosisChange),
@@ -355,7 +356,7 @@ impl Op {
             | Op::Secret(_)
             | Op::RebuildMember { .. }
             | Op::BeginEpoch { .. }
-            | Op::SetWitnesses { .. }
+            | Op::SetAffectedNodes { .. }
             | Op::Diagnosis(_) => 3,
             Op::PutReport(report) if report.is_condition() => 3,
             Op::Alerts(_)

@@ -59,8 +59,8 @@ pub use people::{Claim, MakerRecord, MappingRecord, PeopleChange, PersonRecord, 
 pub use pools::{PoolChange, PoolMemberRecord, PoolRecord, PoolTerms, PoolToken};
 pub use rebuild::RebuildRecord;
 pub use rollout::{
-    CarriedRecord, ConfirmationRecord, CorrectionRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord,
-    RingRecord, Rollout, RolloutRecord, StayingRecord, WitnessRecord,
+    AffectedNodesRecord, CarriedRecord, ConfirmationRecord, CorrectionRecord, JoinedRing, Obstacle, Phase,
+    RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord, StayingRecord,
 };
 pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;

@@ -117,7 +117,7 @@ impl Rollout {
 
 /// Which nodes can show that the revisions of a subcluster's newest rollout work.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct WitnessRecord {
+pub struct AffectedNodesRecord {
     /// The revisions of that rollout. One that began before cluster version 3 has no record of its own.
     pub repos: BTreeMap<RepoName, Head>,
     /// For each changed service, the nodes on which its plan changes. A key such as `web in r7 of default` has the nodes
@@ -129,12 +129,12 @@ pub struct WitnessRecord {
     pub joined: Vec<JoinedRing>,
 }
 
-/// A node that has joined a ring which had no witness for a service.
+/// A node that has joined a ring which had no affected node for a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinedRing {
     pub node: NodeName,
     pub ring: String,
-    /// A key of [`WitnessRecord::services`]. Empty if the ring had lost all its nodes.
+    /// A key of [`AffectedNodesRecord::services`]. Empty if the ring had lost all its nodes.
     pub service: String,
 }
 

@@ -1,13 +1,13 @@
 //! What nodes that arrive or are removed mean for a running rollout.
 //!
-//! A node that arrives is in the last ring. If it has the former revisions first, it is a witness like any other. If its
+//! A node that arrives is in the last ring. If it has the former revisions first, it is affected like any other. If its
 //! first installation has the change already, nothing shows that the change has caused a failure or a delay there.
 
 use std::collections::BTreeSet;
 
+use super::affected_nodes;
 use super::observation::Observations;
-use super::witnesses;
-use crate::entry::{NodeName, RepoName, Rollout, WitnessRecord};
+use crate::entry::{AffectedNodesRecord, NodeName, RepoName, Rollout};
 use crate::error::Result;
 use crate::state::{State, View};
 
@@ -29,23 +29,23 @@ pub(super) fn excuse_new_nodes(rollout: &Rollout, nodes: &Observations) -> Optio
     (excused != *rollout).then_some(excused)
 }
 
-/// Returns the record with the witnesses that have arrived since it was made, if there are any. Blocks.
-pub(super) fn add_witnesses(
+/// Returns the record with the affected nodes that have arrived since it was made, if there are any. Blocks.
+pub(super) fn add_affected_nodes(
     state: &State,
     view: &View,
     subcluster: &RepoName,
     rollout: &Rollout,
-    known: &WitnessRecord,
+    known: &AffectedNodesRecord,
     nodes: &Observations,
-) -> Result<Option<WitnessRecord>> {
-    let is_witness = |node: &NodeName| known.services.values().any(|affected| affected.contains(node));
+) -> Result<Option<AffectedNodesRecord>> {
+    let is_affected = |node: &NodeName| known.services.values().any(|affected| affected.contains(node));
     let to_come = nodes.keys().filter(|node| rollout.ring_of(node) >= rollout.active());
-    let others: BTreeSet<NodeName> = to_come.filter(|node| !is_witness(node)).cloned().collect();
-    if !witnesses::changes_any(view, subcluster, rollout, &others)? {
+    let others: BTreeSet<NodeName> = to_come.filter(|node| !is_affected(node)).cloned().collect();
+    if !affected_nodes::changes_any(view, subcluster, rollout, &others)? {
         return Ok(None);
     }
     let mut record = known.clone();
-    for (subject, affected) in witnesses::find(state, view, subcluster, &rollout.from, &rollout.target.repos)? {
+    for (subject, affected) in affected_nodes::find(state, view, subcluster, &rollout.from, &rollout.target.repos)? {
         if !affected.is_disjoint(&others) {
             record.services.entry(subject).or_default().extend(affected);
         }
@@ -53,14 +53,14 @@ pub(super) fn add_witnesses(
     Ok((record != *known).then_some(record))
 }
 
-/// Whether the newest ring has no witness left for one of the subjects.
-pub(super) fn lacks_witness(rollout: &Rollout, known: &WitnessRecord, nodes: &Observations) -> bool {
+/// Whether the newest ring has no affected node left for one of the subjects.
+pub(super) fn lacks_affected_node(rollout: &Rollout, known: &AffectedNodesRecord, nodes: &Observations) -> bool {
     let is_in_ring = |node: &NodeName| nodes.contains_key(node) && rollout.ring_of(node) + 1 == rollout.active();
     known.services.values().any(|affected| !affected.iter().any(is_in_ring))
 }
 
 /// Whether the newest ring names a node that was removed, or a pool's member that is ignored. The ring may need another
-/// witness then.
+/// affected node then.
 pub(super) fn has_lost_member(view: &View, rollout: &Rollout, nodes: &Observations) -> bool {
     let has_gone = |node: &NodeName| !view.nodes.contains_key(node) || view.is_named_by_pool(node);
     let named = &rollout.rings[rollout.active() - 1].nodes;

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use ec_wire::NodeHealth;
 use ec_wire::units::HumanDuration;
 
+use super::affected_nodes::{follows, has_accepted, is_blocked, is_borrowed, is_down, service_of, works_later};
 use super::observation::{Observation, Observations};
-use super::witnesses::{follows, has_accepted, is_blocked, is_borrowed, is_down, service_of, works_later};
-use crate::entry::{NodeName, Phase, RingRecord, Rollout, WitnessRecord};
+use crate::entry::{AffectedNodesRecord, NodeName, Phase, RingRecord, Rollout};
 use crate::verdict::{Doubt, Obstacle, Outcome};
 
 /// Failed nodes that a reason names.
@@ -34,12 +34,12 @@ impl Halt {
         Self { whole: why.clone(), summary: why, failed: Vec::new() }
     }
 
-    /// A stop for the commits that change one service on a witness.
-    fn unproven(ring: &RingRecord, service: &str, witness: &NodeName) -> Self {
+    /// A stop for the commits that change one service on an affected node.
+    fn unproven(ring: &RingRecord, service: &str, affected_node: &NodeName) -> Self {
         let shown = ec_wire::text::printable(service);
         let why = format!("no node of the ring {} has accepted the change of {shown}", ring.name);
         let services = BTreeSet::from([service_of(service).to_owned()]);
-        Self { failed: vec![FailedNode::because(witness, services, why.clone())], ..Self::because(why) }
+        Self { failed: vec![FailedNode::because(affected_node, services, why.clone())], ..Self::because(why) }
     }
 }
 
@@ -100,7 +100,7 @@ struct Count {
 /// late: it may have finished long ago.
 pub(super) fn assess(
     rollout: &Rollout,
-    witnesses: Option<&WitnessRecord>,
+    affected_nodes: Option<&AffectedNodesRecord>,
     nodes: &Observations,
     clock_ms: u64,
     is_early: bool,
@@ -140,12 +140,15 @@ pub(super) fn assess(
         return Assessment::Stop(counts[newest].without_proof(ring));
     }
     let is_unproven = is_unproven && !rollout.is_in_last_ring();
-    let awaits_answer = witnesses.is_some_and(|witnesses| awaits_borrowed_node(rollout, witnesses, nodes, clock_ms));
+    let awaits_answer =
+        affected_nodes.is_some_and(|affected_nodes| awaits_borrowed_node(rollout, affected_nodes, nodes, clock_ms));
     if is_unproven || counts[newest].pending > 0 || awaits_answer || is_paused {
         return Assessment::Wait;
     }
-    match witnesses.and_then(|witnesses| unproven_service(rollout, witnesses, nodes)) {
-        Some((service, witness)) if is_late => return Assessment::Stop(Halt::unproven(ring, service, witness)),
+    match affected_nodes.and_then(|affected_nodes| unproven_service(rollout, affected_nodes, nodes)) {
+        Some((service, affected_node)) if is_late => {
+            return Assessment::Stop(Halt::unproven(ring, service, affected_node));
+        }
         Some(_) => return Assessment::Wait,
         None => {}
     }
@@ -166,28 +169,33 @@ pub(super) fn assess(
 
 /// Whether a node that the newest ring has borrowed still has time to answer. [`Count`] leaves out a node that was off or
 /// had failed before, but the ring has borrowed this one for its answer.
-fn awaits_borrowed_node(rollout: &Rollout, witnesses: &WitnessRecord, nodes: &Observations, clock_ms: u64) -> bool {
+fn awaits_borrowed_node(
+    rollout: &Rollout,
+    affected_nodes: &AffectedNodesRecord,
+    nodes: &Observations,
+    clock_ms: u64,
+) -> bool {
     let newest = rollout.active() - 1;
     if clock_ms.saturating_sub(rollout.ring_clock_ms) >= rollout.rings[newest].timeout_ms {
         return false;
     }
     nodes.iter().any(|(node, seen)| {
-        seen.health().is_pending() && is_borrowed(witnesses, node) && rollout.ring_of(node) == newest
+        seen.health().is_pending() && is_borrowed(affected_nodes, node) && rollout.ring_of(node) == newest
     })
 }
 
-/// A service that later rings are going to load, and that no witness of the newest ring has accepted, with the first of
-/// these witnesses.
+/// A service that later rings are going to load, and that no affected node of the newest ring has accepted, with the
+/// first of these affected nodes.
 fn unproven_service<'a>(
     rollout: &Rollout,
-    witnesses: &'a WitnessRecord,
+    affected_nodes: &'a AffectedNodesRecord,
     nodes: &Observations,
 ) -> Option<(&'a String, &'a NodeName)> {
     let newest = rollout.active() - 1;
-    for (service, affected) in &witnesses.services {
+    for (service, affected) in &affected_nodes.services {
         let change = ServiceChange { rollout, nodes, newest, service, affected };
-        // A ring has no witness only if it could get none.
-        if change.in_ring().next().is_some() && change.is_at_stake(witnesses) && !change.is_proven() {
+        // A ring has no affected node only if it could get none.
+        if change.in_ring().next().is_some() && change.is_at_stake(affected_nodes) && !change.is_proven() {
             return Some((service, affected.iter().find(|node| rollout.ring_of(node) == newest)?));
         }
     }
@@ -205,12 +213,12 @@ struct ServiceChange<'a> {
 
 impl ServiceChange<'_> {
     /// Whether a node is going to load the change after this ring.
-    fn is_at_stake(&self, witnesses: &WitnessRecord) -> bool {
+    fn is_at_stake(&self, affected_nodes: &AffectedNodesRecord) -> bool {
         if self.following().any(|node| self.rollout.ring_of(node) > self.newest) {
             return true;
         }
         // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
-        let has_borrowed = witnesses.joined.iter().any(|joined| self.affected.contains(&joined.node));
+        let has_borrowed = affected_nodes.joined.iter().any(|joined| self.affected.contains(&joined.node));
         // That is harmless if the change was tested, or cannot spread beyond one node.
         let may_stay = self.has_passed_earlier_ring() || self.affected.len() == 1;
         let is_any_blocked = self.in_ring().any(|node| is_blocked(self.nodes, node, self.service));
@@ -218,12 +226,12 @@ impl ServiceChange<'_> {
     }
 
     fn is_proven(&self) -> bool {
-        let must_work = self.needs_working_witness();
+        let must_work = self.needs_working_affected_node();
         let mut accepting = self.in_ring().filter(|node| has_accepted(self.nodes, node, self.service));
         accepting.any(|node| !(must_work && is_down(self.nodes, node, self.service)))
     }
 
-    fn needs_working_witness(&self) -> bool {
+    fn needs_working_affected_node(&self) -> bool {
         if works_later(self.rollout, self.newest, self.service, self.affected, self.nodes) {
             return true;
         }
@@ -267,7 +275,7 @@ impl Count {
                 self.absent += 1;
                 self.still_failing.push(name.clone());
             }
-            // Without witnesses, nothing else keeps the ring from passing untested.
+            // Without affected nodes, nothing else keeps the ring from passing untested.
             Outcome::Blocked(..) if node.change.includes_all => self.absent += 1,
             Outcome::Blocked(..) => self.answered += 1,
             Outcome::Unknown(Doubt::Stopped { .. }) if is_late => {

@@ -20,7 +20,7 @@
 //! * No revert activates a change that lacks `control` ([`activation`]).
 //! * Deployments from a source are reverted together ([`deployments`]).
 //! * A ring passes only when, for each changed service and each commit, a node that it changes has accepted it
-//!   ([`witnesses`]).
+//!   ([`affected_nodes`]).
 //! * A revision that a later one undoes reaches no further node ([`undoing`]).
 //! * The entries of [`pools`] wait only for commits of users to `global`.
 //! * The policy is the one of the revisions that the nodes have.
@@ -29,6 +29,7 @@
 //! Non-goals: rings across subclusters, and going back further than to the last revisions that all nodes had.
 
 mod activation;
+mod affected_nodes;
 mod arrivals;
 mod assessment;
 mod blame;
@@ -61,9 +62,9 @@ mod ties;
 mod timers;
 mod trees;
 mod undoing;
-mod witnesses;
 
 pub(crate) use activation::activates;
+pub(crate) use affected_nodes::is_used;
 pub(crate) use carried::staying as staying_services;
 pub(crate) use changes::{changed_services, commit_effects, impacts, is_known, node_changes};
 pub(crate) use confirm::{
@@ -93,4 +94,3 @@ pub(crate) use ties::Ties;
 pub(crate) use timers::assignment;
 pub(crate) use trees::{Heads, changed_paths, files, heads_of, paths_of};
 pub(crate) use undoing::{reverts, would_undo};
-pub(crate) use witnesses::is_used;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use ec_wire::report::Report;
 use ec_wire::{FailureCause, NodeHealth, ServiceHealth};
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use super::step::{Observed, needs_nodes, running};
-use super::{changes, pools, witnesses};
+use super::{affected_nodes, changes, pools};
 use crate::ahead::AheadRecord;
-use crate::entry::{NodeName, NodeRecord, RepoName, Rollout, TargetRecord, WitnessRecord};
+use crate::entry::{AffectedNodesRecord, NodeName, NodeRecord, RepoName, Rollout, TargetRecord};
 use crate::error::Result;
 use crate::state::{State, View};
 use crate::verdict::evidence::{Contacts, NodeEvidence};
@@ -136,14 +136,19 @@ impl Observation {
 }
 
 impl Observed {
-    /// Judges the nodes of one subcluster by the services that a rollout with these witnesses changes.
-    pub(super) fn of(&self, view: &View, subcluster: &RepoName, witnesses: Option<&WitnessRecord>) -> Observations {
+    /// Judges the nodes of one subcluster by the services that a rollout with these affected nodes changes.
+    pub(super) fn of(
+        &self,
+        view: &View,
+        subcluster: &RepoName,
+        affected_nodes: Option<&AffectedNodesRecord>,
+    ) -> Observations {
         let Some(targets) = view.targets_of(subcluster) else { return Observations::new() };
         let rollout = view.rollouts.get(subcluster).and_then(|record| running(record));
         let mut nodes = Observations::new();
         for (name, node) in &self.nodes {
             if view.nodes.get(name).is_some_and(|record| record.subcluster == *subcluster) {
-                let change = change_on(name, &targets.of(name).record, rollout, witnesses);
+                let change = change_on(name, &targets.of(name).record, rollout, affected_nodes);
                 nodes.insert(name.clone(), Observation::new(node.clone(), change));
             }
         }
@@ -151,7 +156,7 @@ impl Observed {
     }
 }
 
-/// Judges the tested nodes again that are or were away, and that the change affects although they are no witnesses. That holds
+/// Judges the tested nodes again that are or were away, and that the change affects although the record does not list them. That holds
 /// for a list of cidr, and for the daemons of a node without services. Blocks.
 pub(super) fn add_daemons(view: &View, rollout: &Rollout, nodes: &mut Observations) -> Result<()> {
     for (name, seen) in nodes.iter_mut().filter(|(_, seen)| seen.change.is_tested && !seen.change.is_affecting()) {
@@ -171,7 +176,7 @@ pub(super) fn change_on(
     node: &NodeName,
     target: &TargetRecord,
     rollout: Option<&Rollout>,
-    witnesses: Option<&WitnessRecord>,
+    affected_nodes: Option<&AffectedNodesRecord>,
 ) -> Change {
     let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
     let mut ranges = BTreeMap::new();
@@ -179,12 +184,12 @@ pub(super) fn change_on(
         let range = rollout.map_or((head.revision, head.revision), |rollout| rollout.range(repo));
         ranges.insert(repo.to_string(), range);
     }
-    let changed = witnesses.map(|record| witnesses::changed_on(record, node)).unwrap_or_default();
+    let changed = affected_nodes.map(|record| affected_nodes::changed_on(record, node)).unwrap_or_default();
     Change {
         ranges,
         target: Some(target.api(&[])),
         subjects: changed.iter().map(|name| Subject::named(name)).collect(),
-        includes_all: witnesses.is_none(),
+        includes_all: affected_nodes.is_none(),
         counts_all_refusals: true,
         had_failed: rollout.is_some_and(|rollout| was_failing(rollout, node)),
         is_tested: rollout.is_some_and(|rollout| rollout.ring_of(node) + 1 == rollout.active()),
@@ -231,7 +236,7 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
     observed.is_early = contacts.uncertain.is_some();
     for node in view.nodes.values().filter(|node| view.rollouts.contains_key(&node.subcluster)) {
         let reports = reports.remove(&node.name).unwrap_or_default();
-        let evidence = NodeEvidence::new(&node.name, &reports, &contacts, OffsetDateTime::UNIX_EPOCH);
+        let evidence = NodeEvidence::new(&node.name, &reports, &contacts, Timestamp::UNIX_EPOCH);
         let cause = evidence.failure().map(|failure| failure.cause);
         if !evidence.is_silent() && cause == Some(FailureCause::ServersWentBack) {
             observed.held.insert(node.subcluster.clone());

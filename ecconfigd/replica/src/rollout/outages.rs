@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use ec_wire::NodeHealth;
 
+use super::affected_nodes::{has_accepted, is_blocked, is_borrowed, is_down};
 use super::observation::{Observation, Observations};
 use super::silence::names_in_pause;
-use super::witnesses::{has_accepted, is_blocked, is_borrowed, is_down};
-use crate::entry::{CarriedRecord, NodeName, RingRecord, Rollout, WitnessRecord};
+use crate::entry::{AffectedNodesRecord, CarriedRecord, NodeName, RingRecord, Rollout};
 use crate::verdict::Outcome;
 
 /// Nodes with the name of a service that is down there.
@@ -70,11 +70,11 @@ pub(super) fn settle_probes(rollout: &Rollout, carried: &mut CarriedRecord, node
 /// Adds the [presumed outages](presumed_outages) to what their nodes report.
 pub(super) fn presume_down(
     rollout: &Rollout,
-    witnesses: &WitnessRecord,
+    affected_nodes: &AffectedNodesRecord,
     carried: &CarriedRecord,
     nodes: &mut Observations,
 ) {
-    for (node, service) in presumed_outages(rollout, witnesses, carried) {
+    for (node, service) in presumed_outages(rollout, affected_nodes, carried) {
         if let Some(seen) = nodes.get_mut(&node) {
             seen.down.push(service);
         }
@@ -92,18 +92,18 @@ pub(super) fn forget_ended(known: &mut Outages, nodes: &Observations) {
 /// outage can explain the failure. A failure counts all the same if no other node can test the change.
 pub(super) fn discount(
     rollout: &Rollout,
-    witnesses: &WitnessRecord,
+    affected_nodes: &AffectedNodesRecord,
     carried: &mut CarriedRecord,
     nodes: &mut Observations,
 ) {
     let mut older = &carried.known_down | &lasting_failures(carried, nodes);
     // The first nodes probe their services as the rollout begins, which is newer than what the servers knew.
     for (node, seen) in nodes.iter().filter(|(node, _)| rollout.ring_of(node) == 0) {
-        if !is_borrowed(witnesses, node) {
+        if !is_borrowed(affected_nodes, node) {
             older.extend(seen.node.evidence.failed_before().iter().map(|service| (node.clone(), service.clone())));
         }
     }
-    let suspected = &older | &presumed_outages(rollout, witnesses, carried);
+    let suspected = &older | &presumed_outages(rollout, affected_nodes, carried);
     for (node, service) in &older {
         let can_test = |other: &NodeName| {
             nodes.get(other).is_some_and(|seen| !matches!(seen.health(), NodeHealth::Manual | NodeHealth::Silent))
@@ -116,7 +116,7 @@ pub(super) fn discount(
         change.outages.insert(service.clone());
         let excused = Observation::new(seen.node.clone(), change);
         if !has_failed(&excused)
-            && witnesses.services.get(service).is_some_and(|affected| affected.iter().any(can_test))
+            && affected_nodes.services.get(service).is_some_and(|affected| affected.iter().any(can_test))
         {
             nodes.insert(node.clone(), excused);
             // After a repair, the node still reports the failure, but no longer the outage.
@@ -127,13 +127,18 @@ pub(super) fn discount(
 
 /// Leaves out the outages in the newest ring that the change may have caused. Their nodes are about to fail, so no other node
 /// may take their place.
-pub(super) fn keep_only_older(rollout: &Rollout, witnesses: &WitnessRecord, known: &Outages, nodes: &mut Observations) {
+pub(super) fn keep_only_older(
+    rollout: &Rollout,
+    affected_nodes: &AffectedNodesRecord,
+    known: &Outages,
+    nodes: &mut Observations,
+) {
     for (node, seen) in nodes {
         if rollout.ring_of(node) + 1 == rollout.active() {
             let failed_before = seen.node.evidence.failed_before();
             seen.down.retain(|service| {
                 known.contains(&(node.clone(), service.clone()))
-                    || (failed_before.contains(service) && !is_borrowed(witnesses, node))
+                    || (failed_before.contains(service) && !is_borrowed(affected_nodes, node))
             });
         }
     }
@@ -148,16 +153,16 @@ pub(super) fn have_probes_settled(rollout: &Rollout, clock_ms: u64) -> bool {
 /// turn. The change on earlier nodes may be the cause, or something else. So the operator decides, once for each rollout.
 pub(super) fn reason_to_pause(
     rollout: &Rollout,
-    witnesses: &WitnessRecord,
+    affected_nodes: &AffectedNodesRecord,
     carried: &CarriedRecord,
     nodes: &Observations,
 ) -> Option<String> {
     if carried.has_paused_for_outage || rollout.rings[rollout.active() - 1].promoted_by.is_some() {
         return None;
     }
-    for (service, affected) in &witnesses.services {
+    for (service, affected) in &affected_nodes.services {
         let mut fallen = Vec::new();
-        for node in affected.iter().filter(|node| has_waited(rollout, witnesses, node)) {
+        for node in affected.iter().filter(|node| has_waited(rollout, affected_nodes, node)) {
             let may_be_older =
                 carried.known_silent.contains(node) || carried.known_down.contains(&(node.clone(), service.clone()));
             let has_stayed_down = is_down(nodes, node, service) && nodes[node].had_failed(service);
@@ -173,16 +178,16 @@ pub(super) fn reason_to_pause(
 }
 
 /// Whether a node has got the change after another node, in a ring that no operator has promoted.
-fn has_waited(rollout: &Rollout, witnesses: &WitnessRecord, node: &NodeName) -> bool {
+fn has_waited(rollout: &Rollout, affected_nodes: &AffectedNodesRecord, node: &NodeName) -> bool {
     let at = rollout.ring_of(node);
     let is_judged = at < rollout.active() && rollout.rings[at].promoted_by.is_none();
-    is_judged && (at > 0 || is_borrowed(witnesses, node))
+    is_judged && (at > 0 || is_borrowed(affected_nodes, node))
 }
 
 /// A failed probe may be a fluke, so the first node is borrowed regardless. After that, the failed probes of later rings count as
 /// outages, or a ring would borrow one broken node after the other.
-fn presumed_outages(rollout: &Rollout, witnesses: &WitnessRecord, carried: &CarriedRecord) -> Outages {
-    if witnesses.joined.is_empty() {
+fn presumed_outages(rollout: &Rollout, affected_nodes: &AffectedNodesRecord, carried: &CarriedRecord) -> Outages {
+    if affected_nodes.joined.is_empty() {
         return Outages::new();
     }
     carried.failed_probes.iter().filter(|(node, _)| rollout.ring_of(node) >= rollout.active()).cloned().collect()

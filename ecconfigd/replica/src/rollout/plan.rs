@@ -18,7 +18,7 @@ pub(super) struct Traits {
 const OTHERS: &str = "others";
 
 /// Distributes the nodes. The last ring has all that are in no other one, so its list is empty. Other rings may be
-/// empty, too: a witness may join them.
+/// empty, too: an affected node may join them.
 ///
 /// The nodes in `together` have to get the revisions at the same time. That is in the last ring with one of them,
 /// so that the other nodes have tried the revisions before.

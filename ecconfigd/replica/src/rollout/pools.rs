@@ -15,8 +15,8 @@ use super::history::{is_by_cluster, reverted_by};
 use super::observation::{Observation, Observations, Sighting};
 use super::step::running;
 use super::trees::Heads;
-use super::{carried, witnesses};
-use crate::entry::{Head, NodeName, Op, RepoName, Rollout, RolloutRecord, WitnessRecord};
+use super::{affected_nodes, carried};
+use crate::entry::{AffectedNodesRecord, Head, NodeName, Op, RepoName, Rollout, RolloutRecord};
 use crate::error::Result;
 use crate::state::{State, View};
 use crate::verdict::evidence::{Contacts, SILENT_AFTER};
@@ -30,7 +30,7 @@ pub(super) fn forward_entries(
     view: &View,
     name: &RepoName,
     record: &RolloutRecord,
-    nodes: impl FnOnce(Option<&WitnessRecord>) -> Observations,
+    nodes: impl FnOnce(Option<&AffectedNodesRecord>) -> Observations,
     clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
     let global = RepoName::global();
@@ -43,16 +43,16 @@ pub(super) fn forward_entries(
     let mut newest = record.newest.clone();
     let mut ops = Vec::new();
     if let Some(rollout) = newest.as_mut().filter(|rollout| rollout.is_running()) {
-        let witnesses = witnesses::of(view, name, rollout);
+        let affected_nodes = affected_nodes::of(view, name, rollout);
         rollout.from.insert(global.clone(), head);
         forward(&mut rollout.target.repos, head);
         rollout.target.serial = usual.serial + 1;
-        if needs_more_time(rollout, &nodes(witnesses), clock_ms) {
+        if needs_more_time(rollout, &nodes(affected_nodes), clock_ms) {
             rollout.ring_clock_ms = clock_ms;
         }
-        if let Some(witnesses) = witnesses {
-            let record = WitnessRecord { repos: rollout.target.repos.clone(), ..witnesses.clone() };
-            ops.push(Op::SetWitnesses { subcluster: name.clone(), record });
+        if let Some(affected_nodes) = affected_nodes {
+            let record = AffectedNodesRecord { repos: rollout.target.repos.clone(), ..affected_nodes.clone() };
+            ops.push(Op::SetAffectedNodes { subcluster: name.clone(), record });
         }
     }
     let mut kept = carried::of(view, name);

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 
 use ec_wire::NodeHealth;
 
+use super::affected_nodes::follows;
 use super::observation::{Observation, Observations};
-use super::witnesses::follows;
-use crate::entry::{CarriedRecord, NodeName, Phase, Rollout, WitnessRecord};
+use crate::entry::{AffectedNodesRecord, CarriedRecord, NodeName, Phase, Rollout};
 use crate::verdict;
 
 /// Nodes that a pause names.
@@ -52,13 +52,17 @@ pub(super) fn names_in_pause(nodes: &[NodeName]) -> String {
     format!("{}{more}", named.join(", "))
 }
 
-/// Returns the witnesses of a subject that are cut off, if it has no other witness that answers and the newest ring needs
-/// evidence. They would all get the untested change when they return.
-pub(super) fn cut_off_witnesses(rollout: &Rollout, witnesses: &WitnessRecord, nodes: &Observations) -> Vec<NodeName> {
+/// Returns the affected nodes of a subject that are cut off, if it has no other affected node that answers and the
+/// newest ring needs evidence. They would all get the untested change when they return.
+pub(super) fn cut_off_affected_nodes(
+    rollout: &Rollout,
+    affected_nodes: &AffectedNodesRecord,
+    nodes: &Observations,
+) -> Vec<NodeName> {
     if rollout.is_in_last_ring() || rollout.rings[rollout.active() - 1].promoted_by.is_some() {
         return Vec::new();
     }
-    for affected in witnesses.services.values() {
+    for affected in affected_nodes.services.values() {
         let following = || affected.iter().filter(|node| follows(nodes.get(*node).map(Observation::health)));
         let cut_off: Vec<NodeName> = following().filter(|node| nodes[*node].node.is_cut_off).cloned().collect();
         if cut_off.len() > 1 && following().all(|node| nodes[node].health() == NodeHealth::Silent) {

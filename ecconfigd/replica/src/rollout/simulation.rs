@@ -350,7 +350,7 @@ impl World {
         let again = &self.new_bad_files(&rollout) & &self.refused;
         assert!(again.is_empty(), "{name} gets files that another node has refused: {again:?}");
         let view = self.state.view();
-        let joined = &view.witnesses[subcluster].joined;
+        let joined = &view.affected_nodes[subcluster].joined;
         let earlier_rings = match joined.iter().rfind(|joined| joined.node == *name) {
             Some(joined) if joined.ring == "canary" => 1,
             Some(_) => 2,

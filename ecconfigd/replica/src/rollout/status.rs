@@ -12,7 +12,7 @@ use super::history::{counts_at, open_changes, why_reverted};
 use super::pauses::{carried_pause, undone_during_pause};
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
-use super::{corrections, stop_reasons, undoing, witnesses};
+use super::{affected_nodes, corrections, stop_reasons, undoing};
 use crate::entry::{Head, Phase, RepoName, RevertRecord, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
@@ -151,7 +151,7 @@ fn status(
     let its = newest.filter(is_its).filter(|_| !is_spared);
     let everywhere = view.targets.get(subcluster).and_then(|target| target.record.repos.get(repo));
     let is_everywhere = everywhere.is_some_and(|head: &Head| head.revision >= revision);
-    let joined = its.and_then(|rollout| witnesses::describe(witnesses::of(view, subcluster, rollout)?));
+    let joined = its.and_then(|rollout| affected_nodes::describe(affected_nodes::of(view, subcluster, rollout)?));
     let (stage, reason) = match (its.map(|rollout| &rollout.phase), reverted) {
         (Some(Phase::Running), _) => {
             (RolloutStage::Running, its.and_then(|rollout| awaited_elsewhere(view, rollout, repo)).or(joined))

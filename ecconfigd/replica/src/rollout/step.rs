@@ -18,10 +18,12 @@ use super::revert::{self, Prepared};
 use super::staying::Staying;
 use super::stopping::{Decided, stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
-use super::{arrivals, carried, confirm, deployments, doubts, observation, outages, plan, pools, silence, witnesses};
+use super::{
+    affected_nodes, arrivals, carried, confirm, deployments, doubts, observation, outages, plan, pools, silence,
+};
 use crate::entry::{
-    NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
-    WitnessRecord,
+    AffectedNodesRecord, NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord,
+    TargetRecord,
 };
 use crate::error::{Error, Result};
 use crate::request::CommitRequest;
@@ -124,7 +126,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         }));
     }
     for (name, record) in view.rollouts.iter() {
-        let nodes = |witnesses: Option<&WitnessRecord>| observed.of(view, name, witnesses);
+        let nodes = |affected_nodes: Option<&AffectedNodesRecord>| observed.of(view, name, affected_nodes);
         if view.frozen(name).is_empty()
             && !observed.held.contains(name)
             && let Some(ops) = pools::forward_entries(state, view, name, record, nodes, observed.clock_ms)?
@@ -185,14 +187,14 @@ fn proceed(
     rollout: &Rollout,
     observed: &Observed,
 ) -> Result<Option<Vec<Op>>> {
-    let witnesses = witnesses::of(view, name, rollout);
-    let mut nodes = observed.of(view, name, witnesses);
+    let affected_nodes = affected_nodes::of(view, name, rollout);
+    let mut nodes = observed.of(view, name, affected_nodes);
     observation::add_daemons(view, rollout, &mut nodes)?;
-    if let Some(witnesses) = witnesses {
+    if let Some(affected_nodes) = affected_nodes {
         let mut noted = carried::of(view, name);
         outages::settle_probes(rollout, &mut noted, &nodes, observed.clock_ms);
         outages::forget_ended(&mut noted.known_down, &nodes);
-        outages::discount(rollout, witnesses, &mut noted, &mut nodes);
+        outages::discount(rollout, affected_nodes, &mut noted, &mut nodes);
         if let Some(forget) = carried::set(view, name, noted) {
             return Ok(Some(vec![set(name, record, rollout.clone(), None), forget]));
         }
@@ -204,10 +206,10 @@ fn proceed(
         return Ok(Some(vec![set(name, record, noted, None)]));
     }
 
-    let assessment = assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early);
-    let awaited = match (witnesses, &assessment) {
-        (Some(witnesses), Assessment::Hold | Assessment::Pass) => {
-            silence::cut_off_witnesses(rollout, witnesses, &nodes)
+    let assessment = assess(rollout, affected_nodes, &nodes, observed.clock_ms, observed.is_early);
+    let awaited = match (affected_nodes, &assessment) {
+        (Some(affected_nodes), Assessment::Hold | Assessment::Pass) => {
+            silence::cut_off_affected_nodes(rollout, affected_nodes, &nodes)
         }
         _ => Vec::new(),
     };
@@ -221,20 +223,21 @@ fn proceed(
         Assessment::Hold | Assessment::Pass => has_lost_node && rollout.rings[newest].promoted_by.is_none(),
         Assessment::Stop(_) => false,
     };
-    let has_lost_witness =
-        has_lost_member && witnesses.is_some_and(|known| arrivals::lacks_witness(rollout, known, &nodes));
-    let needs_all_witnesses = assessment == Assessment::Pass || !awaited.is_empty() || (may_borrow && has_lost_witness);
-    if let Some(known) = witnesses.filter(|_| needs_all_witnesses && !rollout.is_in_last_ring())
-        && let Some(found) = arrivals::add_witnesses(state, view, name, rollout, known, &nodes)?
+    let has_lost_affected_node =
+        has_lost_member && affected_nodes.is_some_and(|known| arrivals::lacks_affected_node(rollout, known, &nodes));
+    let needs_all_affected_nodes =
+        assessment == Assessment::Pass || !awaited.is_empty() || (may_borrow && has_lost_affected_node);
+    if let Some(known) = affected_nodes.filter(|_| needs_all_affected_nodes && !rollout.is_in_last_ring())
+        && let Some(found) = arrivals::add_affected_nodes(state, view, name, rollout, known, &nodes)?
     {
-        let add = Op::SetWitnesses { subcluster: name.clone(), record: found };
+        let add = Op::SetAffectedNodes { subcluster: name.clone(), record: found };
         return Ok(Some(vec![set(name, record, rollout.clone(), None), add]));
     }
     if !matches!(assessment, Assessment::Stop(_)) {
         let mut noted = carried::of(view, name);
         let mut paused = silence::pause(rollout, &mut noted, &nodes, awaited, observed.clock_ms);
-        if let Some(witnesses) = witnesses.filter(|_| paused.is_none() && assessment == Assessment::Pass)
-            && let Some(by) = outages::reason_to_pause(rollout, witnesses, &noted, &nodes)
+        if let Some(affected_nodes) = affected_nodes.filter(|_| paused.is_none() && assessment == Assessment::Pass)
+            && let Some(by) = outages::reason_to_pause(rollout, affected_nodes, &noted, &nodes)
         {
             // The change may be the repair.
             if !outages::have_probes_settled(rollout, observed.clock_ms) {
@@ -248,8 +251,9 @@ fn proceed(
             return Ok(Some([pause].into_iter().chain(carried::set(view, name, noted)).collect()));
         }
     }
-    if let Some(witnesses) = witnesses.filter(|_| may_borrow)
-        && let Some(ops) = replace_blocked_witnesses(view, name, record, rollout, witnesses, nodes, observed.clock_ms)?
+    if let Some(affected_nodes) = affected_nodes.filter(|_| may_borrow)
+        && let Some(ops) =
+            replace_blocked_affected_nodes(view, name, record, rollout, affected_nodes, nodes, observed.clock_ms)?
     {
         return Ok(Some(ops));
     }
@@ -270,19 +274,19 @@ fn proceed(
         }
         Assessment::Pass => {
             let next = Rollout { active: rollout.active + 1, ..rollout.clone() };
-            begin_ring(view, name, record, next, witnesses.cloned(), observed)
+            begin_ring(view, name, record, next, affected_nodes.cloned(), observed)
         }
     }
 }
 
-/// Gives the newest ring further witnesses, if one of its nodes cannot try the change. The failures that the ring has had
-/// go on counting.
-fn replace_blocked_witnesses(
+/// Gives the newest ring further affected nodes, if one of its nodes cannot try the change. The failures that the ring
+/// has had go on counting.
+fn replace_blocked_affected_nodes(
     view: &View,
     name: &RepoName,
     record: &RolloutRecord,
     rollout: &Rollout,
-    known: &WitnessRecord,
+    known: &AffectedNodesRecord,
     mut nodes: Observations,
     clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
@@ -291,7 +295,7 @@ fn replace_blocked_witnesses(
     let cannot_try = |seen: &Observation| seen.is_blocked() || seen.is_bystander();
     let has_blocked_node = nodes.iter().any(|(node, seen)| cannot_try(seen) && rollout.ring_of(node) == newest)
         || arrivals::has_lost_member(view, rollout, &nodes)
-        || witnesses::were_down_before(rollout, known, &noted.known_down, &nodes);
+        || affected_nodes::were_down_before(rollout, known, &noted.known_down, &nodes);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }
@@ -304,8 +308,8 @@ fn replace_blocked_witnesses(
     let mut rollout = rollout.clone();
     let mut completed = known.clone();
     let cluster = trees::cluster_at(view, &rollout.from)?;
-    witnesses::complete(&mut rollout, newest, &mut completed, &nodes, |node| {
-        witnesses::importance(view, &cluster, node)
+    affected_nodes::complete(&mut rollout, newest, &mut completed, &nodes, |node| {
+        affected_nodes::importance(view, &cluster, node)
     });
     if completed == *known {
         return Ok(None);
@@ -319,25 +323,28 @@ fn replace_blocked_witnesses(
     failing.sort();
     rollout.ring_clock_ms = clock_ms;
     rollout.healthy_clock_ms = None;
-    Ok(Some(vec![set(name, record, rollout, None), Op::SetWitnesses { subcluster: name.clone(), record: completed }]))
+    Ok(Some(vec![
+        set(name, record, rollout, None),
+        Op::SetAffectedNodes { subcluster: name.clone(), record: completed },
+    ]))
 }
 
-/// Begins the newest of a rollout's active rings: gives it witnesses, and records which of its nodes are away or have
-/// failed. `None` if that is not known yet.
+/// Begins the newest of a rollout's active rings: gives it affected nodes, and records which of its nodes are away or
+/// have failed. `None` if that is not known yet.
 fn begin_ring(
     view: &View,
     name: &RepoName,
     record: &RolloutRecord,
     mut rollout: Rollout,
-    mut witnesses: Option<WitnessRecord>,
+    mut affected_nodes: Option<AffectedNodesRecord>,
     observed: &Observed,
 ) -> Result<Option<Vec<Op>>> {
-    let (at, nodes) = (rollout.active() - 1, observed.of(view, name, witnesses.as_ref()));
+    let (at, nodes) = (rollout.active() - 1, observed.of(view, name, affected_nodes.as_ref()));
     let cluster = trees::cluster_at(view, &rollout.from)?;
     while !rollout.is_in_last_ring() {
-        if let Some(witnesses) = &mut witnesses {
-            witnesses::complete(&mut rollout, at, witnesses, &nodes, |node| {
-                witnesses::importance(view, &cluster, node)
+        if let Some(affected_nodes) = &mut affected_nodes {
+            affected_nodes::complete(&mut rollout, at, affected_nodes, &nodes, |node| {
+                affected_nodes::importance(view, &cluster, node)
             });
         }
         if !rollout.rings[at].nodes.is_empty() {
@@ -348,10 +355,10 @@ fn begin_ring(
     let (mut absent, mut failing) = (Vec::new(), Vec::new());
     for (node, seen) in &nodes {
         let is_in_ring = rollout.ring_of(node) == at;
-        let may_be_witness =
-            || witnesses.iter().flat_map(|record| record.services.values()).any(|all| all.contains(node));
+        let may_be_affected =
+            || affected_nodes.iter().flat_map(|record| record.services.values()).any(|all| all.contains(node));
         match seen.health() {
-            NodeHealth::Unknown if observed.is_early && (is_in_ring || may_be_witness()) => return Ok(None),
+            NodeHealth::Unknown if observed.is_early && (is_in_ring || may_be_affected()) => return Ok(None),
             NodeHealth::Silent | NodeHealth::Unknown if is_in_ring => absent.push(node.clone()),
             NodeHealth::Failed if is_in_ring => failing.push(node.clone()),
             _ => {}
@@ -360,9 +367,10 @@ fn begin_ring(
     (rollout.rings[at].absent, rollout.rings[at].failing) = (absent, failing);
     (rollout.ring_clock_ms, rollout.healthy_clock_ms) = (observed.clock_ms, None);
     let confirmations = confirm::begin_anew(view, &rollout, observed.clock_ms);
-    let changed = witnesses.filter(|witnesses| view.witnesses.get(name).is_none_or(|known| **known != *witnesses));
-    let witnesses = changed.map(|record| Op::SetWitnesses { subcluster: name.clone(), record });
-    Ok(Some([set(name, record, rollout, None)].into_iter().chain(witnesses).chain(confirmations).collect()))
+    let changed = affected_nodes
+        .filter(|affected_nodes| view.affected_nodes.get(name).is_none_or(|known| **known != *affected_nodes));
+    let affected_nodes = changed.map(|record| Op::SetAffectedNodes { subcluster: name.clone(), record });
+    Ok(Some([set(name, record, rollout, None)].into_iter().chain(affected_nodes).chain(confirmations).collect()))
 }
 
 pub(super) fn set(name: &RepoName, record: &RolloutRecord, rollout: Rollout, target: Option<TargetRecord>) -> Op {
@@ -451,16 +459,17 @@ fn begin(
         None if unprobed.is_empty() => Outages::new(),
         None => return Ok(Some(Work::Probe(name.clone(), unprobed))),
     };
-    let services = witnesses::find(state, view, name, &present.repos, &target.repos)?;
+    let services = affected_nodes::find(state, view, name, &present.repos, &target.repos)?;
     if services.is_empty() {
         rings = plan::without_empty(rings);
     }
     // A hold can show nothing about a change that no node uses.
     let affects_no_node = services.is_empty() && together.is_empty();
-    if affects_no_node && !witnesses::may_be_used(view, name, &present.repos, &target.repos)? {
+    if affects_no_node && !affected_nodes::may_be_used(view, name, &present.repos, &target.repos)? {
         rings.iter_mut().for_each(|ring| ring.hold_ms = 0);
     }
-    let witnesses = WitnessRecord { repos: target.repos.clone(), services, fixed: together, joined: Vec::new() };
+    let affected_nodes =
+        AffectedNodesRecord { repos: target.repos.clone(), services, fixed: together, joined: Vec::new() };
     let rollout = Rollout {
         target,
         from: present.repos.clone(),
@@ -470,7 +479,9 @@ fn begin(
         ring_clock_ms: observed.clock_ms,
         healthy_clock_ms: None,
     };
-    let Some(mut ops) = begin_ring(view, name, record, rollout, Some(witnesses), observed)? else { return Ok(None) };
+    let Some(mut ops) = begin_ring(view, name, record, rollout, Some(affected_nodes), observed)? else {
+        return Ok(None);
+    };
     let mut noted = carried::of(view, name);
     noted.known_silent = silence::unheard(&seen);
     outages::note(&mut noted, &seen, failed_probes);

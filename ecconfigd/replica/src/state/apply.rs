@@ -356,7 +356,7 @@ impl Applying<'_, '_> {
             }
             Op::SetReverts { expected, record } => self.set_reverts(*expected, record),
             Op::SetCarried { subcluster, record, .. } => self.set_carried(subcluster, record),
-            Op::SetWitnesses { subcluster, record } => self.set_witnesses(subcluster, record),
+            Op::SetAffectedNodes { subcluster, record } => self.set_affected_nodes(subcluster, record),
             // They only say something about the audit log.
             Op::By(_) | Op::Audit(_) => Ok(Outcome::Done),
             Op::PutAccount { user, account, create } => self.put_account(user, account, *create),

@@ -123,7 +123,7 @@ pub(super) const REVISIONS: &[u8] = b"rev/";
 const PARTS: &[u8] = b"parts/";
 pub(super) const TARGETS: &[u8] = b"target/";
 pub(super) const ROLLOUTS: &[u8] = b"rollout/";
-pub(super) const WITNESSES: &[u8] = b"witness/";
+pub(super) const AFFECTED_NODES: &[u8] = b"witness/";
 pub(super) const CARRIED: &[u8] = b"carried/";
 pub(super) const SECRETS: &[u8] = b"secret/";
 pub(super) const SEALED: &[u8] = b"sealed/";
@@ -226,8 +226,8 @@ pub(super) fn rollout(subcluster: &RepoName) -> Vec<u8> {
     join(&[ROLLOUTS, subcluster.as_str().as_bytes()])
 }
 
-pub(super) fn witnesses(subcluster: &RepoName) -> Vec<u8> {
-    join(&[WITNESSES, subcluster.as_str().as_bytes()])
+pub(super) fn affected_nodes(subcluster: &RepoName) -> Vec<u8> {
+    join(&[AFFECTED_NODES, subcluster.as_str().as_bytes()])
 }
 
 pub(super) fn carried(subcluster: &RepoName) -> Vec<u8> {

@@ -13,8 +13,8 @@ use super::records::{damaged, decode, encode, scan_table};
 use super::view::{RepoView, View};
 use super::{database_file, keys};
 use crate::entry::{
-    CarriedRecord, KeyRecord, MemberRecord, NodeName, NodeRecord, PoolMemberRecord, PoolRecord, RepoName, RepoRecord,
-    ReportRecord, RolloutRecord, TargetRecord, WitnessRecord,
+    AffectedNodesRecord, CarriedRecord, KeyRecord, MemberRecord, NodeName, NodeRecord, PoolMemberRecord, PoolRecord,
+    RepoName, RepoRecord, ReportRecord, RolloutRecord, TargetRecord,
 };
 use crate::environment::Environment;
 #[cfg(test)]
@@ -146,9 +146,11 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
     let rollouts: Vec<(RepoName, RolloutRecord)> =
         scan_table(&table, keys::ROLLOUTS, |key, value| Ok((repo_name(key, keys::ROLLOUTS)?, decode(key, value)?)))?;
     rollouts.into_iter().for_each(|(name, record)| view.set_rollout(&name, record));
-    let witnesses: Vec<(RepoName, WitnessRecord)> =
-        scan_table(&table, keys::WITNESSES, |key, value| Ok((repo_name(key, keys::WITNESSES)?, decode(key, value)?)))?;
-    view.witnesses = Arc::new(witnesses.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());
+    let affected_nodes: Vec<(RepoName, AffectedNodesRecord)> =
+        scan_table(&table, keys::AFFECTED_NODES, |key, value| {
+            Ok((repo_name(key, keys::AFFECTED_NODES)?, decode(key, value)?))
+        })?;
+    view.affected_nodes = Arc::new(affected_nodes.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());
     let carried: Vec<(RepoName, CarriedRecord)> =
         scan_table(&table, keys::CARRIED, |key, value| Ok((repo_name(key, keys::CARRIED)?, decode(key, value)?)))?;
     view.carried = Arc::new(carried.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());

@@ -13,9 +13,9 @@ use ec_wire::spec::{Declarations, NodeSpec};
 use repos::{RefMap, Store};
 
 use crate::entry::{
-    AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord, MemberRecord, NodeName,
-    NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord,
-    RestoreRecord, RevertsRecord, RolloutRecord, WitnessRecord,
+    AffectedNodesRecord, AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord, MemberRecord,
+    NodeName, NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord,
+    ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
@@ -100,7 +100,7 @@ pub struct View {
     /// The targets of the rings that a running rollout has reached.
     pub ahead: Arc<BTreeMap<RepoName, Arc<Ahead>>>,
     /// By subcluster.
-    pub witnesses: Arc<BTreeMap<RepoName, Arc<WitnessRecord>>>,
+    pub affected_nodes: Arc<BTreeMap<RepoName, Arc<AffectedNodesRecord>>>,
     /// By subcluster.
     pub carried: Arc<BTreeMap<RepoName, Arc<CarriedRecord>>>,
     pub reverts: Arc<RevertsRecord>,
@@ -159,7 +159,7 @@ impl View {
             targets: Arc::default(),
             rollouts: Arc::default(),
             ahead: Arc::default(),
-            witnesses: Arc::default(),
+            affected_nodes: Arc::default(),
             carried: Arc::default(),
             reverts: Arc::default(),
         }

@@ -10,10 +10,10 @@ use ec_wire::uptime::AbsenceKind;
 use super::Assessment::{Hold, Pass, Stop, Wait};
 use super::*;
 use crate::entry::{CarriedRecord, Head, JoinedRing, RepoName, StayingRecord, TargetRecord};
+use crate::rollout::affected_nodes::{complete, were_down_before};
 use crate::rollout::observation::{Sighting, change_on};
 use crate::rollout::outages::{self, Outages};
-use crate::rollout::silence::{cut_off_witnesses, note_return};
-use crate::rollout::witnesses::{complete, were_down_before};
+use crate::rollout::silence::{cut_off_affected_nodes, note_return};
 use crate::verdict::testing::Node;
 
 fn name(text: &str) -> NodeName {
@@ -49,7 +49,7 @@ fn target(revision: u64) -> TargetRecord {
 /// The rollout of revision 5, in the first of two rings.
 struct World {
     rollout: Rollout,
-    witnesses: Option<WitnessRecord>,
+    affected_nodes: Option<AffectedNodesRecord>,
     nodes: BTreeMap<NodeName, Sighting>,
 }
 
@@ -64,19 +64,19 @@ impl World {
             ring_clock_ms: 0,
             healthy_clock_ms: None,
         };
-        Self { rollout, witnesses: None, nodes: BTreeMap::new() }
+        Self { rollout, affected_nodes: None, nodes: BTreeMap::new() }
     }
 
     /// The rollout changes `web` on these nodes.
     fn changing(mut self, nodes: &str) -> Self {
         let services = [("web".to_owned(), names(nodes))].into();
-        self.witnesses = Some(WitnessRecord { services, ..WitnessRecord::default() });
+        self.affected_nodes = Some(AffectedNodesRecord { services, ..AffectedNodesRecord::default() });
         self
     }
 
     fn borrowing(mut self, node: &str) -> Self {
         let joined = JoinedRing { node: name(node), ring: "r".into(), service: "web".into() };
-        self.witnesses.as_mut().unwrap().joined.push(joined);
+        self.affected_nodes.as_mut().unwrap().joined.push(joined);
         self
     }
 
@@ -102,14 +102,14 @@ impl World {
 
     fn observed(&self) -> Observations {
         let observe = |(node, seen): (&NodeName, &Sighting)| {
-            let change = change_on(node, &self.rollout.target, Some(&self.rollout), self.witnesses.as_ref());
+            let change = change_on(node, &self.rollout.target, Some(&self.rollout), self.affected_nodes.as_ref());
             (node.clone(), Observation::new(seen.clone(), change))
         };
         self.nodes.iter().map(observe).collect()
     }
 
     fn at(&self, clock_ms: u64) -> Assessment {
-        assess(&self.rollout, self.witnesses.as_ref(), &self.observed(), clock_ms, false)
+        assess(&self.rollout, self.affected_nodes.as_ref(), &self.observed(), clock_ms, false)
     }
 
     /// Why the rollout stops, and the services that are blamed.
@@ -125,14 +125,14 @@ impl World {
     /// Returns the nodes of the first ring after it has borrowed what it needs.
     fn completed(&self) -> Vec<NodeName> {
         let mut rollout = self.rollout.clone();
-        complete(&mut rollout, 0, &mut self.witnesses.clone().unwrap(), &self.observed(), |_| (false, false));
+        complete(&mut rollout, 0, &mut self.affected_nodes.clone().unwrap(), &self.observed(), |_| (false, false));
         rollout.rings.remove(0).nodes
     }
 
     /// Whether the outages that are known excuse the failure of a node.
     fn discounts(&self, node: &str, mut known: CarriedRecord) -> bool {
         let mut nodes = self.observed();
-        outages::discount(&self.rollout, self.witnesses.as_ref().unwrap(), &mut known, &mut nodes);
+        outages::discount(&self.rollout, self.affected_nodes.as_ref().unwrap(), &mut known, &mut nodes);
         nodes[&name(node)].is_blocked()
     }
 }
@@ -200,17 +200,21 @@ fn node_that_returns_during_a_pause_is_not_late() {
 }
 
 #[test]
-fn cut_off_witnesses_are_awaited_unless_another_answers() {
+fn cut_off_affected_nodes_are_awaited_unless_another_answers() {
     for (health, awaited) in [(Manual, 2), (Silent, 2), (Healthy, 0)] {
         let mut world = World::new(ring("a")).changing("x y z");
         world.cut_off("x").cut_off("y").with("z", &Node::of(health));
-        let witnesses = world.witnesses.as_ref().unwrap();
-        assert_eq!(cut_off_witnesses(&world.rollout, witnesses, &world.observed()).len(), awaited, "{health:?}");
+        let affected_nodes = world.affected_nodes.as_ref().unwrap();
+        assert_eq!(
+            cut_off_affected_nodes(&world.rollout, affected_nodes, &world.observed()).len(),
+            awaited,
+            "{health:?}"
+        );
     }
 }
 
 #[test]
-fn ring_with_a_manual_witness_borrows_a_member() {
+fn ring_with_a_manual_affected_node_borrows_a_member() {
     let completed = World::new(ring("a")).changing("a x").in_states(&[Manual]).cut_off("x").completed();
     assert_eq!(completed, names::<Vec<_>>("a x"));
 }
@@ -225,7 +229,7 @@ fn first_installation_is_never_late() {
 }
 
 #[test]
-fn only_witnesses_let_a_ring_pass() {
+fn only_affected_nodes_let_a_ring_pass() {
     let mut world = World::new(RingRecord { max_failed: 1, ..ring("a b") }).changing("b c");
     assert_eq!(world.in_states(&[Failed, Healthy, Healthy]).at(5), Hold);
     assert_eq!(world.in_states(&[Healthy, Failed, Healthy]).at(5), Wait);
@@ -378,7 +382,7 @@ fn earlier_ring_proves_a_change_for_a_blocked_node() {
 #[test]
 fn only_older_failures_let_a_ring_borrow() {
     let borrows = |world: &World, known: &str| {
-        were_down_before(&world.rollout, world.witnesses.as_ref().unwrap(), &outages_of(known), &world.observed())
+        were_down_before(&world.rollout, world.affected_nodes.as_ref().unwrap(), &outages_of(known), &world.observed())
     };
     let healthy = Node::healthy();
     let broken = Node::healthy().down("web");
@@ -426,7 +430,7 @@ fn ring_waits_for_a_stopped_node() {
 }
 
 #[test]
-fn tolerated_stop_of_the_only_witness_ends_the_rollout() {
+fn tolerated_stop_of_the_only_affected_node_ends_the_rollout() {
     let mut world = World::new(RingRecord { max_failed: 1, ..ring("a b") }).changing("a c");
     world.in_states(&[Healthy; 3]).with("a", &Node::healthy().stopped_at(0).silent());
     assert!(world.stop_at(1000).0.ends_with("has accepted the change of web"));

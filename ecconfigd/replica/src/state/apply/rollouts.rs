@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use super::{Applying, check_invariant};
 use crate::entry::{
-    CarriedRecord, Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord, TargetRecord,
-    WitnessRecord, versions,
+    AffectedNodesRecord, CarriedRecord, Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord,
+    TargetRecord, versions,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -84,8 +84,8 @@ impl Applying<'_, '_> {
         Arc::make_mut(&mut self.view.rollouts).remove(subcluster);
         Arc::make_mut(&mut self.view.ahead).remove(subcluster);
         // Every write is hashed, so an entry of a released server must cause no further one.
-        if Arc::make_mut(&mut self.view.witnesses).remove(subcluster).is_some() {
-            self.table.remove(&keys::witnesses(subcluster))?;
+        if Arc::make_mut(&mut self.view.affected_nodes).remove(subcluster).is_some() {
+            self.table.remove(&keys::affected_nodes(subcluster))?;
         }
         if Arc::make_mut(&mut self.view.carried).remove(subcluster).is_some() {
             self.table.remove(&keys::carried(subcluster))?;
@@ -102,16 +102,16 @@ impl Applying<'_, '_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn set_witnesses(
+    pub(super) fn set_affected_nodes(
         &mut self,
         subcluster: &RepoName,
-        record: &WitnessRecord,
+        record: &AffectedNodesRecord,
     ) -> Result<Outcome, StateError> {
         if self.is_outdated || !self.view.rollouts.contains_key(subcluster) {
             return Ok(Outcome::Refused(CHANGED.into()));
         }
-        self.table.put_record(&keys::witnesses(subcluster), record)?;
-        Arc::make_mut(&mut self.view.witnesses).insert(subcluster.clone(), Arc::new(record.clone()));
+        self.table.put_record(&keys::affected_nodes(subcluster), record)?;
+        Arc::make_mut(&mut self.view.affected_nodes).insert(subcluster.clone(), Arc::new(record.clone()));
         Ok(Outcome::Done)
     }
 

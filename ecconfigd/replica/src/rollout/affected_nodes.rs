@@ -1,11 +1,12 @@
-//! Witnesses: the nodes whose plans a rollout changes. Only they can show that it works.
+//! Affected nodes: those whose plans a rollout changes. Only they can show that it works.
 //!
 //! A canary that has its own version of a file, or that is updated by hand, is healthy whatever the change is. So a
-//! ring that has no witness for a changed service gets one from a later ring when it begins. It also gets one when its
-//! own witnesses turn out to be blocked by an edit or an earlier failure, or fall silent without the change.
+//! ring that has no affected node for a changed service gets one from a later ring when it begins. It also gets one
+//! when its own affected nodes turn out to be blocked by an edit or an earlier failure, or fall silent without the
+//! change.
 //!
-//! A witness of a service may not be changed by each of that service's commits. So a commit that reaches other nodes than
-//! the rollout does needs a witness of its own. A *subject* is a service, or one commit's change of a service.
+//! Not each commit of a service changes all of its affected nodes. So a commit that reaches other nodes than
+//! the rollout does needs an affected node of its own. A *subject* is a service, or one commit's change of a service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +20,12 @@ use super::changes;
 use super::observation::{Observation, Observations};
 use super::outages::Outages;
 use super::trees::{self, Heads};
-use crate::entry::{JoinedRing, NodeKind, NodeName, RepoName, Rollout, WitnessRecord};
+use crate::entry::{AffectedNodesRecord, JoinedRing, NodeKind, NodeName, RepoName, Rollout};
 use crate::error::Result;
 use crate::state::{State, View};
 use crate::verdict::Outcome;
 
-/// The nodes that can be witnesses, by subject.
+/// The affected nodes, by subject.
 type Affected = BTreeMap<String, BTreeSet<NodeName>>;
 
 /// Returns the subjects that differ between two targets of a subcluster. Blocks.
@@ -136,8 +137,8 @@ pub(crate) fn is_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) ->
     Ok(false)
 }
 
-/// Whether what differs between two targets matters on a node that is no witness: to a daemon, or to a program that no service
-/// declares. Such a program may read any file of its layers but the cluster's own documents. Blocks.
+/// Whether what differs between two targets matters on a node that is not affected: to a daemon, or to a program that
+/// no service declares. Such a program may read any file of its layers but the cluster's own documents. Blocks.
 pub(super) fn may_be_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<bool> {
     let changed = trees::changed_paths(view, from, to)?;
     let mut others = changed.clone();
@@ -153,7 +154,7 @@ pub(super) fn may_be_used(view: &View, name: &RepoName, from: &Heads, to: &Heads
     Ok(!view.specs(name).iter().all(is_untouched))
 }
 
-/// The nodes of a subcluster that can be witnesses, with the services whose names their agents report.
+/// The nodes of a subcluster that can be affected, with the services whose names their agents report.
 fn candidates<'v>(view: &'v View, name: &RepoName) -> Vec<(&'v NodeName, NodeSpec)> {
     let mut found = Vec::new();
     for record in view.nodes.values().filter(|record| record.subcluster == *name) {
@@ -175,13 +176,13 @@ fn is_for_the_cluster(path: &str) -> bool {
     DocumentKind::of_file_name(name).is_some() || name.starts_with("cidr/") || name.starts_with('.')
 }
 
-/// The witnesses of a subcluster's rollout, if it has any.
-pub(super) fn of<'a>(view: &'a View, name: &RepoName, rollout: &Rollout) -> Option<&'a WitnessRecord> {
-    view.witnesses.get(name).map(AsRef::as_ref).filter(|record| record.repos == rollout.target.repos)
+/// The affected nodes of a subcluster's rollout, if it has any.
+pub(super) fn of<'a>(view: &'a View, name: &RepoName, rollout: &Rollout) -> Option<&'a AffectedNodesRecord> {
+    view.affected_nodes.get(name).map(AsRef::as_ref).filter(|record| record.repos == rollout.target.repos)
 }
 
 /// Returns the services that a rollout changes on a node, by the names that its agent uses.
-pub(super) fn changed_on(record: &WitnessRecord, node: &NodeName) -> BTreeSet<String> {
+pub(super) fn changed_on(record: &AffectedNodesRecord, node: &NodeName) -> BTreeSet<String> {
     let mut changed = BTreeSet::new();
     for (service, _) in record.services.iter().filter(|(_, nodes)| nodes.contains(node)) {
         changed.insert(name_on_node(service).to_owned());
@@ -202,12 +203,12 @@ fn is_document(name: &str) -> bool {
     name == services::FILE || DocumentKind::of_file_name(name).is_some()
 }
 
-/// Gives the ring `at` a witness for every subject that later rings would otherwise be the first to load. `nodes` are
-/// those of the subcluster that have an agent.
+/// Gives the ring `at` an affected node for every subject that later rings would otherwise be the first to load.
+/// `nodes` are those of the subcluster that have an agent.
 pub(super) fn complete(
     rollout: &mut Rollout,
     at: usize,
-    record: &mut WitnessRecord,
+    record: &mut AffectedNodesRecord,
     nodes: &Observations,
     is_important: impl Fn(&NodeName) -> (bool, bool),
 ) {
@@ -219,7 +220,7 @@ pub(super) fn complete(
     let rank = |rollout: &Rollout, node: &NodeName| {
         (!works(node), rollout.ring_of(node), health(node) != Some(NodeHealth::Healthy), is_important(node))
     };
-    // The witness of a commit is one of its service, too.
+    // A node that a commit affects counts for its service, too.
     let mut subjects: Vec<_> = record.services.iter().collect();
     subjects
         .sort_by_key(|(subject, affected)| if service_of(subject) == *subject { usize::MAX } else { affected.len() });
@@ -240,9 +241,11 @@ pub(super) fn complete(
             continue;
         }
         // The change may be what mends a node that has failed. Members that are cut off return together.
-        let lacks_witness = !affected.iter().filter(in_ring).any(|node| follows(health(node)));
+        let lacks_affected_node = !affected.iter().filter(in_ring).any(|node| follows(health(node)));
         let may_answer = |node: &&NodeName| {
-            works(node) || health(node) == Some(NodeHealth::Failed) || (lacks_witness && nodes[*node].node.is_cut_off)
+            works(node)
+                || health(node) == Some(NodeHealth::Failed)
+                || (lacks_affected_node && nodes[*node].node.is_cut_off)
         };
         let later = affected.iter().filter(|node| rollout.ring_of(node) > at && can_move(node));
         let Some(node) = later.filter(may_answer).filter(is_up).min_by_key(|node| rank(rollout, node)) else {
@@ -253,7 +256,7 @@ pub(super) fn complete(
 
     let members: Vec<&NodeName> =
         nodes.keys().filter(|node| rollout.ring_of(node) == at && follows(health(node))).collect();
-    // A node that is no witness must not let a change pass that later nodes are going to load.
+    // A node that is not affected must not let a change pass that later nodes are going to load.
     let is_at_stake =
         record.services.values().flatten().any(|node| rollout.ring_of(node) > at && follows(health(node)));
     if !is_at_stake && !members.is_empty() && members.into_iter().all(is_lost) {
@@ -273,7 +276,7 @@ fn borrow(rollout: &mut Rollout, at: usize, node: &NodeName, subject: &str) -> J
     JoinedRing { node: node.clone(), ring: ring.name.clone(), service: subject.to_owned() }
 }
 
-pub(super) fn is_borrowed(record: &WitnessRecord, node: &NodeName) -> bool {
+pub(super) fn is_borrowed(record: &AffectedNodesRecord, node: &NodeName) -> bool {
     record.joined.iter().any(|joined| joined.node == *node)
 }
 
@@ -287,7 +290,7 @@ pub(super) fn is_down(nodes: &Observations, node: &NodeName, service: &str) -> b
 /// on a node that has the change, unless its outage is known to be older than the rollout.
 pub(super) fn were_down_before(
     rollout: &Rollout,
-    record: &WitnessRecord,
+    record: &AffectedNodesRecord,
     known_down: &Outages,
     nodes: &Observations,
 ) -> bool {
@@ -316,8 +319,8 @@ pub(super) fn has_accepted(nodes: &Observations, node: &NodeName, service: &str)
     seen.health() == NodeHealth::Healthy || (seen.is_blocked() && !is_blocked(nodes, node, service))
 }
 
-/// Whether a ring after `at` has a witness whose service a change could break. One that is down everywhere must not
-/// keep its repair out.
+/// Whether a ring after `at` has an affected node whose service a change could break. One that is down everywhere must
+/// not keep its repair out.
 pub(super) fn works_later(
     rollout: &Rollout,
     at: usize,
@@ -341,7 +344,7 @@ pub(super) fn importance(view: &View, cluster: &Cluster, node: &NodeName) -> (bo
 }
 
 /// Says which nodes have joined an earlier ring, if any has.
-pub(super) fn describe(record: &WitnessRecord) -> Option<String> {
+pub(super) fn describe(record: &AffectedNodesRecord) -> Option<String> {
     let sentence = |JoinedRing { node, ring, service }: &JoinedRing| {
         if service.is_empty() {
             return format!("no node of the ring {ring} is reachable, so {node} joins it");
