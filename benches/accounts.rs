@@ -1,4 +1,4 @@
-//! What rights and logins cost.
+//! What permissions and logins cost.
 //!
 //!     cargo bench -p eccluster --bench accounts
 //!
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ecconfigd_replica::entry::{GrantRecord, Limits, RepoName, Role};
-use ecconfigd_replica::state::{Action, Rights};
+use ecconfigd_replica::state::{Action, Permissions};
 use reqwest::Client;
 
 const USERS: usize = 1_000;
@@ -40,15 +40,15 @@ fn pattern(number: usize) -> String {
     }
 }
 
-fn rights(patterns: std::ops::Range<usize>) -> Rights {
+fn permissions(patterns: std::ops::Range<usize>) -> Permissions {
     let limits = Limits { paths: patterns.map(pattern).collect(), ..Limits::default() };
-    Rights::new(vec![GrantRecord { role: Role::Committer, limits }], None)
+    Permissions::new(vec![GrantRecord { role: Role::Committer, limits }], None)
 }
 
 fn decisions() {
     let each = PATTERNS / USERS;
-    let users: Vec<Rights> = (0..USERS).map(|user| rights(user * each..(user + 1) * each)).collect();
-    let one = [rights(0..PATTERNS)];
+    let users: Vec<Permissions> = (0..USERS).map(|user| permissions(user * each..(user + 1) * each)).collect();
+    let one = [permissions(0..PATTERNS)];
     let repo: RepoName = "default".parse().unwrap();
     let paths: Vec<String> = (0..PATTERNS).map(|number| format!("default/service{number}/conf.d/site.conf")).collect();
     for (what, users) in [("1,000 accounts with 10 patterns each", &users[..]), ("one account with 10,000", &one[..])] {

@@ -27,7 +27,7 @@ use tokio_rustls::TlsConnector;
 
 type Body = http_body_util::combinators::BoxBody<Bytes, std::convert::Infallible>;
 
-/// The name of etcd's administrator, and of the role with all rights.
+/// The name of etcd's administrator, and of the role with all permissions.
 const ROOT: &str = "root";
 const PASSWORD: &str = "benchmark";
 

@@ -1,4 +1,4 @@
-//! Rights of accounts on every way in: one table of what each account may do with each file, asserted for git, for
+//! Permissions of accounts on every way in: one table of what each account may do with each file, asserted for git, for
 //! each part of the HTTP API, and for commits.
 
 use std::collections::BTreeSet;
@@ -23,13 +23,13 @@ const FILES: [&str; 4] = ["default/web/a.txt", "default/docs/a.txt", "default/db
 struct Row {
     name: &'static str,
     account: Value,
-    rights: &'static str,
+    permissions: &'static str,
     /// Whether git may fetch, which needs every file.
     fetches: bool,
 }
 
 fn rows() -> Vec<Row> {
-    let row = |name, rights, fetches, account| Row { name, account, rights, fetches };
+    let row = |name, permissions, fetches, account| Row { name, account, permissions, fetches };
     let web = json!(["default:default/web/**"]);
     vec![
         row("root", "wwww", true, json!({"role": "admin"})),
@@ -74,14 +74,14 @@ impl Caller<'_> {
     }
 
     fn readable(&self) -> BTreeSet<String> {
-        let rights = FILES.iter().zip(self.row.rights.chars());
-        rights.filter(|(_, right)| *right != '-').map(|(file, _)| (*file).to_owned()).collect()
+        let permissions = FILES.iter().zip(self.row.permissions.chars());
+        permissions.filter(|(_, permission)| *permission != '-').map(|(file, _)| (*file).to_owned()).collect()
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "system tier"]
-async fn rights_hold_on_every_way_in() {
+async fn permissions_hold_on_every_way_in() {
     let server = TestServer::start().await;
     let group = json!({"role": "committer", "paths": ["default:default/web"], "read": ["default:default/web"]});
     let made = server.request(Method::PUT, "/api/v1/groups/webbers").json(&group).send().await.unwrap();
@@ -133,8 +133,8 @@ async fn rights_hold_on_every_way_in() {
 
 /// A deployment and its preview may quote any file. Sources and auditors are for administrators.
 async fn check_sources(caller: &Caller<'_>) {
-    let Row { name, fetches, rights, .. } = *caller.row;
-    let deploys = fetches && rights.contains('w');
+    let Row { name, fetches, permissions, .. } = *caller.row;
+    let deploys = fetches && permissions.contains('w');
     let is_admin = caller.row.account["role"] == "admin";
     let deployment = json!({
         "base": caller.server.head("default").await, "changes": [], "commit": "1".repeat(40), "title": "test",
@@ -175,7 +175,7 @@ async fn check_refs(caller: &Caller<'_>) {
     let listed = caller.get("/api/v1/repos/default/refs").await;
     assert_eq!(listed.status().is_success(), !readable.is_empty(), "{name} lists references");
     let pushing = caller.get("/default.git/info/refs?service=git-receive-pack").await;
-    assert_eq!(pushing.status().is_success(), caller.row.rights.contains('w'), "{name} begins a push");
+    assert_eq!(pushing.status().is_success(), caller.row.permissions.contains('w'), "{name} begins a push");
     for response in [listed, pushing] {
         if !response.status().is_success() {
             continue;
@@ -212,19 +212,19 @@ async fn commit_until_confirmed(server: &TestServer, file: &str, text: &str) {
     assert_eq!(server.post("/api/v1/repos/default/commits?confirm=10m", &body).await.status(), 201, "{file}");
 }
 
-/// A confirmation makes a change final, so it takes the rights that the commit took.
+/// A confirmation makes a change final, so it takes the permissions that the commit took.
 async fn check_confirming(server: &TestServer, rows: &[Row], file: &str, index: usize) {
     let mut waits = false;
     for row in rows {
-        let (name, right) = (row.name, row.rights.as_bytes()[index]);
+        let (name, permission) = (row.name, row.permissions.as_bytes()[index]);
         if !waits {
             commit_until_confirmed(server, file, &format!("{name} confirms")).await;
         }
         let caller = Caller { server, row };
         let answer = caller.request(Method::POST, CONFIRM).json(&json!({})).send().await.unwrap();
         let (status, text) = (answer.status().as_u16(), answer.text().await.unwrap());
-        assert_eq!(status, if right == b'w' { 200 } else { 403 }, "{name} confirms {file}: {text}");
-        assert!(right != b'-' || !text.contains(file), "{name} has not named {file}: {text}");
+        assert_eq!(status, if permission == b'w' { 200 } else { 403 }, "{name} confirms {file}: {text}");
+        assert!(permission != b'-' || !text.contains(file), "{name} has not named {file}: {text}");
         waits = status == 403;
     }
     if waits {
@@ -247,7 +247,7 @@ async fn check_console(caller: &Caller<'_>) {
     let page = browser.get(server.url("/")).header("accept", "text/html").header("cookie", &cookie).send();
     let page = page.await.unwrap().text().await.unwrap();
     let csrf = page.split_once("name=\"csrf\" value=\"").unwrap().1.split('"').next().unwrap();
-    for (file, right) in FILES.iter().zip(caller.row.rights.chars()) {
+    for (file, permission) in FILES.iter().zip(caller.row.permissions.chars()) {
         let (base, text) = (server.head("default").await.to_string(), format!("[Unit]\n# {name} in the console\n"));
         let fields = [
             ("csrf", csrf),
@@ -259,17 +259,17 @@ async fn check_console(caller: &Caller<'_>) {
         ];
         let answer = post("/configuration/default/edit", &fields).header("cookie", &cookie).send().await.unwrap();
         let status = answer.status().as_u16();
-        let expected = if right == 'w' { [303, 303] } else { [403, 404] };
+        let expected = if permission == 'w' { [303, 303] } else { [403, 404] };
         assert!(expected.contains(&status), "{name} edits {file}: {status} {}", answer.text().await.unwrap());
         let now = server.head("default").await.to_string();
-        assert_eq!(now != base, right == 'w', "{name} edits {file}");
+        assert_eq!(now != base, permission == 'w', "{name} edits {file}");
     }
-    // The button is there for those who may confirm. These two differ by the right `control` alone.
+    // The button is there for those who may confirm. These two differ by the `control` permission alone.
     if !["all", "ops"].contains(&name) {
         return;
     }
     commit_until_confirmed(server, UNIT, &format!("{name} confirms in the console")).await;
-    let may = caller.row.rights.ends_with('w');
+    let may = caller.row.permissions.ends_with('w');
     let page = browser.get(server.url("/rollouts")).header("accept", "text/html").header("cookie", &cookie).send();
     let page = page.await.unwrap().text().await.unwrap();
     assert_eq!(page.contains("Confirm the commit"), may, "{name}: {page}");
@@ -325,10 +325,10 @@ async fn check_reading(caller: &Caller<'_>, revision: u64) {
     assert_eq!(is_listed, !readable.is_empty(), "{name} lists repositories");
 }
 
-/// Every form of a change is accepted or refused by the same rights, and a refusal names the file.
+/// Every form of a change is accepted or refused by the same permissions, and a refusal names the file.
 async fn check_writing(caller: &Caller<'_>) {
     let name = caller.row.name;
-    for (file, right) in FILES.iter().zip(caller.row.rights.chars()) {
+    for (file, permission) in FILES.iter().zip(caller.row.permissions.chars()) {
         let other = format!("{file}.{name}");
         let forms = [
             ("changes", json!([{"path": file, "content": format!("[Unit]\n# {name}\n")}])),
@@ -344,7 +344,7 @@ async fn check_writing(caller: &Caller<'_>) {
             ),
         ];
         for (form, changes) in forms {
-            if right != 'w' && ["renames", "deletes"].contains(&form) {
+            if permission != 'w' && ["renames", "deletes"].contains(&form) {
                 // There is nothing that it could have created.
                 continue;
             }
@@ -354,7 +354,7 @@ async fn check_writing(caller: &Caller<'_>) {
             if form == "changes" {
                 let dry = post("/api/v1/repos/default/dry-run", &body).await.unwrap();
                 let (is_answered, text) = (dry.status().is_success(), dry.text().await.unwrap());
-                assert_eq!(is_answered && !text.contains("may not change"), right == 'w', "{name} {file}: {text}");
+                assert_eq!(is_answered && !text.contains("may not change"), permission == 'w', "{name} {file}: {text}");
             }
             let of_several = json!({"message": "test", "repos": {"default": {"base": base, "changes": changes}}});
             let answer = match form {
@@ -363,7 +363,7 @@ async fn check_writing(caller: &Caller<'_>) {
             };
             let status = answer.status().as_u16();
             let text = answer.text().await.unwrap();
-            if right == 'w' {
+            if permission == 'w' {
                 assert_eq!(status, 201, "{name} {form} {file}: {text}");
             } else {
                 assert_eq!(status, 403, "{name} {form} {file}: {text}");
@@ -419,20 +419,20 @@ async fn check_git(caller: &Caller<'_>, clone: &Path) {
     // What the API has committed meanwhile.
     must(&["fetch", "-q", "origin"]);
     must(&["reset", "-q", "--hard", "origin/main"]);
-    for (file, right) in FILES.iter().zip(caller.row.rights.chars()) {
+    for (file, permission) in FILES.iter().zip(caller.row.permissions.chars()) {
         std::fs::write(clone.join(file), format!("[Unit]\n# pushed by {name}\n")).unwrap();
         std::fs::write(clone.join("default/web/b.txt"), format!("pushed by {name} with {file}")).unwrap();
         must(&["commit", "-q", "-a", "-m", "test"]);
         // The branch comes first, and is refused with the rest.
         let branch = format!("HEAD:refs/heads/{name}");
         let (ok, text) = run(&["push", &url, &branch, "HEAD:main"]);
-        assert_eq!(ok, right == 'w', "{name} pushes {file}: {text}");
+        assert_eq!(ok, permission == 'w', "{name} pushes {file}: {text}");
         if !ok {
             assert!(text.contains(&format!("default:{file}")) || text.contains("may not commit to default"), "{text}");
             must(&["reset", "-q", "--hard", "HEAD~1"]);
         }
     }
-    if caller.row.rights.contains('w') && !caller.row.fetches {
+    if caller.row.permissions.contains('w') && !caller.row.fetches {
         for hidden in ["HEAD:refs/heads/secret", "HEAD:refs/heads/secret/x"] {
             let (ok, text) = run(&["push", &url, hidden]);
             assert!(!ok && text.contains("its name is taken"), "{name} pushes {hidden}: {text}");
@@ -448,7 +448,7 @@ async fn check_git(caller: &Caller<'_>, clone: &Path) {
     }
     let refs = server.json("/api/v1/repos/default/refs").await;
     let has_branch = refs.as_array().unwrap().iter().any(|found| found["name"] == format!("refs/heads/{name}"));
-    assert_eq!(has_branch, caller.row.rights.contains('w'), "{name}: a refused push leaves no branch");
+    assert_eq!(has_branch, caller.row.permissions.contains('w'), "{name}: a refused push leaves no branch");
 }
 
 /// Other branches are validated by what they add to `main`.
@@ -504,7 +504,7 @@ async fn branches_are_validated_by_their_own_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changed_rights_have_effect_at_once() {
+async fn changed_permissions_have_effect_at_once() {
     let server = TestServer::start().await;
     let account = json!({"role": "committer", "password": PASSWORD});
     assert_eq!(server.post("/api/v1/users/alice", &account).await.status(), 201);

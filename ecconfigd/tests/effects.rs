@@ -1,4 +1,4 @@
-//! Rights by effect: `control` for what nodes get, and reading for what templates read.
+//! Permissions by effect: `control` for what nodes get, and reading for what templates read.
 
 mod random;
 mod reverts;

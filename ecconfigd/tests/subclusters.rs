@@ -1,4 +1,4 @@
-//! Nodes that move to another subcluster, and rights that end with theirs.
+//! Nodes that move to another subcluster, and permissions that end with theirs.
 
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ async fn program_left_behind_needs_no_new_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rights_end_with_their_subcluster() {
+async fn permissions_end_with_their_subcluster() {
     let server = TestServer::start().await;
     create_east(&server).await;
     let group = json!({"role": "reader", "paths": ["east:**"]});

@@ -1,4 +1,4 @@
-//! API tokens: their parents and limits. The effective rights of accounts.
+//! API tokens: their parents and limits. The effective permissions of accounts.
 
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
@@ -173,7 +173,7 @@ async fn only_groups_that_widen_reading_warn() {
 }
 
 #[tokio::test]
-async fn join_tokens_end_with_their_creators_rights() {
+async fn join_tokens_end_with_their_creators_permissions() {
     let server = TestServer::start().await;
     let is_live = |token: &Value| {
         let token: ec_daemon::identity::JoinToken = token["token"].as_str().unwrap().parse().unwrap();

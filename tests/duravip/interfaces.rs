@@ -1,4 +1,4 @@
-//! What differs between machines: alternative names of interfaces, forwarding, and the right to a priority.
+//! What differs between machines: alternative names of interfaces, forwarding, and the permission to a priority.
 
 use lab::addresses::Lab;
 use lab::network::ip;

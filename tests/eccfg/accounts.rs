@@ -143,7 +143,7 @@ fn unlimited_tokens_are_named_and_offered_to_end() {
 }
 
 #[test]
-fn effective_rights_are_shown_with_their_source() {
+fn effective_permissions_are_shown_with_their_source() {
     let server = Server::start();
     let mut session = Session::new(&server);
     let add = ["user", "add", "rita", "--role", "reader", "--path", "default:docs", "--password-stdin"];

@@ -18,7 +18,7 @@ mod lost_response;
 mod nodes;
 mod original;
 mod ownership;
-mod rights;
+mod permissions;
 mod rings;
 mod rollout;
 mod rotation;

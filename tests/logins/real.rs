@@ -201,8 +201,8 @@ fn guide_works_with_oidc_provider() {
         team.set_groups(&["platform"]);
         team.log_in("own role (admin)");
         team.check_page();
-        let rights = ok(&mut team.laptop.eccfg("user show"));
-        assert!(rights.contains("administer") && !rights.contains("group web"), "{rights}");
+        let permissions = ok(&mut team.laptop.eccfg("user show"));
+        assert!(permissions.contains("administer") && !permissions.contains("group web"), "{permissions}");
 
         team.create_account("reports");
         team.play_story("single_sign_on_ends");

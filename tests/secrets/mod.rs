@@ -20,7 +20,7 @@ fn values_stay_in_their_files() {
 
 #[test]
 #[ignore = "system tier"]
-fn rights_grants_and_approvals_hold() {
+fn permissions_grants_and_approvals_hold() {
     play("rights");
 }
 

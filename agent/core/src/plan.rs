@@ -51,8 +51,8 @@ pub struct Service {
     pub proving_recipe: Option<String>,
     /// `None` if it is not watched between changes.
     pub watch: Option<Watch>,
-    /// A user without rights can make `health` fail, by changing their own home. Such a failure is never blamed on a
-    /// commit, or that user could have the cluster revert another one's departure.
+    /// A user without permissions can make `health` fail, by changing their own home. Such a failure is never blamed on
+    /// a commit, or that user could have the cluster revert another one's departure.
     pub health_depends_on_users: bool,
     /// After the reload the node must still reach a server that it reached before.
     pub stay_connected: bool,

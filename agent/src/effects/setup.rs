@@ -90,7 +90,7 @@ pub(super) async fn find_user(name: &str) -> Result<User, CannotStart> {
 }
 
 /// `setpriv` gives the command the user's groups, and replaces itself with it. The directory is entered with the user's
-/// rights, because the user may have put a link on its path.
+/// permissions, because the user may have put a link on its path.
 pub(super) fn run_as(line: &mut CommandLine, user: &User, directory: &str) {
     let enter = ["sh", "-c", r#"cd "$0" && exec "$@""#, directory];
     line.argv.splice(..0, enter.map(OsString::from));

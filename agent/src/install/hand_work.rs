@@ -9,6 +9,7 @@ use agent_core::{InstallEntry, MachinePath, Plan, Service};
 use config_documents::Files;
 use config_plan::preview::Content;
 use config_plan::templates::FILE_RULES;
+use ec_client::adoption::Found;
 use ec_wire::error::Failure;
 use ec_wire::hand_work::{FileVersion, HandFile, HandWork, HandWorkQuery};
 use ec_wire::spec::NodeSpec;
@@ -16,7 +17,7 @@ use repos::Mode;
 
 use super::Installer;
 use super::access::{self, Kind};
-use super::adopt::{self, Found, Known, Selection, find_all};
+use super::adopt::{self, Known, Selection, find_all};
 use super::change::is_within;
 use super::own::Waiting;
 use super::wanted::{WantedFile, left_files, source_entries, wanted_files};
@@ -115,7 +116,7 @@ impl Installer {
                 return Err(Failure::new(format!("{path} is in no directory of {}", service.name)));
             }
             let is_given = wanted.contains_key(path.as_str());
-            // Only with services.toml has the machine given `control` the rights of root.
+            // Only with services.toml has the machine given `control` the permissions of root.
             match access::state(path) {
                 Ok(None) if !is_given => return Err(Failure::new(format!("there is no file {path}"))),
                 Ok(Some(_)) if !is_given && !service.is_managed() => {

@@ -85,7 +85,7 @@ pub(crate) enum NotInstallable {
     Occupied { path: String, other: String },
     #[error("{to} cannot be exchanged as a whole: {mount} is a mount point")]
     MountPoint { to: String, mount: String },
-    /// Otherwise the right to commit would include the right to run commands.
+    /// Otherwise the permission to commit would include the permission to run commands.
     #[error("{0} belongs to the agent, which never installs its own files from a repository")]
     Own(String),
     /// In containers `/etc/hosts` is one.

@@ -32,7 +32,7 @@ pub(super) enum Pace {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Turns(Arc<Mutex<BTreeMap<String, Arc<Turn>>>>);
 
-/// The right to run commands of one service.
+/// The permission to run commands of one service.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
     lock: Arc<tokio::sync::Mutex<()>>,

@@ -1,7 +1,7 @@
 //! What git knows of a secret: `.secrets/NAME.ref.toml` at the root of a repository has its version and its grant.
 //!
-//! One file for each secret, so that two rotations never conflict, and rights for paths can name one secret. The ending
-//! keeps a secret called `logd` from looking like a document.
+//! One file for each secret, so that two rotations never conflict, and permissions for paths can name one secret. The
+//! ending keeps a secret called `logd` from looking like a document.
 
 use std::collections::BTreeSet;
 

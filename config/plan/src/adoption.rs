@@ -1,6 +1,7 @@
 //! What becomes of the files that a node's agent sends for adoption. The command line and the console both ask here.
 //!
-//! The commit has the operator's rights. So a node can propose no document, no template and no layer that it does not read.
+//! The commit has the operator's permissions. So a node can propose no document, no template and no layer that it does
+//! not read.
 
 use config_templates::EXTENSION;
 use ec_wire::hand_work::{FileVersion, HandFile, HandWork};

@@ -167,7 +167,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     if !is_json {
         show_stops(&repo, &stops, cx)?;
-        // The same rollouts bring the commits to `global`. An account may lack the right to read it.
+        // The same rollouts bring the commits to `global`. An account may lack the permission to read it.
         if wants_stops && repo != GLOBAL {
             show_stops(GLOBAL, &client.stops(GLOBAL).await.unwrap_or_default(), cx)?;
         }
@@ -234,7 +234,8 @@ async fn read_newest(client: &ConfigClient, repo: &str, extent: Extent<'_>) -> R
     })
 }
 
-/// Returns the revisions of `global` that are on their way in a subcluster. An account may lack the right to read them.
+/// Returns the revisions of `global` that are on their way in a subcluster. An account may lack the permission to read
+/// them.
 async fn pending_global(client: &ConfigClient, subcluster: &str) -> Vec<Rollout> {
     if subcluster == GLOBAL {
         return Vec::new();

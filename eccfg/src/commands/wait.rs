@@ -137,7 +137,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         None => {
             let newest = newest_revision(&client, &repo, until.deadline).await?;
             let mut underway = vec![Underway::before(&client, &repo, newest).await?];
-            // The same rollouts bring the commits to `global`. An account may lack the right to read it.
+            // The same rollouts bring the commits to `global`. An account may lack the permission to read it.
             if repo != GLOBAL
                 && let Ok(head) = client.head(GLOBAL).await
             {
@@ -176,7 +176,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 /// Whether a revision of `global` is pending in the subcluster of this extent.
 async fn is_on_its_way(client: &ConfigClient, revision: &RevisionSpec, extent: Extent<'_>) -> bool {
-    // An account may lack the right to follow it.
+    // An account may lack the permission to follow it.
     let Ok(now) = client.rollout_in(GLOBAL, revision, extent).await else { return false };
     matches!(now.subclusters.as_slice(), [stage] if !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted))
 }

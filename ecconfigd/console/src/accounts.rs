@@ -2,7 +2,7 @@
 
 mod grant;
 mod group;
-mod rights;
+mod permissions;
 mod user;
 
 use std::sync::Arc;
@@ -12,7 +12,9 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
 use ec_daemon::client::escape;
 use ec_wire::logins::{MappingInfo, is_provider_account};
-use ec_wire::{AccountRights, GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami};
+use ec_wire::{
+    AccountPermissions, GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami,
+};
 use ecconfigd_api::accounts::password::Secret;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
@@ -44,7 +46,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
 #[derive(Serialize)]
 struct Accounts {
     own: Whoami,
-    rights: AccountRights,
+    permissions: AccountPermissions,
     tokens: Vec<TokenInfo>,
     /// For administrators and auditors.
     #[serde(flatten)]
@@ -126,7 +128,7 @@ impl Accounts {
         Ok(Self {
             own: own?,
             tokens: tokens?,
-            rights: rights::read(visit, visit.caller.name()).await?,
+            permissions: permissions::read(visit, visit.caller.name()).await?,
             all,
             created: None,
         })
@@ -156,7 +158,7 @@ impl Page for Accounts {
                 }
             }
             @if let Some(all) = &self.all { (users(visit, &all.users)) (groups(visit, &all.groups)) (mappings(&all.mappings)) }
-            (rights::section("Your permissions", &self.rights))
+            (permissions::section("Your permissions", &self.permissions))
             (self.tokens(visit))
             (new_token(visit))
             @if !is_provider_account(&self.own.name) { (new_password(visit)) }
@@ -226,7 +228,7 @@ fn mappings(mappings: &[MappingInfo]) -> Html {
                         @for mapping in mappings {
                             tr {
                                 th scope="row" { (mapping.kind.as_str()) " " (mapping.value) }
-                                td { (mapping.rights()) }
+                                td { (mapping.permissions()) }
                                 td data-label="Bound to" { (mapping.bound_to.as_deref().unwrap_or_default()) }
                                 td data-label="Set by" { (mapping.set_by) }
                             }

@@ -78,7 +78,7 @@ fn name(info: &BlockInfo) -> String {
     info.block.parse::<Block>().map_or_else(|_| info.block.clone(), block_name)
 }
 
-fn has_right(visit: &Visit, subcluster: &str) -> bool {
+fn has_permission(visit: &Visit, subcluster: &str) -> bool {
     let has_control = |repo: RepoName| visit.may(Action::Control(&repo, BLOCKING_DOCUMENT.as_bytes()));
     visit.may(Action::Command(AccountRole::Committer)) && subcluster.parse::<RepoName>().is_ok_and(has_control)
 }
@@ -121,7 +121,7 @@ impl Blocks {
         }
         self.blocks.sort_by(|one, other| (other.by_hand, &other.until).cmp(&(one.by_hand, &one.until)));
         self.via = Some(told.node.clone());
-        self.may_change = has_right(visit, &self.subcluster);
+        self.may_change = has_permission(visit, &self.subcluster);
         Ok(())
     }
 }

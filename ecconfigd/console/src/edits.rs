@@ -1,7 +1,8 @@
 //! The edits by hand on a node: their difference, and the buttons that keep or discard them.
 //!
-//! The page makes the requests of `eccfg node diff`, `eccfg adopt --node` and `eccfg node discard`, so their rights apply.
-//! The agent sends no file that has a secret. The page does not refresh itself: the audit log records each reading.
+//! The page makes the requests of `eccfg node diff`, `eccfg adopt --node` and `eccfg node discard`, so their
+//! permissions apply. The agent sends no file that has a secret. The page does not refresh itself: the audit log
+//! records each reading.
 
 mod discard;
 mod keep;

@@ -2,7 +2,7 @@
 //!
 //! The console has no powers of its own. It calls the HTTP API inside the process ([`api`]) on behalf of the
 //! user who is logged in, and a page is a view of what the API answers: as HTML, or with
-//! `Accept: application/json` as that data. So the API's rights and limits hold, and a page shows nothing
+//! `Accept: application/json` as that data. So the API's permissions and limits hold, and a page shows nothing
 //! that the API would not.
 //!
 //! Invariants:

@@ -1,6 +1,6 @@
 //! Tells open pages when something has changed. They fetch themselves again and exchange what differs.
 //!
-//! An event has no content, so that each page needs one stream and no rights of its own. A page in the
+//! An event has no content, so that each page needs one stream and no permissions of its own. A page in the
 //! background closes its stream.
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! On whose behalf a write is done.
 //!
-//! Every write takes an [`Actor`] as an argument. The Committer limits a client to its rights, and the audit log names
-//! it. There is no default: work that is exempt from both has to name [`Actor::Server`].
+//! Every write takes an [`Actor`] as an argument. The Committer limits a client to its permissions, and the audit log
+//! names it. There is no default: work that is exempt from both has to name [`Actor::Server`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use crate::entry::{ActorRecord, AuditEvent, AuditOutcome};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Actor {
-    /// The server's own work, such as a revert or a renewal. It has all rights, and the audit log has only reverts.
+    /// The server's own work, such as a revert or a renewal. It has all permissions, and the audit log has only
+    /// reverts.
     Server,
     /// A user, a node, or a machine that has no login yet.
     Client(Arc<ActorRecord>),
@@ -27,7 +28,7 @@ impl Actor {
         Self::user(&format!("node:{name}"), None, address)
     }
 
-    /// The leader, when it maintains the members of a pool. It has all rights.
+    /// The leader, when it maintains the members of a pool. It has all permissions.
     pub fn pool(name: &str) -> Self {
         Self::Client(Arc::new(ActorRecord { user: format!("pool:{name}"), ..ActorRecord::default() }))
     }

@@ -17,7 +17,7 @@ use ec_wire::timeline::Timeline;
 use ec_wire::units::HumanDuration;
 use ec_wire::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, RolloutSummary, Stop};
 use ec_wire::{
-    AccountRights, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
+    AccountPermissions, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
     CommitDetail, ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo,
     GroupRequest, Head, LogEntry, MemberState, MultiCommitRequest, MultiCommitResponse, NodeInfo, NodeReport,
     NodeTokenInfo, NodeTokenRequest, NodeTokenResponse, PasswordRequest, PinRequest, RepoInfo, RevisionSpec, Rollout,
@@ -728,7 +728,7 @@ impl ConfigClient {
         self.client.get_json("/api/v1/users").await
     }
 
-    pub async fn user_rights(&self, name: &str) -> Result<AccountRights, ClientError> {
+    pub async fn user_permissions(&self, name: &str) -> Result<AccountPermissions, ClientError> {
         self.client.get_json(&format!("/api/v1/users/{}/rights", escape(name))).await
     }
 

@@ -98,7 +98,7 @@ pub struct SourceStatus {
     pub repo: String,
     /// The only account that may commit, if there is one.
     pub account: Option<String>,
-    /// True if that account was removed, or has lost the rights to deploy.
+    /// True if that account was removed, or has lost the permissions to deploy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_writer: bool,
     pub url: Option<String>,

@@ -1,8 +1,8 @@
 //! Searches from a machine that is no manager: a server passes each page's request on, as for the console.
 //!
-//! The client is that of `eccfg`. So servers, CA and login are found in one way only, and the rights of the account
-//! apply. The manager needs to know nothing new: every option of a search is part of the regular expression that it
-//! gets.
+//! The client is that of `eccfg`. So servers, CA and login are found in one way only, and the permissions of the
+//! account apply. The manager needs to know nothing new: every option of a search is part of the regular expression
+//! that it gets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

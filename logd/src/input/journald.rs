@@ -41,8 +41,8 @@ const CAUGHT_UP: Duration = Duration::from_secs(1);
 const SUPPRESSED_ID: &str = "a596d6fe7bfa4994828e72309e95d61e";
 /// What the problem of this input concerns.
 const PROBLEM: &str = "journald";
-/// The same for missing rights, which entries of logd's own user do not end.
-const RIGHTS: &str = "journald rights";
+/// The same for missing permissions, which entries of logd's own user do not end.
+const PERMISSIONS: &str = "journald rights";
 
 pub(super) fn start(feed: &Feed) {
     let feed = feed.clone();
@@ -187,9 +187,9 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
     let mut command = journalctl(&["--follow", "--no-tail", "--merge"]);
     command.args(start.cursor.as_ref().map(|cursor| format!("--after-cursor={cursor}")));
     let mut child: Child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(FollowError::Start)?;
-    let lacks_rights = Arc::new(AtomicBool::new(false));
+    let lacks_permissions = Arc::new(AtomicBool::new(false));
     let messages = child.stderr.take();
-    let messages = messages.map(|messages| tokio::spawn(report(feed.clone(), messages, lacks_rights.clone())));
+    let messages = messages.map(|messages| tokio::spawn(report(feed.clone(), messages, lacks_permissions.clone())));
     let mut has_ended = false;
     let Some(mut output) = child.stdout.take() else { return Ok(()) };
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned();
@@ -241,8 +241,8 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
         });
         let Some((cursor, time_us)) = newest else { continue };
         feed.log.problems.end(PROBLEM);
-        if !lacks_rights.load(Ordering::Relaxed) {
-            feed.log.problems.end(RIGHTS);
+        if !lacks_permissions.load(Ordering::Relaxed) {
+            feed.log.problems.end(PERMISSIONS);
             jumps.report(feed).await;
         }
         // Cannot fail: a cursor has some 150 bytes.
@@ -279,17 +279,17 @@ async fn finish_quiet(feed: &Feed, containers: &mut Containers) -> Result<(), Cl
     Ok(())
 }
 
-/// Reports missing rights. Returns the last message, which says why journalctl ended.
-async fn report(feed: Feed, messages: ChildStderr, lacks_rights: Arc<AtomicBool>) -> Option<String> {
+/// Reports missing permissions. Returns the last message, which says why journalctl ended.
+async fn report(feed: Feed, messages: ChildStderr, lacks_permissions: Arc<AtomicBool>) -> Option<String> {
     let (mut messages, mut last) = (BufReader::new(messages).lines(), None);
     while let Ok(Some(message)) = messages.next_line().await {
-        let is_about_rights = ["insufficient permissions", "not seeing messages", "Permission denied"]
+        let is_about_permissions = ["insufficient permissions", "not seeing messages", "Permission denied"]
             .iter()
             .any(|text| message.contains(text));
-        if is_about_rights {
+        if is_about_permissions {
             let advice = "logd needs the group systemd-journal to read the whole systemd journal";
-            lacks_rights.store(true, Ordering::Relaxed);
-            feed.log.problems.begin(RIGHTS, advice);
+            lacks_permissions.store(true, Ordering::Relaxed);
+            feed.log.problems.begin(PERMISSIONS, advice);
         }
         last = Some(message.trim().trim_end_matches('.').to_owned()).filter(|text| !text.is_empty()).or(last);
     }

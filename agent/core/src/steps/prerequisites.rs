@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ec_wire::FailureCause;
+use ec_wire::backoff::Backoff;
 
 use super::admission::PAUSE;
 use super::{Context, End, Step};
@@ -18,8 +19,7 @@ use crate::work::prerequisites::{AccountWork, Obstacle};
 use crate::{Refusal, Service};
 
 /// The pause after a temporary obstacle. It doubles with each further one.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
 /// Returns the services whose prerequisites the list has to provide.
 pub(super) fn due(cx: &Context<'_>) -> Vec<Arc<Service>> {
@@ -64,7 +64,7 @@ fn join(service: String, membership: Membership) -> Step {
     })
 }
 
-/// A group is a right, so a user loses one that the agent has given it and that no service declares any more.
+/// A group is a permission, so a user loses one that the agent has given it and that no service declares any more.
 pub(super) fn end_memberships(cx: &mut Context<'_>) -> Vec<Step> {
     let plan = &cx.run.to;
     let footprint = &cx.ledger.footprint;
@@ -131,7 +131,7 @@ pub(super) fn meet_obstacle(cx: &mut Context<'_>, service: &str, obstacle: Obsta
 
 /// In a ring, a refusal would revert the commit. Otherwise it lets the other services go on.
 fn try_later(cx: &mut Context<'_>, service: &str, why: &str) {
-    let pause = cx.memory.retry_pause.map_or(FIRST_PAUSE, |last| LONGEST_PAUSE.min(last * 2));
+    let pause = BACKOFF.step_after(cx.memory.retry_pause);
     cx.memory.retry_pause = Some(pause);
     let why = format!("{why}; the agent tries again");
     if cx.run.transition.in_rings {

@@ -128,7 +128,7 @@ impl Account {
         self.0.dir.join(path.replace("%h", &self.0.dir.to_string_lossy()))
     }
 
-    /// Reads the files that match a pattern, with the person's rights. Empty if that fails.
+    /// Reads the files that match a pattern, with the person's permissions. Empty if that fails.
     pub(super) fn read(&self, pattern: &Path) -> String {
         let mut argv = self.as_owner("cat $1 | head -c 16M").to_vec();
         argv.push(pattern.display().to_string());
@@ -136,7 +136,7 @@ impl Account {
         attempt(&argv).map(|output| output.stdout).unwrap_or_default()
     }
 
-    /// Reads one file with the person's rights. Empty if there is none, and `None` if it cannot be read.
+    /// Reads one file with the person's permissions. Empty if there is none, and `None` if it cannot be read.
     pub(super) fn read_file(&self, path: &Path) -> Option<String> {
         let mut argv = self.as_owner(r#"! [ -e "$1" ] || head -c 16M -- "$1""#).to_vec();
         argv.push(path.display().to_string());
@@ -214,7 +214,7 @@ pub(super) fn is_listed_in(group: &str, account: &str) -> bool {
     Group::from_name(group).ok().flatten().is_some_and(|group| group.mem.iter().any(|member| member == account))
 }
 
-/// An existing group of this name has rights that are not this person's.
+/// An existing group of this name has permissions that are not this person's.
 fn gets_own_group(name: &str) -> bool {
     matches!(Group::from_name(name), Ok(None))
 }

@@ -1,6 +1,7 @@
 //! Whether sudo gives people what the lists say. `sudo --list` decides, and `cvtsudoers` finds the file of a rule.
 //!
-//! Only the right to run every command as root counts. A rule of the machine for single commands contradicts no list.
+//! Only the permission to run every command as root counts. A rule of the machine for single commands contradicts no
+//! list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ const MAIN: &str = "/etc/sudoers";
 const ANSWER_LIFETIME_S: u64 = 24 * 3600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Right {
+enum Permission {
     None,
     WithPassword,
     WithoutPassword,
@@ -60,10 +61,10 @@ fn digest_of(sudoers: &Sudoers, accounts: &BTreeMap<&str, bool>) -> String {
 
 fn discrepancy(sudoers: &Sudoers, name: &str, has_sudo: bool) -> Option<Discrepancy> {
     let listing = attempt(&["sudo", "--non-interactive", "-ll", "--other-user", name]).ok()?.stdout;
-    let effect = match (has_sudo, right_in(&listing)?) {
-        (true, Right::WithoutPassword) | (false, Right::None) => return None,
-        (true, Right::WithPassword) => format!("sudo asks {name} for a password"),
-        (true, Right::None) => format!("sudo refuses {name}"),
+    let effect = match (has_sudo, permission_in(&listing)?) {
+        (true, Permission::WithoutPassword) | (false, Permission::None) => return None,
+        (true, Permission::WithPassword) => format!("sudo asks {name} for a password"),
+        (true, Permission::None) => format!("sudo refuses {name}"),
         (false, _) => format!("{name} can use sudo, although no file of `logins` allows that"),
     };
     let (cause, reason, remedy) =
@@ -88,12 +89,12 @@ fn discrepancy(sudoers: &Sudoers, name: &str, has_sudo: bool) -> Option<Discrepa
 }
 
 /// Reads the output of `sudo -ll`, in which the last entry wins. Returns `None` if that is no listing.
-fn right_in(listing: &str) -> Option<Right> {
+fn permission_in(listing: &str) -> Option<Permission> {
     if listing.contains("is not allowed to run sudo") {
-        return Some(Right::None);
+        return Some(Permission::None);
     }
     let (defaults, entries) = listing.split_once("may run the following commands")?;
-    let mut right = Right::None;
+    let mut permission = Permission::None;
     for entry in entries.split("RunAsUsers:").skip(1) {
         let mut targets = entry.lines().next().unwrap_or_default().split(',').map(str::trim);
         if !targets.any(|user| ["ALL", "root", "#0"].contains(&user)) || entry.contains("!root") {
@@ -103,14 +104,14 @@ fn right_in(listing: &str) -> Option<Right> {
         let deciding = if options.contains("authenticate") { options } else { defaults };
         for command in commands.lines().map(str::trim) {
             match command {
-                "ALL" if deciding.contains("!authenticate") => right = Right::WithoutPassword,
-                "ALL" => right = Right::WithPassword,
-                "!ALL" => right = Right::None,
+                "ALL" if deciding.contains("!authenticate") => permission = Permission::WithoutPassword,
+                "ALL" => permission = Permission::WithPassword,
+                "!ALL" => permission = Permission::None,
                 _ => {}
             }
         }
     }
-    Some(right)
+    Some(permission)
 }
 
 impl Sudoers {
@@ -175,14 +176,14 @@ mod tests {
     #[test]
     fn last_entry_for_all_commands_decides() {
         let listed = "may run the following commands\nRunAsUsers: ALL\nOptions: !authenticate\nCommands:\n\tALL\n";
-        for (later, right) in [
-            ("RunAsUsers: root\nCommands:\n\t/bin/ls", Right::WithoutPassword),
-            ("RunAsUsers: postgres\nCommands:\n\tALL", Right::WithoutPassword),
-            ("RunAsUsers: root\nCommands:\n\tALL", Right::WithPassword),
-            ("RunAsUsers: ALL\nCommands:\n\t!ALL", Right::None),
+        for (later, permission) in [
+            ("RunAsUsers: root\nCommands:\n\t/bin/ls", Permission::WithoutPassword),
+            ("RunAsUsers: postgres\nCommands:\n\tALL", Permission::WithoutPassword),
+            ("RunAsUsers: root\nCommands:\n\tALL", Permission::WithPassword),
+            ("RunAsUsers: ALL\nCommands:\n\t!ALL", Permission::None),
         ] {
-            assert_eq!(right_in(&format!("{listed}{later}")), Some(right), "{later}");
+            assert_eq!(permission_in(&format!("{listed}{later}")), Some(permission), "{later}");
         }
-        assert_eq!(right_in(""), None);
+        assert_eq!(permission_in(""), None);
     }
 }

@@ -31,7 +31,7 @@ pub const DIRECTORY: &str = "recipes";
 /// The tables with what differs between systems.
 const SYSTEMS: &str = "on";
 
-/// The key of a service whose files can run commands: changing them needs the right `control`.
+/// The key of a service whose files can run commands: changing them needs the `control` permission.
 const RUNS_COMMANDS: &str = "runs_commands";
 
 /// Repositories had a directory `bin` before this recipe. It needs `control` only where a service installs it.

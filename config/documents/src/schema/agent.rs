@@ -120,7 +120,7 @@ pub struct Service {
     pub watch: Option<Watch>,
     /// After the reload the node must still reach a server that it reached before.
     pub stay_connected: bool,
-    /// The installed files can run commands, so that changing them needs the right `control`.
+    /// The installed files can run commands, so that changing them needs the `control` permission.
     pub runs_commands: bool,
     /// The files that cannot start anything, and need no `control`.
     pub data: Vec<PathGlob>,

@@ -41,7 +41,7 @@ pub const RULES: [Rule; 10] = [
     files_with_secrets_stay,
 ];
 
-/// Why a change needs the right `control`.
+/// Why a change needs the `control` permission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Effect {
     pub node: String,

@@ -1,4 +1,4 @@
-//! What in a repository takes more than the right to commit: it acts on the machines of the nodes.
+//! What in a repository takes more than the permission to commit: it acts on the machines of the nodes.
 //!
 //! Commands in documents run as the user of their daemon, usually root. A request reaches servers that the committer
 //! does not, and may be a command there. A file that a daemon writes may be one that starts programs, and one that it
@@ -22,7 +22,7 @@ const LOGS: [&str; 2] = ["/var/log/", "/run/eccluster/log/"];
 /// The inputs of logs that name a file. An input with a socket replaces one that is there.
 const FILE_INPUTS: [&str; 4] = ["file:", "fifo:", "unix:", "syslog:unix:"];
 
-/// Which changes of a file need the right `control`.
+/// Which changes of a file need the `control` permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Controls {
     Nothing,
@@ -31,7 +31,7 @@ pub enum Controls {
     Everything,
 }
 
-/// Keys of a document that need the right `control`.
+/// Keys of a document that need the `control` permission.
 struct Rule {
     document: DocumentKind,
     /// `*` stands for any name.
@@ -60,7 +60,7 @@ const RULES: &[Rule] = &[
     Rule { document: DocumentKind::Cidr, path: &["blocked", "firewall"], values: Values::All },
 ];
 
-/// Which changes of a file need the right `control`. The path is relative to the repository's root.
+/// Which changes of a file need the `control` permission. The path is relative to the repository's root.
 pub fn controls(repo: &str, path: &[u8]) -> Controls {
     // No program reads a file with another name.
     let Ok(path) = std::str::from_utf8(path) else { return Controls::Nothing };
@@ -84,14 +84,14 @@ fn is_firewall_list(in_layer: &str) -> bool {
         || FIREWALL_LISTS.strip_prefix(in_layer).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// The first key of a document that needs the right `control` and differs between two versions.
+/// The first key of a document that needs the `control` permission and differs between two versions.
 pub fn controlled_change(document: DocumentKind, before: Option<&[u8]>, after: Option<&[u8]>) -> Option<String> {
     let (before, mut after) = (controlled_values(document, before), controlled_values(document, after));
     let changed = before.into_iter().find(|(key, value)| after.remove(key).as_ref() != Some(value));
     changed.or_else(|| after.pop_first()).map(|(key, _)| key)
 }
 
-/// Whether a key that needs the right `control` differs between two effective documents of a node.
+/// Whether a key that needs the `control` permission differs between two effective documents of a node.
 pub(crate) fn controlled_effect(kind: DocumentKind, before: Option<&Effective>, after: &Effective) -> bool {
     let values = |document: &Effective| {
         let mut found = ruled_values(kind, document.root());
@@ -106,7 +106,8 @@ pub(crate) fn controlled_effect(kind: DocumentKind, before: Option<&Effective>, 
     before.map(values).unwrap_or_default() != values(after)
 }
 
-/// The values that need the right, in a form without locations. A document with mistakes has none: no daemon uses it.
+/// The values that need the permission, in a form without locations. A document with mistakes has none: no daemon uses
+/// it.
 fn controlled_values(kind: DocumentKind, data: Option<&[u8]>) -> BTreeMap<String, String> {
     let Some(document) = data.and_then(|data| Document::parse(kind.file_name(), data).ok()) else {
         return BTreeMap::new();

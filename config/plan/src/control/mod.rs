@@ -1,7 +1,7 @@
 //! All rules that say when a change needs the permission `control`.
 //!
-//! The right to commit is not the right to run commands. An account without `control` may change a tree only if no rule
-//! objects. There are three lists of rules, by what they examine:
+//! The permission to commit is not the permission to run commands. An account without `control` may change a tree only
+//! if no rule objects. There are three lists of rules, by what they examine:
 //!
 //! | list | examines | the account needs `control` over |
 //! |---|---|---|

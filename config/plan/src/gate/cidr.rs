@@ -1,7 +1,8 @@
 //! What one effective `cidr.toml` does not show: which files feed the firewall, and whether its logs exist.
 //!
-//! Rights are decided file by file, and the firewall may be switched on in one layer and fed in another. So a layer
-//! that feeds it must have the key `blocked.firewall` itself, and [`super::control`] guards every layer with that key.
+//! Permissions are decided file by file, and the firewall may be switched on in one layer and fed in another. So a
+//! layer that feeds it must have the key `blocked.firewall` itself, and [`super::control`] guards every layer with that
+//! key.
 
 use std::collections::{BTreeMap, BTreeSet};
 

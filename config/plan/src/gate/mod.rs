@@ -14,8 +14,9 @@
 //! addresses that nodes with different layers share.
 //!
 //! Non-goals: names that could harm a checkout, submodules and links are refused where git trees are read
-//! (`repos`); path rights belong to accounts, and [`control`](crate::control) tells them which changes run commands. JSON
-//! Schema files under `.schemas/` and external validators will be further stages that add to the same mistakes.
+//! (`repos`); path permissions belong to accounts, and [`control`](crate::control) tells them which changes run
+//! commands. JSON Schema files under `.schemas/` and external validators will be further stages that add to the same
+//! mistakes.
 
 mod addresses;
 mod block_lists;

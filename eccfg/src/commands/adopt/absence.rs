@@ -1,6 +1,7 @@
 //! Keeps files of the repository away from a node that does not have them, by rules in its own `.files.toml`.
 //!
-//! The node only names the files. The text of the rules is made here, because the commit has the operator's rights.
+//! The node only names the files. The text of the rules is made here, because the commit has the operator's
+//! permissions.
 
 use std::collections::BTreeMap;
 

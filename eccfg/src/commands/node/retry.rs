@@ -115,7 +115,7 @@ async fn probed_node(client: &ConfigClient, name: &str) -> Result<NodeInfo, Comm
     let extent = Extent { whole: true, subcluster: Some(&node.subcluster), ..Extent::default() };
     for (repo, head) in report.repos.clone() {
         let mut rollout = match client.rollout_in(&repo, &RevisionSpec::Number(head.revision), extent).await {
-            // An account may lack the right to read `global`.
+            // An account may lack the permission to read `global`.
             Err(error) if error.api().is_some() && !error.is_temporary() => continue,
             answer => answer?,
         };

@@ -22,9 +22,9 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     }
     let mut rows = vec![["KIND", "VALUE", "BOUND TO", "PERMISSIONS"].map(str::to_owned).to_vec()];
     for mapping in mappings {
-        let rights = mapping.rights();
+        let permissions = mapping.permissions();
         let bound_to = mapping.bound_to.unwrap_or_else(|| "-".to_owned());
-        rows.push(vec![mapping.kind.as_str().to_owned(), mapping.value, bound_to, rights]);
+        rows.push(vec![mapping.kind.as_str().to_owned(), mapping.value, bound_to, permissions]);
     }
     for line in columns(&rows) {
         cx.ui.line(line)?;

@@ -31,20 +31,20 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     let request = MappingRequest { groups: args.groups.clone(), admin: args.admin };
-    // A caller without rights should get the refusal of the change.
+    // A caller without permissions should get the refusal of the change.
     let before = mappings(&client).await.unwrap_or_default();
     client.api().send(Call::put(&args.people.path()).json(&request)?).await?;
     cx.ui.progress(format!("Mapped the {}", args.people.describe()))?;
     let replaced = before.into_iter().find(|mapping| args.people.matches(mapping));
-    if let Some(lost) = replaced.and_then(|mapping| lost_rights(mapping, &request)) {
+    if let Some(lost) = replaced.and_then(|mapping| lost_permissions(mapping, &request)) {
         let people = args.people.describe();
         cx.ui.warning(format!("the {people} has lost these permissions: {lost}. To keep them, name them too"));
     }
     Ok(0)
 }
 
-fn lost_rights(mut mapping: MappingInfo, request: &MappingRequest) -> Option<String> {
+fn lost_permissions(mut mapping: MappingInfo, request: &MappingRequest) -> Option<String> {
     mapping.admin &= !request.admin;
     mapping.groups.retain(|group| !request.groups.contains(group));
-    (mapping.admin || !mapping.groups.is_empty()).then(|| mapping.rights())
+    (mapping.admin || !mapping.groups.is_empty()).then(|| mapping.permissions())
 }

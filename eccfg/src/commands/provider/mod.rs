@@ -1,4 +1,4 @@
-//! `eccfg provider …`: the mappings that give rights to people at the OpenID provider.
+//! `eccfg provider …`: the mappings that give permissions to people at the OpenID provider.
 
 mod list;
 mod map;

@@ -28,13 +28,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         Some(name) => name.clone(),
         None => client.api().get_json::<Whoami>("/api/v1/whoami").await?.name,
     };
-    let account = client.user_rights(&name).await?;
+    let account = client.user_permissions(&name).await?;
     if cx.ui.json() {
         cx.ui.json_document(&account)?;
         return Ok(0);
     }
     let heading = ["PERMISSION", "FROM", "WHERE"].map(str::to_owned).to_vec();
-    let rows = account.rights.iter().map(|right| vec![right.right.clone(), right.source(), right.scope()]);
+    let rows = account
+        .permissions
+        .iter()
+        .map(|permission| vec![permission.permission.clone(), permission.source(), permission.scope()]);
     for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
         cx.ui.line(line)?;
     }
@@ -45,7 +48,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 /// Warns if groups let an account read more than its own limits allow, or if its limits keep it from the audit log. The
 /// change has been made, so it is no failure if the server cannot answer.
 pub async fn warn_of_groups(client: &ConfigClient, name: &str, cx: &mut Context<'_>) {
-    if let Ok(account) = client.user_rights(name).await {
+    if let Ok(account) = client.user_permissions(name).await {
         account.warnings.iter().for_each(|warning| cx.ui.warning(warning));
     }
 }

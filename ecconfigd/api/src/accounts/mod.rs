@@ -15,7 +15,7 @@ mod key_uses;
 mod known;
 pub mod login;
 pub mod password;
-pub mod rights;
+pub mod permissions;
 mod session;
 pub mod single_flight;
 pub mod throttle;
@@ -34,13 +34,13 @@ use ec_wire::{AccountRole, CallerKind, NodeRole, Whoami};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Author, NodeKind, NodeName, NodeRecord, RepoName, Role, TokenRecord, UserRecord};
-use ecconfigd_replica::state::{Rights, View};
+use ecconfigd_replica::state::{Permissions, View};
 use http::{HeaderMap, header};
 
 use crate::problem::{ApiError, Code};
 use login::{LoginError, Logins};
 use password::{PasswordError, Secret};
-pub use rights::{Action, authorize};
+pub use permissions::{Action, authorize};
 pub use session::Session;
 
 /// What the audit log has instead of the name of a failed login, unless an account has that name.
@@ -97,7 +97,7 @@ pub enum Principal {
         /// Name and address in the commits of this user.
         author: Author,
         /// What it may do with this login.
-        rights: Arc<Rights>,
+        permissions: Arc<Permissions>,
     },
     /// A registered node.
     Node {
@@ -138,7 +138,7 @@ impl Caller {
     /// Whether the caller may read a file.
     pub fn reads(&self, repo: &RepoName, path: &[u8]) -> bool {
         match &self.principal {
-            Principal::User { rights, .. } => rights.allow(Action::ReadPath(repo, path)),
+            Principal::User { permissions, .. } => permissions.allow(Action::ReadPath(repo, path)),
             Principal::Node { .. } => self.reads_all(repo),
         }
     }
@@ -169,14 +169,14 @@ impl Caller {
     pub fn whoami(&self) -> Whoami {
         let by = self.authentication.as_str().to_owned();
         match &self.principal {
-            Principal::User { name, role, rights, .. } => Whoami {
+            Principal::User { name, role, permissions, .. } => Whoami {
                 kind: CallerKind::User,
                 name: name.clone(),
                 by,
                 subcluster: None,
                 role: None,
                 account_role: Some((*role).into()),
-                limited: !rights.allow(Action::Command(AccountRole::Reader)),
+                limited: !permissions.allow(Action::Command(AccountRole::Reader)),
             },
             Principal::Node { name, subcluster, role } => Whoami {
                 kind: CallerKind::Node,
@@ -263,18 +263,18 @@ impl Accounts {
     /// request (event streams) check this again before every event.
     pub fn revalidate(&self, caller: &Caller) -> bool {
         match (&caller.principal, &caller.authentication) {
-            (Principal::User { name, rights, .. }, Authentication::Password { generation }) => {
+            (Principal::User { name, permissions, .. }, Authentication::Password { generation }) => {
                 matches!(self.user_with_password(name), Ok(Some(record)) if record.generation == *generation)
-                    && self.has_rights(name, None, rights)
+                    && self.has_permissions(name, None, permissions)
             }
-            (Principal::User { name, rights, .. }, Authentication::Token { id }) => {
+            (Principal::User { name, permissions, .. }, Authentication::Token { id }) => {
                 let token = self.core.accounts().token(id).ok().flatten().filter(|token| token.user == *name);
-                token.is_some() && self.has_rights(name, Some(id), rights)
+                token.is_some() && self.has_permissions(name, Some(id), permissions)
             }
-            (Principal::User { name, rights, .. }, Authentication::Session { id, generation }) => {
+            (Principal::User { name, permissions, .. }, Authentication::Session { id, generation }) => {
                 matches!(self.core.accounts().user(name), Ok(Some(record)) if record.generation == *generation)
                     && matches!(self.session_record(id), Ok(Some(_)))
-                    && self.has_rights(name, None, rights)
+                    && self.has_permissions(name, None, permissions)
             }
             (Principal::Node { name, subcluster, .. }, Authentication::Certificate { peer }) => {
                 let view = self.core.authority().view();
@@ -287,8 +287,8 @@ impl Accounts {
         }
     }
 
-    fn has_rights(&self, user: &str, token: Option<&str>, rights: &Rights) -> bool {
-        matches!(self.core.accounts().rights(user, token), Ok(Some(now)) if now.is_same(rights))
+    fn has_permissions(&self, user: &str, token: Option<&str>, permissions: &Permissions) -> bool {
+        matches!(self.core.accounts().permissions(user, token), Ok(Some(now)) if now.is_same(permissions))
     }
 
     /// Hashes a new password within the limits that verifications have.
@@ -488,9 +488,9 @@ impl Accounts {
             Authentication::Token { id } => Some(id.as_str()),
             _ => None,
         };
-        let Some(rights) = self.core.accounts().rights(&record.name, token)? else { return Ok(None) };
+        let Some(permissions) = self.core.accounts().permissions(&record.name, token)? else { return Ok(None) };
         let author = author_of(&record, &self.core.cluster());
-        let principal = Principal::User { name: record.name, role: rights.role(), author, rights };
+        let principal = Principal::User { name: record.name, role: permissions.role(), author, permissions };
         Ok(Some(Caller { principal, authentication, address }))
     }
 }

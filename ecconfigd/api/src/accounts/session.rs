@@ -99,7 +99,7 @@ impl Accounts {
             (Principal::User { name, .. }, Authentication::Password { generation }) => {
                 self.begin_session(&caller.actor(), name, *generation).await
             }
-            // It may have fewer rights than its user, and a session has all.
+            // It may have fewer permissions than its user, and a session has all.
             _ => Err(ApiError::new(Code::Unauthorized, "the console needs the password, not a token")),
         }
     }

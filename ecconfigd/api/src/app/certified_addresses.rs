@@ -1,7 +1,8 @@
 //! Whether a node's `address` in `cluster.toml` counts for its certificate: only if it was set with `control`.
 //!
 //! Each commit puts that on record. An address of an old release has no record. It is judged by the history,
-//! with the rights that its author has today: otherwise an upgrade would take the addresses out of all certificates.
+//! with the permissions that its author has today: otherwise an upgrade would take the addresses out of all
+//! certificates.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -114,8 +115,10 @@ fn authors_with_control(core: &Core) -> Result<BTreeSet<String>, ApiError> {
     let cluster = core.cluster();
     let mut authors = BTreeSet::from([Author::of_cluster(&cluster).to_string()]);
     for user in core.accounts().users()? {
-        let rights = core.accounts().rights(&user.name, None)?;
-        if rights.is_some_and(|rights| rights.allow(Action::Control(&RepoName::global(), FILE.as_bytes()))) {
+        let permissions = core.accounts().permissions(&user.name, None)?;
+        if permissions
+            .is_some_and(|permissions| permissions.allow(Action::Control(&RepoName::global(), FILE.as_bytes())))
+        {
             authors.insert(author_of(&user, &cluster).to_string());
         }
     }

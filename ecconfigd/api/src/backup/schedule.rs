@@ -2,7 +2,7 @@
 //!
 //! The servers agree through the log which of them makes the next one, so a cluster has one backup per
 //! interval, wherever the leader is, and another server takes over from one that fails or is off. Their
-//! places and keys are settings of each machine: the right to commit is not the right to read a backup.
+//! places and keys are settings of each machine: the permission to commit is not the permission to read a backup.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

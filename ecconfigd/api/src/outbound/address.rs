@@ -1,7 +1,7 @@
 //! Which addresses a server may connect to: public ones, and those that an operator has listed.
 //!
 //! A name of a public host can resolve to this machine, its neighbours or a cloud's metadata service, where a
-//! request from a server would have rights that its author has not.
+//! request from a server would have permissions that its author has not.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

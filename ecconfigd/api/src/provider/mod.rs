@@ -211,7 +211,7 @@ impl Provider {
             return Ok(of_token);
         };
 
-        // Going on without these claims would take the rights that depend on them from the person's other logins.
+        // Going on without these claims would take the permissions that depend on them from the person's other logins.
         self.has_needed_userinfo.store(true, Ordering::Relaxed);
         let userinfo = userinfo(outbound, url, &tokens.access_token).await;
         let userinfo =

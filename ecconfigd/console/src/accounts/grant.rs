@@ -21,7 +21,7 @@ pub(super) fn role(value: &str) -> Result<Option<AccountRole>, ApiError> {
     known.map(Some).ok_or_else(|| ApiError::new(Code::Invalid, format!("there is no role {value:?}")))
 }
 
-/// The rights in a few words.
+/// The permissions in a few words.
 pub(super) fn summary(grant: &Grant) -> Html {
     let words = ROLES.into_iter().find(|(role, ..)| *role == grant.role).map_or("", |(_, _, words)| words);
     html! {

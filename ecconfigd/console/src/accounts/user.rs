@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse as _, Redirect, Response};
 use ec_daemon::client::escape;
 use ec_wire::logins::is_provider_account;
-use ec_wire::{AccountRights, AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
+use ec_wire::{AccountPermissions, AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;
@@ -11,7 +11,7 @@ use http::Method;
 use maud::{Html, html};
 use serde::Serialize;
 
-use super::{grant, manages, rights};
+use super::{grant, manages, permissions};
 use crate::frame::{Page, Section};
 use crate::submission::Submission;
 use crate::visit::Visit;
@@ -21,7 +21,7 @@ struct User {
     #[serde(flatten)]
     info: UserInfo,
     #[serde(skip_serializing_if = "Option::is_none")]
-    effective: Option<AccountRights>,
+    effective: Option<AccountPermissions>,
     /// Those that there are.
     #[serde(skip)]
     groups: Vec<String>,
@@ -57,7 +57,7 @@ pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Result<Respo
 
 async fn show(visit: &Visit, info: UserInfo, is_new: bool, is_removable: bool) -> Result<Response, ApiError> {
     let groups: Vec<GroupInfo> = visit.get("/api/v1/groups").await?;
-    let effective = if is_new { None } else { Some(rights::read(visit, &info.name).await?) };
+    let effective = if is_new { None } else { Some(permissions::read(visit, &info.name).await?) };
     Ok(visit.show(&User {
         info,
         effective,
@@ -93,7 +93,7 @@ pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<R
     };
     let method = if fields.get("step") == "create" { Method::POST } else { Method::PATCH };
     visit.send(method, &address, &request).await?;
-    if rights::read(&visit, name).await.is_ok_and(|rights| !rights.warnings.is_empty()) {
+    if permissions::read(&visit, name).await.is_ok_and(|permissions| !permissions.warnings.is_empty()) {
         return Ok(Redirect::to(&format!("/accounts/users/{}", escape(name))).into_response());
     }
     Ok(Redirect::to("/accounts").into_response())
@@ -115,7 +115,7 @@ impl Page for User {
             h1 { (self.title()) }
             @if let Some(effective) = &self.effective {
                 @for warning in &effective.warnings { div.note role="alert" { p { b { "Warning: " } (warning) } } }
-                (rights::section("Effective permissions", effective))
+                (permissions::section("Effective permissions", effective))
             }
             @if manages(visit) {
                 @if is_provider_account(&info.name) { (end_of_logins(visit, &info.name)) } @else { (self.form(visit)) }

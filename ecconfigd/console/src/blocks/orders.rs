@@ -7,7 +7,7 @@ use ec_wire::text::shell_word;
 use ec_wire::units::HumanDuration;
 use ecconfigd_api::problem::{ApiError, Code};
 
-use super::{Blocks, Wanted, has_right, name, overlaps};
+use super::{Blocks, Wanted, has_permission, name, overlaps};
 use crate::parts::block_name;
 use crate::question::Question;
 use crate::submission::{Fields, Submission};
@@ -39,7 +39,7 @@ fn invalid(error: impl std::fmt::Display) -> ApiError {
 impl Blocks {
     async fn execute(&self, visit: &Visit, fields: &Fields) -> Result<Response, ApiError> {
         let via = self.via.as_ref().ok_or_else(|| ApiError::new(Code::NotPossible, "cidr answers on no node"))?;
-        if !has_right(visit, &self.subcluster) {
+        if !has_permission(visit, &self.subcluster) {
             return Err(ApiError::new(Code::Forbidden, "changing blocks needs the control permission"));
         }
         let block = self.wanted.address.parse::<Block>().map_err(invalid)?;

@@ -198,7 +198,7 @@ async fn unchanged_files(visit: &Visit, node: &NodeInfo, shown: &HandWork) -> Ve
     now.into_iter().flat_map(|work| work.files).filter(was_shown).collect()
 }
 
-/// The commit does not depend on the mark, which needs more rights.
+/// The commit does not depend on the mark, which needs more permissions.
 async fn mark(visit: &Visit, node: &NodeInfo, files: &[HandFile], mark: Mark) {
     if let Some(command) = adoption::mark_command(files, mark) {
         drop(visit.tell(&node.name, &command).await);

@@ -3,8 +3,8 @@
 //! A task calls the API as `eccfg run` does: once for all nodes, or for a restart once for each node.
 //!
 //! Invariants:
-//! * A further node begins only when the run's page is requested, with the rights of that request. So a restart ends
-//!   when its user closes the page or logs out.
+//! * A further node begins only when the run's page is requested, with the permissions of that request. So a restart
+//!   ends when its user closes the page or logs out.
 //! * Only the account that began a run sees it. It is kept in this server's memory, and nowhere else.
 
 use std::collections::VecDeque;

@@ -8,7 +8,7 @@ use crate::core::Core;
 use crate::core::replicated::Replicated;
 use crate::entry::{AccountRecord, GrantRecord, InvitationChange, Op, TokenRecord, TrustChange, UserRecord};
 use crate::error::Result;
-use crate::state::Rights;
+use crate::state::Permissions;
 
 /// The records of accounts, groups and API tokens.
 #[derive(Clone, Copy)]
@@ -38,8 +38,8 @@ impl Accounts<'_> {
     }
 
     /// What an account may do, or one of its tokens; `None` if one of them does not exist.
-    pub fn rights(self, user: &str, token: Option<&str>) -> Result<Option<Arc<Rights>>> {
-        Ok(self.replicated.state().rights(user, token)?)
+    pub fn permissions(self, user: &str, token: Option<&str>) -> Result<Option<Arc<Permissions>>> {
+        Ok(self.replicated.state().permissions(user, token)?)
     }
 
     /// Creates or replaces an account; the stored `generation` becomes one more than the old account's.
@@ -100,7 +100,7 @@ impl Accounts<'_> {
         self.replicated.propose_simple(actor, Op::PutGroup { name: name.to_owned(), grant }, "group", name).await
     }
 
-    /// Removes a group; its members lose its rights.
+    /// Removes a group; its members lose its permissions.
     pub async fn delete_group(self, actor: &Actor, name: &str) -> Result<()> {
         self.replicated.propose_simple(actor, Op::DeleteGroup { name: name.to_owned() }, "group", name).await
     }

@@ -1,4 +1,4 @@
-//! People who log in through the OpenID provider, and the mappings that give them rights.
+//! People who log in through the OpenID provider, and the mappings that give them permissions.
 
 use crate::actor::Actor;
 use crate::core::Core;
@@ -33,7 +33,7 @@ impl People<'_> {
         Ok(self.replicated.state().makers()?)
     }
 
-    /// Creates a mapping, or replaces its rights. The groups must exist.
+    /// Creates a mapping, or replaces its permissions. The groups must exist.
     pub async fn map(self, actor: &Actor, claim: Claim, groups: Vec<String>, is_admin: bool) -> Result<()> {
         let name = claim.to_string();
         self.change(actor, PeopleChange::Map { claim, groups, is_admin }, "mapping", &name).await
@@ -50,7 +50,7 @@ impl People<'_> {
         self.change(actor, PeopleChange::LogIn(Box::new(login)), "user", &name).await
     }
 
-    /// Takes all rights and logins from a person.
+    /// Takes all permissions and logins from a person.
     pub async fn exclude(self, actor: &Actor, account: &str) -> Result<()> {
         self.change(actor, PeopleChange::Exclude { account: account.to_owned() }, "user", account).await
     }

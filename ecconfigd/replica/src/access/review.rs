@@ -1,4 +1,4 @@
-//! What rights cannot decide at a commit, because nodes and their services come later.
+//! What permissions cannot decide at a commit, because nodes and their services come later.
 //!
 //! A file is *planted* if it was changed without `control`, and a node or a service that was not known then now makes
 //! something of it that can run commands. It stays so until a commit with `control` changes it. All of it blocks.
@@ -128,8 +128,8 @@ impl Core {
         let (view, state) = (self.view(), &self.inner.proposer.state);
         let mut accounts = Vec::new();
         for user in state.users()? {
-            let rights = state.rights(&user.name, None)?.filter(|rights| !rights.is_admin());
-            accounts.extend(rights.map(|rights| (user.name, rights)));
+            let permissions = state.permissions(&user.name, None)?.filter(|permissions| !permissions.is_admin());
+            accounts.extend(permissions.map(|permissions| (user.name, permissions)));
         }
         let mut found = BTreeMap::new();
         for subcluster in view.targets.keys().filter(|_| !accounts.is_empty()) {
@@ -137,7 +137,9 @@ impl Core {
                 let (repo, path) = in_repository(subcluster, &path);
                 let (write, control) =
                     (Action::WritePath(&repo, path.as_bytes()), Action::Control(&repo, path.as_bytes()));
-                for (name, _) in accounts.iter().filter(|(_, rights)| rights.allow(write) && !rights.allow(control)) {
+                for (name, _) in
+                    accounts.iter().filter(|(_, permissions)| permissions.allow(write) && !permissions.allow(control))
+                {
                     found.entry(name.clone()).or_insert_with(|| format!("{repo}:{path}"));
                 }
             }

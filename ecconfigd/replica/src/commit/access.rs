@@ -1,4 +1,4 @@
-//! Rights for paths: validated where changes are built, so that they hold for every way in.
+//! Permissions for paths: validated where changes are built, so that they hold for every way in.
 //!
 //! A change may touch only what its client may write. For `main` that is the difference to the tree before. Other
 //! references are compared by what they add to `main`: merging `main` into a branch, or deleting a branch that was
@@ -23,7 +23,7 @@ use crate::actor::Actor;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
 use crate::rollout;
-use crate::state::{Action, Grant, RepoView, Rights, State, refusal};
+use crate::state::{Action, Grant, Permissions, RepoView, State, refusal};
 use crate::tree_files::in_repository;
 
 /// Paths that a refusal names.
@@ -33,7 +33,7 @@ const NAMED: usize = 10;
 pub(super) struct Client {
     pub(super) actor: Actor,
     /// `None` for the servers' own requests, and for accounts that may do everything.
-    pub(super) rights: Option<Arc<Rights>>,
+    pub(super) permissions: Option<Arc<Permissions>>,
 }
 
 /// A changed file that the client may not change.
@@ -55,7 +55,7 @@ impl BatchBuilder {
 
     /// Refuses a difference between two trees with files that the client may not write.
     pub(super) fn check_tree_access(&self, name: &RepoName, old: Oid, new: Oid) -> Result<()> {
-        if self.client.rights.is_none() {
+        if self.client.permissions.is_none() {
             return Ok(());
         }
         let draft = &self.pending[name].draft;
@@ -65,7 +65,7 @@ impl BatchBuilder {
 
     /// Refuses a change of files that the client may not write, with their names.
     pub(super) fn check_access(&self, repo: &RepoName, reader: &Reader, changes: &[Change]) -> Result<()> {
-        let Some(rights) = &self.client.rights else { return Ok(()) };
+        let Some(permissions) = &self.client.permissions else { return Ok(()) };
         let user = self.client.user();
         let (mut refused, mut has_hidden) = (Vec::new(), false);
         let nodes = self.view.specs(repo);
@@ -74,17 +74,17 @@ impl BatchBuilder {
         for change in changes {
             let path = change.path.as_bytes();
             // A client that removes a directory need not know what is in it.
-            if change.new.is_none() && !rights.allow(Action::ReadPath(repo, path)) {
+            if change.new.is_none() && !permissions.allow(Action::ReadPath(repo, path)) {
                 has_hidden = true;
                 continue;
             }
-            let is_readable = rights.allow(Action::ReadPath(repo, path));
-            if !rights.allow(Action::WritePath(repo, path)) {
+            let is_readable = permissions.allow(Action::ReadPath(repo, path));
+            if !permissions.allow(Action::WritePath(repo, path)) {
                 let action = Action::WritePath(repo, path);
                 refused.push(RefusedFile { is_readable, action, why: refusal(user, action) });
                 continue;
             }
-            if rights.allow(Action::Control(repo, path)) {
+            if permissions.allow(Action::Control(repo, path)) {
                 continue;
             }
             let lacks = |why: &str| format!("{}{why}", refusal(user, Action::Control(repo, path)));
@@ -119,7 +119,7 @@ impl BatchBuilder {
 
     /// Refuses to keep a revision that the client could not have committed. Blocks.
     pub(crate) fn check_kept(&self, repo: &RepoName, revision: u64) -> Result<()> {
-        if self.client.rights.is_none() {
+        if self.client.permissions.is_none() {
             return Ok(());
         }
         let known = self.view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
@@ -171,7 +171,7 @@ impl BatchBuilder {
         old: Oid,
         new: Oid,
     ) -> Result<()> {
-        if self.client.rights.is_none() {
+        if self.client.permissions.is_none() {
             return Ok(());
         }
         let main = repo.record.head.commit;
@@ -191,18 +191,21 @@ impl BatchBuilder {
 impl Client {
     /// Fails if the actor's account or token was removed meanwhile.
     pub(super) fn of(state: &State, actor: Actor) -> Result<Self> {
-        let rights = match actor.client().and_then(|client| Some((client.account()?, client.token.as_deref()))) {
+        let permissions = match actor.client().and_then(|client| Some((client.account()?, client.token.as_deref()))) {
             None => None,
             Some((user, token)) => {
-                let rights = state.rights(user, token).map_err(Error::internal)?;
-                Some(rights.ok_or_else(|| Error::Forbidden(format!("the account {user} or its token was removed")))?)
+                let permissions = state.permissions(user, token).map_err(Error::internal)?;
+                Some(
+                    permissions
+                        .ok_or_else(|| Error::Forbidden(format!("the account {user} or its token was removed")))?,
+                )
             }
         };
-        Ok(Client { actor, rights: rights.filter(|rights| !rights.is_admin()) })
+        Ok(Client { actor, permissions: permissions.filter(|permissions| !permissions.is_admin()) })
     }
 
     pub(super) fn is_limited(&self) -> bool {
-        self.rights.is_some()
+        self.permissions.is_some()
     }
 
     /// The node on whose behalf the server commits.
@@ -215,14 +218,16 @@ impl Client {
         if self.node().is_some() {
             return repo.is_global();
         }
-        self.rights.as_ref().is_none_or(|rights| rights.allow(Action::Control(repo, change.path.as_bytes())))
+        self.permissions
+            .as_ref()
+            .is_none_or(|permissions| permissions.allow(Action::Control(repo, change.path.as_bytes())))
     }
 
     pub(super) fn writes_all(&self, repo: &RepoName) -> bool {
         let covers = |grant: &Grant| grant.write.covers(repo);
-        self.rights
-            .as_ref()
-            .is_none_or(|rights| rights.grants.iter().any(covers) && rights.limit.as_ref().is_none_or(covers))
+        self.permissions.as_ref().is_none_or(|permissions| {
+            permissions.grants.iter().any(covers) && permissions.limit.as_ref().is_none_or(covers)
+        })
     }
 
     pub(super) fn reads_working_copy(&self, subcluster: &RepoName) -> bool {
@@ -232,7 +237,7 @@ impl Client {
     /// Whether it may read a path of a subcluster's working copy.
     pub(super) fn reads_layer(&self, subcluster: &RepoName, path: &str) -> bool {
         let (repo, path) = in_repository(subcluster, path);
-        self.rights.as_ref().is_none_or(|rights| rights.allow(Action::ReadPath(&repo, path.as_bytes())))
+        self.permissions.as_ref().is_none_or(|permissions| permissions.allow(Action::ReadPath(&repo, path.as_bytes())))
     }
 
     pub(super) fn user(&self) -> &str {
@@ -242,8 +247,8 @@ impl Client {
     /// Ends a refusal with the command that grants these actions. The error has no field for a hint.
     pub(super) fn forbidden(&self, why: String, actions: &[Action<'_>]) -> Error {
         let named = &actions[..actions.len().min(NAMED)];
-        let rights = self.rights.as_ref().filter(|_| !named.is_empty());
-        match rights.and_then(|rights| rights.advice(self.user(), named)) {
+        let permissions = self.permissions.as_ref().filter(|_| !named.is_empty());
+        match permissions.and_then(|permissions| permissions.advice(self.user(), named)) {
             Some(advice) => Error::Forbidden(format!("{why}; {advice}")),
             None => Error::Forbidden(why),
         }
@@ -255,11 +260,11 @@ impl Client {
     }
 
     pub(super) fn reads_all(&self, repo: &RepoName) -> bool {
-        self.rights.as_ref().is_none_or(|rights| rights.allow(Action::Read(repo)))
+        self.permissions.as_ref().is_none_or(|permissions| permissions.allow(Action::Read(repo)))
     }
 
     pub(super) fn reads(&self, repo: &RepoName, path: &RepoPath) -> bool {
-        self.rights.as_ref().is_none_or(|rights| rights.allow(Action::ReadPath(repo, path.as_bytes())))
+        self.permissions.as_ref().is_none_or(|permissions| permissions.allow(Action::ReadPath(repo, path.as_bytes())))
     }
 
     /// What the gate found, without the contents of files that the client may not read.
@@ -272,9 +277,9 @@ impl Client {
     }
 
     pub(super) fn sees(&self, mistake: &gate::Mistake) -> bool {
-        self.rights.as_ref().is_none_or(|rights| {
+        self.permissions.as_ref().is_none_or(|permissions| {
             let repo = mistake.repo.parse::<RepoName>();
-            repo.is_ok_and(|repo| rights.allow(Action::ReadPath(&repo, mistake.file.as_bytes())))
+            repo.is_ok_and(|repo| permissions.allow(Action::ReadPath(&repo, mistake.file.as_bytes())))
         })
     }
 }

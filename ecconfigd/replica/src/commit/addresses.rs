@@ -41,9 +41,9 @@ impl BatchBuilder {
         let Some(client) = self.client.actor.client() else { return Ok(AddressAuthor::Revert) };
         // A node commits nothing itself: a server writes its entry.
         let Some(user) = client.account() else { return Ok(AddressAuthor::WithControl) };
-        let rights = self.state.rights(user, client.token.as_deref())?;
-        let has_control =
-            rights.is_some_and(|rights| rights.allow(Action::Control(&RepoName::global(), FILE.as_bytes())));
+        let permissions = self.state.permissions(user, client.token.as_deref())?;
+        let has_control = permissions
+            .is_some_and(|permissions| permissions.allow(Action::Control(&RepoName::global(), FILE.as_bytes())));
         Ok(if has_control { AddressAuthor::WithControl } else { AddressAuthor::WithoutControl })
     }
 }

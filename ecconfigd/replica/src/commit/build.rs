@@ -110,7 +110,7 @@ pub(super) struct Candidate {
 }
 
 impl BatchBuilder {
-    /// Validates requests with the rights of `actor`. Fails if its account was removed meanwhile.
+    /// Validates requests with the permissions of `actor`. Fails if its account was removed meanwhile.
     pub(crate) fn new(state: Arc<State>, limits: GateLimits, time_ms: u64, actor: Actor) -> Result<BatchBuilder> {
         let client = Client::of(&state, actor)?;
         let view = state.view();
@@ -285,7 +285,7 @@ impl BatchBuilder {
         self.candidate_of_tree(name, tree, signature.clone(), signature, &request.message)
     }
 
-    /// Builds the commit that gives a repository this tree, if path rules and the client's rights allow it.
+    /// Builds the commit that gives a repository this tree, if path rules and the client's permissions allow it.
     pub(super) fn candidate_of_tree(
         &mut self,
         name: &RepoName,

@@ -145,7 +145,7 @@ impl BatchBuilder {
     /// The client of a dry run: the source's account if there is one, and otherwise the reader without its limits.
     fn deployer(&self, repo: &RepoName, reader: Actor) -> Result<Client> {
         let Some(user) = self.state.source(repo)?.and_then(|source| source.account) else {
-            return Ok(Client { actor: reader, rights: None });
+            return Ok(Client { actor: reader, permissions: None });
         };
         Client::of(&self.state, Actor::Client(Arc::new(ActorRecord { user, ..ActorRecord::default() })))
     }

@@ -26,7 +26,7 @@ use crate::tree_files::{LazyFiles, TreeFiles};
 const PATCH_LIMIT_BYTES: usize = 1 << 20;
 
 /// Builds and validates a commit to one repository. With a node, also what that node would get of the first file
-/// that the commit changes. The second value is for the audit log: why rights refuse the commit. Blocks.
+/// that the commit changes. The second value is for the audit log: why permissions refuse the commit. Blocks.
 pub(crate) fn dry_run(
     state: Arc<State>,
     limits: GateLimits,

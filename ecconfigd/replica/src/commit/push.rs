@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ec_wire::released_texts::{ATOMIC_PUSH_FAILED, NO_RIGHT, NOTE, UNFOLLOWED_BRANCH};
+use ec_wire::released_texts::{ATOMIC_PUSH_FAILED, NO_PERMISSION, NOTE, UNFOLLOWED_BRANCH};
 use repos::{CheckError, ObjectKind, Oid, Reader, RefName, TreeRules};
 
 use super::build::{BatchBuilder, Decision};
@@ -215,7 +215,7 @@ impl BatchBuilder {
         // Otherwise each accepted command was checked alone.
         validated.is_checked = is_checked || validated.outcome.refs.iter().all(|(_, result)| result.is_ok());
         // A push with a file that its client may not write is refused as a whole, branches and tags included.
-        if validated.outcome.lacks_right() {
+        if validated.outcome.lacks_permission() {
             validated.refuse_all("another reference of the push was refused");
         }
         if request.atomic && validated.outcome.refs.iter().any(|(_, result)| result.is_err()) {
@@ -405,12 +405,13 @@ fn access_refusal(allowed: Result<()>) -> Result<Option<Refused>> {
     allowed.err().map(forbidden).transpose()
 }
 
-/// A refusal for a missing right; other errors are passed on.
+/// A refusal for a missing permission; other errors are passed on.
 fn forbidden(error: Error) -> Result<Refused> {
     match error {
-        Error::Forbidden(_) | Error::UseTheSource(_) => {
-            Ok(Refused { reason: NO_RIGHT.into(), lines: error.to_string().split("; ").map(str::to_owned).collect() })
-        }
+        Error::Forbidden(_) | Error::UseTheSource(_) => Ok(Refused {
+            reason: NO_PERMISSION.into(),
+            lines: error.to_string().split("; ").map(str::to_owned).collect(),
+        }),
         error => Err(error),
     }
 }

@@ -31,7 +31,7 @@ enum Recovery {
 }
 
 impl Authority<'_> {
-    /// Returns what the gate refuses. An error if the client lacks a right.
+    /// Returns what the gate refuses. An error if the client lacks a permission.
     pub(super) fn check_secrets(&self, deadline: Instant) -> Result<Vec<Mistake>> {
         let mut mistakes = Vec::new();
         // Nothing may hold up the cluster's own revert.
@@ -144,7 +144,7 @@ impl Authority<'_> {
         let (before, after, nodes) = (&mounted(&before), &mounted(&after), &self.builder.view.specs(subcluster));
         let comparison = Comparison { subcluster: subcluster.as_str(), nodes, before, after, changed: &changed };
         if self.builder.client.is_limited() {
-            self.check_secret_rights(subcluster, comparison)?;
+            self.check_secret_permissions(subcluster, comparison)?;
         }
         let placed = |mistake: Mistake| {
             let (repo, file) = in_repository(subcluster, &mistake.file);
@@ -153,7 +153,7 @@ impl Authority<'_> {
         Ok(ungranted(comparison, deadline).map_err(Error::internal)?.into_iter().map(placed).collect())
     }
 
-    fn check_secret_rights(&self, subcluster: &RepoName, comparison: Comparison<'_>) -> Result<()> {
+    fn check_secret_permissions(&self, subcluster: &RepoName, comparison: Comparison<'_>) -> Result<()> {
         for (secret, node) in by_secret::regrouped(comparison).map_err(Error::internal)? {
             let why = format!("the groups of {node} decide which secrets it gets");
             self.require_all(&SecretId::of(subcluster, &secret).repo, &why)?;
@@ -174,7 +174,7 @@ impl Authority<'_> {
     fn require_all(&self, repo: &RepoName, why: &str) -> Result<()> {
         let client = &self.builder.client;
         let action = crate::state::Action::GrantSecrets(repo);
-        if client.rights.as_ref().is_none_or(|rights| rights.allow(action)) {
+        if client.permissions.as_ref().is_none_or(|permissions| permissions.allow(action)) {
             return Ok(());
         }
         let user = client.user();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ec_wire::Mistake;
-use ec_wire::released_texts::is_refused_for_rights;
+use ec_wire::released_texts::is_refused_for_permissions;
 use repos::{Oid, Quarantine, RefName};
 use serde::{Deserialize, Serialize};
 
@@ -68,9 +68,9 @@ pub struct PushOutcome {
 }
 
 impl PushOutcome {
-    /// Whether a reference was refused because the client lacks a right.
-    pub fn lacks_right(&self) -> bool {
-        self.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| is_refused_for_rights(why)))
+    /// Whether a reference was refused because the client lacks a permission.
+    pub fn lacks_permission(&self) -> bool {
+        self.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| is_refused_for_permissions(why)))
     }
 }
 

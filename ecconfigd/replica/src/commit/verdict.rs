@@ -21,7 +21,7 @@ use super::gate_check::{self, Proposed};
 use super::pool_entries;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
-use crate::state::{Rights, View};
+use crate::state::{Permissions, View};
 
 /// How often a change is validated beside the queue. If four are validated concurrently and affect each other, the
 /// last one passes with its fourth verdict.
@@ -35,7 +35,7 @@ pub(crate) struct Verdict {
     /// The state that it was validated on.
     view: Arc<View>,
     /// Those of the client then; `None` for all.
-    rights: Option<Arc<Rights>>,
+    permissions: Option<Arc<Permissions>>,
     /// `None` if the gate was not asked.
     report: Option<gate::Report>,
     /// What the gate has read, by repository.
@@ -50,7 +50,7 @@ impl Verdict {
     pub(super) fn without_gate(view: &Arc<View>) -> Self {
         Self {
             view: view.clone(),
-            rights: None,
+            permissions: None,
             report: None,
             reads: BTreeMap::new(),
             attempts: 0,
@@ -83,9 +83,9 @@ impl Verdict {
     /// differ.
     fn meanwhile(&self, builder: &BatchBuilder) -> Result<Option<Paths>> {
         let (then, now) = (&self.view, &builder.view);
-        let rights = builder.client.rights.as_ref();
-        let is_judged_alike =
-            rights.is_none_or(|rights| self.rights.as_ref().is_some_and(|former| former.is_same(rights)));
+        let permissions = builder.client.permissions.as_ref();
+        let is_judged_alike = permissions
+            .is_none_or(|permissions| self.permissions.as_ref().is_some_and(|former| former.is_same(permissions)));
         let is_same = then.version == now.version
             && is_judged_alike
             && Arc::ptr_eq(&then.nodes, &now.nodes)
@@ -139,7 +139,7 @@ fn changed_paths(reader: &Reader, commit: Oid, tree: Oid) -> repos::Result<Vec<S
 impl BatchBuilder {
     /// Asks the gate about proposed trees, unless a `former` verdict on the same change still holds. `None`
     /// if others have changed what the change depends on, so that it has to be validated again beside the
-    /// queue. An error if the client lacks a right for the effect of the change.
+    /// queue. An error if the client lacks a permission for the effect of the change.
     pub(super) fn validate(
         &self,
         proposed: &BTreeMap<RepoName, Proposed<'_>>,
@@ -187,7 +187,7 @@ impl BatchBuilder {
         let (view, report, attempts) = (self.view.clone(), Some(report), attempts + 1);
         Ok(Some(Arc::new(Verdict {
             view,
-            rights: self.client.rights.clone(),
+            permissions: self.client.permissions.clone(),
             report,
             reads,
             attempts,

@@ -1,6 +1,6 @@
 //! Forwarding of certificate requests to a voter: only voters hold the CA's key.
 //!
-//! Invariant: a learner gains no rights by forwarding. The voter validates the request again (a token against
+//! Invariant: a learner gains no permissions by forwarding. The voter validates the request again (a token against
 //! the state, a renewal against the identity in the certificate of the forwarding connection). Requests and
 //! responses are opaque bytes here; [`Certifier`] defines them.
 

@@ -34,7 +34,7 @@ impl Core {
     }
 
     /// What a commit to one repository would do, and what a node would get of it. Validated on the state of this
-    /// server. The second value says why the actor's rights refuse the commit.
+    /// server. The second value says why the actor's permissions refuse the commit.
     pub async fn dry_run(
         &self,
         actor: &Actor,

@@ -59,7 +59,7 @@ pub(crate) enum Write {
         new: Box<NewRepo>,
         key: String,
     },
-    /// A write on behalf of a client: the leader limits it to the client's rights and records it in the audit log.
+    /// A write on behalf of a client: the leader limits it to the client's permissions and records it in the audit log.
     By {
         origin: ActorRecord,
         write: Box<Write>,

@@ -149,7 +149,7 @@ impl Core {
             atomic: true,
             quarantine: Some(quarantine),
         };
-        // On behalf of the server: the audit log and the rights are about the commit.
+        // On behalf of the server: the audit log and the permissions are about the commit.
         let outcome = self.push(&Actor::Server, request).await?;
         if outcome.refs.iter().any(|(_, result)| result.is_err()) {
             return Ok(None);

@@ -38,7 +38,7 @@ fn without(patterns: &[String], repo: &RepoName) -> Vec<String> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountRecord {
     pub limits: Limits,
-    /// The groups whose rights it has, too. They may not exist.
+    /// The groups whose permissions it has, too. They may not exist.
     pub groups: Vec<String>,
 }
 
@@ -61,7 +61,7 @@ pub struct ActorRecord {
 }
 
 impl ActorRecord {
-    /// The account whose rights decide. Nodes and clients without a login have none: what they may do is decided
+    /// The account whose permissions decide. Nodes and clients without a login have none: what they may do is decided
     /// before they cause any operation.
     pub fn account(&self) -> Option<&str> {
         Some(self.user.as_str()).filter(|user| !user.is_empty() && !user.contains(':'))

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use ec_wire::timestamps;
 use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
@@ -126,7 +127,7 @@ impl TargetRecord {
     }
 }
 
-/// An account's rights. [`super::AccountRecord`] has their limits.
+/// An account's permissions. [`super::AccountRecord`] has their limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// May do everything.
@@ -276,17 +277,10 @@ impl ReportRecord {
     }
 }
 
-/// Formats a time as RFC 3339, in UTC with milliseconds.
+/// Formats a time as RFC 3339, in UTC with milliseconds. Empty after the year 9999. The audit log hashes this text.
 pub fn rfc3339(time_ms: u64) -> String {
-    use time::format_description::BorrowedFormatItem;
-    use time::macros::format_description;
-    const FORMAT: &[BorrowedFormatItem<'_>] =
-        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
-    i128::try_from(u128::from(time_ms) * 1_000_000)
-        .ok()
-        .and_then(|ns| time::OffsetDateTime::from_unix_timestamp_nanos(ns).ok())
-        .and_then(|time| time.format(FORMAT).ok())
-        .unwrap_or_default()
+    let since_1970 = jiff::SignedDuration::from_millis(i64::try_from(time_ms).unwrap_or(i64::MAX));
+    timestamps::utc(since_1970).map(|time| format!("{time:.3}Z")).unwrap_or_default()
 }
 
 macro_rules! hide_secrets {
@@ -309,6 +303,11 @@ mod tests {
     fn times_are_rfc3339() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(rfc3339(1_795_363_200_123), "2026-11-22T16:00:00.123Z");
+        assert_eq!(rfc3339(1_795_363_200_100), "2026-11-22T16:00:00.100Z");
+        assert_eq!(rfc3339(1_709_168_461_007), "2024-02-29T01:01:01.007Z");
+        assert_eq!(rfc3339(253_402_300_799_999), "9999-12-31T23:59:59.999Z");
+        assert_eq!(rfc3339(253_402_300_800_000), "");
+        assert_eq!(rfc3339(u64::MAX), "");
     }
 
     #[test]

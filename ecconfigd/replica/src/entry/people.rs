@@ -1,5 +1,5 @@
-//! People who log in through the OpenID provider, and the mappings that give them rights. The order of variants and
-//! fields is the format.
+//! People who log in through the OpenID provider, and the mappings that give them permissions. The order of variants
+//! and fields is the format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,7 +10,7 @@ use super::TokenRecord;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PeopleChange {
-    /// Creates a mapping, or replaces its rights.
+    /// Creates a mapping, or replaces its permissions.
     Map {
         claim: Claim,
         groups: Vec<String>,
@@ -21,7 +21,7 @@ pub enum PeopleChange {
     },
     /// Creates or updates a person's account, and stores the session or token of the login.
     LogIn(Box<ProviderLogin>),
-    /// Takes all rights and logins from a person who has matched no mapping at a login.
+    /// Takes all permissions and logins from a person who has matched no mapping at a login.
     Exclude {
         account: String,
     },
@@ -61,7 +61,7 @@ pub struct MappingRecord {
 }
 
 impl MappingRecord {
-    /// Whether the mapping gives its rights to an account with these claims.
+    /// Whether the mapping gives its permissions to an account with these claims.
     pub fn admits(&self, account: &str, claims: &[Claim]) -> bool {
         claims.contains(&self.claim) && self.bound_to.as_ref().is_none_or(|owner| owner == account)
     }

@@ -13,7 +13,7 @@ pub const EPOCHS: u32 = 2;
 pub const TRUST: u32 = 3;
 /// The list of refused machines.
 pub const AUTHORITY: u32 = 4;
-/// Rights end with their subcluster, and a new subcluster's serials have the present epoch.
+/// Permissions end with their subcluster, and a new subcluster's serials have the present epoch.
 pub const NODE_MOVES: u32 = 4;
 /// The records of a commit's parts, and of the subclusters whose services are updated together.
 pub const PARTIAL_UPDATES: u32 = 4;

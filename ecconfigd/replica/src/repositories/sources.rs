@@ -33,10 +33,12 @@ struct Examined {
 }
 
 impl Sources<'_> {
-    /// Whether an account exists, and has the rights that every deployment needs.
+    /// Whether an account exists, and has the permissions that every deployment needs.
     pub fn can_deploy(self, account: &str, repo: &RepoName) -> Result<bool> {
-        let rights = self.core.accounts().rights(account, None)?;
-        Ok(rights.is_some_and(|rights| rights.allow(Action::Commit(repo)) && rights.allow(Action::Read(repo))))
+        let permissions = self.core.accounts().permissions(account, None)?;
+        Ok(permissions.is_some_and(|permissions| {
+            permissions.allow(Action::Commit(repo)) && permissions.allow(Action::Read(repo))
+        }))
     }
 
     /// Makes an account the only writer of a repository.

@@ -58,7 +58,7 @@ fn is_left_behind(agent: &NodeEvidence, service: &str) -> bool {
     rest.iter().any(|(repo, head)| own.get(repo).is_none_or(|own| own.revision < head.revision))
 }
 
-/// Quotes no output of the node, because the client may not have the right to read that.
+/// Quotes no output of the node, because the client may not have the permission to read that.
 fn describe(node: &NodeName, agent: &NodeEvidence, verdict: &RolloutNode, repo: &RepoName, revision: u64) -> String {
     let failure = agent.summary().unwrap_or_else(|| "the update failed".to_owned());
     let blamed = verdict.failure.as_ref().and_then(|failure| failure.blamed.as_ref());

@@ -1,4 +1,4 @@
-//! The reasons against a deployment, beside rights and the gate.
+//! The reasons against a deployment, beside permissions and the gate.
 //!
 //! All objections are reported together, so that a user who overrides one has seen the others.
 

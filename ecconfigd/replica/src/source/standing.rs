@@ -86,7 +86,7 @@ impl Standing {
         Some(if is_untouched { deployed } else { self.head.revision })
     }
 
-    /// The standing as the API shows it, without the nodes, the confirmations and the writer's rights.
+    /// The standing as the API shows it, without the nodes, the confirmations and the writer's permissions.
     pub(crate) fn status(&self, SourceRecord { account, url }: SourceRecord) -> SourceStatus {
         let direct_commits = self.direct_commits.iter().filter(|_| !self.differences.is_empty());
         SourceStatus {

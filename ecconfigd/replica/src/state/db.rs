@@ -26,7 +26,7 @@ use super::database_file::{self, DatabaseFile};
 use super::hashes::Hashes;
 use super::inline::{self, Unpacked};
 use super::load::{load_view, open_store, prepare, quarantine_damaged_packs};
-use super::rights::RightsCache;
+use super::permissions::PermissionsCache;
 use super::view::View;
 use crate::entry::{Applied, RepoName, UploadId};
 use crate::environment::{self, Environment};
@@ -103,7 +103,7 @@ pub struct State {
     /// The number of entries applied since the start, and how many nanoseconds that took.
     applied: (AtomicU64, AtomicU64),
     /// What accounts may do.
-    pub(super) rights: RightsCache,
+    pub(super) permissions: PermissionsCache,
     /// See [`State::unstored_bytes`].
     pub(super) unstored: AtomicU64,
 }
@@ -230,7 +230,7 @@ impl State {
             progress: Mutex::new(progress),
             checkpoint: Mutex::new(()),
             applied: Default::default(),
-            rights: RightsCache::default(),
+            permissions: PermissionsCache::default(),
             unstored: AtomicU64::new(0),
         };
         state.remove_stale_uploads()?;

@@ -153,7 +153,7 @@ impl State {
         Ok(self.get(keys::AUDIT_OLD)?.unwrap_or(0))
     }
 
-    /// The rights of a group of accounts.
+    /// The permissions of a group of accounts.
     pub fn account_group(&self, name: &str) -> Result<Option<GrantRecord>, StateError> {
         self.get(&keys::group(name))
     }
@@ -167,7 +167,7 @@ impl State {
         })
     }
 
-    /// What a token is limited to; `None` if to nothing but its owner's rights.
+    /// What a token is limited to; `None` if to nothing but its owner's permissions.
     pub fn token_limit(&self, id: &str) -> Result<Option<GrantRecord>, StateError> {
         self.get(&keys::token_limit(id))
     }

@@ -143,7 +143,7 @@ impl Rollouts<'_> {
     /// Confirms the commit of a revision. Without one, that is the client's own commit in this repository, or else the
     /// only one that waits there.
     ///
-    /// Makes the change final, so the caller needs the rights that committing it needs.
+    /// Makes the change final, so the caller needs the permissions that committing it needs.
     pub async fn confirm(self, actor: &Actor, repo: &RepoName, revision: Option<u64>) -> Result<Option<Confirmed>> {
         let Some(revision) = revision else { return self.confirm_among(actor, BTreeSet::from([repo.clone()])).await };
         let repo = repo.clone();

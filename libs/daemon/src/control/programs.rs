@@ -90,13 +90,13 @@ pub mod agent {
     /// Servers send it only for a client that has `control`: an edit may be what keeps a node running.
     pub static DISCARD: Declaration =
         change("discard", "save and drop edits by hand, or those of one service", &[optional("service", Text)]);
-    /// Servers send it only from their route for it, which checks the rights for each file.
+    /// Servers send it only from their route for it, which checks the permissions for each file.
     static HAND_WORK: Declaration = read(
         "hand-work",
         "the files that differ from the repository, for `eccfg node diff`",
         &[required("query", Text)],
     );
-    /// It lets a commit replace edits, so it needs the rights of `discard`.
+    /// It lets a commit replace edits, so it needs the permissions of `discard`.
     static ADOPTING: Declaration = change(
         "adopting",
         "let updates replace edits that `eccfg adopt` is committing",

@@ -33,7 +33,7 @@ pub struct UserInfo {
     pub name: String,
     #[serde(flatten)]
     pub grant: Grant,
-    /// The groups whose rights the account has, too.
+    /// The groups whose permissions the account has, too.
     pub groups: Vec<String>,
     /// Whether it has the permission to read the audit log. Administrators do not need it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -83,7 +83,7 @@ impl fmt::Debug for UserRequest {
     }
 }
 
-/// Creates a group, or replaces its rights.
+/// Creates a group, or replaces its permissions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -97,7 +97,7 @@ pub struct GroupRequest {
     pub control: bool,
 }
 
-/// A group: its members have its rights, besides their own.
+/// A group: its members have its permissions, besides their own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct GroupInfo {
@@ -110,21 +110,23 @@ pub struct GroupInfo {
 
 /// What an account may do in effect, by its own role and by its groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct AccountRights {
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = AccountRights))]
+pub struct AccountPermissions {
     /// The login name.
     pub name: String,
-    pub rights: Vec<EffectiveRight>,
+    #[serde(rename = "rights")]
+    pub permissions: Vec<EffectivePermission>,
     /// One for each group that lets the account read more than its own limits allow.
     pub warnings: Vec<String>,
 }
 
-/// One right of an account, and where it comes from.
+/// One permission of an account, and where it comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct EffectiveRight {
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = EffectiveRight))]
+pub struct EffectivePermission {
     /// `read`, `write`, `control`, `audit` or `administer`.
-    pub right: String,
+    #[serde(rename = "right")]
+    pub permission: String,
     /// The files that it holds for, as `REPO:GLOB`. Empty: all.
     pub paths: Vec<String>,
     /// The role that includes it.
@@ -134,7 +136,7 @@ pub struct EffectiveRight {
     pub group: Option<String>,
 }
 
-impl EffectiveRight {
+impl EffectivePermission {
     /// The files, for people.
     pub fn scope(&self) -> String {
         if self.paths.is_empty() { "everywhere".to_owned() } else { self.paths.join(", ") }

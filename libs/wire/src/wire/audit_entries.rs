@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub enum AuditResult {
     /// It was done.
     Done,
-    /// The caller had no right to it, or no valid login.
+    /// The caller had no permission to it, or no valid login.
     Denied,
     /// It was allowed and could not be done.
     Failed,

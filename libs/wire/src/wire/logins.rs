@@ -1,4 +1,4 @@
-//! Logins through an OpenID provider: the mappings that give rights, and the codes of `eccfg login`.
+//! Logins through an OpenID provider: the mappings that give permissions, and the codes of `eccfg login`.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ impl MappingKind {
     }
 }
 
-/// The rights that a mapping gives.
+/// The permissions that a mapping gives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -45,7 +45,7 @@ pub struct MappingRequest {
     pub admin: bool,
 }
 
-/// Gives rights to the people who have a claim or a mail address at the provider.
+/// Gives permissions to the people who have a claim or a mail address at the provider.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct MappingInfo {
@@ -64,13 +64,13 @@ pub struct MappingInfo {
 }
 
 impl MappingInfo {
-    /// The rights, for people.
-    pub fn rights(&self) -> String {
-        let mut rights: Vec<String> = self.groups.iter().map(|group| format!("group {group}")).collect();
+    /// The permissions, for people.
+    pub fn permissions(&self) -> String {
+        let mut permissions: Vec<String> = self.groups.iter().map(|group| format!("group {group}")).collect();
         if self.admin {
-            rights.insert(0, "administrator".to_owned());
+            permissions.insert(0, "administrator".to_owned());
         }
-        rights.join(", ")
+        permissions.join(", ")
     }
 }
 

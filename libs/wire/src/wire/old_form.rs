@@ -65,7 +65,7 @@ pub struct ServiceDeclaration {
     pub paths: Vec<String>,
     /// Patterns for the names that it installs, by directory. Of other directories it installs everything.
     pub files: BTreeMap<String, Vec<String>>,
-    /// Changing its plan needs the right `control`, …
+    /// Changing its plan needs the `control` permission, …
     pub runs_commands: bool,
     /// … apart from the files with these patterns.
     pub data: Vec<String>,

@@ -12,8 +12,8 @@ use std::fmt;
 
 /// The reason for a reference that is unchanged only because another one of an atomic push was refused.
 pub const ATOMIC_PUSH_FAILED: &str = "atomic push failed";
-/// The reason for a reference whose client lacks a right. The details are lines of their own.
-pub const NO_RIGHT: &str = "not allowed";
+/// The reason for a reference whose client lacks a permission. The details are lines of their own.
+pub const NO_PERMISSION: &str = "not allowed";
 /// Begins a message of a push that is no reason for a refusal.
 pub const NOTE: &str = "note: ";
 /// Begins the note about pushed branches other than `main`.
@@ -75,9 +75,9 @@ pub fn is_refused_with_others(reason: &str) -> bool {
     reason == ATOMIC_PUSH_FAILED
 }
 
-/// True if a reference was refused because the client lacks a right.
-pub fn is_refused_for_rights(reason: &str) -> bool {
-    reason == NO_RIGHT
+/// True if a reference was refused because the client lacks a permission.
+pub fn is_refused_for_permissions(reason: &str) -> bool {
+    reason == NO_PERMISSION
 }
 
 /// A leader's refusal of a write that has a code or a hint of its own. Servers send it to each other as the end of an

@@ -62,7 +62,7 @@ pub(crate) async fn record_denial(app: &App, mut request: Request, next: Next) -
     response
 }
 
-/// A refusal names the account, which may well have the right that its token lacks.
+/// A refusal names the account, which may well have the permission that its token lacks.
 fn mention_token_limits(app: &App, sender: &Sender, response: &mut Response) {
     if let Some(id) = sender.record().token
         && matches!(app.core.accounts().token_limit(&id), Ok(Some(_)))

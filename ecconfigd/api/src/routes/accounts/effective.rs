@@ -1,11 +1,11 @@
-//! An account's effective rights, and where each comes from.
+//! An account's effective permissions, and where each comes from.
 
 use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
 use ec_wire::logins::is_provider_account;
-use ec_wire::{AccountRights, EffectiveRight, Problem};
+use ec_wire::{AccountPermissions, EffectivePermission, Problem};
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role};
 use ecconfigd_replica::state::Grant;
 use utoipa_axum::router::OpenApiRouter;
@@ -18,21 +18,21 @@ use crate::problem::ApiError;
 use crate::routes::erased::routes;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new().routes(routes!(account_rights))
+    OpenApiRouter::new().routes(routes!(account_permissions))
 }
 
 /// Returns what an account may do by its own role and by its groups. Every account may read its own.
 #[utoipa::path(get, path = "/api/v1/users/{name}/rights", tag = "accounts", operation_id = "getUserRights", params(
     ("name" = String, Path, description = "The login name"),
 ), responses(
-    (status = 200, description = "The permissions", body = AccountRights),
+    (status = 200, description = "The permissions", body = AccountPermissions),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
-async fn account_rights(
+async fn account_permissions(
     State(app): State<Arc<App>>,
     caller: Caller,
     Path(name): Path<String>,
-) -> Result<JsonBody<AccountRights>, ApiError> {
+) -> Result<JsonBody<AccountPermissions>, ApiError> {
     if !matches!(&caller.principal, Principal::User { name: own, .. } if *own == name) {
         authorize(&caller, Action::ListAccounts)?;
     }
@@ -59,10 +59,10 @@ async fn account_rights(
     Ok(JsonBody(explained))
 }
 
-fn add_audit(account: &mut AccountRights, role: Role) {
-    if account.rights.iter().any(|right| right.right == "read" && right.paths.is_empty()) {
-        account.rights.push(EffectiveRight {
-            right: "audit".into(),
+fn add_audit(account: &mut AccountPermissions, role: Role) {
+    if account.permissions.iter().any(|permission| permission.permission == "read" && permission.paths.is_empty()) {
+        account.permissions.push(EffectivePermission {
+            permission: "audit".into(),
             paths: Vec::new(),
             role: role.into(),
             group: None,
@@ -77,15 +77,15 @@ fn explain(
     own: &GrantRecord,
     groups: &[(String, GrantRecord)],
     token_limit: Option<&GrantRecord>,
-) -> Result<AccountRights, ApiError> {
+) -> Result<AccountPermissions, ApiError> {
     let compile = |record| Grant::new(record).map_err(|error| ApiError::internal(&error));
     let own_grant = compile(own)?;
     let own_patterns = readable(own, &own_grant);
-    let mut rights = rights_of(own, &own_grant, None);
+    let mut permissions = permissions_of(own, &own_grant, None);
     let mut warnings = Vec::new();
     for (group, record) in groups {
         let grant = compile(record)?;
-        rights.extend(rights_of(record, &grant, Some(group)));
+        permissions.extend(permissions_of(record, &grant, Some(group)));
         let mut further = readable(record, &grant);
         further.retain(|pattern| !own_grant.read.includes(pattern) && !own_patterns.contains(pattern));
         if grant.read.is_everything() && !own_grant.read.is_everything() {
@@ -98,18 +98,19 @@ fn explain(
     }
     if is_provider_account(&name) {
         // Its own role allows no file, unless it is an administrator. Its groups are meant to add to that.
-        rights.retain(|right| right.group.is_some() || own.role == Role::Admin);
+        permissions.retain(|permission| permission.group.is_some() || own.role == Role::Admin);
         warnings.clear();
     }
     if let Some(limit) = token_limit {
-        let allowed = rights_of(limit, &compile(limit)?, None);
-        let allowed: Vec<String> = allowed.iter().map(|right| format!("{} {}", right.right, right.scope())).collect();
+        let allowed = permissions_of(limit, &compile(limit)?, None);
+        let allowed: Vec<String> =
+            allowed.iter().map(|permission| format!("{} {}", permission.permission, permission.scope())).collect();
         warnings.push(format!("of these permissions, your token has at most: {}", allowed.join("; ")));
     }
-    Ok(AccountRights { name, rights, warnings })
+    Ok(AccountPermissions { name, permissions, warnings })
 }
 
-fn rights_of(record: &GrantRecord, grant: &Grant, group: Option<&String>) -> Vec<EffectiveRight> {
+fn permissions_of(record: &GrantRecord, grant: &Grant, group: Option<&String>) -> Vec<EffectivePermission> {
     let writes = record.role != Role::Reader;
     let writable = if grant.write.is_everything() { Vec::new() } else { record.limits.paths.clone() };
     let all = [
@@ -120,8 +121,13 @@ fn rights_of(record: &GrantRecord, grant: &Grant, group: Option<&String>) -> Vec
     ];
     let role = record.role.into();
     let held = all.into_iter().filter(|(_, is_held, _)| *is_held);
-    held.map(|(right, _, paths)| EffectiveRight { right: right.to_owned(), paths, role, group: group.cloned() })
-        .collect()
+    held.map(|(permission, _, paths)| EffectivePermission {
+        permission: permission.to_owned(),
+        paths,
+        role,
+        group: group.cloned(),
+    })
+    .collect()
 }
 
 /// The patterns of what a grant may read; none if that is everything.

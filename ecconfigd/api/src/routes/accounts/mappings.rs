@@ -1,4 +1,4 @@
-//! The mappings from what the provider says about people to their rights in the cluster.
+//! The mappings from what the provider says about people to their permissions in the cluster.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(list)).routes(routes!(map, unmap))
 }
 
-/// Lists the mappings that give rights to people at the OpenID provider.
+/// Lists the mappings that give permissions to people at the OpenID provider.
 #[utoipa::path(get, path = "/api/v1/mappings", tag = "accounts", operation_id = "listMappings", responses(
     (status = 200, description = "The mappings", body = Vec<MappingInfo>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
@@ -36,7 +36,7 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
     Ok(JsonBody(app.core.people().mappings()?.into_iter().map(info).collect()))
 }
 
-/// Creates a mapping, or replaces its rights with immediate effect.
+/// Creates a mapping, or replaces its permissions with immediate effect.
 #[utoipa::path(put, path = "/api/v1/mappings/{kind}/{value}", tag = "accounts", operation_id = "putMapping", params(
     ("kind" = inline(MappingKind), Path, description = "What is compared"),
     ("value" = String, Path, description = "The value of the claim, or the mail address"),
@@ -63,7 +63,7 @@ async fn map(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Removes a mapping. Its people lose its rights at once, and their logins end unless another mapping admits them.
+/// Removes a mapping. Its people lose its permissions at once, and their logins end unless another mapping admits them.
 #[utoipa::path(delete, path = "/api/v1/mappings/{kind}/{value}", tag = "accounts", operation_id = "removeMapping", params(
     ("kind" = inline(MappingKind), Path, description = "What is compared"),
     ("value" = String, Path, description = "The value of the claim, or the mail address"),

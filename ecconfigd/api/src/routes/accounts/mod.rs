@@ -207,7 +207,7 @@ async fn list_groups(State(app): State<Arc<App>>, caller: Caller) -> Result<Json
     Ok(JsonBody(groups.collect()))
 }
 
-/// Creates a group, or replaces its rights, with immediate effect on its members.
+/// Creates a group, or replaces its permissions, with immediate effect on its members.
 #[utoipa::path(put, path = "/api/v1/groups/{name}", tag = "accounts", operation_id = "putGroup", params(
     ("name" = String, Path, description = "The group"),
 ), request_body = GroupRequest, responses(
@@ -233,7 +233,7 @@ async fn put_group(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Removes a group. Its members lose its rights at once.
+/// Removes a group. Its members lose its permissions at once.
 #[utoipa::path(delete, path = "/api/v1/groups/{name}", tag = "accounts", operation_id = "removeGroup", params(
     ("name" = String, Path, description = "The group"),
 ), responses(

@@ -10,7 +10,7 @@ use ec_wire::{PasswordRequest, Problem, TokenCreated, TokenInfo, TokenRequest, W
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role, TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
-use ecconfigd_replica::state::Rights;
+use ecconfigd_replica::state::Permissions;
 use http::{HeaderValue, StatusCode, header};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -86,7 +86,7 @@ async fn create(
         (None, _) if !request.secrets.is_empty() => {
             Some(crate::routes::secrets::token_limit(&caller, &request.secrets)?)
         }
-        (Some(limit), Principal::User { rights, .. }) => Some(within(limit, rights)),
+        (Some(limit), Principal::User { permissions, .. }) => Some(within(limit, permissions)),
         (limit, _) => limit,
     };
     let ttl = ttl(request.ttl.as_deref(), TOKEN_TTL, TOKEN_TTL_MAX)?;
@@ -204,7 +204,7 @@ fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
 
 /// Lowers a limit to the highest role of the account. The list and the audit log then name no role that the token
 /// lacks, and it does not gain that role when the account does. A reader's paths limit what it reads.
-fn within(limit: GrantRecord, account: &Rights) -> GrantRecord {
+fn within(limit: GrantRecord, account: &Permissions) -> GrantRecord {
     let has = |role| account.grants.iter().any(|grant| grant.role == role);
     let GrantRecord { role, mut limits } = limit;
     if role == Role::Reader || has(role) || has(Role::Admin) {

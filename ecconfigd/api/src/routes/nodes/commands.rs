@@ -273,7 +273,7 @@ fn may_see(caller: &Caller, command: &CommandInfo) -> Result<(), ApiError> {
     authorize(caller, Action::Command(needed))
 }
 
-/// These commands have routes of their own, which check other rights.
+/// These commands have routes of their own, which check other permissions.
 fn refuse_reserved(declaration: &Declaration) -> Result<(), ApiError> {
     let hint = if declaration.name == hand_work::COMMAND {
         "run `eccfg node diff NODE`"

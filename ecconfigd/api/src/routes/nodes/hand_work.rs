@@ -78,7 +78,7 @@ async fn ask(app: &App, node: &NodeName, query: &HandWorkQuery) -> Result<Vec<Ha
         .map_err(|_| ApiError::new(Code::NotPossible, format!("the answer of {node} is invalid")))
 }
 
-/// The caller chooses the layer of a new file, so only a file that the repository has can give it the right.
+/// The caller chooses the layer of a new file, so only a file that the repository has can give it the permission.
 fn controls(caller: &Caller, subcluster: &RepoName, file: &HandFile) -> bool {
     let Some(source) = &file.source else { return false };
     match source.strip_prefix("global/") {

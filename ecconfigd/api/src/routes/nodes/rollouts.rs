@@ -402,12 +402,12 @@ async fn change_rollout(
     Json(request): Json<RolloutRequest>,
 ) -> Result<StatusCode, ApiError> {
     let policy = rollout_policy::FILE.as_bytes();
-    let right = match request.action {
+    let permission = match request.action {
         RolloutAction::Pause | RolloutAction::Resume | RolloutAction::Abort => Action::WritePath(&repo, policy),
         // It has the effect of another policy.
         RolloutAction::Promote => Action::Control(&repo, policy),
     };
-    authorize(&caller, right)?;
+    authorize(&caller, permission)?;
     app.core.repos().get_or_catch_up(&repo).await?;
     if app.core.rollouts().command(&caller.actor(), &repo, request.action, caller.name()).await? {
         return Ok(StatusCode::NO_CONTENT);
@@ -421,7 +421,7 @@ async fn change_rollout(
 
 /// Confirms a commit that would be reverted otherwise.
 ///
-/// It takes the rights that the commit took.
+/// It takes the permissions that the commit took.
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/confirm", tag = "commits", operation_id = "confirm",
     params(("repo" = String, Path, description = "The repository")), request_body = ConfirmRequest, responses(
     (status = 200, description = "Confirmed", body = ConfirmResponse),

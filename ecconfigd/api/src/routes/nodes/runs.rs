@@ -146,7 +146,7 @@ async fn read(
 
 /// Checks whether this login may run any command of a service.
 fn authorize_runs(caller: &Caller) -> Result<(), ApiError> {
-    let is_limited = matches!(&caller.principal, Principal::User { rights, .. } if rights.limit.is_some());
+    let is_limited = matches!(&caller.principal, Principal::User { permissions, .. } if permissions.limit.is_some());
     match authorize(caller, Action::RunDeclared) {
         Err(error) if is_limited => Err(error.hint("this token is limited; use a login or a token without limits")),
         other => other,
@@ -156,16 +156,16 @@ fn authorize_runs(caller: &Caller) -> Result<(), ApiError> {
 /// Returns what the caller may do with the commands of these offers.
 fn runner(caller: &Caller, offers: &[Offer]) -> RunCaller {
     let mut runner = RunCaller { name: caller.name().to_owned(), ..RunCaller::default() };
-    let Principal::User { rights, .. } = &caller.principal else { return runner };
-    runner.groups = rights.groups.iter().cloned().collect();
-    runner.controls_all = rights.is_admin();
+    let Principal::User { permissions, .. } = &caller.principal else { return runner };
+    runner.groups = permissions.groups.iter().cloned().collect();
+    runner.controls_all = permissions.is_admin();
     if runner.controls_all {
         return runner;
     }
     for offer in offers {
         for source in offer.commands.values().flat_map(|declared| &declared.sources) {
             let (repo, path) = in_repository(&offer.subcluster, source);
-            if rights.allow(Action::Control(&repo, path.as_bytes())) {
+            if permissions.allow(Action::Control(&repo, path.as_bytes())) {
                 runner.controls.entry(offer.subcluster.to_string()).or_default().insert(source.clone());
             }
         }

@@ -195,7 +195,7 @@ async fn abort(
 
 /// Ends the holds of the running rollouts that bring a revert.
 ///
-/// It needs the right that `promote` needs. Each ring still has to become healthy.
+/// It needs the permission that `promote` needs. Each ring still has to become healthy.
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/rollouts/{revision}/skip-holds", tag = "nodes", operation_id = "skipHolds",
     params(
         ("repo" = String, Path, description = "The repository"),
@@ -218,7 +218,7 @@ async fn skip_holds(
 
 /// Confirms the caller's own commit in whichever repository, or else the only one that waits.
 ///
-/// It takes the rights that the commit took.
+/// It takes the permissions that the commit took.
 #[utoipa::path(post, path = "/api/v1/confirm", tag = "commits", operation_id = "confirmOwn", responses(
     (status = 200, description = "Confirmed", body = ConfirmedCommit),
     (status = 409, description = "No commit waits, or several do", body = Problem, content_type = "application/problem+json"),

@@ -197,7 +197,7 @@ pub(crate) fn changes_of(repos: BTreeMap<String, RepoChanges>) -> Result<BTreeMa
     repos.into_iter().map(part).collect()
 }
 
-/// Checks a request and the right to commit to its repositories. The Committer checks that for each path.
+/// Checks a request and the permission to commit to its repositories. The Committer checks that for each path.
 pub(crate) async fn commit_request(
     app: &App,
     caller: &Caller,

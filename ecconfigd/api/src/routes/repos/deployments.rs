@@ -97,7 +97,7 @@ async fn deploy(
 
 /// Says what a deployment would do, and commits nothing. Nothing runs on a node.
 ///
-/// The caller needs only the right to read the repository and `global`. To preview a tree of `global`, also as the
+/// The caller needs only the permission to read the repository and `global`. To preview a tree of `global`, also as the
 /// field `global`, it has to read all repositories.
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/deployments/dry-run", tag = "sources",
     operation_id = "previewDeployment", params(("repo" = String, Path, description = "The repository")),
@@ -145,7 +145,7 @@ async fn check_deployment(
     status.map(JsonBody).ok_or_else(|| ApiError::not_found(format!("{repo} has no source")))
 }
 
-/// A request without the right is recorded like any other.
+/// A request without the permission is recorded like any other.
 fn record_refusal(app: &App, caller: &Caller, repo: &RepoName, source: &str, error: &ApiError) {
     if matches!(error.code(), Code::Refused | Code::NotPossible) {
         let why = format!("source {source}: {:.1000}", error.problem().detail);

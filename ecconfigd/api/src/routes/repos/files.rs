@@ -1,7 +1,7 @@
 //! Files and directories at a revision.
 //!
 //! File contents are returned so that no browser executes them: HTML and SVG are sent as plain text, content
-//! sniffing is off and the response is sandboxed. Otherwise a committer could run scripts with the rights of
+//! sniffing is off and the response is sandboxed. Otherwise a committer could run scripts with the permissions of
 //! a user who views the file in the console.
 
 use std::sync::Arc;

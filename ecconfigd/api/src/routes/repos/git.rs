@@ -532,7 +532,7 @@ async fn execute(
     };
     drop(permit);
     if let Ok(outcome) = &pushed
-        && outcome.lacks_right()
+        && outcome.lacks_permission()
     {
         app.events.denied(&caller.actor().record(), "request", format!("push {name}"), outcome.lines.join("; "));
     }

@@ -117,7 +117,7 @@ pub fn with_revision(resolved: impl Into<Resolved>, body: impl IntoResponse) -> 
     if let Ok(commit) = HeaderValue::from_str(&resolved.commit.to_string()) {
         headers.insert(X_COMMIT, commit);
     }
-    // Caches have to revalidate: the head may have moved, or the caller's rights may have changed.
+    // Caches have to revalidate: the head may have moved, or the caller's permissions may have changed.
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("private, no-cache"));
     response
 }

@@ -56,7 +56,7 @@ async fn set_source(
     }
     app.core.catch_up().await?;
     app.core.repos().get(&repo)?;
-    if app.core.accounts().rights(&account, None)?.is_none() {
+    if app.core.accounts().permissions(&account, None)?.is_none() {
         return Err(ApiError::not_found(format!("no such user: {account}")));
     }
     if !app.core.sources().can_deploy(&account, &repo)? {

@@ -19,8 +19,8 @@ use ecconfigd_replica::delegation::CommandId;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use ecconfigd_replica::verdict::evidence::{NodeEvidence, parse_reports};
 use http::{StatusCode, header};
+use jiff::Timestamp;
 use repos::protocol::receive_pack::{Outcome, Push, RefOutcome};
-use time::OffsetDateTime;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::commits::{changes_of, commit_request};
@@ -119,7 +119,7 @@ impl App {
             for record in records {
                 reports.entry(record.node.clone()).or_default().extend(parse_reports(&[record]));
             }
-            let now = OffsetDateTime::now_utc();
+            let now = Timestamp::now();
             let is_asked = |name: &NodeName, subcluster: &RepoName| {
                 let reports = reports.get(name).map(Vec::as_slice).unwrap_or_default();
                 repos.iter().any(|repo| repo.is_global() || repo == subcluster)
@@ -149,7 +149,7 @@ impl App {
         let revisions = Revisions(trial.heads.iter().map(head).collect());
         let line = format!("agent try {revisions}");
         let command = delegation::parse(&line).map_err(|failure| ApiError::internal(&failure))?;
-        // The right to commit these paths is what it needs, and the Committer has checked that.
+        // The permission to commit these paths is what it needs, and the Committer has checked that.
         let (user, role) = (caller.name().to_owned(), command.declaration.role);
         let order = Order { command, line, user, role, nodes, timeout };
         Ok(self.core.trials().run(&caller.actor(), trial, order).await?)

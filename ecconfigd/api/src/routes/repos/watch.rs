@@ -452,7 +452,7 @@ pub fn event_stream(
     let first = Bytes::from_static(b"retry: 1000\n\n");
     let draining = app.draining.clone().cancelled_owned();
     let events = Box::pin(events);
-    // The caller may have lost its rights while the request waited, so the first event checks them in any case.
+    // The caller may have lost its permissions while the request waited, so the first event checks them in any case.
     let watcher = Watcher {
         events: Box::pin(events),
         accounts: u64::MAX,

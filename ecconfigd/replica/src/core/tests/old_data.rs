@@ -138,8 +138,11 @@ async fn a_version_1_directory_opens_completely() {
     assert!(view.repos[&name("copy")].record.frozen);
     assert_eq!(state.user("admin").unwrap().unwrap().role, Role::Admin);
     assert_eq!(state.token("t1").unwrap().unwrap().secret_sha256, [7; 32]);
-    assert!(core.accounts().rights("admin", None).unwrap().unwrap().is_admin());
-    assert!(core.accounts().rights("admin", Some("t1")).unwrap().unwrap().is_admin(), "its token has all rights, too");
+    assert!(core.accounts().permissions("admin", None).unwrap().unwrap().is_admin());
+    assert!(
+        core.accounts().permissions("admin", Some("t1")).unwrap().unwrap().is_admin(),
+        "its token has all rights, too"
+    );
     assert_eq!(state.node_token("nt1").unwrap().unwrap().created_by, "admin");
     assert!(state.snapshot_is_valid().unwrap() && state.current_snapshot().unwrap().is_some());
     let mut uploaded = Vec::new();

@@ -177,7 +177,7 @@ impl Applying<'_, '_> {
     }
 
     /// Removes a deleted repository from all limits: a later one of the name would inherit them.
-    pub(super) fn end_rights_for(&mut self, repo: &RepoName) -> Result<(), StateError> {
+    pub(super) fn end_permissions_for(&mut self, repo: &RepoName) -> Result<(), StateError> {
         if self.view.version < versions::NODE_MOVES {
             return Ok(());
         }

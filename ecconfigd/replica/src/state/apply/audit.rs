@@ -268,7 +268,7 @@ fn describe(op: &Op) -> Option<Description> {
         Op::Freeze { repo, frozen: false } => description("repo.thaw", repo),
         Op::PutUser(user) => description("user.set", &user.name),
         Op::PutAccount { user, account, .. } => {
-            let detail = describe_rights(user.role, &account.limits, &account.groups);
+            let detail = describe_permissions(user.role, &account.limits, &account.groups);
             Some(Description { action: "user.set", on: user.name.clone(), detail })
         }
         Op::SetPassword { user, .. } => description("password.set", user),
@@ -282,7 +282,7 @@ fn describe(op: &Op) -> Option<Description> {
         }
         Op::DeleteUser { name } => description("user.remove", name),
         Op::PutGroup { name, grant } => {
-            let detail = describe_rights(grant.role, &grant.limits, &[]);
+            let detail = describe_permissions(grant.role, &grant.limits, &[]);
             Some(Description { action: "group.set", on: name.clone(), detail })
         }
         Op::DeleteGroup { name } => description("group.remove", name),
@@ -291,7 +291,7 @@ fn describe(op: &Op) -> Option<Description> {
             Some(Description { action: "token.create", on: token.id.clone(), detail: format!("of {}", token.user) })
         }
         Op::PutLimitedToken { token, limit } => {
-            let detail = format!("of {}, {}", token.user, describe_rights(limit.role, &limit.limits, &[]));
+            let detail = format!("of {}, {}", token.user, describe_permissions(limit.role, &limit.limits, &[]));
             Some(Description { action: "token.create", on: token.id.clone(), detail })
         }
         Op::DeleteToken { id } => description("token.revoke", id),
@@ -337,9 +337,9 @@ fn describe(op: &Op) -> Option<Description> {
 fn describe_people(change: &PeopleChange) -> Description {
     let (action, on, details) = match change {
         PeopleChange::Map { claim, groups, is_admin } => {
-            let mut rights: Vec<String> = groups.iter().map(|group| format!("group {group}")).collect();
-            rights.extend(is_admin.then(|| "role admin".to_owned()));
-            ("mapping.set", claim.to_string(), rights)
+            let mut permissions: Vec<String> = groups.iter().map(|group| format!("group {group}")).collect();
+            permissions.extend(is_admin.then(|| "role admin".to_owned()));
+            ("mapping.set", claim.to_string(), permissions)
         }
         PeopleChange::Unmap { claim } => ("mapping.remove", claim.to_string(), Vec::new()),
         PeopleChange::LogIn(login) => {
@@ -414,7 +414,7 @@ fn describe_pool(change: &PoolChange) -> Option<Description> {
 }
 
 /// What an account or group may do from now on.
-fn describe_rights(role: Role, limits: &Limits, groups: &[String]) -> String {
+fn describe_permissions(role: Role, limits: &Limits, groups: &[String]) -> String {
     let mut text = match role {
         Role::Admin => "role admin",
         Role::Committer => "role committer",

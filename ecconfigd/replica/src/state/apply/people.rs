@@ -1,6 +1,6 @@
 //! The accounts of people who log in through the provider, and who has made a local account.
 //!
-//! Invariant: a person's account has exactly the rights of the mappings that admit the claims of the latest login.
+//! Invariant: a person's account has exactly the permissions of the mappings that admit the claims of the latest login.
 //! Without such a mapping it has no token or session, and is no auditor.
 
 use std::collections::BTreeSet;
@@ -162,7 +162,7 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    /// Stores a person, and gives the account the rights that follow from the mappings.
+    /// Stores a person, and gives the account the permissions that follow from the mappings.
     fn update_person(&mut self, mut person: PersonRecord) -> Result<(), StateError> {
         let mappings = self.mappings_of(&person)?;
         // A later mapping of the same claim needs a new login: the provider may say something else by then.
@@ -170,7 +170,7 @@ impl Applying<'_, '_> {
         let name = &person.account;
         self.table.put_record(&keys::person(name), &person)?;
         let Some(user) = self.table.get::<UserRecord>(&keys::user(name))? else { return Ok(()) };
-        let (role, account) = rights_of(&mappings);
+        let (role, account) = permissions_of(&mappings);
         self.table.put_record(&keys::user(name), &UserRecord { role, ..user })?;
         self.table.put_record(&keys::account(name), &account)?;
         if role != Role::Admin {
@@ -204,7 +204,7 @@ impl Applying<'_, '_> {
 }
 
 /// A person who is no administrator may do nothing beside what the groups allow.
-fn rights_of(mappings: &[MappingRecord]) -> (Role, AccountRecord) {
+fn permissions_of(mappings: &[MappingRecord]) -> (Role, AccountRecord) {
     let groups: BTreeSet<&String> = mappings.iter().flat_map(|mapping| &mapping.groups).collect();
     let groups = groups.into_iter().cloned().collect();
     if mappings.iter().any(|mapping| mapping.is_admin) {

@@ -92,7 +92,7 @@ impl Applying<'_, '_> {
         self.table.remove(&keys::target(name))?;
         self.end_rollouts(name)?;
         self.remove_pools_of(name)?;
-        self.end_rights_for(name)?;
+        self.end_permissions_for(name)?;
         self.forget_source(name)?;
         Arc::make_mut(&mut self.view.repos).remove(name);
         Arc::make_mut(&mut self.view.targets).remove(name);

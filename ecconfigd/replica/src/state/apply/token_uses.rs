@@ -1,4 +1,4 @@
-//! The day on which each API token was last used. No right depends on it, so cached logins stay valid.
+//! The day on which each API token was last used. No permission depends on it, so cached logins stay valid.
 
 use super::Applying;
 use crate::entry::{Outcome, TokenRecord};

@@ -44,7 +44,7 @@ impl Applying<'_, '_> {
         Ok(Outcome::Done)
     }
 
-    /// A one-time token can admit a voter, so it must not outlive the rights of the account that has created it.
+    /// A one-time token can admit a voter, so it must not outlive the permissions of the account that has created it.
     /// The same holds for an invitation.
     pub(super) fn end_join_tokens(&mut self, user: &str) -> Result<(), StateError> {
         if self.view.version < versions::TRUST {

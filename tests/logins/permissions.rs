@@ -32,7 +32,7 @@ fn as_local(site: &Site, name: &str, words: &str) -> Command {
 }
 
 #[test]
-fn only_mappings_give_rights() {
+fn only_mappings_give_permissions() {
     let site = Site::start("");
     let (_, refusal) = site.try_login(Answer::about("eve", &["web", "admin"]).claim("email", "eve@example.com"));
     let sent = "sub: id-of-eve; groups: web, admin; email: eve@example.com (not verified); all claims: aud, email, exp";
@@ -44,9 +44,9 @@ fn only_mappings_give_rights() {
     assert_eq!(ann.get("/api/v1/repos/default/files/default/web/a").status, 200);
     assert_eq!(ann.get("/api/v1/repos/default/files/default/db/a").status, 404);
     assert_eq!(ann.get("/api/v1/mappings").status, 403);
-    let rights = "PERMISSION FROM WHERE\nread group web (committer) default:default/web\n\
+    let permissions = "PERMISSION FROM WHERE\nread group web (committer) default:default/web\n\
                   write group web (committer) default:default/web\n";
-    assert_eq!(site.admin("user show ann@sso"), rights);
+    assert_eq!(site.admin("user show ann@sso"), permissions);
     let audit = site.admin("audit list --user ann@sso");
     assert!(
         audit.contains("login ann@sso done: Ann Lee <") && audit.contains("subject id-of-ann of https://"),

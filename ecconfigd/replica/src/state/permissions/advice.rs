@@ -7,12 +7,12 @@ use ec_wire::logins::is_provider_account;
 use ec_wire::text::shell_word;
 
 use super::actions::reaches_nodes;
-use super::{Action, Grant, Rights};
+use super::{Action, Grant, Permissions};
 use crate::entry::{GrantRecord, Role};
 
 const ALL_FILES: &str = "*:**";
 
-impl Rights {
+impl Permissions {
     /// Says how the account `user` gets the permission for refused actions. `None` if no account can have it, or if
     /// only the limits of a token are in the way.
     pub fn advice(&self, user: &str, actions: &[Action<'_>]) -> Option<String> {

@@ -1,6 +1,6 @@
 //! What accounts may do, compiled from their records. [`actions`] decides with it.
 //!
-//! An account has the rights of its own record and those of its groups; a limited token has of these only what its
+//! An account has the permissions of its own record and those of its groups; a limited token has of these only what its
 //! limit allows. They are compiled once per change of accounts, because every request needs them.
 
 mod actions;
@@ -20,8 +20,8 @@ const MAX_CACHED: usize = 10_000;
 
 /// What a login may do.
 #[derive(Debug)]
-pub struct Rights {
-    /// Those of the account and of its groups. Each right needs one that has it.
+pub struct Permissions {
+    /// Those of the account and of its groups. Each permission needs one that has it.
     pub grants: Vec<Grant>,
     /// What a token is limited to.
     pub limit: Option<Grant>,
@@ -44,8 +44,8 @@ pub struct Grant {
     pub control: bool,
 }
 
-impl Rights {
-    /// The rights of an account without limits.
+impl Permissions {
+    /// The permissions of an account without limits.
     pub fn of_role(role: Role) -> Self {
         Self::new(vec![GrantRecord { role, limits: Limits::default() }], None)
     }
@@ -107,20 +107,20 @@ impl Grant {
     }
 }
 
-/// Rights by account and token, as of one version of the accounts.
+/// Permissions by account and token, as of one version of the accounts.
 #[derive(Default)]
-pub(super) struct RightsCache(Mutex<(u64, RightsByLogin)>);
+pub(super) struct PermissionsCache(Mutex<(u64, PermissionsByLogin)>);
 
-type RightsByLogin = HashMap<(String, Option<String>), Arc<Rights>>;
+type PermissionsByLogin = HashMap<(String, Option<String>), Arc<Permissions>>;
 
 impl State {
-    /// The rights of a login; `None` if the account or its token does not exist.
-    pub fn rights(&self, user: &str, token: Option<&str>) -> Result<Option<Arc<Rights>>, StateError> {
+    /// The permissions of a login; `None` if the account or its token does not exist.
+    pub fn permissions(&self, user: &str, token: Option<&str>) -> Result<Option<Arc<Permissions>>, StateError> {
         // Read before the records: they may be newer, but never older.
         let version = self.view().accounts;
         let login = (user.to_owned(), token.map(str::to_owned));
         let cached = {
-            let cache = locked(&self.rights.0);
+            let cache = locked(&self.permissions.0);
             (cache.0 == version).then(|| cache.1.get(&login).cloned()).flatten()
         };
         if cached.is_some() {
@@ -132,16 +132,16 @@ impl State {
         {
             return Ok(None);
         }
-        let rights = Arc::new(self.compile_rights(record, token)?);
-        let mut cache = locked(&self.rights.0);
+        let permissions = Arc::new(self.compile_permissions(record, token)?);
+        let mut cache = locked(&self.permissions.0);
         if cache.0 != version || cache.1.len() >= MAX_CACHED {
             *cache = (version, HashMap::new());
         }
-        cache.1.insert(login, rights.clone());
-        Ok(Some(rights))
+        cache.1.insert(login, permissions.clone());
+        Ok(Some(permissions))
     }
 
-    fn compile_rights(&self, user: UserRecord, token: Option<&str>) -> Result<Rights, StateError> {
+    fn compile_permissions(&self, user: UserRecord, token: Option<&str>) -> Result<Permissions, StateError> {
         let AccountRecord { limits, groups: named } = self.account(&user.name)?;
         let mut grants = vec![GrantRecord { role: user.role, limits }];
         let mut groups = Vec::new();
@@ -152,6 +152,11 @@ impl State {
         }
         let limit = token.map(|id| self.token_limit(id)).transpose()?.flatten();
         let is_files_only = self.is_files_only(&user.name)?;
-        Ok(Rights { is_auditor: self.is_auditor(&user.name)?, is_files_only, groups, ..Rights::new(grants, limit) })
+        Ok(Permissions {
+            is_auditor: self.is_auditor(&user.name)?,
+            is_files_only,
+            groups,
+            ..Permissions::new(grants, limit)
+        })
     }
 }

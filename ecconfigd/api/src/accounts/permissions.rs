@@ -1,4 +1,5 @@
-//! Authorization: whether a caller may do an [`Action`]. An account's rights decide for users, this module for nodes.
+//! Authorization: whether a caller may do an [`Action`]. An account's permissions decide for users, this module for
+//! nodes.
 
 use ec_wire::NodeRole;
 use ecconfigd_replica::entry::{NodeName, RepoName};
@@ -10,15 +11,15 @@ pub use ecconfigd_replica::state::{Action, refusal};
 /// Decides every permission of the server; an error says what the caller may not do, and how to grant that.
 pub fn authorize(caller: &Caller, action: Action<'_>) -> Result<(), ApiError> {
     let allowed = match &caller.principal {
-        Principal::User { rights, .. } => rights.allow(action),
+        Principal::User { permissions, .. } => permissions.allow(action),
         Principal::Node { name, subcluster, role } => node_may(name, subcluster, *role, action),
     };
     if allowed {
         return Ok(());
     }
     let error = ApiError::new(Code::Forbidden, refusal(caller.name(), action));
-    let Principal::User { name, rights, .. } = &caller.principal else { return Err(error) };
-    Err(match rights.advice(name, &[action]) {
+    let Principal::User { name, permissions, .. } = &caller.principal else { return Err(error) };
+    Err(match permissions.advice(name, &[action]) {
         Some(advice) => error.hint(advice),
         None => error,
     })
@@ -69,15 +70,20 @@ mod tests {
     use ec_daemon::identity::{Fingerprint, Peer};
     use ec_wire::AccountRole;
     use ecconfigd_replica::entry::{Author, GrantRecord, Limits, Role};
-    use ecconfigd_replica::state::Rights;
+    use ecconfigd_replica::state::Permissions;
 
     use super::super::Authentication;
     use super::*;
 
-    fn user(rights: Rights) -> Caller {
+    fn user(permissions: Permissions) -> Caller {
         let author = Author { user: "u".into(), name: "u".into(), email: "u@c".into() };
         Caller {
-            principal: Principal::User { name: "u".into(), role: rights.role(), author, rights: Arc::new(rights) },
+            principal: Principal::User {
+                name: "u".into(),
+                role: permissions.role(),
+                author,
+                permissions: Arc::new(permissions),
+            },
             authentication: Authentication::Password { generation: 0 },
             address: [10, 0, 0, 5].into(),
         }
@@ -91,8 +97,8 @@ mod tests {
             subcluster: "default".into(),
             role,
             fingerprint: Fingerprint([0; 32]),
-            not_before: time::OffsetDateTime::UNIX_EPOCH,
-            not_after: time::OffsetDateTime::UNIX_EPOCH,
+            not_before: jiff::Timestamp::UNIX_EPOCH,
+            not_after: jiff::Timestamp::UNIX_EPOCH,
             key: Fingerprint([0; 32]),
             issuer: Fingerprint([0; 32]),
         };
@@ -114,9 +120,9 @@ mod tests {
         let (default, global, east) = (repo("default"), repo("global"), repo("east"));
         let (n1, n2): (NodeName, NodeName) = ("n1".parse().unwrap(), "n2".parse().unwrap());
         let callers = [
-            user(Rights::of_role(Role::Admin)),
-            user(Rights::of_role(Role::Committer)),
-            user(Rights::of_role(Role::Reader)),
+            user(Permissions::of_role(Role::Admin)),
+            user(Permissions::of_role(Role::Committer)),
+            user(Permissions::of_role(Role::Reader)),
             node(NodeRole::Client),
             node(NodeRole::Learner),
         ];
@@ -176,14 +182,14 @@ mod tests {
     fn limits_hold_for_every_action_on_files() {
         let web = &["default:web/**"][..];
         let committer = grant(Role::Committer, web, &[], false);
-        let alone = |record: GrantRecord| Rights::new(vec![record], None);
+        let alone = |record: GrantRecord| Permissions::new(vec![record], None);
         let callers = [
             alone(committer.clone()),
             alone(grant(Role::Committer, web, &[], true)),
             alone(grant(Role::Committer, web, &["default:docs"], false)),
             alone(grant(Role::Reader, web, &[], true)),
-            Rights::new(vec![grant(Role::Reader, &["default:docs"], &[], false), committer.clone()], None),
-            Rights::new(vec![grant(Role::Admin, &[], &[], false)], Some(committer)),
+            Permissions::new(vec![grant(Role::Reader, &["default:docs"], &[], false), committer.clone()], None),
+            Permissions::new(vec![grant(Role::Admin, &[], &[], false)], Some(committer)),
         ]
         .map(user);
         let (default, east) = (repo("default"), repo("east"));
@@ -225,11 +231,11 @@ mod tests {
             (Role::Reader, Some(Role::Committer), Role::Reader),
             (Role::Admin, Some(Role::Reader), Role::Reader),
         ] {
-            assert_eq!(Rights::new(vec![of(account)], limit.map(of)).role(), expected, "{account:?} {limit:?}");
+            assert_eq!(Permissions::new(vec![of(account)], limit.map(of)).role(), expected, "{account:?} {limit:?}");
         }
         let web = grant(Role::Committer, &["default:web"], &[], false);
-        assert_eq!(Rights::new(vec![of(Role::Admin)], Some(web)).role(), Role::Reader, "daemons know no paths");
-        let token = Rights::new(vec![of(Role::Admin)], Some(of(Role::Admin)));
+        assert_eq!(Permissions::new(vec![of(Role::Admin)], Some(web)).role(), Role::Reader, "daemons know no paths");
+        let token = Permissions::new(vec![of(Role::Admin)], Some(of(Role::Admin)));
         assert!(token.allow(Action::ManageNodes) && !token.allow(Action::ResetPassword));
         assert!(!token.allow(Action::MoveNode));
     }
@@ -237,9 +243,9 @@ mod tests {
     #[test]
     fn auditor_needs_all_files_and_whole_login() {
         let audits = |read: &[&str], limit: Option<GrantRecord>| {
-            let mut rights = Rights::new(vec![grant(Role::Reader, &[], read, false)], limit);
-            rights.is_auditor = true;
-            rights.allow(Action::ReadAudit)
+            let mut permissions = Permissions::new(vec![grant(Role::Reader, &[], read, false)], limit);
+            permissions.is_auditor = true;
+            permissions.allow(Action::ReadAudit)
         };
         assert!(audits(&[], None));
         assert!(!audits(&["default:**"], None));
@@ -249,7 +255,7 @@ mod tests {
     #[test]
     fn limited_token_sets_no_source() {
         let admin = grant(Role::Admin, &[], &[], false);
-        assert!(!Rights::new(vec![admin.clone()], Some(admin)).allow(Action::SetSource(&repo("default"))));
+        assert!(!Permissions::new(vec![admin.clone()], Some(admin)).allow(Action::SetSource(&repo("default"))));
     }
 
     #[test]
@@ -271,7 +277,7 @@ mod tests {
             (&web_reader, Action::Read(&default), "--read 'default:**'"),
             (&web_reader, Action::WritePath(&default, b"a"), "--role committer --path default:a --read default:web"),
         ] {
-            let error = authorize(&user(Rights::new(vec![record.clone()], None)), action).unwrap_err();
+            let error = authorize(&user(Permissions::new(vec![record.clone()], None)), action).unwrap_err();
             let expected = format!("an administrator can grant that with `eccfg user set u {options}`");
             assert_eq!(error.problem().hint, Some(expected), "{action:?}");
         }
@@ -279,17 +285,18 @@ mod tests {
 
     #[test]
     fn refusals_name_other_limits() {
-        let hint = |rights, action| authorize(&user(rights), action).unwrap_err().problem().hint.clone();
-        let token = Rights::new(vec![grant(Role::Admin, &[], &[], false)], Some(grant(Role::Reader, &[], &[], false)));
+        let hint = |permissions, action| authorize(&user(permissions), action).unwrap_err().problem().hint.clone();
+        let token =
+            Permissions::new(vec![grant(Role::Admin, &[], &[], false)], Some(grant(Role::Reader, &[], &[], false)));
         assert_eq!(hint(token, Action::Backup), None, "the account lacks nothing");
-        let mut files_only = Rights::of_role(Role::Committer);
+        let mut files_only = Permissions::of_role(Role::Committer);
         files_only.is_files_only = true;
         assert!(hint(files_only, Action::Command(AccountRole::Reader)).unwrap().ends_with("set u --files-only=false`"));
     }
 
     #[test]
     fn refusals_name_the_path() {
-        let caller = user(Rights::new(vec![grant(Role::Committer, &["default:web"], &[], false)], None));
+        let caller = user(Permissions::new(vec![grant(Role::Committer, &["default:web"], &[], false)], None));
         let error = authorize(&caller, Action::WritePath(&repo("default"), b"db/\n")).unwrap_err();
         assert_eq!(error.problem().detail, "u may not change default:db/\\n");
     }

@@ -1,7 +1,7 @@
-//! The operations that need permission, and which of them an account's rights allow.
+//! The operations that need permission, and which of them an account's permissions allow.
 //!
 //! Every way in asks here, with the same actions: git, HTTP, the console and commands to nodes before they do
-//! anything, and the Committer for each path that a change touches. So a right holds everywhere or nowhere.
+//! anything, and the Committer for each path that a change touches. So a permission holds everywhere or nowhere.
 //!
 //! To add an operation, add an [`Action`] with its line in each match below. The API's `accounts/rights.rs` says
 //! whether nodes may do it, and has the table that tests all roles.
@@ -9,7 +9,7 @@
 use ec_daemon::control;
 use ec_wire::AccountRole;
 
-use super::{Grant, Rights};
+use super::{Grant, Permissions};
 use crate::entry::{NodeName, RepoName, Role};
 
 /// An operation that needs permission.
@@ -87,7 +87,7 @@ pub fn refusal(caller: &str, action: Action<'_>) -> String {
     format!("{caller} may not {}", describe(action))
 }
 
-impl Rights {
+impl Permissions {
     /// Whether an account may do something. [`authorize`] asks this for requests, and the Committer for changes.
     pub fn allow(&self, action: Action<'_>) -> bool {
         if self.is_files_only && reaches_nodes(action) {
@@ -106,7 +106,7 @@ impl Rights {
     }
 }
 
-/// Logs and counts are read with commands, and daemons ask for the same right.
+/// Logs and counts are read with commands, and daemons ask for the same permission.
 pub(super) fn reaches_nodes(action: Action<'_>) -> bool {
     matches!(action, Action::Command(_) | Action::RunDeclared | Action::ReadReports(_) | Action::RetryTarget(_))
 }
