@@ -2,7 +2,7 @@
 //! are made of the same files.
 //!
 //! The units go to `lib/systemd/system`, not to `/etc`, so that an upgrade can replace them: what an
-//! administrator has changed with `systemctl edit` stays in force.
+//! administrator has changed with `systemctl edit` stays in effect.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;

@@ -57,7 +57,7 @@ fn firewall_that_separates_the_servers_is_undone() {
     machines.wait("n1", "test $(eccfg node list | grep -c 'agent failed') = 3");
     SERVERS.iter().for_each(|name| drop(machines.run(name, IS_OPEN)));
 
-    // Without that, only the time of the confirmation is left. A reboot does not lose it. The rules come into force
+    // Without that, only the time of the confirmation is left. A reboot does not lose it. The rules come into effect
     // when all machines have the file.
     let service = "name = \"nftables\"\\ninstall = [{ from = \"nftables\", to = \"/etc\" }]\\n\
                    reload = [\"sh\", \"-c\", \"grep -q drop /etc/nftables.conf || systemctl reload nftables\"]";

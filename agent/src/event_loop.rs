@@ -363,7 +363,7 @@ impl EventLoop {
     }
 
     /// Reads the node-local files again. If they cannot be used, returns why, and the old configuration stays in
-    /// force.
+    /// effect.
     fn reload_config(&mut self, event: &Wake) -> Result<(), AgentError> {
         match self.load_config(event) {
             Ok(config) => {

@@ -2,7 +2,7 @@
 //! CA, and on the first server a login.
 //!
 //! They come after every other source, so options, environment, the user's file and a working copy stay in
-//! force. The login is offered to the machine's own cluster only, whose CA is beside it: a working copy of
+//! effect. The login is offered to the machine's own cluster only, whose CA is beside it: a working copy of
 //! another cluster on the same machine never receives it.
 
 use std::fs::File;

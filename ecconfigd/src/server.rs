@@ -99,7 +99,7 @@ pub struct Server {
     app: Arc<App>,
     acceptor: Arc<Acceptor<Web>>,
     readiness: watch::Receiver<Readiness>,
-    /// The settings in force, which [`Server::reload`] compares with the file.
+    /// The settings in effect, which [`Server::reload`] compares with the file.
     config: Mutex<Ecconfigd>,
     _lock: DirLock,
 }
@@ -111,7 +111,7 @@ impl Server {
         // A failure is logged by `own_certificate::watch`, which tries again.
         drop(own_certificate::replace_invalid(&options.data, &identity));
         let settings = options.settings.unwrap_or_else(|| config.limits.clone());
-        let in_force = Ecconfigd { limits: settings.clone(), ..config.clone() };
+        let in_effect = Ecconfigd { limits: settings.clone(), ..config.clone() };
         let listen_on = if options.listen.is_empty() { config.listen } else { options.listen };
         // Bound before the core is opened, because with port 0 only the socket knows the address that the
         // members get.
@@ -129,7 +129,7 @@ impl Server {
         };
         template_limits(&settings).apply();
         let core = Core::open_with(core_options, identity.clone()).await?;
-        let app = App::new(core, identity, &in_force)?;
+        let app = App::new(core, identity, &in_effect)?;
         let mut tls = ecconfigd_replica::peer::server_tls(&app.identity)?;
         app.console_certificate.add_to(&mut tls);
         let acceptor = Acceptor::new(
@@ -155,12 +155,12 @@ impl Server {
         acceptor.tasks.spawn(upgrade::afterwards(app.core.clone(), app.draining.clone(), diagnosis));
         let alerts = ecconfigd_api::app::diagnosis::alerts::run(app.clone());
         acceptor.tasks.spawn(upgrade::afterwards(app.core.clone(), app.draining.clone(), alerts));
-        acceptor.tasks.spawn(renew(app.clone(), certificate_names(&listen_on, &in_force)));
+        acceptor.tasks.spawn(renew(app.clone(), certificate_names(&listen_on, &in_effect)));
         acceptor.tasks.spawn(trust::run(app.clone()));
         app.spawn_tasks(&acceptor.tasks);
         let readiness = app.core.watch_readiness();
         tracing::info!(node = %app.core.node_name(), cluster = app.cluster(), ?addresses, "serving");
-        Ok(Self { addresses, app, acceptor, readiness, config: Mutex::new(in_force), _lock: lock })
+        Ok(Self { addresses, app, acceptor, readiness, config: Mutex::new(in_effect), _lock: lock })
     }
 
     /// The log filter of `ecconfigd.toml`, if it has one.
@@ -285,7 +285,7 @@ pub async fn has_free_space(data: &Path, to_store: u64) -> bool {
 /// The result of [`Server::reload`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reloaded {
-    /// Keys whose new values are in force now.
+    /// Keys whose new values are in effect now.
     pub changed: Vec<&'static str>,
     /// Changed keys that take effect at the next start.
     pub after_restart: Vec<&'static str>,

@@ -1,4 +1,4 @@
-//! A rotation of the CA reports success only for what the running programs have in force.
+//! A rotation of the CA reports success only for what the running programs have in effect.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

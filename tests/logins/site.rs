@@ -38,7 +38,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Gives them to a running server, and waits until they are in force. `more` has further keys of `[oidc]`.
+    /// Gives them to a running server, and waits until they are in effect. `more` has further keys of `[oidc]`.
     pub fn apply(&self, data: &Path, pid: u32, url: &str, more: &str) {
         let Self { issuer, ca, client_id, secret } = self;
         std::fs::write(data.join("oidc.secret"), format!("{secret}\n")).unwrap();

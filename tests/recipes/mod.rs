@@ -65,7 +65,7 @@ impl Machine {
     }
 
     /// Commits what the node must refuse, for a reason that contains `expected`. Then the former
-    /// configuration is still in force, and restored in the working copy.
+    /// configuration is still in effect, and restored in the working copy.
     #[track_caller]
     fn refuse(&self, n: u32, script: &str, expected: &[&str]) {
         self.machines.run("n1", "cd ~/conf; rm -rf ~/good; cp -a default ~/good");

@@ -1,4 +1,4 @@
-//! What the proof of a service finds: committed configuration that is not in force.
+//! What the proof of a service finds: committed configuration that is not in effect.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,7 +16,7 @@ pub struct Discrepancy {
     pub committed: String,
     /// The committed files that it concerns. If it is empty, it concerns all files of the service.
     pub files: BTreeSet<PathBuf>,
-    /// One line that says what is in force instead, with file and line where they are known.
+    /// One line that says what is in effect instead, with file and line where they are known.
     pub message: String,
     /// The command or the edit that corrects it, such as "run `systemctl restart app`".
     pub remedy: String,

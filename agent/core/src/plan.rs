@@ -47,7 +47,7 @@ pub struct Service {
     pub reloaded_units: Vec<String>,
     /// The built-in recipe whose step `reload` is.
     pub reloading_recipe: Option<String>,
-    /// The built-in recipe that can ask its program whether the files are in force.
+    /// The built-in recipe that can ask its program whether the files are in effect.
     pub proving_recipe: Option<String>,
     /// `None` if it is not watched between changes.
     pub watch: Option<Watch>,

@@ -100,7 +100,7 @@ fn configuration(takeover: &Takeover, service: &Service, survey: &Survey) -> BTr
     planned.chain(units.cloned()).chain(service.directories().iter().flat_map(adopt::settings_of)).collect()
 }
 
-/// Returns the files that come into force only by a restart, if the service's `reload` makes one.
+/// Returns the files that come into effect only by a restart, if the service's `reload` makes one.
 fn unloaded(service: &Service, survey: &Survey, configuration: &BTreeSet<String>) -> BTreeSet<String> {
     if service.reloading_recipe.as_deref() == Some("postgresql") {
         recipe_steps::files_awaiting_restart(configuration)

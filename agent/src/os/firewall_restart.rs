@@ -2,7 +2,7 @@
 //! restarts that unit.
 //!
 //! Invariants: a stop still removes all rules, because operators and the rollback of a first firewall rely on that. The
-//! drop-in needs no program of ours. An operator's own `ExecStop` stays in force.
+//! drop-in needs no program of ours. An operator's own `ExecStop` stays in effect.
 
 use std::path::Path;
 
@@ -43,7 +43,7 @@ pub(super) fn restore_unit() -> Result<(), Obstacle> {
     Ok(())
 }
 
-/// False once the drop-in is in force.
+/// False once the drop-in is in effect.
 fn has_stop_of_package() -> Result<bool, Obstacle> {
     let shown = run_program(&["systemctl", "show", "--property=ExecStop", "nftables.service"])?.stdout;
     Ok(shown.lines().count() == 1 && shown.contains("bin/nft flush ruleset ;"))

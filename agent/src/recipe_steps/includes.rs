@@ -1,6 +1,6 @@
 //! Committed files that a program does not read, because nothing includes them.
 //!
-//! Many files are unread on purpose. So a recipe reports only those that evidently are meant to be in force.
+//! Many files are unread on purpose. So a recipe reports only those that evidently are meant to be in effect.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

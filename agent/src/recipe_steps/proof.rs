@@ -1,4 +1,4 @@
-//! The step `prove`, which asks a program whether the installed files are in force.
+//! The step `prove`, which asks a program whether the installed files are in effect.
 //!
 //! Invariants: a proof writes only notes. It reports only what it has evidence of, and fails if it cannot ask the program.
 //! It need not know what an update has changed, because the agent's core judges the discrepancies.

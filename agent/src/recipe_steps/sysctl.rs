@@ -108,10 +108,10 @@ pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
 
 /// `all` are in the order in which a boot applies them.
 fn overridden_among(all: Vec<Setting>, own: &BTreeSet<PathBuf>) -> Vec<Discrepancy> {
-    let in_force = effective(all.clone());
+    let in_effect = effective(all.clone());
     let mut found = Vec::new();
     for setting in effective(all.into_iter().filter(|setting| own.contains(&setting.file)).collect()) {
-        let Some(other) = in_force.iter().find(|other| other.key == setting.key) else { continue };
+        let Some(other) = in_effect.iter().find(|other| other.key == setting.key) else { continue };
         let values = [&setting, other].map(|one| one.value.as_deref().unwrap_or_default());
         if !own.contains(&other.file) && !is_same(values[0], values[1]) {
             found.push(Discrepancy {

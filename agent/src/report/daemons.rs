@@ -49,7 +49,7 @@ impl Daemons {
         let is_outdated = std::mem::take(&mut self.is_outdated);
         let had_failed = self.reports.get(DURAVIP).is_some_and(|report| report.state == Uptake::Failed);
         for daemon in daemon_report::DAEMONS {
-            let is_final = self.reports.get(daemon).is_some_and(|report| report.state == Uptake::InForce);
+            let is_final = self.reports.get(daemon).is_some_and(|report| report.state == Uptake::InEffect);
             if !self.is_running(daemon).await {
                 self.reports.remove(daemon);
             } else if is_outdated || !is_final {

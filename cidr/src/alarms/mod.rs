@@ -483,7 +483,7 @@ impl Alarms {
         self.blocked.changes_after(after, limit)
     }
 
-    /// Grows whenever [`Alarms::in_force`] changes.
+    /// Grows whenever [`Alarms::in_effect`] changes.
     pub fn version(&mut self, now: Timestamp) -> u64 {
         self.blocked.version(now)
     }
@@ -494,7 +494,7 @@ impl Alarms {
     }
 
     /// The running blocks without the nodes' addresses. A network around such an address comes in several parts.
-    pub fn in_force(&self, now: Timestamp) -> impl Iterator<Item = (Block, &BlockedEntry)> {
+    pub fn in_effect(&self, now: Timestamp) -> impl Iterator<Item = (Block, &BlockedEntry)> {
         self.running(now)
             .flat_map(|(block, entry)| self.interfaces.remainder_of(block).into_iter().map(move |part| (part, entry)))
     }

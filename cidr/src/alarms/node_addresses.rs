@@ -24,7 +24,7 @@ impl NodeAddresses {
         self.exempting(block).is_some()
     }
 
-    /// Returns the parts of a block that are in force, in ascending order.
+    /// Returns the parts of a block that are in effect, in ascending order.
     pub fn remainder_of(&self, block: Block) -> Vec<Block> {
         if self.exempts(&block) { Vec::new() } else { self.all.remainder_of(block) }
     }

@@ -215,8 +215,8 @@ fn addresses(own: &[&str], others: &[&str]) -> NodeAddresses {
     NodeAddresses { own: own.iter().map(|address| address.parse::<Block>().unwrap()).collect(), all: Arc::new(all) }
 }
 
-fn in_force(alarms: &Alarms, now: Timestamp) -> Vec<String> {
-    alarms.in_force(now).map(|(block, _)| block.to_string()).collect()
+fn in_effect(alarms: &Alarms, now: Timestamp) -> Vec<String> {
+    alarms.in_effect(now).map(|(block, _)| block.to_string()).collect()
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn reported_address_exempts_only_itself() {
     assert_eq!(count(&mut alarms, "10.1.0.1", 9, 1_000), None);
     assert_eq!(count(&mut alarms, "10.1.0.2", 3, 1_000), None);
     assert_eq!(count(&mut alarms, "10.1.0.3", 2, 1_000).as_deref(), Some("10.1.0.0/30"));
-    assert_eq!(in_force(&alarms, 1_000), ["10.1.0.0/32", "10.1.0.2/31"]);
+    assert_eq!(in_effect(&alarms, 1_000), ["10.1.0.0/32", "10.1.0.2/31"]);
     by_hand(&mut alarms, "10.1.0.0/24", 600, 1_000).unwrap();
     by_hand(&mut alarms, "10.1.0.1", 600, 1_000).unwrap_err();
 }
@@ -239,10 +239,10 @@ fn reported_address_suspends_block_made_by_hand() {
     first.set_interfaces(addresses(&[], &["10.1.0.1"]), 1_001);
     second.set_interfaces(addresses(&[], &["10.1.0.1"]), 1_001);
     assert!(second.merge(&entry, 1_001));
-    assert!(in_force(&first, 1_001).is_empty());
+    assert!(in_effect(&first, 1_001).is_empty());
 
     first.set_interfaces(NodeAddresses::default(), 1_002);
-    assert_eq!(in_force(&first, 1_002), ["10.1.0.1/32"]);
+    assert_eq!(in_effect(&first, 1_002), ["10.1.0.1/32"]);
 
     let removed = first.unblock(&"10.1.0.1".parse().unwrap(), 1_003);
     assert!(second.merge(&removed[0], 1_003));
@@ -256,7 +256,7 @@ fn node_never_drops_its_own_network() {
     let entry = BlockedEntry { block: "10.1.0.0/24".into(), until: 9_000, changed: 1_000, ..Default::default() };
     assert!(!alarms.merge(&entry, 1_000));
     assert!(alarms.merge(&BlockedEntry { by_hand: true, ..entry }, 1_000));
-    assert!(in_force(&alarms, 1_000).is_empty());
+    assert!(in_effect(&alarms, 1_000).is_empty());
     assert_eq!(count(&mut alarms, "10.1.0.2", 5, 1_000).as_deref(), Some("10.1.0.2/32"));
 }
 

@@ -157,7 +157,7 @@ impl Keeper {
         let blocks = service.with_alarms(|alarms, now| {
             let version = Some(alarms.version(now));
             let has_changed = std::mem::replace(&mut self.version, version) != version;
-            has_changed.then(|| alarms.in_force(now).map(|(block, entry)| (block, entry.until)).collect::<Vec<_>>())
+            has_changed.then(|| alarms.in_effect(now).map(|(block, entry)| (block, entry.until)).collect::<Vec<_>>())
         });
         if let Some(blocks) = blocks {
             self.wanted.set_blocks(&blocks);

@@ -136,8 +136,8 @@ impl Service {
 
     /// The running blocks in ascending order. Of two entries of a block, that which ends later.
     fn running(&self) -> Vec<(Block, BlockInfo)> {
-        let mut running: Vec<(Block, BlockedEntry)> =
-            self.with_alarms(|alarms, now| alarms.in_force(now).map(|(block, entry)| (block, entry.clone())).collect());
+        let mut running: Vec<(Block, BlockedEntry)> = self
+            .with_alarms(|alarms, now| alarms.in_effect(now).map(|(block, entry)| (block, entry.clone())).collect());
         running.sort_by_key(|(block, entry)| (*block, -entry.until));
         running.dedup_by_key(|(block, _)| *block);
         running.iter().map(|(block, entry)| (*block, info(entry))).collect()

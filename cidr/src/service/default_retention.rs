@@ -3,7 +3,7 @@
 //! A store may have years of counts from a time when its retention was unlimited: under a release with another
 //! default, or under a document that said more. No operator has asked to delete those.
 //!
-//! Invariant: the default retention deletes no day that had counts when the default came into force. The last such
+//! Invariant: the default retention deletes no day that had counts when the default came into effect. The last such
 //! day is recorded then. Without a readable record, the default deletes nothing.
 
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::Service;
 use crate::settings::Settings;
 
-/// In the daemon's data directory, for as long as the default is in force.
+/// In the daemon's data directory, for as long as the default is in effect.
 const FILE: &str = "default-retention.json";
 const MAX_BYTES: u64 = 64 << 10;
 
@@ -28,7 +28,7 @@ struct Record {
     kept_through: Option<i64>,
 }
 
-/// Records that the default comes into force with these settings, or ends. Blocks.
+/// Records that the default comes into effect with these settings, or ends. Blocks.
 pub fn note(service: &Service, settings: &Settings) {
     let noted = match service.store() {
         Some(store) if settings.has_default_retention => begin(service, &store),

@@ -128,7 +128,7 @@ pub enum Rebalance {
 
 /// The protocol's timing parameters. The promise P is always half the lease L: with that fixed ratio, the
 /// longer of two timings is longer in every respect, and a leader that does not know which of them was in
-/// force waits for the longer one.
+/// effect waits for the longer one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Timing {
     lease: Duration,

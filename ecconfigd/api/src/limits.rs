@@ -81,7 +81,7 @@ pub struct Limits {
     pub shutdown_timeout: Duration,
 }
 
-/// The limits in force, shared by all parts of the server. Work in progress continues under the limits that
+/// The limits in effect, shared by all parts of the server. Work in progress continues under the limits that
 /// it started with.
 #[derive(Debug, Clone)]
 pub struct LiveLimits(Arc<ArcSwap<Limits>>);

@@ -1,4 +1,4 @@
-//! Which CAs the running programs of a machine have in force.
+//! Which CAs the running programs of a machine have in effect.
 //!
 //! The files of an identity do not show what a program has loaded, and most daemons have no connection to the servers.
 //! So each program keeps a record beside the control sockets, and a program with such a connection reports all of them.
@@ -64,7 +64,7 @@ struct Content {
 }
 
 impl Record {
-    /// Records in `dir` what a program has in force now, and removes the records of programs that were killed. Blocks.
+    /// Records in `dir` what a program has in effect now, and removes the records of programs that were killed. Blocks.
     pub fn write(dir: &Path, program: &str, identity: &ReloadingIdentity) -> io::Result<Self> {
         let content = Content::of(program, identity);
         let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;

@@ -9,7 +9,7 @@ pub const X_PROGRAMS: &str = "x-programs";
 /// The most programs of a node that are reported. Their list has to fit into a header.
 pub const MAX_PROGRAMS: usize = 32;
 
-/// The CAs that a running program has in force.
+/// The CAs that a running program has in effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProgramTrust {
     pub program: String,
@@ -17,7 +17,7 @@ pub struct ProgramTrust {
     pub cas: Vec<String>,
 }
 
-/// A program that is not known to have the cluster's present CAs in force.
+/// A program that is not known to have the cluster's present CAs in effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ProgramBehind {

@@ -32,7 +32,8 @@ pub struct DaemonReport {
 #[serde(rename_all = "kebab-case")]
 pub enum Uptake {
     Pending,
-    InForce,
+    #[serde(rename = "in-force")]
+    InEffect,
     Failed,
 }
 
@@ -41,8 +42,8 @@ impl DaemonReport {
         Self { state: Uptake::Pending, reason: reason.into(), warnings: Vec::new() }
     }
 
-    pub fn in_force(warnings: Vec<String>) -> Self {
-        Self { state: Uptake::InForce, reason: String::new(), warnings: bounded(warnings) }
+    pub fn in_effect(warnings: Vec<String>) -> Self {
+        Self { state: Uptake::InEffect, reason: String::new(), warnings: bounded(warnings) }
     }
 
     pub fn failed(reasons: Vec<String>) -> Self {
@@ -54,7 +55,7 @@ impl DaemonReport {
         let is_refusal = |note: &&String| logs.code_of(note) == Some(NoteCode::ConfigurationRefused);
         match logs.notes.iter().find(is_refusal) {
             Some(refusal) => Self::failed(vec![refusal.clone()]),
-            None => Self::in_force(logs.error.iter().chain(&logs.notes).cloned().collect()),
+            None => Self::in_effect(logs.error.iter().chain(&logs.notes).cloned().collect()),
         }
     }
 }

@@ -72,11 +72,11 @@ impl AddressWatch {
     pub fn judge(&mut self, now: &Shown, elapsed: Duration) -> DaemonReport {
         if now.is_deleted {
             let warning = "keep it running: its vote counts until a majority of the others runs";
-            return DaemonReport::in_force(now.is_needed.then(|| warning.to_owned()).into_iter().collect());
+            return DaemonReport::in_effect(now.is_needed.then(|| warning.to_owned()).into_iter().collect());
         }
         let Some(before) = &self.before else { return judge_start(now, elapsed) };
         if self.is_settled {
-            return DaemonReport::in_force(warnings(before, now));
+            return DaemonReport::in_effect(warnings(before, now));
         }
         if let Some(refusal) = now.refusal.as_ref().filter(|_| now.refusal != before.refusal) {
             return DaemonReport::failed(vec![format!("it refuses its configuration: {refusal}")]);
@@ -92,7 +92,7 @@ impl AddressWatch {
                 None if elapsed < WELL_FOR => DaemonReport::pending("it has just loaded its configuration"),
                 None => {
                     self.is_settled = true;
-                    DaemonReport::in_force(warnings(before, now))
+                    DaemonReport::in_effect(warnings(before, now))
                 }
             },
         }
@@ -119,7 +119,7 @@ fn unserved(shown: &Shown) -> impl Iterator<Item = &Vip> {
 fn judge_start(now: &Shown, elapsed: Duration) -> DaemonReport {
     let is_serving = !now.overview.ownership.vips.is_empty() && unserved(now).next().is_none();
     if is_serving || elapsed >= ELECTING_FOR {
-        return DaemonReport::in_force(warnings(&Shown::default(), now));
+        return DaemonReport::in_effect(warnings(&Shown::default(), now));
     }
     DaemonReport::pending("it has just started, and does not serve all addresses yet")
 }
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn only_a_commits_own_unpassed_check_fails_it() {
-        assert_eq!(settled(Some(with_unpassed("a")), &with_unpassed("a")).state, Uptake::InForce);
+        assert_eq!(settled(Some(with_unpassed("a")), &with_unpassed("a")).state, Uptake::InEffect);
         let changed = settled(Some(with_unpassed("a")), &with_unpassed("b"));
         assert_eq!(changed, DaemonReport::failed(vec!["the check web has not passed, and is ignored".into()]));
     }
@@ -240,8 +240,8 @@ mod tests {
     #[test]
     fn later_loss_is_not_blamed_on_the_change() {
         let mut watch = AddressWatch::new(Some(with_candidates(&["n1"])));
-        assert_eq!(watch.judge(&with_candidates(&["n1"]), WELL_FOR).state, Uptake::InForce);
-        assert_eq!(watch.judge(&with_candidates(&[]), ELECTING_FOR).state, Uptake::InForce);
+        assert_eq!(watch.judge(&with_candidates(&["n1"]), WELL_FOR).state, Uptake::InEffect);
+        assert_eq!(watch.judge(&with_candidates(&[]), ELECTING_FOR).state, Uptake::InEffect);
     }
 
     #[test]
@@ -250,8 +250,8 @@ mod tests {
         for (before, expected) in [
             (Some(with_candidates(&["n1"])), Uptake::Failed),
             (Some(Shown::default()), Uptake::Failed),
-            (Some(dark.clone()), Uptake::InForce),
-            (None, Uptake::InForce),
+            (Some(dark.clone()), Uptake::InEffect),
+            (None, Uptake::InEffect),
         ] {
             let report = settled(before, &dark);
             assert_eq!(report.state, expected);

@@ -68,7 +68,7 @@ impl Rules {
     }
 
     /// The rules at this time: without any retention after a leap of the clock. Blocks.
-    fn in_force(self, data: &Path, now_us: u64) -> Self {
+    fn in_effect(self, data: &Path, now_us: u64) -> Self {
         let now_s = i64::try_from(now_us / 1_000_000).unwrap_or_default();
         if pauses_retention(data, now_s) { Self { retention: None, logs: BTreeMap::new(), ..self } } else { self }
     }
@@ -97,7 +97,7 @@ pub async fn run(
             survey.update_note(&inventory);
             // The rules hold only for this reading of the clock.
             let now_us = now_us();
-            let rules = rules.in_force(&data, now_us);
+            let rules = rules.in_effect(&data, now_us);
             if !is_first {
                 clean_up(&rules, &mut inventory, &claims, now_us, &stop);
             }
@@ -430,7 +430,7 @@ mod tests {
         let rules = Rules { logs: [("a".to_owned(), month)].into(), ..rules(dir.path(), Compression::None, month) };
         for (ahead_days, is_kept) in [(0, true), (1_826, true), (1, true), (22, false)] {
             let now_us = now_us() + ahead_days * 86_400_000_000;
-            let rules = rules.clone().in_force(dir.path(), now_us);
+            let rules = rules.clone().in_effect(dir.path(), now_us);
             run_once(&rules, &Claims::default(), &Ownership::new("m1"), now_us, &CancellationToken::new());
             assert_eq!(file.exists(), is_kept, "{ahead_days} days ahead");
         }

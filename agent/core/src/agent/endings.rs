@@ -39,8 +39,8 @@ impl Agent {
     }
 
     fn end_update(&mut self, run: Run, seen: &Observed) -> Action {
-        let Run { transition, reports, remarks, in_force, .. } = run;
-        self.ledger.activated.extend(in_force);
+        let Run { transition, reports, remarks, in_effect, .. } = run;
+        self.ledger.activated.extend(in_effect);
         self.note_activated(&reports);
         self.ledger.way_back.note_verified(&reports);
         self.ledger.footprint.accept(&transition.to.revisions);

@@ -76,7 +76,7 @@ fn load_service(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
         Step::listing(name, move |cx| list(cx, &service))
     };
     let has_reload = cx.plan().get(name).is_some_and(|declared| declared.reload == service.reload);
-    let reloads = has_reload && !cx.run.in_force.contains(name);
+    let reloads = has_reload && !cx.run.in_effect.contains(name);
 
     let mut steps = leave_dormant_alone(service);
     steps.push(command(cx, service, CommandKind::BeginLoading { reloads }));
@@ -141,7 +141,7 @@ fn start_and_reload(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     }
     let name = service.name.clone();
     steps.push(Step::recording(&service.name, move |footprint| footprint.upgraded.retain(|other| *other != name)));
-    if cx.run.in_force.contains(&service.name) || is_reloaded_by_restart(service, &cx.run.loading.upgraded) {
+    if cx.run.in_effect.contains(&service.name) || is_reloaded_by_restart(service, &cx.run.loading.upgraded) {
         cx.run.loading.reloaded = named.to_vec();
     } else if !service.reload.is_empty() {
         let was_reloaded = !by_reload.is_empty() || has_reloaded(&cx.run.reports, &service.name);

@@ -101,7 +101,7 @@ const UPDATE: &[Phase] = &[
     checks::set_up_and_check,
     checks::fetch,
     proofs::take_baselines,
-    takeover::find_in_force,
+    takeover::find_in_effect,
     plans::ask_for_ties,
     removed::remove,
     files::begin,

@@ -1,4 +1,4 @@
-//! Judges whether the files of a service are in force. A proof asks systemd or the service's program, and returns
+//! Judges whether the files of a service are in effect. A proof asks systemd or the service's program, and returns
 //! [discrepancies](Discrepancy).
 //!
 //! Invariants: a proof fails only the update that has caused a refusal, and never a revert. Every other discrepancy of a

@@ -116,7 +116,7 @@ pub(crate) struct Run {
     /// Those of them that failed their probes just before the update.
     pub(crate) broken: BTreeSet<String>,
     /// The affected services that run with their new files already.
-    pub(crate) in_force: BTreeSet<String>,
+    pub(crate) in_effect: BTreeSet<String>,
     /// What an update records when it begins.
     pub(crate) entry: Option<Entry>,
     pub(crate) progress: Option<Progress>,

@@ -1,7 +1,7 @@
 //! The first installation of a service that the machine has already.
 //!
 //! Invariants, with `existing = "keep"` and without an operator's consent: it starts or restarts no unit with a file of the
-//! machine that is not in force, because no rollback could undo that. On a node that joins the cluster or a group, it
+//! machine that is not in effect, because no rollback could undo that. On a node that joins the cluster or a group, it
 //! changes no file of a service that runs with files of the machine, because those commits were made for other nodes.
 //!
 //! Non-goals: reloads, after which a program runs on in any case, and services that name no unit.
@@ -85,20 +85,20 @@ pub(super) fn warn(cx: &mut Context<'_>, service: &str, units: &[UnitState]) {
 }
 
 /// Finds the services whose units run with the very files already. Taking those over needs no restart.
-pub(super) fn find_in_force(cx: &mut Context<'_>) -> Vec<Step> {
+pub(super) fn find_in_effect(cx: &mut Context<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
-    for service in cx.run.affected.iter().filter(|service| may_be_in_force(cx, service)) {
+    for service in cx.run.affected.iter().filter(|service| may_be_in_effect(cx, service)) {
         let name = service.name.clone();
         let work = UnitWork::HaveLoaded { service: name.clone(), units: service.reloaded_units.clone() };
         steps.push(Step::of(&service.name, work).found(|cx, have_loaded: bool| {
-            cx.run.in_force.extend(have_loaded.then_some(name));
+            cx.run.in_effect.extend(have_loaded.then_some(name));
         }));
     }
     steps
 }
 
 /// Whether only its installed files could need a restart.
-fn may_be_in_force(cx: &Context<'_>, service: &Service) -> bool {
+fn may_be_in_effect(cx: &Context<'_>, service: &Service) -> bool {
     let name = &service.name;
     let has_set_up = cx.run.reports.iter().any(|report| report.service == *name && report.step == "setup");
     let has_other_files = !service.paths.is_empty() || cx.run.compared.with_guests.contains(name);

@@ -68,7 +68,7 @@ pub enum CommandKind {
     VerifyReach,
 }
 
-/// The question to a program whether some installed files are in force.
+/// The question to a program whether some installed files are in effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
     pub recipe: String,

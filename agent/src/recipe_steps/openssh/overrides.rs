@@ -14,7 +14,7 @@ use super::sshd::Sshd;
 
 /// Their lines add up, so a further line lifts a restriction.
 const RESTRICTING_LISTS: [&str; 4] = ["allowusers", "allowgroups", "listenaddress", "port"];
-/// Their lines add up, and each stays in force.
+/// Their lines add up, and each stays in effect.
 const OTHER_LISTS: [&str; 6] =
     ["acceptenv", "denygroups", "denyusers", "hostcertificate", "hostkey", "persourcepenalties"];
 
@@ -104,8 +104,8 @@ impl Setting<'_> {
         if covers(rival, line) || covers(line, rival) {
             return true;
         }
-        let mut in_force = users_of(line).into_iter().filter_map(|user| self.sshd.settings_for(user).ok());
-        in_force.any(|settings| settings.value(&line.setting) == self.sshd.normalized(rival))
+        let mut in_effect = users_of(line).into_iter().filter_map(|user| self.sshd.settings_for(user).ok());
+        in_effect.any(|settings| settings.value(&line.setting) == self.sshd.normalized(rival))
     }
 
     fn differ(&self, one: &Line, other: &Line) -> bool {

@@ -39,8 +39,8 @@ pub(crate) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
         }
     }
     found.extend(sshd.config.lines.iter().filter_map(|line| unloaded_key(&sshd, line, own)));
-    // The machine's lines count too, because removing a committed line can put them in force. The agent's baseline excuses
-    // an earlier lockout. Between updates, the recipe `logins` reports these people.
+    // The machine's lines count too, because removing a committed line can put them in effect. The agent's baseline
+    // excuses an earlier lockout. Between updates, the recipe `logins` reports these people.
     if step.changed.is_some() {
         found.extend(logins::shut_out_by(&sshd));
     }

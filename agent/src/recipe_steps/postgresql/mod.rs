@@ -27,7 +27,7 @@ use rules::Rules;
 use settings::{Pending, Settings};
 
 /// The note with the service's files, which only a proof is given. A changed `include` can bring an unchanged file into
-/// force, and the reload has to know that its settings are committed.
+/// effect, and the reload has to know that its settings are committed.
 const INSTALLED: &str = "installed";
 
 pub(super) fn check(step: &Step) -> Result {

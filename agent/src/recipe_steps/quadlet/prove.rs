@@ -1,4 +1,4 @@
-//! Finds installed quadlets that are not in force, although their containers may run.
+//! Finds installed quadlets that are not in effect, although their containers may run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -204,7 +204,7 @@ fn has_pairs(actual: &Value, wanted: &[String]) -> bool {
 }
 
 fn differing(keys: &[(&'static str, bool)]) -> Vec<&'static str> {
-    keys.iter().filter(|(_, is_in_force)| !is_in_force).map(|(key, _)| *key).collect()
+    keys.iter().filter(|(_, is_in_effect)| !is_in_effect).map(|(key, _)| *key).collect()
 }
 
 fn discrepancy(cause: Cause, source: &Path, step: &Step, message: String, remedy: String) -> Discrepancy {

@@ -7,7 +7,7 @@ pub(super) mod change;
 mod check;
 pub(super) mod decide;
 mod ignored;
-mod in_force;
+mod in_effect;
 mod mounts;
 mod overrides;
 mod proof;
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(super) use check::check;
-pub(crate) use in_force::{changed_since_start, have_loaded};
+pub(crate) use in_effect::{changed_since_start, have_loaded};
 pub(crate) use mounts::FSTAB;
 pub(super) use proof::prove;
 
@@ -40,7 +40,7 @@ const PATTERNS: [&str; 6] = ["*.service", "*.socket", "*.timer", "*.path", "*.ta
 pub(super) fn reload(step: &Step) -> Result {
     let paths = changed_paths(step);
     step.note("changed").write(&paths);
-    let paths = in_force::without_loaded(&step.service, paths);
+    let paths = in_effect::without_loaded(&step.service, paths);
     let changes: Vec<Change<'_>> = paths.iter().map(|path| Change::of(path)).collect();
     // A rollback has to start again what this reload stops.
     let note = step.note("stopped");

@@ -95,7 +95,7 @@ pub(super) fn prove(units: &[Unit], step: &Step) -> Vec<Discrepancy> {
         let Some(shown) = mounted.remove(&target) else { continue };
         let note = note_of(&target);
         let noted: Option<Seen> = note.read();
-        let seen = Seen { declared: in_force(noted.as_ref(), &shown, &declaration.mount), shown };
+        let seen = Seen { declared: in_effect(noted.as_ref(), &shown, &declaration.mount), shown };
         if noted.as_ref() != Some(&seen) {
             note.write(&seen);
         }
@@ -107,7 +107,7 @@ pub(super) fn prove(units: &[Unit], step: &Step) -> Vec<Discrepancy> {
 }
 
 /// Returns the declaration that a mount follows. One that has changed in the kernel follows the present one.
-fn in_force(noted: Option<&Seen>, shown: &Mount, declared: &Mount) -> Mount {
+fn in_effect(noted: Option<&Seen>, shown: &Mount, declared: &Mount) -> Mount {
     match noted {
         Some(seen) if seen.shown == *shown => seen.declared.clone(),
         Some(seen) if seen.shown.source == shown.source => {
@@ -117,11 +117,11 @@ fn in_force(noted: Option<&Seen>, shown: &Mount, declared: &Mount) -> Mount {
     }
 }
 
-fn discrepancy(declaration: Declaration, in_force: &Mount) -> Option<Discrepancy> {
+fn discrepancy(declaration: Declaration, in_effect: &Mount) -> Option<Discrepancy> {
     let Declaration { target, mount, files, remounting } = declaration;
-    let (part, remedy) = if mount.source != in_force.source {
+    let (part, remedy) = if mount.source != in_effect.source {
         ("device or type", "unmount it and mount it again".to_owned())
-    } else if mount.options != in_force.options {
+    } else if mount.options != in_effect.options {
         ("options", format!("run `{remounting}`; if that fails, check the options, and mount it anew"))
     } else {
         return None;
@@ -220,8 +220,8 @@ mod tests {
             shown: shown("40 1 0:9 / /srv rw shared:1 - tmpfs tmpfs rw,size=1024k"),
         };
         let declaration = of_fstab(line).pop().unwrap();
-        let in_force = in_force(Some(&noted), &shown(shown_now), &declaration.mount);
-        Some(discrepancy(declaration, &in_force)?.message)
+        let in_effect = in_effect(Some(&noted), &shown(shown_now), &declaration.mount);
+        Some(discrepancy(declaration, &in_effect)?.message)
     }
 
     #[test]

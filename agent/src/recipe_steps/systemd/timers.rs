@@ -33,7 +33,7 @@ pub(super) fn without_next_run(timer: &Unit, step: &Step) -> Result<Option<Discr
     Ok(None)
 }
 
-/// Returns the triggers in force, the last one first. An empty one resets those of all kinds.
+/// Returns the triggers in effect, the last one first. An empty one resets those of all kinds.
 fn triggers(settings: &[Setting]) -> Vec<&Setting> {
     let all = settings.iter().filter(|setting| setting.section == "Timer" && setting.key.starts_with("On"));
     all.rev().take_while(|trigger| !trigger.value.is_empty()).collect()

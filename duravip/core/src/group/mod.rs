@@ -196,7 +196,7 @@ impl Group {
         self.timing = timing;
     }
 
-    /// The timing in force.
+    /// The timing in effect.
     pub(crate) fn timing(&self) -> Timing {
         self.table.header.timing.unwrap_or(self.timing)
     }

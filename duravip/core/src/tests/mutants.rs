@@ -118,7 +118,7 @@ fn following_an_earlier_term() {
 /// n2 owns the address, is cut off, and n3 takes over. Then n1 loses its table in a crash, and n3 is
 /// suspended while its kernel keeps answering. n1 and n2 form a quorum, and the newest table among them
 /// assigns the address to n2. No CI seed finds this in time: it takes these faults in this order, the last
-/// two within one lease. `scripts/stale-table-wins-election.txt` shows the history with the rule in force.
+/// two within one lease. `scripts/stale-table-wins-election.txt` shows the history with the rule in effect.
 fn elect_leader_with_stale_table() -> Result<(), String> {
     let mut world = World::steady(3, Arc::new(config(1, 3, 0, 1, timing(200, 25))));
     (0..3).for_each(|node| world.start(node));

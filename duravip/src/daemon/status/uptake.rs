@@ -43,7 +43,7 @@ pub(super) async fn answer(readiness: Readiness, started: Instant) -> Result<Val
             return Ok(json!(DaemonReport::pending(failure.to_string())));
         }
         // A daemon that has not started serves nothing, and so has lost nothing.
-        Err(failure) => return Ok(json!(DaemonReport::in_force(vec![failure.to_string()]))),
+        Err(failure) => return Ok(json!(DaemonReport::in_effect(vec![failure.to_string()]))),
     };
     let now = service.shown().await?;
     let (watch, since) = &mut *locked(&service.uptake.0);

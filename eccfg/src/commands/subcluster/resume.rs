@@ -61,7 +61,7 @@ fn check_voter(group: &ClusterInfo, node: &str) -> Result<(), CommandError> {
 
 /// Pins the leadership to a node until it leads. Returns whether it does.
 async fn lead_once(client: &ConfigClient, node: &str) -> Result<bool, CommandError> {
-    // Without an answer the override may be in force all the same, and has to be removed.
+    // Without an answer the override may be in effect all the same, and has to be removed.
     if let Err(error) = client.pin(node, true).await
         && error.had_no_effect()
     {

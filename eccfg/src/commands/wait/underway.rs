@@ -38,7 +38,7 @@ impl Underway {
         Ok(Self { repo: repo.to_owned(), revisions })
     }
 
-    /// Returns the newest of them that a pause holds back. A later revert can be in force before it.
+    /// Returns the newest of them that a pause holds back. A later revert can be in effect before it.
     pub(super) async fn paused(&self, client: &ConfigClient, paused: &[String]) -> Result<Option<u64>, CommandError> {
         let Some(&upto) = self.revisions.last().filter(|_| !paused.is_empty()) else { return Ok(None) };
         let is_held = |stage: &SubclusterRollout| {

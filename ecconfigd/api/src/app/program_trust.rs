@@ -1,4 +1,4 @@
-//! Which programs of the nodes have other CAs in force than the cluster.
+//! Which programs of the nodes have other CAs in effect than the cluster.
 //!
 //! The agent, the server and the daemons that follow the servers each report all programs of their machine, so the last
 //! report of a node replaces the one before. Only the verdict is stored: starting a program writes nothing.
@@ -41,7 +41,7 @@ impl App {
         }
     }
 
-    /// The programs that are not known to have the present CAs in force. Blocks.
+    /// The programs that are not known to have the present CAs in effect. Blocks.
     pub(crate) fn programs_behind(&self, view: &View) -> Result<Vec<ProgramBehind>> {
         let present = self.present_cas(view);
         let mut behind = Vec::new();

@@ -47,7 +47,7 @@ enum ScheduleError {
     Files(#[from] files::FileError),
 }
 
-/// The schedule in force, and how the backups are doing.
+/// The schedule in effect, and how the backups are doing.
 pub struct Schedule {
     settings: watch::Sender<Option<BackupSchedule>>,
 }

@@ -126,7 +126,7 @@ pub struct SilenceLifetime {
 }
 
 impl SilenceRecord {
-    /// Whether it is in force. A silence that was set in the future hides nothing.
+    /// Whether it is in effect. A silence that was set in the future hides nothing.
     pub(crate) fn holds(&self, lifetime: Option<SilenceLifetime>, now: Moment) -> bool {
         // Of a silence from before cluster version 4, only the longest possible duration is known.
         let longest =

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use config_plan::Impact;
 use ec_wire::report::Report;
 use ec_wire::{NodeHealth, RolloutNode, RolloutStage, SubclusterRollout};
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use super::Effects;
 use crate::entry::{NodeName, NodeRecord, RepoName};
@@ -84,7 +84,7 @@ impl Effects<'_> {
         for record in self.state.all_reports()? {
             reports.entry(record.node).or_default().extend(Report::from_stored(&record.json));
         }
-        let now = OffsetDateTime::now_utc();
+        let now = Timestamp::now();
         let view = self.state.view();
         let mut followers = Vec::new();
         for node in view.nodes.values().filter(|node| repo.is_global() || node.subcluster == *repo) {
@@ -279,7 +279,7 @@ fn add_impact(change: &mut Change, impact: &Impact) {
 /// Whether a node has the same state whatever a revision changes there.
 fn is_plain(node: &NodeEvidence) -> bool {
     let are_daemons_well =
-        node.daemons().values().all(|daemon| daemon.state == ec_wire::daemon_report::Uptake::InForce);
+        node.daemons().values().all(|daemon| daemon.state == ec_wire::daemon_report::Uptake::InEffect);
     !node.is_silent() && !node.has_failed_or_holds() && node.probations().is_empty() && are_daemons_well
 }
 

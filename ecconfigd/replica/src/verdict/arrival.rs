@@ -11,7 +11,7 @@ pub(super) const BY_HAND: &str = "it is updated by hand";
 const NOT_BEGUN: &str = "the agent has not begun the update yet";
 const NOT_REPORTED: &str = "its agent has not reported yet";
 
-/// A change whose rollout has stopped is in force nowhere, whatever a node has reported before.
+/// A change whose rollout has stopped is in effect nowhere, whatever a node has reported before.
 pub(super) fn stopped(change: &Change) -> Option<Outcome> {
     let why = change.stopped.as_ref()?;
     Some(Outcome::Failed(Failure::concluded(None, format!("the rollout has stopped: {why}"))))

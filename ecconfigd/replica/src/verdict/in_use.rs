@@ -62,7 +62,7 @@ fn of_daemon(node: &NodeEvidence, name: &str) -> Outcome {
     let reason = format!("{name}: {}", report.reason);
     match report.state {
         Uptake::Pending => Outcome::Pending(Awaited::Update(reason)),
-        Uptake::InForce => Outcome::Proven,
+        Uptake::InEffect => Outcome::Proven,
         Uptake::Failed => Outcome::Failed(Failure { reason, ..Failure::concluded(None, format!("{name} has failed")) }),
     }
 }

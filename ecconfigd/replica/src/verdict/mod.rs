@@ -135,7 +135,7 @@ pub struct Change {
     pub is_tested: bool,
     /// Why its rollout has stopped.
     pub stopped: Option<String>,
-    /// It is in force once no subject runs this revision of this repository any more.
+    /// It is in effect once no subject runs this revision of this repository any more.
     pub undoes: Option<(String, u64)>,
 }
 

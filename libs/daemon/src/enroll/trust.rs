@@ -1,5 +1,5 @@
 //! Keeps the CAs that a node trusts, and the machines that it refuses, equal to those of the cluster. Each request
-//! also reports which CAs the programs of the machine have in force.
+//! also reports which CAs the programs of the machine have in effect.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::text::shell_word;
 pub const WOULD_REPLACE: &str = "it would replace this machine's own";
 /// In an agent's reason: the update changes a service that runs with files of the machine.
 pub const WOULD_RECONFIGURE: &str = "it runs with this machine's own files, and would get the repository's";
-/// In an agent's reason: the update restarts a service with a file that is not in force.
+/// In an agent's reason: the update restarts a service with a file that is not in effect.
 pub const WOULD_LOAD: &str = "a restart would load this machine's own";
 /// In an agent's reason: the update starts a disabled service.
 pub const WOULD_START: &str = "it is disabled here, and would start with this machine's own";

@@ -203,7 +203,7 @@ pub struct RolloutSummary {
     pub counts: Option<NodeCounts>,
 }
 
-/// On how many nodes a revision is in force.
+/// On how many nodes a revision is in effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeCounts {

@@ -64,7 +64,7 @@ async fn effective(
     {
         return Err(ApiError::not_found(format!("{node} belongs to {}, not to {subcluster}", record.subcluster)));
     }
-    // Both heads are taken at one moment: the document must not mix revisions that were never in force
+    // Both heads are taken at one moment: the document must not mix revisions that were never in effect
     // together.
     let view = NodeRepos::current(&app, &subcluster)?;
     let heads = view.heads();

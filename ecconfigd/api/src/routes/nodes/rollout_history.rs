@@ -30,7 +30,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Details {
-    /// Also count the nodes on which each revision is in force.
+    /// Also count the nodes on which each revision is in effect.
     #[serde(default)]
     counts: bool,
 }

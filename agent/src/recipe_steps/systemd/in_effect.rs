@@ -31,7 +31,7 @@ pub(crate) fn have_loaded(service: &str, units: &[String], paths: &[String]) -> 
     !names.is_empty() && due.is_empty()
 }
 
-/// Leaves out the files that were in force when the agent took them over, and have not changed since.
+/// Leaves out the files that were in effect when the agent took them over, and have not changed since.
 pub(super) fn without_loaded(service: &str, mut paths: Vec<PathBuf>) -> Vec<PathBuf> {
     let loaded: Loaded = note_of(service).read().unwrap_or_default();
     paths.retain(|path| loaded.get(path) != Some(&change_of(path)));
